@@ -39,6 +39,10 @@ add_library(peercore_flags INTERFACE)
 target_compile_options(peercore_flags INTERFACE -Wall -Wextra -Wconversion -Wshadow -Wnon-virtual-dtor)
 # The extension calls CPython's functions all the time: by their addresses, not through a table of jumps to them.
 target_compile_options(peercore_flags INTERFACE -fno-plt)
+if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_SYSTEM_PROCESSOR STREQUAL "x86_64")
+  # GCC would copy and clear short blocks with `rep`, which takes longer to start than memcpy takes in all.
+  target_compile_options(peercore_flags INTERFACE -mstringop-strategy=libcall)
+endif()
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   target_compile_options(peercore_flags INTERFACE -Wthread-safety)
 endif()
