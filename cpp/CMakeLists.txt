@@ -2,6 +2,7 @@
 add_library(peercore_base STATIC
   src/base/text_pool.cpp
   src/base/clock.cpp
+  src/base/quick_clock.cpp
   src/base/errc.cpp
   src/base/iso_time.cpp
   src/base/json_string.cpp
@@ -28,6 +29,7 @@ add_library(peercore_crypto STATIC
   src/crypto/hmac.cpp
   src/crypto/base64.cpp
   src/crypto/siphash.cpp
+  src/crypto/id_hash.cpp
   src/crypto/ed25519.cpp
   src/crypto/verified_cache.cpp
   src/crypto/signed_entry.cpp

@@ -19,6 +19,12 @@ Seconds SystemClock::monotonic() const noexcept { return read(CLOCK_MONOTONIC); 
 Seconds SystemClock::wall() const noexcept { return read(CLOCK_REALTIME); }
 Seconds SystemClock::coarse_monotonic() noexcept { return read(CLOCK_MONOTONIC_COARSE); }
 
+std::chrono::nanoseconds SystemClock::exact_wall() noexcept {
+  timespec now{};
+  clock_gettime(CLOCK_REALTIME, &now);
+  return std::chrono::seconds(now.tv_sec) + std::chrono::nanoseconds(now.tv_nsec);
+}
+
 std::chrono::microseconds SystemClock::coarse_wall() noexcept {
   timespec now{};
   clock_gettime(CLOCK_REALTIME_COARSE, &now);

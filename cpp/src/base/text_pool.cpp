@@ -29,9 +29,7 @@ TextPool::Handle TextPool::store(std::string_view text, std::uint8_t tag) {
   const Handle handle = page * kUnitsPerPage + unit;
   std::byte* at = block(handle);
   write_word(at, static_cast<std::uint32_t>(text.size()) << 3U | tag);
-  if (!text.empty()) {
-    std::memcpy(at + kHeader, text.data(), text.size());
-  }
+  copy_text(reinterpret_cast<char*>(at + kHeader), text);
   text_bytes_ += text.size();
   return handle;
 }

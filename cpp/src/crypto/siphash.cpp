@@ -37,7 +37,7 @@ struct State {
 };
 
 template <int Compression, int Finalization>
-std::uint64_t siphash(const HashKey& key, std::string_view bytes) noexcept {
+[[gnu::noinline]] std::uint64_t siphash(const HashKey& key, std::string_view bytes) noexcept {
   State state{key.first ^ 0x736f6d6570736575U, key.second ^ 0x646f72616e646f6dU, key.first ^ 0x6c7967656e657261U,
               key.second ^ 0x7465646279746573U};
   std::uint64_t last = static_cast<std::uint64_t>(bytes.size()) << 56U;

@@ -7,18 +7,12 @@
 #include <vector>
 
 namespace peercore::net {
-namespace {
 
-std::atomic<int> forks_seen_{0};
-
-}  // namespace
-
-int ForkGuard::current() noexcept {
+ForkGuard::ForkGuard() noexcept : generation_(forks_seen_.load(std::memory_order_relaxed)) {
   // At first use, not at load time: importing the module leaves no trace. A failure leaves forks unnoticed; it needs
   // memory to have run out.
   [[maybe_unused]] static const int registered =
       pthread_atfork(nullptr, nullptr, [] { forks_seen_.fetch_add(1, std::memory_order_relaxed); });
-  return forks_seen_.load(std::memory_order_relaxed);
 }
 
 void leave_to_parent(std::shared_ptr<void> part) {

@@ -28,6 +28,8 @@ class SystemClock final : public Clock {
   [[nodiscard]] Seconds monotonic() const noexcept override;
   [[nodiscard]] Seconds wall() const noexcept override;
 
+  /// `wall` without the rounding of a double, which is a quarter of a microsecond.
+  [[nodiscard]] static std::chrono::nanoseconds exact_wall() noexcept;
   /// Like `monotonic`, one scheduler tick or less behind it and never ahead, for a fifth of the price.
   [[nodiscard]] static Seconds coarse_monotonic() noexcept;
   /// The same of `wall`, in whole microseconds.

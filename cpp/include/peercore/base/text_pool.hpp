@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "peercore/base/prefetch.hpp"
+#include "peercore/base/short_text.hpp"
 
 namespace peercore {
 
@@ -102,7 +103,7 @@ inline bool TextPool::holds(Handle handle, std::string_view text, std::uint8_t t
   std::uint32_t word = 0;
   std::memcpy(&word, at, sizeof word);
   return word == (static_cast<std::uint32_t>(text.size()) << 3U | tag) &&
-         (text.empty() || std::memcmp(at + kHeader, text.data(), text.size()) == 0);  // an empty view may have no data
+         same_text({reinterpret_cast<const char*>(at + kHeader), text.size()}, text);
 }
 
 }  // namespace peercore

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <memory>
 
 namespace peercore::net {
@@ -11,12 +12,12 @@ namespace peercore::net {
 /// Thread safety: all of it. A question costs one relaxed read, no system call: a pthread_atfork handler counts.
 class ForkGuard {
  public:
-  ForkGuard() noexcept : generation_(current()) {}
+  ForkGuard() noexcept;
   /// True in a child that was forked after this was made.
-  [[nodiscard]] bool forked() const noexcept { return generation_ != current(); }
+  [[nodiscard]] bool forked() const noexcept { return generation_ != forks_seen_.load(std::memory_order_relaxed); }
 
  private:
-  [[nodiscard]] static int current() noexcept;
+  static inline std::atomic<int> forks_seen_{0};
   int generation_;
 };
 
