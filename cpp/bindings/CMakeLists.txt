@@ -18,6 +18,7 @@ pybind11_add_module(_core
   native_method.cpp
   override_guard.cpp
   key.cpp
+  dict_items.cpp
   rate_limit_config.cpp
   rate_limiter.cpp
   rate_limit_checks.cpp

@@ -24,12 +24,6 @@ struct CborEntry {
   PyObject* value;
 };
 
-/// The characters of an ASCII str.
-inline std::string_view ascii_of(PyObject* text) noexcept {
-  return {reinterpret_cast<const char*>(PyUnicode_1BYTE_DATA(text)),
-          static_cast<std::size_t>(PyUnicode_GET_LENGTH(text))};
-}
-
 /// Encoded texts have the order of their lengths first, because these come first, in as few bytes as they need. With
 /// zeros in the place of what a short text does not have.
 inline std::uint64_t order_of(std::string_view text) noexcept {

@@ -87,7 +87,7 @@ class CborScalars {
       return false;
     }
 #endif
-    if (PyUnicode_IS_ASCII(text)) [[likely]] {
+    if (PyUnicode_IS_COMPACT_ASCII(text)) [[likely]] {
       ascii(ascii_of(text));
       return true;
     }

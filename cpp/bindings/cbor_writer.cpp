@@ -9,6 +9,7 @@
 #include "cbor_output.hpp"
 #include "cbor_scalars.hpp"
 #include "datetime.hpp"
+#include "dict_items.hpp"
 #include "peercore/wire/cbor/flaw.hpp"
 
 namespace peercore::bindings {
@@ -164,7 +165,7 @@ class Writer : public CborScalars {
     PyObject *key = nullptr, *item = nullptr;
     Py_ssize_t position = 0;
     const CborEntry** end = ordered;
-    while (PyDict_Next(dict, &position, &key, &item) != 0) {
+    while (next_item(dict, position, key, item)) {
       if (!PyUnicode_CheckExact(key) || !PyUnicode_IS_COMPACT_ASCII(key)) [[unlikely]] {
         return mixed_dict(dict, count);
       }
@@ -197,7 +198,7 @@ class Writer : public CborScalars {
     pieces.reserve(count);
     PyObject *key = nullptr, *item = nullptr;
     Py_ssize_t position = 0;
-    while (PyDict_Next(dict, &position, &key, &item) != 0) {
+    while (next_item(dict, position, key, item)) {
       hold(key);
       hold(item);
       if (!take_piece(key, item, pieces)) {

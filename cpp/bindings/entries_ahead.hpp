@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 
+#include "dict_items.hpp"
 #include "entry_reader.hpp"
 #include "peercore/base/prefetch.hpp"
 #include "peercore/registry/registry.hpp"
@@ -112,7 +113,7 @@ class EntriesAhead {
     PyObject* node = nullptr;
     PyObject* count = nullptr;
     Py_ssize_t at = 0;
-    if (clock != nullptr && PyDict_CheckExact(clock) && PyDict_Next(clock, &at, &node, &count) != 0) {
+    if (clock != nullptr && PyDict_CheckExact(clock) && next_item(clock, at, node, count)) {
       prefetch(node, kTextBytes);
       prefetch(count);
     }

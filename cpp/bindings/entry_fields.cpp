@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "dict_items.hpp"
 #include "peercore/base/prefetch.hpp"
 #include "registry_entry.hpp"
 
@@ -261,7 +262,7 @@ bool EntryFields::view_clock() {
     return wrong_type(field_vector_clock, "a dict", clock_dict_);
   }
   PyObject *node = nullptr, *count = nullptr;
-  for (Py_ssize_t position = 0; PyDict_Next(clock_dict_, &position, &node, &count) != 0;) {
+  for (Py_ssize_t position = 0; next_item(clock_dict_, position, node, count);) {
     ClockCount item;
     if (!to_view(field_vector_clock, node, item.node) || !to_number(field_vector_clock, count, item.count)) {
       return false;

@@ -6,6 +6,8 @@
 #include <chrono>
 #include <cstring>
 
+#include "dict_items.hpp"
+
 namespace peercore::bindings {
 namespace {
 
@@ -160,7 +162,7 @@ bool EntryReader::gather(PyObject* mapping, EntryValues& out) {
   Py_ssize_t at = 0;
   std::size_t field = 0;
   for (; field < std::min(size, kEntryFields); ++field) {
-    static_cast<void>(PyDict_Next(mapping, &at, &key, &out[field]));
+    static_cast<void>(next_item(mapping, at, key, out[field]));
     if (key != keys_[field].get()) [[unlikely]] {
       PyObject* const value = out[field];
       std::fill(out.begin() + field, out.end(), nullptr);
@@ -185,7 +187,7 @@ void EntryReader::gather_from(std::size_t expected, PyObject* mapping, Py_ssize_
       }
       expected = field + 1;
     }
-  } while (PyDict_Next(mapping, &at, &key, &value) != 0);
+  } while (next_item(mapping, at, key, value));
 }
 
 Refusal EntryReader::begin(PyObject* const* values) {
@@ -415,7 +417,7 @@ Refusal EntryReader::read_clock(PyObject* dict) {
   }
   PyObject* node = nullptr;
   PyObject* count = nullptr;
-  for (Py_ssize_t at = 0; PyDict_Next(dict, &at, &node, &count) != 0;) {
+  for (Py_ssize_t at = 0; next_item(dict, at, node, count);) {
     crdt::ClockView::Item& item = clock_items_.emplace_back();
     if (const Refusal refusal = number_of(count, item.count); refusal != Refusal::none) {
       return refusal;

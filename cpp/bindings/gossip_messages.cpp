@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <charconv>
 
+#include "dict_items.hpp"
 #include "entries_ahead.hpp"
 #include "entry_table.hpp"
 
@@ -244,7 +245,7 @@ PyObject* EntryTable::on_digest(const std::string& from, PyObject* message, std:
   digest.reply = item_of(message, names().reply) == Py_True;
   PyObject* id = nullptr;
   PyObject* version = nullptr;
-  for (Py_ssize_t at = 0; PyDict_Next(versions.get(), &at, &id, &version) != 0;) {
+  for (Py_ssize_t at = 0; next_item(versions.get(), at, id, version);) {
     Gossip::Digest::Version item{};
     int overflow = 0;
     const bool number = PyLong_Check(version) && !PyBool_Check(version);

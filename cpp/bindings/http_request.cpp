@@ -3,6 +3,7 @@
 #include <string>
 #include <vector>
 
+#include "dict_items.hpp"
 #include "errors.hpp"
 #include "http_pool.hpp"
 #include "json_writer.hpp"
@@ -41,7 +42,7 @@ bool each_pair(PyObject* pairs, const Use& use) {
   if (PyDict_CheckExact(pairs)) {
     PyObject *name = nullptr, *value = nullptr;
     Py_ssize_t at = 0;
-    while (PyDict_Next(pairs, &at, &name, &value) != 0) {
+    while (next_item(pairs, at, name, value)) {
       if (!use(name, value)) {
         return false;
       }

@@ -10,6 +10,7 @@
 #include <string_view>
 #include <utility>
 
+#include "dict_items.hpp"
 #include "json_plain.hpp"
 #include "peercore/base/json_string.hpp"
 #include "peercore/base/short_text.hpp"
@@ -179,15 +180,16 @@ class Writer {
     PyObject *name = nullptr, *item = nullptr;
     Py_ssize_t position = 0;
     out_.put('{');
-    for (std::size_t place = kPlaces * static_cast<std::size_t>(depth); PyDict_Next(dict, &position, &name, &item) != 0;
+    for (std::size_t place = kPlaces * static_cast<std::size_t>(depth); next_item(dict, position, name, item);
          ++place) {
       out_.ask(0);
-      if (!key(name, place % kKeys) || !value(item, depth)) {
+      // The outermost dict has none beside it whose keys it could have.
+      if (!(depth == 1 ? write_key(name) : key(name, place % kKeys)) || !value(item, depth)) {
         return false;
       }
       separate(',');
     }
-    close('}', position == 0);
+    close('}', PyDict_GET_SIZE(dict) == 0);
     return true;
   }
 
@@ -204,8 +206,7 @@ class Writer {
     return true;
   }
 
-  [[gnu::noinline]] bool new_key(PyObject* name, std::size_t place) {
-    const std::size_t start = out_.size();
+  [[gnu::always_inline]] bool write_key(PyObject* name) {
     if (PyUnicode_CheckExact(name)) {
       if (!text(name)) {
         return false;
@@ -218,6 +219,14 @@ class Writer {
       out_.put('"');
     }
     separate(':');
+    return true;
+  }
+
+  [[gnu::noinline]] bool new_key(PyObject* name, std::size_t place) {
+    const std::size_t start = out_.size();
+    if (!write_key(name)) {
+      return false;
+    }
     const std::size_t bytes = out_.size() - start;
     if (bytes <= kLongestKey) {
       names_[place] = name;
@@ -265,8 +274,7 @@ class Writer {
     if (PyUnicode_IS_COMPACT_ASCII(text)) [[likely]] {
       const auto length = static_cast<std::size_t>(PyUnicode_GET_LENGTH(text));
       char* const at = out_.at();
-      if (length < kShort && copy_plain(reinterpret_cast<const char*>(PyUnicode_1BYTE_DATA(text)), length, at + 1))
-          [[likely]] {
+      if (length < kShort && copy_plain(ascii_of(text).data(), length, at + 1)) [[likely]] {
         at[0] = at[length + 1] = '"';
         out_.written(at + length + 2);
         return true;

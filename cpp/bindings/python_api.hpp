@@ -4,6 +4,7 @@
 #include <Python.h>
 
 #include <cstdint>
+#include <string_view>
 #include <utility>
 
 namespace peercore::bindings {
@@ -25,7 +26,7 @@ class Ref {
     std::swap(object_, other.object_);
     return *this;
   }
-  ~Ref() { Py_XDECREF(object_); }
+  [[gnu::always_inline]] ~Ref() { Py_XDECREF(object_); }
 
   [[nodiscard]] PyObject* get() const noexcept { return object_; }
   [[nodiscard]] PyObject* release() noexcept { return std::exchange(object_, nullptr); }
@@ -35,6 +36,12 @@ class Ref {
   explicit Ref(PyObject* object) noexcept : object_(object) {}
   PyObject* object_ = nullptr;
 };
+
+/// The characters of a str for which PyUnicode_IS_COMPACT_ASCII holds: they follow its head.
+[[nodiscard]] inline std::string_view ascii_of(PyObject* text) noexcept {
+  return {reinterpret_cast<const char*>(reinterpret_cast<PyASCIIObject*>(text) + 1),
+          static_cast<std::size_t>(PyUnicode_GET_LENGTH(text))};
+}
 
 /// The value of an int, or of an object derived from one; false when it takes more than 64 bits.
 [[nodiscard]] inline bool integer_of(PyObject* number, std::int64_t& out) noexcept {

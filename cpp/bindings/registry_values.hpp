@@ -53,8 +53,7 @@ struct RegistryTypes {
 [[nodiscard]] bool view_of_wide_text(PyObject* text, std::string_view& out);
 [[nodiscard]] [[gnu::always_inline]] inline bool view_of_text(PyObject* text, std::string_view& out) {
   if (PyUnicode_Check(text) && PyUnicode_IS_COMPACT_ASCII(text)) [[likely]] {
-    out = {reinterpret_cast<const char*>(PyUnicode_1BYTE_DATA(text)),
-           static_cast<std::size_t>(PyUnicode_GET_LENGTH(text))};
+    out = ascii_of(text);
     return true;
   }
   return view_of_wide_text(text, out);

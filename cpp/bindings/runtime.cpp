@@ -2,6 +2,7 @@
 
 #include "bindings.hpp"
 #include "coroutine.hpp"
+#include "dict_items.hpp"
 #include "native_method.hpp"
 #include "peercore/storage/sqlite.hpp"
 
@@ -27,6 +28,7 @@ pybind11::dict build_info() {
   info["cxx_standard"] = __cplusplus;
   info["pybind11"] = std::to_string(PYBIND11_VERSION_MAJOR) + "." + std::to_string(PYBIND11_VERSION_MINOR) + "." +
                      std::to_string(PYBIND11_VERSION_MICRO);
+  info["dicts_read_in_place"] = DictTable::readable_kind == DictTable::kTextKeys;
   pybind11::list libraries;
   libraries.append(std::string("SQLite ") + storage::sqlite_version());
   info["libraries"] = libraries;
@@ -64,7 +66,7 @@ PyMethodDef references_method = {"references", method(references), METH_FASTCALL
 }  // namespace
 
 void register_runtime(pybind11::module_& module) {
-  if (init_coroutine_type() < 0 || init_native_method_type() < 0) {
+  if (init_coroutine_type() < 0 || init_native_method_type() < 0 || !check_dict_layout()) {
     throw pybind11::error_already_set();
   }
   module.add_object("NativeCoroutine", reinterpret_cast<PyObject*>(coroutine_type()));

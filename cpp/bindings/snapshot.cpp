@@ -1,3 +1,4 @@
+#include "dict_items.hpp"
 #include "python_api.hpp"
 #include "registration.hpp"
 
@@ -10,7 +11,7 @@ PyObject* copy_dict(PyObject* value) {
   Ref copy = Ref::steal(PyDict_New());
   PyObject *key = nullptr, *item = nullptr;
   Py_ssize_t position = 0;
-  while (copy && PyDict_Next(value, &position, &key, &item) != 0) {
+  while (copy && next_item(value, position, key, item)) {
     const Ref held_key = Ref::share(key);  // a copy that runs Python code may change the dict
     const Ref held_item = Ref::share(item);
     const Ref name = Ref::steal(copy_of(key));
