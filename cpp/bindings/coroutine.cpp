@@ -2,7 +2,6 @@
 
 #include <structmember.h>
 
-#include <array>
 #include <cstddef>
 #include <utility>
 
@@ -16,26 +15,31 @@ PyTypeObject* type_ = nullptr;
 // Objects are kept for reuse, except those whose finaliser ran: CPython runs it once per allocation, so a recycled one
 // would lose its "never awaited" warning.
 constexpr int kFreeListSize = 64;
-std::array<Coroutine*, kFreeListSize> free_list_;
+Coroutine* first_free_ = nullptr;
 int free_count_ = 0;
 
-void drop_arguments(Coroutine* self) {
-  const std::size_t most = self->method->operation->few() ? kFewArguments : kMaxArguments;
-  for (std::size_t i = 0; i < most; ++i) {
+[[gnu::always_inline]] inline void drop_arguments(Coroutine* self) {
+  const std::size_t given = self->given;
+#pragma GCC unroll 8
+  for (std::size_t i = 0; i < kMaxArguments - 1; ++i) {
+    if (i == given) {
+      break;
+    }
     Py_CLEAR(self->arguments[i]);
   }
+  Py_CLEAR(self->arguments.back());
 }
 
 // ---- stepping
 
-PySendResult fail(PyObject* exception, const char* message) {
+[[gnu::cold]] PySendResult fail(PyObject* exception, const char* message) {
   PyErr_SetString(exception, message);
   return PYGEN_ERROR;
 }
 
 // Gives an error that the native code raised the frame that a reader expects to see in its traceback. StopIteration
 // would pass for a result, so it leaves as it would leave a coroutine: as the cause of a RuntimeError.
-void add_frame(Coroutine* self) {
+[[gnu::cold]] [[gnu::noinline]] void add_frame(Coroutine* self) {
   PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
   PyErr_Fetch(&type, &value, &traceback);
   PyFrameObject* frame = new_frame(self);
@@ -63,13 +67,21 @@ PySendResult finish(Coroutine* self, PySendResult outcome) {
   return outcome;
 }
 
+// PyIter_Send, without its detour for a coroutine.
+PySendResult send_to(PyObject* inner, PyObject* value, PyObject** result) {
+  if (PyCoro_CheckExact(inner)) [[likely]] {
+    return PyCoro_Type.tp_as_async->am_send(inner, value, result);
+  }
+  return PyIter_Send(inner, value, result);
+}
+
 // What was awaited has ended, with `*result` or the error that is set. The operation goes on, perhaps with something
 // else to await.
 PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
   while (outcome != PYGEN_NEXT) {
     const Ref value = Ref::steal(std::exchange(*result, nullptr));
     const Step step = self->method->operation->resume(self->arguments.data(), value.get(), result);
-    if (step != Step::await) {
+    if (step != Step::await) [[likely]] {
       if (step == Step::raised) {
         add_frame(self);
       }
@@ -77,14 +89,14 @@ PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
       return step == Step::returned ? PYGEN_RETURN : PYGEN_ERROR;
     }
     Py_XSETREF(self->inner, std::exchange(*result, nullptr));
-    outcome = PyIter_Send(self->inner, Py_None, result);
+    outcome = send_to(self->inner, Py_None, result);
   }
   return outcome;
 }
 
 PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   self->state = State::running;
-  const PySendResult outcome = PyIter_Send(self->inner, value, result);
+  const PySendResult outcome = send_to(self->inner, value, result);
   return finish(self, self->resumes ? resume(self, outcome, result) : outcome);
 }
 
@@ -92,7 +104,7 @@ PySendResult start(Coroutine* self, PyObject** result) {
   self->state = State::running;
   NativeMethod& method = *self->method;
   const Step step = method.operation->run(self->arguments.data(), result);
-  if (step == Step::returned) [[likely]] {
+  if (step == Step::returned) {
     drop_arguments(self);  // a finished Task keeps this object, which the garbage collector does not know
     self->state = State::done;
     return PYGEN_RETURN;
@@ -102,7 +114,7 @@ PySendResult start(Coroutine* self, PyObject** result) {
     drop_arguments(self);
     return finish(self, PYGEN_ERROR);
   }
-  if (step == Step::await) {
+  if (step == Step::await) [[likely]] {
     self->inner = std::exchange(*result, nullptr);
     self->resumes = method.operation->resume != nullptr;
     if (self->resumes) {
@@ -119,12 +131,12 @@ PySendResult start(Coroutine* self, PyObject** result) {
   return self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
 }
 
-PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result) {
+[[gnu::flatten]] PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result) {
   Coroutine* self = as_coroutine(object);
   *result = nullptr;
   switch (self->state) {
     case State::created:
-      if (value != Py_None && value != nullptr) {
+      if (value != Py_None && value != nullptr) [[unlikely]] {
         return fail(PyExc_TypeError, "can't send non-None value to a just-started coroutine");
       }
       return start(self, result);
@@ -315,7 +327,12 @@ int coroutine_clear(PyObject* object) {
   return 0;
 }
 
-void coroutine_dealloc(PyObject* object) {
+void recycle(Coroutine* self) noexcept {
+  self->next_free = std::exchange(first_free_, self);
+  ++free_count_;
+}
+
+[[gnu::noinline]] void take_apart(PyObject* object) {
   Coroutine* self = as_coroutine(object);
   if (needs_finalizer(self)) [[unlikely]] {
     if (PyObject_CallFinalizerFromDealloc(object) < 0) {
@@ -338,11 +355,24 @@ void coroutine_dealloc(PyObject* object) {
   Py_CLEAR(self->inner);
   Py_CLEAR(self->origin);
   if (recyclable && free_count_ < kFreeListSize) {
-    free_list_[static_cast<std::size_t>(free_count_++)] = self;
+    recycle(self);
   } else {
     PyObject_GC_Del(self);
     Py_DECREF(type_);
   }
+}
+
+// Most have ended in their first step, unseen by anybody, and hold nothing but their method.
+void coroutine_dealloc(PyObject* object) {
+  Coroutine* self = as_coroutine(object);
+  if (self->state != State::done || self->tracked || self->finalised || self->weak_references != nullptr ||
+      self->origin != nullptr || free_count_ == kFreeListSize) [[unlikely]] {
+    take_apart(object);
+    return;
+  }
+  const Ref method = Ref::steal(reinterpret_cast<PyObject*>(self->method));
+  recycle(self);
+  empty_kept_stop_iteration();
 }
 
 PyMethodDef methods[] = {
@@ -373,8 +403,9 @@ PyType_Spec spec = {
     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
 
 Coroutine* allocate() {
-  if (free_count_ > 0) {
-    Coroutine* self = free_list_[static_cast<std::size_t>(--free_count_)];
+  if (first_free_ != nullptr) [[likely]] {
+    Coroutine* self = std::exchange(first_free_, first_free_->next_free);
+    --free_count_;
     PyObject* object = reinterpret_cast<PyObject*>(self);
 #ifdef Py_TRACE_REFS
     _Py_NewReference(object);
@@ -397,19 +428,19 @@ Coroutine* allocate() {
 
 }  // namespace
 
-PyObject* new_coroutine(NativeMethod& method, PyObject* const* arguments) {
+PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments) {
   Coroutine* self = allocate();
   if (self == nullptr) {
-    for (int i = 0; i < kMaxArguments; ++i) {
-      Py_XDECREF(arguments[i]);
-    }
     return nullptr;
   }
   Py_INCREF(&method);
   self->method = &method;
-  const std::size_t most = method.operation->few() ? kFewArguments : kMaxArguments;
-  for (std::size_t i = 0; i < most; ++i) {
-    self->arguments[i] = arguments[i];  // std::copy_n becomes a call to memmove here
+  self->given = arguments.size();
+  for (std::size_t i = 0; i < arguments.size(); ++i) {
+    self->arguments[i] = Py_XNewRef(arguments[i]);
+  }
+  if (method.operation->expect != nullptr) {
+    method.operation->expect(self->arguments.data());
   }
   self->state = State::created;
   self->resumes = false;

@@ -1,5 +1,7 @@
 #pragma once
 
+#include <span>
+
 #include "python_api.hpp"
 
 namespace peercore::bindings {
@@ -10,9 +12,9 @@ struct NativeMethod;
 ///
 /// It passes for a coroutine everywhere asyncio, anyio and inspect look (contract/general, G1): `send`, `throw`,
 /// `close`, `cr_*`, the warning when it is dropped unawaited, the RuntimeError when it is awaited twice. When the
-/// native short cut does not apply, the method's Python coroutine function runs instead and is stepped in place. Steals
-/// the references in `arguments` (kMaxArguments of them, null where not given).
-[[nodiscard]] PyObject* new_coroutine(NativeMethod& method, PyObject* const* arguments);
+/// native short cut does not apply, the method's Python coroutine function runs instead and is stepped in place.
+/// `arguments`: borrowed, kMaxArguments at most, null where not given.
+[[nodiscard]] PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments);
 
 /// What `await object` steps, or nothing, with no error set, if the object cannot be awaited.
 [[nodiscard]] Ref awaited_iterator(PyObject* object);

@@ -15,6 +15,8 @@ struct Coroutine {
   PyObject* inner;  // the Python coroutine that does the work after Step::delegate
   PyObject* origin;
   PyObject* weak_references;
+  Coroutine* next_free;
+  std::size_t given;  // later ones of `arguments` are null, but for what is kept in the last
   State state;
   bool resumes;    // the operation goes on when `inner` has ended
   bool tracked;    // by the garbage collector: only once suspended

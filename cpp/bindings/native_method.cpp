@@ -30,25 +30,24 @@ int parameter_index(const NativeMethod& self, PyObject* keyword) {
   return -1;
 }
 
-// Lays borrowed arguments out by parameter. False when the call does not fit; the Python function then says why.
-bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
-           std::array<PyObject*, kMaxArguments>& placed) {
-  const NativeOperation& operation = *self.operation;
-  if (count < 1 || count - 1 > operation.positional) {
+// Whether the positional arguments begin with a self of the right type, and are not too many.
+[[gnu::always_inline]] inline bool fits(const NativeMethod& self, PyObject* const* args, Py_ssize_t count) {
+  if (count < 1 || count - 1 > self.operation->positional) {
     return false;
   }
   // Nearly always the service class itself, which derives from the native type directly.
   PyTypeObject* type = Py_TYPE(args[0]);
-  if (type->tp_base != operation.self_type() && PyType_IsSubtype(type, operation.self_type()) == 0) {
+  return type->tp_base == self.self_type || PyType_IsSubtype(type, self.self_type) != 0;
+}
+
+// Lays borrowed arguments out by parameter. False when the call does not fit; the Python function then says why.
+bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
+           std::array<PyObject*, kMaxArguments>& placed) {
+  if (!fits(self, args, count)) {
     return false;
   }
-  static_assert(kFewArguments == 4);  // written out, because a loop becomes a call to memcpy
-  placed[0] = args[0];
-  placed[1] = count > 1 ? args[1] : nullptr;
-  placed[2] = count > 2 ? args[2] : nullptr;
-  placed[3] = count > 3 ? args[3] : nullptr;
-  for (Py_ssize_t i = kFewArguments; i < count; ++i) {
-    placed[static_cast<std::size_t>(i)] = args[i];
+  for (Py_ssize_t i = 0; i < kMaxArguments; ++i) {  // all of them: a loop up to `count` becomes a call to memcpy
+    placed[static_cast<std::size_t>(i)] = i < count ? args[i] : nullptr;
   }
   const Py_ssize_t named = keywords != nullptr ? PyTuple_GET_SIZE(keywords) : 0;
   for (Py_ssize_t i = 0; i < named; ++i) {
@@ -58,7 +57,7 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
     }
     placed[static_cast<std::size_t>(index) + 1] = args[count + i];
   }
-  for (int i = 1; i <= operation.required; ++i) {
+  for (int i = 1; i <= self.operation->required; ++i) {
     if (placed[static_cast<std::size_t>(i)] == nullptr) {
       return false;
     }
@@ -66,7 +65,8 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
   return true;
 }
 
-PyObject* method_call(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
+[[gnu::noinline]] PyObject* call_in_any_way(PyObject* object, PyObject* const* args, std::size_t flags,
+                                            PyObject* keywords) {
   NativeMethod* self = as_method(object);
   std::array<PyObject*, kMaxArguments> placed{};
   if (!place(*self, args, PyVectorcall_NARGS(flags), keywords, placed)) [[unlikely]] {
@@ -77,14 +77,17 @@ PyObject* method_call(PyObject* object, PyObject* const* args, std::size_t flags
     const Step step = self->operation->run(placed.data(), &result);
     return step == Step::delegate ? PyObject_Vectorcall(self->function, args, flags, keywords) : result;
   }
-  if (self->operation->expect != nullptr) {
-    self->operation->expect(placed.data());
+  return new_coroutine(*self, placed);
+}
+
+// Arguments that are given by position lie in their order already.
+PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
+  NativeMethod* self = as_method(object);
+  const Py_ssize_t count = PyVectorcall_NARGS(flags);
+  if (keywords == nullptr && count > self->operation->required && fits(*self, args, count)) [[likely]] {
+    return new_coroutine(*self, {args, static_cast<std::size_t>(count)});
   }
-  const int most = self->operation->few() ? kFewArguments : kMaxArguments;
-  for (int i = 0; i < most; ++i) {
-    Py_XINCREF(placed[static_cast<std::size_t>(i)]);
-  }
-  return new_coroutine(*self, placed.data());
+  return call_in_any_way(object, args, flags, keywords);
 }
 
 PyObject* method_get(PyObject* object, PyObject* instance, PyObject* /*owner*/) {
@@ -180,7 +183,8 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
     return nullptr;
   }
   NativeMethod* self = as_method(object.get());
-  self->vectorcall = method_call;
+  self->vectorcall = operation->plain ? call_in_any_way : call_async;
+  self->self_type = operation->self_type();
   self->operation = operation;
   self->function = Py_NewRef(function);
   for (int i = 0; i < kMaxArguments - 1 && operation->parameters[i] != nullptr; ++i) {
@@ -235,7 +239,7 @@ PyType_Spec spec = {"peercore._core.NativeMethod", sizeof(NativeMethod), 0,
 
 }  // namespace
 
-PyObject* call_function(const NativeMethod& method, PyObject* const* arguments) {
+[[gnu::noinline]] PyObject* call_function(const NativeMethod& method, PyObject* const* arguments) {
   const NativeOperation& operation = *method.operation;
   std::array<PyObject*, kMaxArguments> values{};
   std::size_t positional = 0;

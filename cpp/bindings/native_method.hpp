@@ -7,8 +7,6 @@
 namespace peercore::bindings {
 
 inline constexpr int kMaxArguments = 8;
-/// Operations with no more than these, self among them, are not charged for the others.
-inline constexpr int kFewArguments = 4;
 
 /// How the first step of a native coroutine ended.
 enum class Step {
@@ -41,8 +39,6 @@ struct NativeOperation {
   Step (*resume)(PyObject* const* arguments, PyObject* value, PyObject** result) = nullptr;
   /// Called when the coroutine suspends for the first time, or null. Only beside `resume`.
   void (*suspended)(PyObject* const* arguments) = nullptr;
-
-  [[nodiscard]] bool few() const noexcept { return parameters[kFewArguments - 1] == nullptr && resume == nullptr; }
 };
 
 /// The descriptor that stands in a class for an `async def` method: calling it makes a native coroutine. (Or for a
@@ -55,6 +51,7 @@ struct NativeMethod {
   PyObject_HEAD
   vectorcallfunc vectorcall;
   const NativeOperation* operation;
+  PyTypeObject* self_type;  // the operation's
   PyObject* function;
   PyObject* dict;
   PyObject* parameters[kMaxArguments - 1];  // interned names; null past the last
@@ -67,6 +64,10 @@ inline void keep(PyObject* const* arguments, Ref state) noexcept {
   const_cast<PyObject**>(arguments)[kMaxArguments - 1] = state.release();
 }
 [[nodiscard]] inline PyObject* kept(PyObject* const* arguments) noexcept { return arguments[kMaxArguments - 1]; }
+/// Takes it back, in the operation's last step.
+[[nodiscard]] inline Ref take_kept(PyObject* const* arguments) noexcept {
+  return Ref::steal(std::exchange(const_cast<PyObject**>(arguments)[kMaxArguments - 1], nullptr));
+}
 
 /// Calls the Python coroutine function with arguments laid out as for `NativeOperation::run`.
 [[nodiscard]] PyObject* call_function(const NativeMethod& method, PyObject* const* arguments);

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <array>
+#include <cstdint>
 
 #include "python_api.hpp"
 
@@ -25,21 +26,33 @@ class OverrideGuard {
 
  private:
   [[nodiscard]] bool type_is_pristine(PyTypeObject* type);
-  [[nodiscard]] bool instance_is_pristine(PyObject* dict) const;
+  [[nodiscard]] bool instance_is_pristine(PyObject* dict);
+  /// A number that no other dict has, nor this one after a change (PEP 509); 0 from CPython 3.12 on.
+  [[nodiscard]] static std::uint64_t version_of(PyObject* dict) noexcept;
 
   std::array<PyObject*, kMaxNames> names_{};
   std::array<PyObject*, kMaxNames> meanings_{};
   std::size_t count_ = 0;
   PyTypeObject* known_type_ = nullptr;  ///< compared, never followed: a new type at the same address has another tag
   unsigned int known_version_ = 0;
+  std::uint64_t known_dict_ = 0;  ///< version of the last dict that overrode nothing
 };
 
-inline bool OverrideGuard::pristine(PyTypeObject* type, PyObject* dict) {
+inline std::uint64_t OverrideGuard::version_of([[maybe_unused]] PyObject* dict) noexcept {
+#if PY_VERSION_HEX < 0x030C0000
+  return reinterpret_cast<PyDictObject*>(dict)->ma_version_tag;
+#else
+  return 0;
+#endif
+}
+
+[[gnu::always_inline]] inline bool OverrideGuard::pristine(PyTypeObject* type, PyObject* dict) {
   if ((type != known_type_ || type->tp_version_tag != known_version_ || known_version_ == 0) &&
       !type_is_pristine(type)) {
     return false;
   }
-  return dict == nullptr || PyDict_GET_SIZE(dict) == 0 || instance_is_pristine(dict);
+  return dict == nullptr || PyDict_GET_SIZE(dict) == 0 || (known_dict_ != 0 && version_of(dict) == known_dict_) ||
+         instance_is_pristine(dict);
 }
 
 }  // namespace peercore::bindings
