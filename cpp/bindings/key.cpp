@@ -70,7 +70,7 @@ void KeyRing::put_back(PyObject* numbers, PyObject* object, PyObject* value) {
 
 // While an object is taken out of the dict its `__hash__` and `__eq__` run, and meanwhile others may come here, also
 // with the same key.
-void KeyRing::drop_leaving() {
+[[gnu::noinline]] void KeyRing::drop_leaving() {
   while (!leaving_.empty()) {
     const std::uint64_t number = leaving_.back();
     leaving_.pop_back();

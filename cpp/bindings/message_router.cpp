@@ -2,8 +2,10 @@
 #include "message_router.hpp"
 
 #include "coroutine.hpp"
+#include "dict_items.hpp"
 #include "errors.hpp"
 #include "native_method.hpp"
+#include "peercore/base/quick_clock.hpp"
 #include "routing_result.hpp"
 
 namespace peercore::bindings {
@@ -13,6 +15,7 @@ PyObject *direct_ = nullptr, *broadcast_ = nullptr, *multicast_ = nullptr;  // m
 PyObject *send_to_each_ = nullptr, *audience_ = nullptr;
 PyObject *msg_id_ = nullptr, *nonce_ = nullptr, *broadcast_message_ = nullptr;
 PyObject *duplicate_ = nullptr, *all_failed_ = nullptr, *send_failed_ = nullptr;
+QuickClock clock_;  // the GIL
 
 PyObject* list_of(std::initializer_list<PyObject*> items) {
   PyObject* list = PyList_New(static_cast<Py_ssize_t>(items.size()));
@@ -34,10 +37,11 @@ bool is_truthy(PyObject* value) {
 
 // The first truthy of `msg_id` and `nonce`, or a new id. Null with a Python error set.
 Ref id_of(PyObject* message) {
+#pragma GCC unroll 2
   for (PyObject* name : {msg_id_, nonce_}) {
-    const Ref id = Ref::share(PyDict_GetItemWithError(message, name));
-    if (id && is_truthy(id.get())) {
-      return Ref::share(id.get());
+    Ref id = Ref::share(item_named(message, name));
+    if (id && is_truthy(id.get())) [[likely]] {
+      return id;
     }
     if (PyErr_Occurred() != nullptr) {
       return {};
@@ -52,16 +56,16 @@ Ref id_of(PyObject* message) {
 Ref all_reached(PyObject* answers) {
   const Py_ssize_t count = PyDict_GET_SIZE(answers);
   Ref peers = count != 0 ? Ref::steal(PyList_New(count)) : Ref();
-  PyObject *peer = nullptr, *arrived = nullptr;
-  Py_ssize_t position = 0;
-  for (Py_ssize_t i = 0; peers && PyDict_Next(answers, &position, &peer, &arrived) != 0; ++i) {
-    if (arrived != Py_True) {
-      return {};
-    }
-    PyList_SET_ITEM(peers.get(), i, Py_NewRef(peer));
+  if (!peers || PyDict_GET_SIZE(answers) != count) {  // making the list may have run the garbage collector
+    PyErr_Clear();
+    return {};
   }
-  PyErr_Clear();  // no memory for the list
-  return peers;
+  PyObject** next = PySequence_Fast_ITEMS(peers.get());
+  const bool all = all_items(answers, [&next](PyObject* peer, PyObject* arrived) {
+    *next++ = Py_NewRef(peer);
+    return arrived == Py_True;
+  });
+  return all ? std::move(peers) : Ref();
 }
 
 // Sorts the peers of a message into those who got it and the others.
@@ -117,7 +121,7 @@ int take_sorted(RoutingResultObject& result, Sorted sorted, Ref& errors) {
 }
 
 // The answer of a broadcast. As `take_sorted`.
-int take_answers(RoutingResultObject& result, PyObject* answers, Ref& errors) {
+[[gnu::noinline]] int take_answers(RoutingResultObject& result, PyObject* answers, Ref& errors) {
   if (Ref all = PyDict_CheckExact(answers) ? all_reached(answers) : Ref()) [[likely]] {
     result.values[field_recipients] = all.release();
     return 1;
@@ -127,7 +131,7 @@ int take_answers(RoutingResultObject& result, PyObject* answers, Ref& errors) {
 }
 
 // What became of each send of a multicast. As `take_sorted`.
-int take_reasons(RoutingResultObject& result, PyObject* reasons, PyObject* capability, Ref& errors) {
+[[gnu::noinline]] int take_reasons(RoutingResultObject& result, PyObject* reasons, PyObject* capability, Ref& errors) {
   PyObject* peers = result.values[field_recipients];
   const Py_ssize_t count = PyList_GET_SIZE(peers);
   Py_ssize_t arrived = 0;
@@ -167,10 +171,22 @@ int take_value(PyObject* const* arguments, RoutingResultObject& outcome, PyObjec
                                                    : take_answers(outcome, value, errors);
 }
 
-Step finish(PyObject* const* arguments, PyObject* value, PyObject** result) {
+// Notes how the message has ended, and gives the result.
+Step conclude(PyObject* const* arguments, bool arrived, Ref reasons, PyObject** result) {
   RouterState& state = *as_router(arguments[0])->state;
-  const Ref answer = Ref::share(kept(arguments));
-  RoutingResultObject& outcome = *as_result(answer.get());
+  const RoutingResultObject& outcome = *as_result(kept(arguments));
+  end_message(state, outcome.values[field_message_id], arrived);
+  if (outcome.recipients == Recipients::peer || (outcome.recipients == Recipients::agent && !arrived)) {
+    note_outcome(state, outcome.peer, arrived, outcome.suspended_at);
+  }
+  *result = take_kept(arguments).release();
+  settle_result(*result, arrived, reasons.release());
+  return Step::returned;
+}
+
+[[gnu::noinline]] Step finish_any(PyObject* const* arguments, PyObject* value, PyObject** result) {
+  RouterState& state = *as_router(arguments[0])->state;
+  RoutingResultObject& outcome = *as_result(kept(arguments));
   const Recipients recipients = outcome.recipients;
   Ref reasons;
   int arrived = value != nullptr ? take_value(arguments, outcome, value, reasons) : -1;
@@ -190,16 +206,20 @@ Step finish(PyObject* const* arguments, PyObject* value, PyObject** result) {
       return Step::raised;
     }
   }
-  end_message(state, outcome.values[field_message_id], arrived == 1);
-  if (recipients == Recipients::peer || (recipients == Recipients::agent && arrived == 0)) {
-    note_outcome(state, outcome.peer, arrived == 1, outcome.suspended_at);
-  }
-  settle_result(answer.get(), arrived == 1, reasons.release());
-  *result = Py_NewRef(answer.get());
-  return Step::returned;
+  outcome.made_at = clock_.now().wall;
+  return conclude(arguments, arrived == 1, std::move(reasons), result);
 }
 
-Step refuse_duplicate(Ref result, PyObject** out) {
+// A coroutine that took a message without waiting took it when it was handed over: the clock is not read again.
+[[gnu::flatten]] Step finish(PyObject* const* arguments, PyObject* value, PyObject** result) {
+  const RoutingResultObject& outcome = *as_result(kept(arguments));
+  if (value != Py_True || outcome.recipients != Recipients::peer || outcome.suspended_at != 0.0) [[unlikely]] {
+    return finish_any(arguments, value, result);
+  }
+  return conclude(arguments, true, {}, result);
+}
+
+[[gnu::noinline]] Step refuse_duplicate(Ref result, PyObject** out) {
   Py_XSETREF(as_result(result.get())->peer, Py_NewRef(Py_None));
   PyObject* reasons = list_of({duplicate_});
   if (reasons == nullptr) {
@@ -211,7 +231,7 @@ Step refuse_duplicate(Ref result, PyObject** out) {
 }
 
 // Sends to those who have the capability. What is awaited gives the reason of each.
-Sent send_to_several(PyObject* const* arguments, RoutingResultObject& outcome) {
+[[gnu::noinline]] Sent send_to_several(PyObject* const* arguments, RoutingResultObject& outcome) {
   PyObject *router = arguments[0], *message = arguments[1], *capability = arguments[4];
   PyObject* const query[] = {router, capability};
   const Ref endpoints = Ref::steal(PyObject_VectorcallMethod(audience_, query, 2, nullptr));
@@ -224,57 +244,68 @@ Sent send_to_several(PyObject* const* arguments, RoutingResultObject& outcome) {
   return sent_of(Ref::steal(PyObject_Vectorcall(send_to_each_, call, 4, nullptr)));
 }
 
-// Whether the native way can send to these recipients.
-bool is_native(const MessageRouterObject& router, Recipients recipients, PyObject* target, PyObject* capability) {
-  if (recipients == Recipients::agent) {
-    return true;
-  }
-  if (router.peer_service == Py_None) {
-    return false;
-  }
-  if (recipients == Recipients::several) {
-    return capability != nullptr && PyUnicode_CheckExact(capability) && PyUnicode_GET_LENGTH(capability) != 0;
-  }
-  return recipients == Recipients::peer ? is_plain_target(router, target)
-                                        : PyObject_HasAttr(router.peer_service, broadcast_message_) != 0;
-}
+bool is_direct(PyObject* strategy) noexcept { return strategy == direct_ || strategy == nullptr; }
 
-Step route(PyObject* const* arguments, PyObject** result) {
+// `agent`: its handler, if that is whom the message is for.
+[[gnu::always_inline]] inline Step route_to(Recipients recipients, const Ref& agent, PyObject* const* arguments,
+                                            PyObject** result) {
   const MessageRouterObject& router = *as_router(arguments[0]);
-  PyObject *message = arguments[1], *strategy = arguments[2], *target = arguments[3];
-  const bool to_one = strategy == nullptr || strategy == direct_;
-  if (!router.shortcut || !PyDict_CheckExact(message) ||
-      (!to_one && strategy != broadcast_ && strategy != multicast_)) {
-    return Step::delegate;
+  PyObject *message = arguments[1], *target = arguments[3];
+  const bool to_one = recipients == Recipients::peer || recipients == Recipients::agent;
+  Ref own_id = id_of(message);
+  PyObject* const id = own_id.get();
+  if (id == nullptr) {
+    return Step::raised;
   }
-  const Ref agent = to_one ? agent_of(router, target) : Ref();
-  const Recipients recipients = agent                    ? Recipients::agent
-                                : to_one                 ? Recipients::peer
-                                : strategy == multicast_ ? Recipients::several
-                                                         : Recipients::everybody;
-  if (!is_native(router, recipients, target, arguments[4])) {
-    return Step::delegate;
-  }
-  const Ref id = id_of(message);
-  if (id) {
-    expect_message(*router.state, id.get());
-  }
-  Ref answer = id ? Ref::steal(new_result(id.get(), to_one ? target : Py_None)) : Ref();
-  const Begun begun = answer ? begin_message(*router.state, id.get()) : Begun::failed;
-  if (begun != Begun::yes) {
+  const std::optional<std::uint32_t> hash = expect_message(*router.state, id);
+  const QuickClock::Reading now = clock_.now();
+  Ref answer = Ref::steal(new_result(std::move(own_id), to_one ? target : Py_None, now.wall));
+  const Begun begun = answer ? begin_message(*router.state, id, hash, now.monotonic) : Begun::failed;
+  if (begun != Begun::yes) [[unlikely]] {
     return begun == Begun::duplicate ? refuse_duplicate(std::move(answer), result) : Step::raised;
   }
   RoutingResultObject& outcome = *as_result(answer.get());
   outcome.recipients = recipients;
   keep(arguments, std::move(answer));
-  Sent sent = agent                               ? ask_agent(agent, message)
+  Sent sent = recipients == Recipients::agent     ? ask_agent(agent, message)
               : recipients == Recipients::several ? send_to_several(arguments, outcome)
                                                   : hand_over(router, message, to_one ? target : nullptr);
-  if (!sent.awaited) {
-    return finish(arguments, sent.answer.get(), result);
+  if (!sent.awaited) [[unlikely]] {
+    return finish_any(arguments, sent.answer.get(), result);
   }
   *result = sent.awaited.release();
   return Step::await;
+}
+
+// To an agent of this process, to those with a capability or to everybody, as far as that is done natively.
+[[gnu::noinline]] Step route_to_others(PyObject* const* arguments, PyObject** result) {
+  const MessageRouterObject& router = *as_router(arguments[0]);
+  PyObject *strategy = arguments[2], *capability = arguments[4];
+  if (is_direct(strategy)) {
+    const Ref agent = agent_of(router, arguments[3]);
+    return agent ? route_to(Recipients::agent, agent, arguments, result) : Step::delegate;
+  }
+  if (router.peer_service == Py_None) {
+    return Step::delegate;
+  }
+  if (strategy == multicast_ && capability != nullptr && PyUnicode_CheckExact(capability) && is_truthy(capability)) {
+    return route_to(Recipients::several, {}, arguments, result);
+  }
+  if (strategy == broadcast_ && PyObject_HasAttr(router.peer_service, broadcast_message_) != 0) {
+    return route_to(Recipients::everybody, {}, arguments, result);
+  }
+  return Step::delegate;
+}
+
+[[gnu::flatten]] Step route(PyObject* const* arguments, PyObject** result) {
+  const MessageRouterObject& router = *as_router(arguments[0]);
+  if (!router.shortcut || !PyDict_CheckExact(arguments[1])) [[unlikely]] {
+    return Step::delegate;
+  }
+  if (is_direct(arguments[2]) && router.peer_service != Py_None && is_plain_target(router, arguments[3])) [[likely]] {
+    return route_to(Recipients::peer, {}, arguments, result);
+  }
+  return route_to_others(arguments, result);
 }
 
 constexpr NativeOperation kRoute{

@@ -1,7 +1,11 @@
 #pragma once
 
+#include <optional>
+
 #include "key.hpp"
+#include "method_cache.hpp"
 #include "peercore/base/prefetch.hpp"
+#include "peercore/crypto/id_hash.hpp"
 #include "peercore/routing/peer_scores.hpp"
 #include "peercore/routing/sent_messages.hpp"
 
@@ -15,7 +19,8 @@ struct MessageId {
   [[nodiscard]] bool is_text() const noexcept { return (bits & 1U) == 0; }
   // NOLINTNEXTLINE(performance-no-int-to-ptr): it was one
   [[nodiscard]] PyObject* text() const noexcept { return reinterpret_cast<PyObject*>(bits); }
-  [[nodiscard]] std::uint32_t hash() const noexcept;
+  /// What equal ids have in common: the characters as they lie in the str, or the number.
+  [[nodiscard]] std::string_view bytes() const noexcept;
   void prefetch() const noexcept {
     if (is_text()) {
       peercore::prefetch(text());
@@ -24,21 +29,16 @@ struct MessageId {
   [[nodiscard]] bool operator==(const MessageId& other) const noexcept;
 };
 
-// The str was hashed when it came. Numbers are consecutive, and the table wants every bit to matter.
-inline std::uint32_t MessageId::hash() const noexcept {
-  const std::uint64_t hash = is_text() ? static_cast<std::uint64_t>(reinterpret_cast<PyASCIIObject*>(text())->hash)
-                                       : bits * 0x9e3779b97f4a7c15U;
-  return static_cast<std::uint32_t>(hash ^ (hash >> 32U));
-}
-
 /// What a router knows beside Python objects.
 struct RouterState {
-  explicit RouterState(routing::SentMessagesLimits limits);
+  explicit RouterState(const crypto::HashKey& key);
   RouterState(const RouterState&) = delete;
   RouterState& operator=(const RouterState&) = delete;
   ~RouterState();
 
-  KeyRing others;  ///< ids that are no text
+  KeyRing others;            ///< ids that are no text
+  MethodCache send_message;  ///< of the peer service
+  crypto::IdHash hash;
   routing::SentMessages<MessageId> sent;
   routing::PeerScores scores;
 };
@@ -61,11 +61,12 @@ struct MessageRouterObject {
 }
 [[nodiscard]] PyTypeObject* message_router_type() noexcept;
 
-/// Starts loading what `begin_message` will look at first.
-void expect_message(const RouterState& state, PyObject* id) noexcept;
+/// Starts loading what `begin_message` will look at first, and gives the hash for it. Nothing for an id that is
+/// not a plain text.
+[[nodiscard]] std::optional<std::uint32_t> expect_message(const RouterState& state, PyObject* id) noexcept;
 enum class Begun : std::uint8_t { yes, duplicate, failed };
 /// Takes note of a message. Failed: a Python error is set, because its id cannot be hashed.
-[[nodiscard]] Begun begin_message(RouterState& state, PyObject* id);
+[[nodiscard]] Begun begin_message(RouterState& state, PyObject* id, std::optional<std::uint32_t> hash, Seconds now);
 /// Keeps an error that is set.
 void end_message(RouterState& state, PyObject* id, bool arrived);
 /// The Python object of an id. New reference.

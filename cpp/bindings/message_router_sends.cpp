@@ -1,4 +1,7 @@
 // One send to one peer, and the many that make up a message for several.
+#include <array>
+
+#include "dict_items.hpp"
 #include "errors.hpp"
 #include "message_router.hpp"
 #include "native_method.hpp"
@@ -62,7 +65,7 @@ Step send(PyObject* const* arguments, PyObject** result) {
   if (!is_native_send(router, peer, message, arguments[3])) {
     return Step::delegate;
   }
-  Ref outcome = Ref::steal(new_result(Py_None, peer));
+  Ref outcome = Ref::steal(new_result(Ref::share(Py_None), peer, {}));
   if (!outcome) {
     return Step::raised;
   }
@@ -231,13 +234,16 @@ constexpr NativeOperation kSendSome{
 };
 
 PyObject* type_of(PyObject* message) {
-  PyObject* type = PyDict_GetItemWithError(message, msg_type_);
+  PyObject* type = item_named(message, msg_type_);
   return type != nullptr ? type : message_;
 }
 
 }  // namespace
 
 Sent sent_of(Ref returned) {
+  if (returned && PyCoro_CheckExact(returned.get())) [[likely]] {
+    return {{}, std::move(returned)};
+  }
   Ref awaited = returned ? awaited_iterator(returned.get()) : Ref();
   const bool is_answer = !awaited && PyErr_Occurred() == nullptr;
   return {is_answer ? std::move(returned) : Ref(), std::move(awaited)};
@@ -270,12 +276,11 @@ bool is_plain_target(const MessageRouterObject& router, PyObject* target) {
 }
 
 Sent hand_over(const MessageRouterObject& router, PyObject* message, PyObject* target) {
-  const Ref service = Ref::share(router.peer_service);
-  const Ref type = Ref::share(type_of(message));
-  PyObject* to_one[] = {service.get(), target, type.get(), message};
-  PyObject* to_all[] = {service.get(), type.get(), message};
-  return sent_of(Ref::steal(target != nullptr ? PyObject_VectorcallMethod(send_message_, to_one, 4, nullptr)
-                                              : PyObject_VectorcallMethod(broadcast_message_, to_all, 3, nullptr)));
+  PyObject* const type = type_of(message);
+  PyObject* const service = router.peer_service;
+  return sent_of(target != nullptr
+                     ? router.state->send_message.call(send_message_, std::array{service, target, type, message})
+                     : call_method(broadcast_message_, std::array{service, type, message}));
 }
 
 Ref text_of_exception() {

@@ -8,11 +8,13 @@
 namespace peercore::bindings {
 namespace {
 
+MessageId id_of_text(PyObject* text) noexcept { return {reinterpret_cast<std::uintptr_t>(text)}; }
+
 // False with a Python error set. Add: whether an object that is not known yet gets a number.
 bool read_id(RouterState& state, PyObject* object, bool add, MessageId& id) {
-  if (KeyRing::is_text(object)) [[likely]] {
-    id.bits = reinterpret_cast<std::uintptr_t>(object);
-    return PyObject_Hash(object) != -1;  // kept in the object, where `MessageId::hash` finds it
+  if (KeyRing::is_text(object)) {
+    id = id_of_text(object);
+    return PyUnicode_GetLength(object) >= 0;  // which lays out a str of the old C API, before CPython 3.12
   }
   KeyView view;
   if (!(add ? state.others.resolve(object, view) : state.others.resolve_known(object, view))) {
@@ -35,65 +37,75 @@ void release(void* others, const MessageId& id) {
   }
 }
 
-}  // namespace
+// What nearly every id is: no Python code runs for it, and nothing can fail.
+bool is_plain_text(PyObject* id) noexcept { return PyUnicode_CheckExact(id) && PyUnicode_IS_COMPACT_ASCII(id); }
 
-bool MessageId::operator==(const MessageId& other) const noexcept {
-  if (bits == other.bits) {
-    return true;
-  }
-  if (!is_text() || !other.is_text()) {
-    return false;
-  }
-  PyObject *a = text(), *b = other.text();
-  const auto kind = static_cast<std::size_t>(PyUnicode_KIND(a));
-  return kind == static_cast<std::size_t>(PyUnicode_KIND(b)) && PyUnicode_GET_LENGTH(a) == PyUnicode_GET_LENGTH(b) &&
-         std::memcmp(PyUnicode_DATA(a), PyUnicode_DATA(b), static_cast<std::size_t>(PyUnicode_GET_LENGTH(a)) * kind) ==
-             0;
-}
-
-RouterState::RouterState(routing::SentMessagesLimits limits) : sent(limits) { sent.on_forget(release, &others); }
-
-RouterState::~RouterState() {
-  sent.each([this](const MessageId& id, Seconds /*begun*/) { release(&others, id); });
-}
-
-void expect_message(const RouterState& state, PyObject* id) noexcept {
-  if (PyUnicode_CheckExact(id) && PyObject_Hash(id) != -1) {  // a str keeps its hash
-    state.sent.prefetch(MessageId{reinterpret_cast<std::uintptr_t>(id)}.hash());
-  }
-}
-
-Begun begin_message(RouterState& state, PyObject* object) {
-  // A class derived from str may refer to anything; what is kept is the plain text.
-  const Ref id = PyUnicode_Check(object) && !PyUnicode_CheckExact(object) && KeyRing::is_text(object)
-                     ? Ref::steal(PyUnicode_FromObject(object))
-                     : Ref::share(object);
-  MessageId known;
-  if (!id || !read_id(state, id.get(), true, known)) {
-    return Begun::failed;
-  }
-  const bool begun = state.sent.begin(known, SystemClock::coarse_monotonic());
-  if (begun && known.is_text()) {
-    Py_INCREF(id.get());
+Begun begin(RouterState& state, const MessageId& id, std::uint32_t hash, Seconds now) {
+  const bool begun = state.sent.begin(id, hash, now);
+  if (begun && id.is_text()) {
+    Py_INCREF(id.text());
   }
   state.others.settle();
   return begun ? Begun::yes : Begun::duplicate;
 }
 
-void end_message(RouterState& state, PyObject* id, bool arrived) {
+[[gnu::cold]] [[gnu::noinline]] Begun begin_any(RouterState& state, PyObject* object, Seconds now) {
+  // A class derived from str may refer to anything; what is kept is the plain text.
+  const Ref id = KeyRing::is_text(object) ? Ref::steal(PyUnicode_FromObject(object)) : Ref::share(object);
   MessageId known;
-  if (KeyRing::is_text(id)) [[likely]] {
-    static_cast<void>(read_id(state, id, false, known));
-    state.sent.end(known, arrived);
-    return;
-  }
+  return id && read_id(state, id.get(), true, known) ? begin(state, known, state.hash(known.bytes()), now)
+                                                     : Begun::failed;
+}
+
+[[gnu::noinline]] void end_any(RouterState& state, PyObject* id, bool arrived) {
   PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
   PyErr_Fetch(&type, &value, &traceback);
-  if (read_id(state, id, false, known)) {
-    state.sent.end(known, arrived);
+  if (MessageId known; read_id(state, id, false, known)) {
+    state.sent.end(known, state.hash(known.bytes()), arrived);
   }
   state.others.settle();
   PyErr_Restore(type, value, traceback);
+}
+
+}  // namespace
+
+std::string_view MessageId::bytes() const noexcept {
+  if (!is_text()) {
+    return {reinterpret_cast<const char*>(&bits), sizeof bits};
+  }
+  return {static_cast<const char*>(PyUnicode_DATA(text())),
+          static_cast<std::size_t>(PyUnicode_GET_LENGTH(text())) * static_cast<std::size_t>(PyUnicode_KIND(text()))};
+}
+
+bool MessageId::operator==(const MessageId& other) const noexcept {
+  return bits == other.bits || (is_text() && other.is_text() && PyUnicode_Compare(text(), other.text()) == 0);
+}
+
+RouterState::RouterState(const crypto::HashKey& key) : hash(key), sent(routing::SentMessagesLimits{}) {
+  sent.on_forget(release, &others);
+}
+
+RouterState::~RouterState() {
+  sent.each([this](const MessageId& id, Seconds /*begun*/) { release(&others, id); });
+}
+
+std::optional<std::uint32_t> expect_message(const RouterState& state, PyObject* id) noexcept {
+  if (!is_plain_text(id)) [[unlikely]] {
+    return std::nullopt;
+  }
+  const std::uint32_t hash = state.hash(ascii_of(id));
+  state.sent.prefetch(hash);
+  return hash;
+}
+
+Begun begin_message(RouterState& state, PyObject* id, std::optional<std::uint32_t> hash, Seconds now) {
+  return hash ? begin(state, id_of_text(id), *hash, now) : begin_any(state, id, now);
+}
+
+void end_message(RouterState& state, PyObject* id, bool arrived) {
+  if (!arrived || !is_plain_text(id) || !state.sent.end_newest(id_of_text(id))) [[unlikely]] {
+    end_any(state, id, arrived);
+  }
 }
 
 PyObject* id_object(const RouterState& state, const MessageId& id) {
@@ -108,7 +120,7 @@ bool peer_key(RouterState& state, PyObject* peer, KeyView& key) {
   return KeyRing::is_text(peer) && state.others.resolve(peer, key);
 }
 
-void note_send(RouterState& state, PyObject* peer, bool arrived, double suspended_at) {
+[[gnu::noinline]] void note_send(RouterState& state, PyObject* peer, bool arrived, double suspended_at) {
   KeyView key;
   if (!peer_key(state, peer, key)) {
     return;
@@ -121,7 +133,7 @@ void note_send(RouterState& state, PyObject* peer, bool arrived, double suspende
   }
 }
 
-PyObject* new_routed_id() {
+[[gnu::noinline]] PyObject* new_routed_id() {
   const std::string id = "msg_" + new_message_id();
   return PyUnicode_FromStringAndSize(id.data(), static_cast<Py_ssize_t>(id.size()));
 }

@@ -6,6 +6,7 @@
 #include <cstddef>
 
 #include "errors.hpp"
+#include "peercore/crypto/random.hpp"
 #include "registration.hpp"
 #include "routing_result.hpp"
 
@@ -18,6 +19,10 @@ using routing::SentMessagesLimits;
 PyTypeObject* type_ = nullptr;
 
 PyObject* router_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
+  const Result<crypto::HashKey> key = crypto::random_hash_key();
+  if (!key) {
+    return raise(key.error());
+  }
   Ref object = Ref::steal(type->tp_alloc(type, 0));
   if (!object) {
     return nullptr;
@@ -29,7 +34,7 @@ PyObject* router_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*
 #if PY_VERSION_HEX < 0x030C0000
   self.dict = PyDict_New();  // CPython 3.11 specialises method calls only on objects that have it
 #endif
-  self.state = new RouterState(SentMessagesLimits{});
+  self.state = new RouterState(key.value());
   return self.agents != nullptr && self.routes != nullptr ? object.release() : nullptr;
 }
 
@@ -101,7 +106,7 @@ void router_dealloc(PyObject* object) {
 // ---- messages that go the way through Python
 
 PyObject* begin(PyObject* object, PyObject* id) {
-  const Begun begun = begin_message(*as_router(object)->state, id);
+  const Begun begun = begin_message(*as_router(object)->state, id, std::nullopt, SystemClock().monotonic());
   return begun != Begun::failed ? PyBool_FromLong(begun == Begun::yes) : nullptr;
 }
 
@@ -117,7 +122,7 @@ PyObject* end(PyObject* object, PyObject* args) {
 
 PyObject* sent_ages(PyObject* object, PyObject* /*unused*/) {
   const RouterState& state = *as_router(object)->state;
-  const Seconds now = SystemClock::coarse_monotonic();
+  const Seconds now = SystemClock().monotonic();
   Ref ages = Ref::steal(PyDict_New());
   state.sent.each([&](const MessageId& id, Seconds begun) {
     const Ref age = Ref::steal(PyFloat_FromDouble((now - begun).count()));
@@ -139,7 +144,7 @@ PyObject* make_result(PyObject* /*type*/, PyObject* args) {
                        &errors) == 0) {
     return nullptr;
   }
-  PyObject* result = new_result(id, Py_None);
+  PyObject* result = new_result(Ref::share(id), Py_None, SystemClock::exact_wall());
   if (result != nullptr) {
     as_result(result)->values[field_recipients] = Py_NewRef(recipients);
     as_result(result)->values[field_failed_recipients] = Py_NewRef(failed);

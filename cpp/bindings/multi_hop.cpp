@@ -271,12 +271,9 @@ Moment HopForwarding::received_at() const {
   return clock_.get() == Py_None ? Moment{SystemClock::coarse_monotonic(), SystemClock::coarse_wall().count()} : now();
 }
 
-Forwarding& HopForwarding::core() {
-  if (guard_.forked()) [[unlikely]] {
-    core_.rekey(new_key());
-    guard_ = net::ForkGuard();
-  }
-  return core_;
+[[gnu::noinline]] void HopForwarding::rekey() {
+  core_.rekey(new_key());
+  guard_ = net::ForkGuard();
 }
 
 HopForwarding* forwarding_of(PyObject* object) {

@@ -14,9 +14,9 @@ namespace peercore::bindings {
 struct HopParts {
   explicit HopParts(PyObject* message);
 
-  PyObject* data;     ///< the message, or null: it is no dict
-  PyObject* forward;  ///< null unless it is a dict
-  PyObject* id;
+  PyObject* data;  ///< the message
+  PyObject* id = nullptr;
+  PyObject* forward = nullptr;  ///< null unless it is a dict
 };
 
 /// peercore._core.HopForwarding: a node's forwarding, for MultiHopRouter. Thread safety: the GIL.
@@ -29,14 +29,19 @@ class HopForwarding {
   /// The same, for messages that come in: much cheaper, and late by a tick of the kernel's clock at most.
   [[nodiscard]] routing::Moment received_at() const;
   /// The decider. After a fork the child gets ids of its own.
-  [[nodiscard]] routing::Forwarding& core();
+  [[nodiscard]] routing::Forwarding& core() {
+    if (guard_.forked()) [[unlikely]] {
+      rekey();
+    }
+    return core_;
+  }
 
   enum class From : std::uint8_t {
     anywhere,
     link,  ///< its payload may be the JSON text that `read_json_around` has left
     file,  ///< this node had taken it before, whatever its size
   };
-  /// Reads an incoming message. False when it is malformed; no Python error is set then.
+  /// Reads an incoming message into a new `message`. False when it is malformed; no Python error is set then.
   [[nodiscard]] bool read(PyObject* sender, const HopParts& parts, routing::HopMessage& message,
                           From from = From::anywhere) const;
 
@@ -49,6 +54,8 @@ class HopForwarding {
   bool direct = false;
 
  private:
+  void rekey();
+
   routing::Forwarding core_;
   Ref clock_;  ///< callable, or None
   net::ForkGuard guard_;
@@ -56,7 +63,10 @@ class HopForwarding {
 };
 
 /// The text of a str, valid as long as that object; empty for any other object, and for a str with lone surrogates.
-[[nodiscard]] inline std::string_view utf8_of(PyObject* object) {
+[[nodiscard]] [[gnu::always_inline]] inline std::string_view utf8_of(PyObject* object) {
+  if (PyUnicode_CheckExact(object) && PyUnicode_IS_COMPACT_ASCII(object)) [[likely]] {
+    return ascii_of(object);
+  }
   Py_ssize_t size = 0;
   const char* characters = PyUnicode_Check(object) ? PyUnicode_AsUTF8AndSize(object, &size) : nullptr;
   if (characters == nullptr) {
@@ -66,8 +76,8 @@ class HopForwarding {
   return {characters, static_cast<std::size_t>(size)};
 }
 
-/// The JSON text of a payload, as json.dumps writes it and no longer than it has to be: it may lie in the queue for
-/// long. False with the error set of json.dumps, or of `can_be_read`.
+/// Fills an empty `text` with a payload's JSON, as json.dumps writes it and no longer than it has to be: it may lie in
+/// the queue for long. False with the error set of json.dumps, or of `can_be_read`.
 [[nodiscard]] bool payload_text(PyObject* payload, std::string& text);
 /// Whether every node on the way can read a payload, inside whatever it lies in there. False with a ValueError set.
 [[nodiscard]] bool can_be_read(std::string_view payload);

@@ -1,8 +1,10 @@
 // Incoming messages of other nodes: dicts of any content (contract message_router, B3; faults B-F15, B-F16).
+#include <algorithm>
 #include <array>
 #include <optional>
 #include <utility>
 
+#include "dict_items.hpp"
 #include "json_writer.hpp"
 #include "multi_hop.hpp"
 #include "peercore/base/iso_time.hpp"
@@ -16,47 +18,24 @@ using routing::HopMessage;
 
 constexpr std::size_t kLongestSignature = 1024;
 
-enum Field : std::size_t {
-  at_forward,
-  at_message_id,
-  at_payload,
-  at_original_sender,
-  at_final_destination,
-  at_path,
-  at_hop_count,
-  at_max_hops,
-  at_ttl,
-  at_expires_at,
-  at_via,
-  at_signature,
-  field_count
-};
-constexpr std::array<const char*, field_count> kFields = {
-    "forward", "message_id", "payload", "original_sender", "final_destination", "path", "hop_count", "max_hops",
-    "ttl",     "expires_at", "via",     "signature"};
-std::array<PyObject*, field_count> names_{};  // interned, kept for good
+// Interned and kept for good, in the order in which nodes write them.
+std::array<PyObject*, 3> part_names_{};
+std::array<PyObject*, 9> forward_names_{};
 
-// Borrowed, or null: missing, or a key whose comparison fails.
-PyObject* item(PyObject* dict, Field field) {
-  PyObject* const found = PyDict_GetItemWithError(dict, names_[field]);
-  if (found == nullptr) {
-    PyErr_Clear();
-  }
-  return found;
+template <class... Texts>
+auto interned(Texts... texts) {
+  return std::array{PyUnicode_InternFromString(texts)...};
+}
+
+// Empty unless it is a str of an acceptable length.
+std::string_view text_of(PyObject* value, std::size_t longest = Forwarding::kLongestId) {
+  const std::string_view text = value != nullptr ? utf8_of(value) : std::string_view();
+  return text.size() <= longest ? text : std::string_view();
 }
 
 bool read_text(PyObject* value, std::string& text, std::size_t longest = Forwarding::kLongestId) {
-  if (value == nullptr || !PyUnicode_Check(value)) {
-    return false;
-  }
-  Py_ssize_t size = 0;
-  const char* characters = PyUnicode_AsUTF8AndSize(value, &size);
-  if (characters == nullptr || size == 0 || static_cast<std::size_t>(size) > longest) {
-    PyErr_Clear();  // of lone surrogates
-    return false;
-  }
-  text.assign(characters, static_cast<std::size_t>(size));
-  return true;
+  text.append(text_of(value, longest));
+  return !text.empty();
 }
 
 template <class Integer>
@@ -67,10 +46,14 @@ bool read_integer(PyObject* value, Integer& number) {
   if (!PyLong_Check(value) || PyBool_Check(value)) {
     return false;
   }
-  int overflow = 0;
-  const long long read = PyLong_AsLongLongAndOverflow(value, &overflow);
-  constexpr auto kMost = static_cast<long long>(std::numeric_limits<Integer>::max());
-  number = static_cast<Integer>(overflow > 0 || read > kMost ? kMost : overflow < 0 || read < -kMost ? -kMost : read);
+  constexpr std::int64_t kMost = std::numeric_limits<Integer>::max();
+  std::int64_t read = 0;
+  if (!integer_of(value, read)) {
+    int sign = 0;
+    static_cast<void>(PyLong_AsLongLongAndOverflow(value, &sign));
+    read = sign * kMost;
+  }
+  number = static_cast<Integer>(std::clamp(read, -kMost, kMost));
   return true;
 }
 
@@ -81,28 +64,22 @@ bool read_names(PyObject* value, std::vector<std::string>& names) {
   if (!PyList_Check(value) || static_cast<std::size_t>(PyList_GET_SIZE(value)) > Forwarding::kLongestPath) {
     return false;
   }
-  names.resize(static_cast<std::size_t>(PyList_GET_SIZE(value)));
-  for (std::size_t i = 0; i < names.size(); ++i) {
-    if (!read_text(PyList_GET_ITEM(value, static_cast<Py_ssize_t>(i)), names[i])) {
+  names.reserve(static_cast<std::size_t>(PyList_GET_SIZE(value)));
+  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(value); ++i) {
+    if (names.emplace_back(text_of(PyList_GET_ITEM(value, i))).empty()) {
       return false;
     }
   }
   return true;
 }
 
-bool read_deadline(PyObject* value, std::int64_t& us) {
-  std::string text;
-  if (value == nullptr) {
-    return true;
-  }
-  const auto time = read_text(value, text) ? parse_iso(text) : std::nullopt;
+[[gnu::noinline]] bool read_deadline(PyObject* value, std::int64_t& us) {
+  const auto time = parse_iso(text_of(value));
   us = time ? time->us : 0;
   return time.has_value();
 }
 
-bool read_extension(PyObject* forward, HopMessage& message) {
-  PyObject* const via = item(forward, at_via);
-  PyObject* const signature = item(forward, at_signature);
+bool read_extension(PyObject* via, PyObject* signature, HopMessage& message) {
   if (via == nullptr && signature == nullptr) {
     return true;
   }
@@ -132,11 +109,11 @@ bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_by
 
 }  // namespace
 
-bool payload_text(PyObject* payload, std::string& text) {
+[[gnu::noinline]] bool payload_text(PyObject* payload, std::string& text) {
   constexpr std::size_t kMostSpare = 1 << 16;
   static std::string room;  // used under the GIL, by nothing that runs Python code
   const auto written = write_json_over(room, payload, false);
-  text.assign(written.value_or(std::string_view()));
+  text.append(written.value_or(std::string_view()));
   if (room.size() > kMostSpare) {
     room.clear();
     room.shrink_to_fit();
@@ -154,38 +131,42 @@ bool can_be_read(std::string_view payload) {
 }
 
 void intern_hop_fields() {
-  for (std::size_t i = 0; i < field_count; ++i) {
-    names_[i] = PyUnicode_InternFromString(kFields[i]);
+  part_names_ = interned("message_id", "forward", "payload");
+  forward_names_ = interned("original_sender", "final_destination", "path", "hop_count", "max_hops", "ttl",
+                            "expires_at", "via", "signature");
+}
+
+HopParts::HopParts(PyObject* message) : data(message) {
+  if (PyDict_Check(message)) {
+    const auto [its_id, its_forward] = items_named(message, std::array{part_names_[0], part_names_[1]});
+    id = its_id;
+    forward = its_forward != nullptr && PyDict_Check(its_forward) ? its_forward : nullptr;
   }
 }
 
-HopParts::HopParts(PyObject* message)
-    : data(PyDict_Check(message) ? message : nullptr),
-      forward(data != nullptr ? item(data, at_forward) : nullptr),
-      id(data != nullptr ? item(data, at_message_id) : nullptr) {
-  if (forward != nullptr && !PyDict_Check(forward)) {
-    forward = nullptr;
-  }
+PyObject* destination_of(PyObject* forward) {
+  return items_named(forward, std::array{forward_names_[0], forward_names_[1]}).back();
 }
 
-PyObject* destination_of(PyObject* forward) { return item(forward, at_final_destination); }
-
-bool HopForwarding::read(PyObject* sender, const HopParts& parts, HopMessage& message, From from) const {
-  PyObject* const forward = parts.forward;
-  if (forward == nullptr) {
+// The payload comes last: writing it may run Python code, after which nothing that is borrowed can be relied on.
+[[gnu::flatten]] bool HopForwarding::read(PyObject* sender, const HopParts& parts, HopMessage& message,
+                                          From from) const {
+  if (parts.forward == nullptr) {
     return false;
   }
+  const auto [original_sender, destination, path, hop_count, max_hops, ttl, expires_at, via, signature] =
+      items_named(parts.forward, forward_names_);
   message.ttl_s = default_ttl_s();
   message.max_hops = routing::ForwardingConfig{}.max_hops;
-  PyObject* const original = item(forward, at_original_sender);
-  return read_text(parts.id, message.id) && read_text(item(forward, at_final_destination), message.final_destination) &&
-         read_text(original != nullptr ? original : sender, message.original_sender) &&
-         read_names(item(forward, at_path), message.path) && read_integer(item(forward, at_ttl), message.ttl_s) &&
-         read_integer(item(forward, at_hop_count), message.hop_count) && message.hop_count >= 0 &&
-         read_integer(item(forward, at_max_hops), message.max_hops) &&
-         read_deadline(item(forward, at_expires_at), message.expires_us) && read_extension(forward, message) &&
-         read_payload(item(parts.data, at_payload), from, from == From::file ? std::string::npos : max_payload_bytes_,
-                      message.payload);
+  return read_text(parts.id, message.id) && read_text(destination, message.final_destination) &&
+         read_text(original_sender != nullptr ? original_sender : sender, message.original_sender) &&
+         read_names(path, message.path) && read_integer(ttl, message.ttl_s) &&
+         read_integer(hop_count, message.hop_count) && message.hop_count >= 0 &&
+         read_integer(max_hops, message.max_hops) &&
+         (expires_at == nullptr || read_deadline(expires_at, message.expires_us)) &&
+         read_extension(via, signature, message) &&
+         read_payload(items_named(parts.data, part_names_).back(), from,
+                      from == From::file ? std::string::npos : max_payload_bytes_, message.payload);
 }
 
 }  // namespace peercore::bindings

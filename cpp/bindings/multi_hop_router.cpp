@@ -79,8 +79,26 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
   return Step::returned;
 }
 
-// All but what is for this node, which a handler has to see.
-Step run_incoming(PyObject* const* arguments, PyObject** result) {
+// A new message, unless it is for this node: a handler has to see that one.
+[[gnu::noinline]] Step take_in(HopForwarding& native, PyObject* const* arguments, PyObject** result) {
+  const HopParts parts(arguments[2]);
+  PyObject* const destination = destination_of(parts.forward);
+  if (destination == nullptr || utf8_of(destination) == native.core().own_id()) {
+    return Step::delegate;
+  }
+  routing::HopMessage message;
+  const bool readable = native.read(arguments[1], parts, message);
+  if (!readable) {
+    native.core().count(Arrival::malformed);
+  } else if (native.core().receive(message, utf8_of(arguments[1]), native.received_at()) == Arrival::queued &&
+             !wake(arguments[0], native)) {
+    return Step::raised;
+  }
+  *result = Py_NewRef(readable ? Py_True : Py_False);
+  return Step::returned;
+}
+
+[[gnu::flatten]] Step run_incoming(PyObject* const* arguments, PyObject** result) {
   HopForwarding* native = short_cut(arguments[0]);
   if (native == nullptr) {
     return Step::delegate;
@@ -89,25 +107,12 @@ Step run_incoming(PyObject* const* arguments, PyObject** result) {
   if (parts.forward == nullptr || PyDict_GET_SIZE(parts.forward) == 0) {
     return Step::delegate;
   }
-  if (parts.id != nullptr && native->core().seen(utf8_of(parts.id))) {
-    native->core().count(Arrival::duplicate);
+  if (routing::Forwarding& core = native->core(); parts.id != nullptr && core.seen(utf8_of(parts.id))) {
+    core.count(Arrival::duplicate);
     *result = Py_NewRef(Py_True);
     return Step::returned;
   }
-  PyObject* const destination = destination_of(parts.forward);
-  if (destination == nullptr || utf8_of(destination) == native->core().own_id()) {
-    return Step::delegate;
-  }
-  routing::HopMessage message;
-  const bool readable = native->read(arguments[1], parts, message);
-  if (!readable) {
-    native->core().count(Arrival::malformed);
-  } else if (native->core().receive(message, utf8_of(arguments[1]), native->received_at()) == Arrival::queued &&
-             !wake(arguments[0], *native)) {
-    return Step::raised;
-  }
-  *result = Py_NewRef(readable ? Py_True : Py_False);
-  return Step::returned;
+  return take_in(*native, arguments, result);
 }
 
 constexpr NativeOperation kSend{

@@ -50,7 +50,8 @@ PyObject* derived(const RoutingResultObject& self, std::uint8_t field) {
     default:
       break;
   }
-  const Ref seconds = Ref::steal(PyFloat_FromDouble(self.made_at));
+  const Seconds made_at = std::chrono::floor<std::chrono::microseconds>(self.made_at);  // as datetime.now() does
+  const Ref seconds = Ref::steal(PyFloat_FromDouble(made_at.count()));
   return seconds ? PyObject_CallOneArg(from_timestamp_, seconds.get()) : nullptr;
 }
 
@@ -88,6 +89,7 @@ int traverse(PyObject* object, visitproc visit, void* arg) {
 int clear(PyObject* object) {
   RoutingResultObject& self = *as_result(object);
   Py_CLEAR(self.dict);
+#pragma GCC unroll 6
   for (PyObject*& value : self.values) {
     Py_CLEAR(value);
   }
@@ -97,10 +99,10 @@ int clear(PyObject* object) {
 
 // Most results live for a moment: their memory is kept for the next ones.
 constexpr std::size_t kSpares = 16;
-std::array<PyObject*, kSpares> spares_;
+PyObject* first_spare_ = nullptr;  // the next one is its `peer`
 std::size_t spare_count_ = 0;
 
-void dealloc(PyObject* object) {
+[[gnu::flatten]] void dealloc(PyObject* object) {
   PyObject_GC_UnTrack(object);
   if (as_result(object)->weak_references != nullptr) {
     PyObject_ClearWeakRefs(object);
@@ -108,7 +110,8 @@ void dealloc(PyObject* object) {
   static_cast<void>(clear(object));
   PyTypeObject* type = Py_TYPE(object);
   if (type == type_ && spare_count_ < kSpares) [[likely]] {
-    spares_[spare_count_++] = object;  // and its reference to the type
+    as_result(object)->peer = std::exchange(first_spare_, object);  // it keeps its reference to the type
+    ++spare_count_;
     return;
   }
   type->tp_free(object);
@@ -116,10 +119,12 @@ void dealloc(PyObject* object) {
 }
 
 PyObject* allocate() {
-  if (spare_count_ == 0) {
+  if (spare_count_ == 0) [[unlikely]] {
     return type_->tp_alloc(type_, 0);
   }
-  PyObject* object = spares_[--spare_count_];
+  PyObject* object = first_spare_;
+  first_spare_ = std::exchange(as_result(object)->peer, nullptr);
+  --spare_count_;
 #ifdef Py_TRACE_REFS
   _Py_NewReference(object);
 #else
@@ -165,13 +170,14 @@ PyMethodDef functions[] = {{"_bind_routing_result", bind, METH_VARARGS, "Called 
 
 }  // namespace
 
-PyObject* new_result(PyObject* message_id, PyObject* peer) {
+PyObject* new_result(Ref message_id, PyObject* peer, std::chrono::nanoseconds made_at) {
   PyObject* object = allocate();
   if (object != nullptr) {
     RoutingResultObject& self = *as_result(object);
+    self.made_at = made_at;
     self.suspended_at = 0.0;
     self.recipients = Recipients::peer;
-    self.values[field_message_id] = Py_NewRef(message_id);
+    self.values[field_message_id] = message_id.release();
     self.peer = Py_NewRef(peer);
   }
   return object;
@@ -180,7 +186,6 @@ PyObject* new_result(PyObject* message_id, PyObject* peer) {
 void settle_result(PyObject* result, bool arrived, PyObject* reasons) {
   RoutingResultObject& self = *as_result(result);
   self.arrived = arrived;
-  self.made_at = SystemClock().wall().count();
   Py_XSETREF(self.values[field_success], Py_NewRef(arrived ? Py_True : Py_False));
   if (reasons != nullptr) {
     Py_XSETREF(self.values[field_errors], reasons);

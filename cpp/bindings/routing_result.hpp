@@ -1,6 +1,7 @@
 #pragma once
 
 #include <array>
+#include <chrono>
 #include <cstddef>
 #include <cstdint>
 
@@ -34,7 +35,7 @@ struct RoutingResultObject {
   PyObject* weak_references;
   std::array<PyObject*, kResultFields> values;  ///< null: not set, or what `peer` and the rest say
   PyObject* peer;                               ///< the one it was for, if it was for one; null: made by Python
-  double made_at;                               ///< epoch seconds
+  std::chrono::nanoseconds made_at;             ///< since the epoch
   double suspended_at;                          ///< monotonic seconds; 0: the peer service never waited
   bool arrived;
   Recipients recipients;
@@ -45,7 +46,7 @@ struct RoutingResultObject {
 }
 
 /// A result without an outcome yet. `peer`: None if it is for several. New reference, or null with a Python error set.
-[[nodiscard]] PyObject* new_result(PyObject* message_id, PyObject* peer);
+[[nodiscard]] PyObject* new_result(Ref message_id, PyObject* peer, std::chrono::nanoseconds made_at);
 /// Gives it the outcome; `reason` (a new reference to a list, or null) says why it failed.
 void settle_result(PyObject* result, bool arrived, PyObject* reasons);
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -51,3 +52,15 @@ def test_rss_is_flat(way: str) -> None:
             service.reached.clear()
 
     assert slope(lambda number: asyncio.run(work(number))) < 1 << 20
+
+
+@pytest.mark.rss
+def test_failures_after_a_message_that_arrived_leave_nothing() -> None:
+    router = router_for(SimpleNamespace(peers={}, send_message=lambda peer, *_: peer == "b"))
+
+    async def work() -> None:
+        assert (await router.route_message({}, target="b")).success
+        for _ in range(100_000):
+            await router.route_message({"msg_id": "again"}, target="away")
+
+    assert slope(lambda _: asyncio.run(work())) < 1 << 20

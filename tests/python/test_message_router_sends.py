@@ -7,6 +7,7 @@ import gc
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
+from datetime import datetime, timedelta, timezone
 from types import SimpleNamespace
 from typing import Any
 
@@ -302,3 +303,49 @@ def test_repr_names_the_state() -> None:
     router.add_route("far", "a")
     assert repr(router) == "<MessageRouter peers=2 routes=1 sent=0>"
     assert repr(MessageRouter()) == "<MessageRouter no peer service routes=0 sent=0>"
+
+
+async def refused(*_: Any) -> bool:
+    return False
+
+
+def by_attribute_hook(service: Any) -> None:
+    type(service).__getattribute__ = lambda *_: refused
+
+
+@pytest.mark.parametrize(
+    "replace",
+    [
+        lambda service: setattr(service, "send_message", refused),
+        lambda service: vars(service).update({1: None, "send_message": refused}),
+        lambda service: setattr(service, "__dict__", {"send_message": refused}),
+        lambda service: setattr(type(service), "send_message", refused),
+        lambda service: setattr(type(service).__base__, "send_message", staticmethod(refused)),
+        lambda service: setattr(service, "__class__", type("Other", (Peers,), {"send_message": refused})),
+        by_attribute_hook,
+    ],
+    ids=["instance", "its dict", "a new dict", "class", "base", "another class", "hook"],
+)
+async def test_a_send_method_that_is_replaced_counts_at_once(replace: Callable[[Any], None]) -> None:
+    service = type("Service", (type("Base", (Peers,), {}),), {})("b")
+    router = router_for(service)
+    for _ in range(3):
+        assert (await router.route_message({}, target="b")).success
+    replace(service)
+    assert (await router.route_message({}, target="b")).errors == ["Send failed"]
+
+
+async def test_the_time_of_a_result_lies_between_call_and_return() -> None:
+    router, times = router_for(Peers("b")), []
+    for _ in range(50_000):  # for long enough that the clock counts cycles between its readings
+        times.append(
+            (datetime.now(timezone.utc), await router.route_message({}, target="b"), datetime.now(timezone.utc))
+        )
+    slack = timedelta(microseconds=1)
+    assert all(before - slack <= result.timestamp <= after + slack for before, result, after in times)
+
+
+async def test_the_time_of_a_result_is_that_of_the_answer_that_was_waited_for() -> None:
+    before = datetime.now(timezone.utc)
+    result = await router_for(Peers("b", act=lambda _: asyncio.sleep(0.02))).route_message({}, target="b")
+    assert result.timestamp - before > timedelta(seconds=0.015)

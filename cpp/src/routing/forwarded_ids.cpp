@@ -2,33 +2,37 @@
 
 namespace peercore::routing {
 
-bool ForwardedIds::add(const KeyView& id, Seconds now) {
-  if (ids_.find(id) != Table::kNone) {
+bool ForwardedIds::add(const HashedId& id, Seconds now) {
+  if (contains(id)) {
     return false;
   }
-  while (ids_.size() > 0 && (ids_.size() >= most_ || ids_.full())) {
-    ids_.erase(ids_.least_recent());
+  while (!ids_.empty() && (ids_.size() >= most_ || texts_.full())) {
+    erase(ids_.oldest());
   }
-  ids_.insert(id, Passed{now});
+  const TextPool::Handle handle = texts_.store(id.text, 0);
+  ids_.push(id.hash, {texts_.text(handle).data(), static_cast<std::uint32_t>(id.text.size()), handle, now});
   return true;
 }
 
-void ForwardedIds::forget(const KeyView& id) noexcept {
-  if (const Table::Slot slot = ids_.find(id); slot != Table::kNone) {
-    ids_.erase(slot);
+void ForwardedIds::forget(const HashedId& id) noexcept {
+  if (Entry* const entry = find(id)) {
+    erase(*entry);
   }
 }
 
 void ForwardedIds::age(Seconds now) noexcept {
-  while (ids_.size() > 0 && now - ids_.value(ids_.least_recent()).at > keep_) {
-    ids_.erase(ids_.least_recent());
+  while (!ids_.empty() && now - ids_.oldest().value.at > keep_) {
+    erase(ids_.oldest());
   }
 }
 
 void ForwardedIds::each(const std::function<void(std::string_view, Seconds)>& use) const {
-  for (const Table::Slot slot : ids_.by_insertion()) {
-    use(ids_.key(slot).text, ids_.value(slot).at);
-  }
+  ids_.each([&](const Passed& passed) { use(passed.id(), passed.at); });
+}
+
+void ForwardedIds::erase(Entry& entry) noexcept {
+  texts_.release(entry.value.handle);
+  ids_.erase(entry);
 }
 
 }  // namespace peercore::routing

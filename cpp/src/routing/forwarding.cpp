@@ -43,7 +43,7 @@ Forwarding::Forwarding(std::string own_id, const ForwardingConfig& config)
     : own_id_(std::move(own_id)),
       config_(config),
       routes_(config.route_max_age, config.v1_2),
-      table_key_(config.hash_key),
+      hash_(config.hash_key),
       passed_(config.remember, config.most_remembered) {}
 
 // ---- messages of the application
@@ -73,8 +73,8 @@ void Forwarding::restore(HopMessage message, Moment now) {
   if (confirm) {
     message.id = std::string(id.base);
   }
-  const std::uint64_t id_hash = key(message.id).hash;
-  if (message.status == HopStatus::delivered || held_.find({message.id, id_hash, 0}) != nullptr) {
+  const std::uint32_t id_hash = key(message.id).hash;
+  if (message.status == HopStatus::delivered || held_.find({message.id, id_hash}) != nullptr) {
     return;
   }
   message.status = HopStatus::pending;
@@ -83,9 +83,10 @@ void Forwarding::restore(HopMessage message, Moment now) {
   held.own = own;
   held.confirm = confirm;
   held.copied = config_.has_copies;
-  held.begun = static_cast<std::uint32_t>(id_hash);  // a random start: nodes on the way know earlier ids
+  // A random start: nodes on the way know earlier ids. They see it, so it is not the tables' hash.
+  held.begun = static_cast<std::uint32_t>(crypto::siphash24(config_.hash_key, held.message.id));
   if (!own) {
-    passed_.add({held.message.id, id_hash, 0}, now.steady);
+    passed_.add({held.message.id, id_hash}, now.steady);
   }
   place(held, now);
 }
@@ -124,7 +125,8 @@ void Forwarding::sign(std::string_view id, std::string signature) {
 Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment now) {
   const auto decide = [&] {
     const bool local = message.final_destination == own_id_;
-    const KeyView id = key(local ? split_id(message.id).base : std::string_view(message.id));
+    const HashedId id = key(local ? split_id(message.id).base : std::string_view(message.id));
+    held_.expect(id);
     if (passed_.contains(id)) {
       if (const Held* const first = held_.find(id); first != nullptr && first->lane == &uncopied_) {
         return Arrival::queue_full;  // its sender must not give it up before it is safe here
@@ -346,13 +348,12 @@ Held& Forwarding::begin(std::string sender, std::string destination, std::string
   message.expires_us = now.wall_us + us_of(static_cast<double>(ttl_s));
   message.max_hops = config_.max_hops;
   message.max_retries = config_.max_retries;
-  const std::uint64_t id_hash = key(message.id).hash;
+  const std::uint32_t id_hash = key(message.id).hash;
   return hold(std::move(message), id_hash, now.steady + Seconds{static_cast<double>(ttl_s)});
 }
 
-Held& Forwarding::hold(HopMessage&& message, std::uint64_t id_hash, Seconds deadline) {
-  Held& held = held_.add(id_hash);
-  held.message = std::move(message);
+Held& Forwarding::hold(HopMessage&& message, std::uint32_t id_hash, Seconds deadline) {
+  Held& held = held_.add(std::move(message), id_hash);
   held.deadline = deadline;
   held.sequence = ++sequence_;
   tick_due_ = std::min(tick_due_, deadline);

@@ -3,6 +3,7 @@
 #include <cmath>
 #include <utility>
 
+#include "peercore/base/short_text.hpp"
 #include "peercore/routing/forwarding.hpp"
 
 namespace peercore::routing {
@@ -11,7 +12,7 @@ namespace {
 constexpr Seconds kUpkeep{60.0};
 
 bool holds(const std::vector<std::string>& names, std::string_view name) noexcept {
-  return std::find(names.begin(), names.end(), name) != names.end();
+  return std::ranges::any_of(names, [name](const std::string& each) { return same_text(each, name); });
 }
 
 /// The node after this one on a confirmation's way back; empty when there is none.
@@ -28,9 +29,11 @@ std::string_view way_back(const HopMessage& message, std::string_view own_id) no
 
 }  // namespace
 
-std::string_view Forwarding::next_hop(const HopMessage& message, std::string_view sender, Moment now) const {
+[[gnu::flatten]] std::string_view Forwarding::next_hop(const HopMessage& message, std::string_view sender,
+                                                       Moment now) const {
   const auto visited = [&](const Route& route) {
-    return route.next_hop == sender || route.next_hop == own_id_ || holds(message.path, route.next_hop);
+    return same_text(route.next_hop, sender) || same_text(route.next_hop, own_id_) ||
+           holds(message.path, route.next_hop);
   };
   const Route* route = nullptr;
   Seconds soonest = kNever;
@@ -50,7 +53,7 @@ Seconds Forwarding::rests_until(std::string_view hop) const noexcept {
   return known != lanes_.end() ? known->second.rests_until() : Seconds{0.0};
 }
 
-HopLane& Forwarding::lane(std::string_view hop) {
+[[gnu::flatten]] HopLane& Forwarding::lane(std::string_view hop) {
   const auto known = lanes_.find(hop);
   return known != lanes_.end() ? known->second : lanes_.try_emplace(std::string(hop)).first->second;
 }

@@ -10,7 +10,7 @@
 namespace peercore::routing {
 namespace {
 
-KeyView key(std::string_view id) { return {id, std::hash<std::string_view>()(id), 0}; }
+HashedId key(std::string_view id) { return {id, static_cast<std::uint32_t>(std::hash<std::string_view>()(id))}; }
 
 TEST(ForwardedIds, KnowsAnIdOnce) {
   ForwardedIds ids(Seconds{60}, 10);

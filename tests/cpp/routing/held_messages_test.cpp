@@ -9,10 +9,10 @@ namespace peercore::routing {
 namespace {
 
 // Every third id has the same hash as two others.
-KeyView colliding(const std::string& id) { return {id, std::stoul(id) / 3, 0}; }
+HashedId colliding(const std::string& id) { return {id, static_cast<std::uint32_t>(std::stoul(id) / 3)}; }
 
 Held& add(HeldMessages& messages, const std::string& id) {
-  Held& held = messages.add(colliding(id).hash);
+  Held& held = messages.add({}, colliding(id).hash);
   held.message.id = id;
   return held;
 }

@@ -28,13 +28,23 @@ struct Name {
   void prefetch() const noexcept {}
   bool operator==(const Name&) const = default;
 };
-using Sent = SentMessages<Name>;
+
+struct Sent : SentMessages<Name> {
+  using SentMessages::SentMessages;
+
+  [[nodiscard]] bool start(const Name& id, Seconds now) { return begin(id, id.hash(), now); }
+  void finish(const Name& id, bool arrived) {
+    if (!arrived || !end_newest(id)) {
+      end(id, id.hash(), arrived);
+    }
+  }
+};
 
 // Whether it was no duplicate.
 bool send(Sent& sent, const std::string& id, Seconds now = kStart, bool arrived = true) {
-  const bool begun = sent.begin({id}, now);
+  const bool begun = sent.start({id}, now);
   if (begun) {
-    sent.end({id}, arrived);
+    sent.finish({id}, arrived);
   }
   return begun;
 }
@@ -43,10 +53,10 @@ bool blocks(Sent& sent, const std::string& id, Seconds now = kStart) { return !s
 
 TEST(SentMessages, AMessageOnItsWayAndOneThatArrivedBlock) {
   Sent sent{Limits{}};
-  EXPECT_TRUE(sent.begin({"a"}, kStart));
-  EXPECT_FALSE(sent.begin({"a"}, kStart));
+  EXPECT_TRUE(sent.start({"a"}, kStart));
+  EXPECT_FALSE(sent.start({"a"}, kStart));
   EXPECT_FALSE(blocks(sent, "b"));
-  sent.end({"a"}, true);
+  sent.finish({"a"}, true);
   EXPECT_TRUE(blocks(sent, "a"));
   EXPECT_EQ(sent.size(), 1U);
 }
@@ -97,15 +107,15 @@ TEST(SentMessages, WhatIsOnItsWayIsNeverForgotten) {
   limits.max_ids = 2;
   Sent sent{limits};
   for (std::size_t i = 0; i < 5; ++i) {
-    EXPECT_TRUE(sent.begin({numbered("on-its-way-", i)}, kStart));
+    EXPECT_TRUE(sent.start({numbered("on-its-way-", i)}, kStart));
   }
   const Seconds late = kStart + Seconds{10'000.0};
   for (std::size_t i = 0; i < 100; ++i) {
     send(sent, numbered("other-", i), late);
   }
   for (std::size_t i = 0; i < 5; ++i) {
-    EXPECT_FALSE(sent.begin({numbered("on-its-way-", i)}, late));
-    sent.end({numbered("on-its-way-", i)}, true);
+    EXPECT_FALSE(sent.start({numbered("on-its-way-", i)}, late));
+    sent.finish({numbered("on-its-way-", i)}, true);
   }
   for (std::size_t i = 0; i < 10; ++i) {
     send(sent, numbered("more-", i), late);

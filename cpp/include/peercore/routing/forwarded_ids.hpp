@@ -1,25 +1,29 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <functional>
 #include <string_view>
 
 #include "peercore/base/clock.hpp"
-#include "peercore/base/key_table.hpp"
+#include "peercore/base/fifo_table.hpp"
+#include "peercore/base/short_text.hpp"
+#include "peercore/base/text_pool.hpp"
+#include "peercore/routing/multi_hop_message.hpp"
 
 namespace peercore::routing {
 
 /// Remembers which messages have passed a node, so that none passes twice. Bounded by age and by number: the oldest
-/// goes first. Ids come from the network, so their hashes have to be keyed ones. Not thread-safe.
+/// goes first. Not thread-safe.
 class ForwardedIds {
  public:
   ForwardedIds(Seconds keep, std::size_t most) : keep_(keep), most_(most) {}
 
-  [[nodiscard]] bool contains(const KeyView& id) const noexcept { return ids_.find(id) != Table::kNone; }
+  [[nodiscard]] bool contains(const HashedId& id) const noexcept { return find(id) != nullptr; }
   /// False if it is there already; its age stays.
-  bool add(const KeyView& id, Seconds now);
+  bool add(const HashedId& id, Seconds now);
   /// So that a message may come again: it could not be kept, or its handler failed.
-  void forget(const KeyView& id) noexcept;
+  void forget(const HashedId& id) noexcept;
   /// Forgets what is too old.
   void age(Seconds now) noexcept;
   [[nodiscard]] std::size_t size() const noexcept { return ids_.size(); }
@@ -29,13 +33,24 @@ class ForwardedIds {
 
  private:
   struct Passed {
-    Seconds at{0.0};
+    const char* text;  // where `texts_` has it
+    std::uint32_t size;
+    TextPool::Handle handle;
+    Seconds at;
+
+    [[nodiscard]] std::string_view id() const noexcept { return {text, size}; }
   };
-  using Table = KeyTable<Passed>;
+  using Entry = FifoTable<Passed>::Entry;
+
+  [[nodiscard]] Entry* find(const HashedId& id) const noexcept {
+    return ids_.find(id.hash, [text = id.text](const Entry& entry) { return same_text(entry.value.id(), text); });
+  }
+  void erase(Entry& entry) noexcept;
 
   Seconds keep_;
   std::size_t most_;
-  Table ids_;  // never touched after the insertion: the least recent one is the oldest
+  TextPool texts_;
+  FifoTable<Passed> ids_;
 };
 
 }  // namespace peercore::routing

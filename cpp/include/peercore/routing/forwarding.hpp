@@ -12,7 +12,7 @@
 #include <utility>
 #include <vector>
 
-#include "peercore/crypto/siphash.hpp"
+#include "peercore/crypto/id_hash.hpp"
 #include "peercore/routing/forwarded_ids.hpp"
 #include "peercore/routing/held_messages.hpp"
 #include "peercore/routing/hop_lane.hpp"
@@ -208,15 +208,14 @@ class Forwarding {
   [[nodiscard]] bool full(std::int64_t beyond = 0) const noexcept {
     return static_cast<std::int64_t>(held_.size()) - beyond >= config_.max_queue_size;
   }
-  /// An id as the tables of messages take it.
-  [[nodiscard]] KeyView key(std::string_view id) const noexcept { return {id, crypto::siphash13(table_key_, id), 0}; }
+  [[nodiscard]] HashedId key(std::string_view id) const noexcept { return {id, hash_(id)}; }
   [[nodiscard]] Held* held(std::string_view id) const noexcept { return held_.find(key(id)); }
   /// What stands as `message_id` on the wire.
   [[nodiscard]] static std::string wire_id(const Held& held);
   /// Messages in order of arrival. `destinations`: only what is for these.
   [[nodiscard]] std::vector<Held*> in_order(const std::set<std::string_view>* destinations = nullptr) const;
   Held& begin(std::string sender, std::string destination, std::string payload, std::int64_t ttl_s, Moment now);
-  Held& hold(HopMessage&& message, std::uint64_t id_hash, Seconds deadline);
+  Held& hold(HopMessage&& message, std::uint32_t id_hash, Seconds deadline);
   void drop(Held& held);
   void give_up_copy(Held& held, HopStatus how);
   void finish(Held& held, HopStatus status, std::string_view reason, Moment now);
@@ -245,7 +244,7 @@ class Forwarding {
   std::string own_id_;
   ForwardingConfig config_;
   RouteCache routes_;
-  crypto::HashKey table_key_;
+  crypto::IdHash hash_;
   ForwardedIds passed_;
   HeldMessages held_;
   std::map<std::string, HopLane, std::less<>> lanes_;

@@ -3,7 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
-#include <memory>
+#include <utility>
 
 #include "peercore/routing/multi_hop_message.hpp"
 
@@ -15,6 +15,9 @@ inline constexpr Seconds kNever{std::numeric_limits<double>::infinity()};
 
 /// A message that a node holds, and where it waits.
 struct Held {
+  Held() = default;
+  Held(HopMessage&& taken, std::uint32_t hash) noexcept : message(std::move(taken)), id_hash(hash) {}
+
   HopMessage message;
   Seconds deadline{0.0};       ///< when it expires
   Seconds due{0.0};            ///< when it may be sent, is sent anew or dropped, by the lane that it is in
@@ -26,8 +29,8 @@ struct Held {
   HopLane* lane = nullptr;
   Held* previous = nullptr;
   Held* next = nullptr;
-  std::uint64_t id_hash = 0;
-  std::unique_ptr<Held> same_place;  ///< in the table of held messages: the next one there
+  std::uint32_t id_hash = 0;
+  std::uint32_t place = 0;  ///< in the index of held messages
 };
 
 /// The messages for one next hop, in order of arrival, and how that hop is doing. Links only: somebody else owns the

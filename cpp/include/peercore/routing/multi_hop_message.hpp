@@ -17,6 +17,12 @@ struct Moment {
   std::int64_t wall_us = 0;
 };
 
+/// An id as the tables of messages take it. Others choose ids, so the hash has to be a keyed one.
+struct HashedId {
+  std::string_view text;
+  std::uint32_t hash = 0;
+};
+
 /// v1.2's MessageStatus.
 enum class HopStatus : std::uint8_t { pending, forwarding, delivered, failed, expired };
 
