@@ -72,7 +72,13 @@ PySendResult send_to(PyObject* inner, PyObject* value, PyObject** result) {
   if (PyCoro_CheckExact(inner)) [[likely]] {
     return PyCoro_Type.tp_as_async->am_send(inner, value, result);
   }
-  return PyIter_Send(inner, value, result);
+  // Native coroutines may await each other with no Python frame in between, whose depth the interpreter would count.
+  if (Py_EnterRecursiveCall(" while awaiting") != 0) {
+    return PYGEN_ERROR;
+  }
+  const PySendResult outcome = PyIter_Send(inner, value, result);
+  Py_LeaveRecursiveCall();
+  return outcome;
 }
 
 // What was awaited has ended, with `*result` or the error that is set. The operation goes on, perhaps with something

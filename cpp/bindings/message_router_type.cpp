@@ -4,6 +4,8 @@
 #include <structmember.h>
 
 #include <cstddef>
+#include <utility>
+#include <vector>
 
 #include "errors.hpp"
 #include "peercore/crypto/random.hpp"
@@ -123,14 +125,17 @@ PyObject* end(PyObject* object, PyObject* args) {
 PyObject* sent_ages(PyObject* object, PyObject* /*unused*/) {
   const RouterState& state = *as_router(object)->state;
   const Seconds now = SystemClock().monotonic();
+  // A copy first: hashing an id may run code that sends messages.
+  std::vector<std::pair<Ref, Seconds>> known;
+  state.sent.each(
+      [&](const MessageId& id, Seconds begun) { known.emplace_back(Ref::steal(id_object(state, id)), begun); });
   Ref ages = Ref::steal(PyDict_New());
-  state.sent.each([&](const MessageId& id, Seconds begun) {
+  for (const auto& [id, begun] : known) {
     const Ref age = Ref::steal(PyFloat_FromDouble((now - begun).count()));
-    const Ref key = Ref::steal(id_object(state, id));
-    if (!ages || !age || !key || PyDict_SetItem(ages.get(), key.get(), age.get()) < 0) {
-      ages = Ref();
+    if (!ages || !age || !id || PyDict_SetItem(ages.get(), id.get(), age.get()) < 0) {
+      return nullptr;
     }
-  });
+  }
   return ages.release();
 }
 

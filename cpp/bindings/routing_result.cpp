@@ -141,12 +141,13 @@ PyMemberDef members[] = {
     {kNames[field_message_id], T_OBJECT_EX, kMessageIdOffset, 0, "str: the message's id."},
     {nullptr, 0, 0, 0, nullptr}};
 
-PyGetSetDef getters[] = {{kNames[2], get_field, set_field, "list of str: who got it.", &numbers_[2]},
-                         {kNames[3], get_field, set_field, "list of str: who should have.", &numbers_[3]},
-                         {kNames[4], get_field, set_field, "datetime, UTC: when that was known.", &numbers_[4]},
-                         {kNames[5], get_field, set_field, "list of str: why not.", &numbers_[5]},
-                         {"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+PyGetSetDef getters[] = {
+    {kNames[2], get_field, set_field, "list of str: who got it.", &numbers_[2]},
+    {kNames[3], get_field, set_field, "list of str: who should have.", &numbers_[3]},
+    {kNames[4], get_field, set_field, "datetime, UTC: when it was sent, or its answer came.", &numbers_[4]},
+    {kNames[5], get_field, set_field, "list of str: why not.", &numbers_[5]},
+    {"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
+    {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
 PyType_Slot slots[] = {{Py_tp_dealloc, slot(dealloc)}, {Py_tp_traverse, slot(traverse)}, {Py_tp_clear, slot(clear)},
                        {Py_tp_members, members},       {Py_tp_getset, getters},          {0, nullptr}};

@@ -99,3 +99,16 @@ async def test_a_handler_that_fails_is_a_failed_result() -> None:
 def test_a_handler_has_to_be_callable() -> None:
     with pytest.raises(TypeError, match="callable"):
         MessageRouter().register_agent("a", "handler")  # type: ignore[arg-type]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # the innermost one
+@pytest.mark.parametrize("through_python", [True, False])
+async def test_agents_that_ask_each_other_without_end_reach_the_recursion_limit(through_python: bool) -> None:
+    router = router_for(Peers())
+
+    async def pass_on(message: Any) -> Any:
+        return await router.request("echo", message)
+
+    router.register_agent("echo", pass_on if through_python else lambda message: router.request("echo", message))
+    with pytest.raises(RecursionError):
+        await router.request("echo", {})

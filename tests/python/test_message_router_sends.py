@@ -349,3 +349,21 @@ async def test_the_time_of_a_result_is_that_of_the_answer_that_was_waited_for() 
     before = datetime.now(timezone.utc)
     result = await router_for(Peers("b", act=lambda _: asyncio.sleep(0.02))).route_message({}, target="b")
     assert result.timestamp - before > timedelta(seconds=0.015)
+
+
+async def test_an_id_whose_hash_sends_messages_while_ids_are_listed() -> None:
+    router = router_for(Peers("b"), dedup_max_ids=100)
+    to_send: list[Any] = []
+
+    class Id:
+        def __hash__(self) -> int:
+            while to_send:
+                with pytest.raises(StopIteration):
+                    router.route_message(to_send.pop(), target="b").send(None)
+            return 1
+
+    ids = [Id(), *map(str, range(90))]
+    for each in ids:
+        await router.route_message({"msg_id": each}, target="b")
+    to_send += [{}] * 2000
+    assert list(router._sent_messages) == ids
