@@ -300,18 +300,14 @@ bool KeptRoom::taken_ = false;
 
 }  // namespace
 
-bool append_cbor(std::string& out, PyObject* value, std::string_view name) {
-  const std::size_t start = out.size();
-  bool written = false;
+std::size_t write_cbor(std::string& room, PyObject* value, std::string_view name) {
   try {
-    CborOutput output(out, start);
-    written = write(output, value, name);
-    out.resize(written ? output.size() : start);
+    CborOutput output(room, 0);
+    return write(output, value, name) ? output.size() : 0;
   } catch (const std::bad_alloc&) {
-    out.resize(start);
     PyErr_NoMemory();
+    return 0;
   }
-  return written;
 }
 
 PyObject* cbor_bytes(PyObject* value, std::string_view name) {

@@ -1,7 +1,5 @@
 #include "loop_io.hpp"
 
-#include <sched.h>
-
 #include <algorithm>
 #include <utility>
 
@@ -13,6 +11,8 @@
 
 namespace peercore::bindings {
 namespace {
+
+constexpr std::size_t kMostEvents = 64;
 
 // Python functions that are fetched when they are first needed, and kept for good.
 PyObject* get_running_loop_ = nullptr;
@@ -136,19 +136,28 @@ void LoopIo::wake(Wakeup wakeup) noexcept {
 }
 
 bool LoopIo::drain() {
-  constexpr Seconds kLongest{1e-3};  // the loop's other work waits meanwhile
-  std::size_t done = 0;
   const net::LoopDriver::Awake awake(*driver_);
-  bool fine = take_turn(done);
-  if (linger_ > Seconds{0}) {
-    const Seconds begun = now();
-    for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kLongest);) {
-      ::sched_yield();
-      fine = take_turn(done);
-      last = done > 0 ? now() : last;
-    }
+  std::size_t done = 0;
+  return take_turn(done, most_events()) && (linger_ > Seconds{0} ? linger() : stay());
+}
+
+// Each may wake a Task, and the loop's timers wait for all of them.
+std::size_t LoopIo::most_events() const noexcept {
+  constexpr std::size_t kMostBeforeOthers = 16;
+  return idle_wait_.works() && idle_wait_.has_callbacks(loop_) ? kMostBeforeOthers : kMostEvents;
+}
+
+// Keeps the core awake for the next message.
+bool LoopIo::linger() {
+  constexpr Seconds kLongest{1e-3};  // the loop's other work waits meanwhile
+  const Seconds begun = now();
+  bool fine = true;
+  std::size_t done = 0;
+  for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kLongest);) {
+    fine = take_turn(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : most_events());
+    last = done > 0 ? now() : last;
   }
-  return fine && stay();
+  return fine;
 }
 
 // Where one message follows another, as questions and answers do, the loop would have nothing to do but to call this
@@ -171,21 +180,17 @@ bool LoopIo::stay() {
     if (due <= worked_at_ || (driver_->rest() && !idle_wait_.wait())) {
       break;
     }
-    fine = take_turn(done);
+    fine = take_turn(done, kMostEvents);
     worked_at_ = done > 0 ? now() : worked_at_;
   }
   driver_->cancel(alarm);
   return fine;
 }
 
-bool LoopIo::take_turn(std::size_t& done) {
-  // Each may wake a Task, and the loop's timers wait for all of them.
-  constexpr std::size_t kMostEvents = 64;
-  constexpr std::size_t kMostBeforeOthers = 16;
-  const bool others_wait = idle_wait_.works() && idle_wait_.has_callbacks(loop_);
+bool LoopIo::take_turn(std::size_t& done, std::size_t most) {
   begin_turn(wakeups_.get());
   turning_ = true;  // the residents are told below: no batch has to be scheduled for them
-  done = driver_->turn(others_wait ? kMostBeforeOthers : kMostEvents);
+  done = driver_->turn(most);
   turning_ = false;
   const bool fine = end_turn(wakeups_.get(), loop_, idle_wait_);
   if (fine && !residents_.empty()) {
@@ -217,8 +222,7 @@ void LoopIo::spin(const std::function<bool()>& pending, Seconds most) {
   const Seconds end = now() + most;
   driver_->turn();
   while (pending() && now() < end) {
-    ::sched_yield();
-    driver_->turn();
+    driver_->turn(driver_->look_out() ? net::LoopDriver::kMemoryOnly : net::Poller::kMostEvents);
   }
   http_->corked = corked;
   if (std::any_of(residents_.begin(), residents_.end(), [](const auto* each) { return each->has_news(); })) {

@@ -103,7 +103,9 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   void begin_batch() noexcept override;
   void end_batch() noexcept override;
   /// One turn of the I/O, and all that waits for it. `done`: how much there was.
-  [[nodiscard]] bool take_turn(std::size_t& done);
+  [[nodiscard]] bool take_turn(std::size_t& done, std::size_t most);
+  [[nodiscard]] std::size_t most_events() const noexcept;
+  [[nodiscard]] bool linger();
   /// Waits for the next message in the loop's place, if that is likely to come soon.
   [[nodiscard]] bool stay();
   [[nodiscard]] bool tell_residents();

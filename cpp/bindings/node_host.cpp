@@ -1,5 +1,6 @@
 #include "node_host.hpp"
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <optional>
@@ -7,13 +8,14 @@
 #include <vector>
 
 #include "cbor_reader.hpp"
-#include "cbor_writer.hpp"
+#include "encoded_payload.hpp"
 #include "errors.hpp"
 #include "loop_future.hpp"
 #include "node_message.hpp"
+#include "peercore/base/prefetch.hpp"
+#include "peercore/base/short_text.hpp"
 #include "peercore/crypto/ed25519.hpp"
 #include "peercore/crypto/random.hpp"
-#include "peercore/link/payload_codec.hpp"
 #include "peercore/net/resolver.hpp"
 #include "peercore/wire/cbor/head.hpp"
 
@@ -24,8 +26,9 @@ using link::MessageKind;
 
 // Bytes of messages that are sent together after which those before are written.
 constexpr std::size_t kWrittenAhead = std::size_t{64} << 10U;
-// Larger bytes objects are sent from where they are. Those that may be compressed are not among them.
-constexpr Py_ssize_t kCopiedBytes = link::PayloadCodec::kMostUnpacked;
+// The payloads of a long list are in no cache: so much of one is loaded so many places ahead.
+constexpr std::size_t kPrefetchedBytes = 256;
+constexpr Py_ssize_t kAhead = 6;
 // Room for encoding that is not given back.
 constexpr std::size_t kKeptBytes = std::size_t{1} << 20U;
 
@@ -118,22 +121,8 @@ void NodeHost::close(const char* reason) {
 
 // ---- what Python asks for
 
-bool NodeHost::Encoded::write(PyObject* payload) {
-  bytes_.clear();
-  tail_ = {};
-  if (PyBytes_CheckExact(payload) == 0 || PyBytes_GET_SIZE(payload) <= kCopiedBytes) [[likely]] {
-    return append_cbor(bytes_, payload, "payload");
-  }
-  const auto size = static_cast<std::size_t>(PyBytes_GET_SIZE(payload));
-  bytes_.resize(wire::cbor::kLongestHead);
-  char* const end = wire::cbor::put_head(bytes_.data(), wire::cbor::Major::bytes, size);
-  bytes_.resize(static_cast<std::size_t>(end - bytes_.data()));
-  tail_ = {{PyBytes_AS_STRING(payload), size}, std::shared_ptr<PyObject>(Py_NewRef(payload), &Py_DecRef)};
-  return true;
-}
-
 PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent) {
-  Encoded encoded(*this);
+  EncodedPayload encoded(room_);
   Ref future = encoded.write(payload) ? Ref::steal(driver_->new_future(true)) : Ref();
   if (!future) {
     return nullptr;
@@ -150,10 +139,11 @@ PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payl
 bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, Ends& ends) {
   bool fine = true;
   std::size_t unwritten = 0;
-  Encoded encoded(*this);
+  EncodedPayload encoded(room_);
   const link::SessionId session = peer.session->id();  // it is another one when the peer was given up meanwhile
   while (fine && peer.session->id() == session &&
          next < PyList_GET_SIZE(payloads)) {  // encoding may run code that changes the list
+    prefetch(PyList_GET_ITEM(payloads, std::min(next + kAhead, PyList_GET_SIZE(payloads) - 1)), kPrefetchedBytes);
     const Ref payload = Ref::share(PyList_GET_ITEM(payloads, next));
     fine = encoded.write(payload.get());
     if (!fine) {
@@ -223,7 +213,7 @@ PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject*
 
 PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds within, Seconds spin,
                             bool urgent, std::uint64_t& number) {
-  Encoded encoded(*this);
+  EncodedPayload encoded(room_);
   Ref future = encoded.write(payload) ? Ref::steal(driver_->new_future(true)) : Ref();
   if (!future) {
     return nullptr;
@@ -298,7 +288,7 @@ void NodeHost::tell_quiet() {
 }
 
 bool NodeHost::answer(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, bool urgent) {
-  Encoded encoded(*this);
+  EncodedPayload encoded(room_);
   if (!encoded.write(payload)) {
     return false;
   }
@@ -391,22 +381,22 @@ void NodeHost::on_message(node::Peer& peer, const link::Message& message) {
   const std::uint64_t request = message.kind == MessageKind::request ? message.request_id : 0;
   keep(Ref::steal(new_message(Ref::share(notes.id.get()), Ref::share(type.get()), std::move(payload), request,
                               message.urgent)),
-       type);
+       request == 0 ? type.get() : Py_None);
 }
 
 Ref NodeHost::type_of(Notes& notes, std::string_view type) {
-  if (!notes.type || notes.type_text != type) {
+  if (!notes.type || !same_text(notes.type_text, type)) {
     notes.type = text_of(type);
     notes.type_text = type;
   }
   return notes.type ? Ref::share(notes.type.get()) : Ref();
 }
 
-void NodeHost::keep(Ref message, const Ref& type) {
+void NodeHost::keep(Ref message, PyObject* type) {
   if (!arrived_) {
     arrived_ = Ref::steal(PyList_New(0));
-    arrived_type_ = Ref::share(type.get());
-  } else if (arrived_type_.get() != type.get()) {
+    arrived_type_ = Ref::share(type);
+  } else if (arrived_type_.get() != type) {
     arrived_type_ = Ref::share(Py_None);
   }
   if (!message || !arrived_ || PyList_Append(arrived_.get(), message.get()) < 0) {

@@ -19,8 +19,8 @@ namespace peercore::bindings {
 /// A node on one asyncio or uvloop loop, and what Python waits for of it. peercore.node.node.Node is what users see.
 ///
 /// What comes in one turn of the loop is given to `deliver` as one list of Message, with their type if they all have
-/// the same, else None. What is sent in one turn goes out at its end. Thread safety: the GIL, on the loop's thread.
-/// Ownership: holds its driver; the futures that it made until they are done.
+/// the same and none asks for an answer, else None. What is sent in one turn goes out at its end. Thread safety: the
+/// GIL, on the loop's thread. Ownership: holds its driver; the futures that it made until they are done.
 class NodeHost final : private node::Node::Observer, private LoopResident {
  public:
   /// With a Python error set when it is null. `linger` as in `LoopResident`.
@@ -93,33 +93,12 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   using Ends = std::array<std::optional<link::Place>, link::kLanes>;
 
   [[nodiscard]] node::Linked outcome_for(const Ref& future);
-  /// A payload's CBOR. Encoding may run anybody's code, and that may send something too: each has room of its own.
-  class Encoded {
-   public:
-    explicit Encoded(NodeHost& host) noexcept : host_(host), bytes_(std::move(host.room_)) {}
-    Encoded(const Encoded&) = delete;
-    Encoded& operator=(const Encoded&) = delete;
-    ~Encoded() { host_.room_ = std::move(bytes_); }
-
-    /// False with a Python error set.
-    [[nodiscard]] bool write(PyObject* payload);
-    [[nodiscard]] std::size_t size() const noexcept { return bytes_.size() + tail_.bytes.size(); }
-    [[nodiscard]] link::Message message(link::MessageKind kind, std::uint64_t request, std::string_view type,
-                                        bool urgent = false) const noexcept {
-      return {kind, request, type, bytes_, urgent, false, tail_.owner != nullptr ? &tail_ : nullptr};
-    }
-
-   private:
-    NodeHost& host_;
-    std::string bytes_;
-    link::Tail tail_;  ///< of a large bytes object, which is not copied
-  };
   [[nodiscard]] bool send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
                                Ends& ends);
   void write_ahead(node::Peer& peer);
   [[nodiscard]] Notes& notes_of(node::Peer& peer);
   [[nodiscard]] static Ref type_of(Notes& notes, std::string_view type);
-  void keep(Ref message, const Ref& type);
+  void keep(Ref message, PyObject* type);
   void tell_quiet();
   [[nodiscard]] bool tell_circuit_news();
   /// Calls Python code after a turn. False with a Python error set, one that is to end the loop's run.
@@ -130,11 +109,11 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   const Seconds linger_;
   std::unique_ptr<node::Node> node_;
   Ref arrived_;       ///< list of Message that are to be delivered
-  Ref arrived_type_;  ///< of all of them; None when they differ
+  Ref arrived_type_;  ///< of all of them; None when they differ, or one is a request
   Ref quiet_;         ///< future of `leave`
   std::unique_ptr<CircuitCarrier> circuits_;
   Ref circuit_taker_;
-  std::string room_;              ///< for `Encoded`
+  std::string room_;              ///< for `EncodedPayload`
   std::uint64_t unreadable_ = 0;  ///< messages whose payload or type does not decode
 };
 

@@ -93,7 +93,9 @@ PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, 
     made->id = ++last_id;
     made->request = request;
     made->urgent = urgent;
-    PyObject_GC_Track(made);
+    if (PyType_IS_GC(Py_TYPE(made->payload))) {  // no cycle leads through a text, bytes or a number
+      PyObject_GC_Track(made);
+    }
   }
   return reinterpret_cast<PyObject*>(made);
 }

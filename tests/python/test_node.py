@@ -105,6 +105,13 @@ async def test_messages_posted_in_passing():
             left.post(right.peer_id, "number", object())
 
 
+async def test_the_memory_of_a_burst_is_given_back():
+    async with pair() as (left, right):
+        right.on("note", len, together=True)
+        assert await left.send_many(right.peer_id, "note", [bytes(400)] * 50_000)
+        await until(lambda: left.get_stats()["memory_bytes"] < 6_000_000)
+
+
 async def test_a_handler_that_takes_messages_together(caplog):
     async with pair() as (left, right):
         lists = []

@@ -1,5 +1,6 @@
 #include "peercore/crypto/aes_gcm.hpp"
 
+#include <openssl/err.h>
 #include <openssl/evp.h>
 
 #include <array>
@@ -67,9 +68,9 @@ Result<void> AesGcm::set_key(const Secret& key, Use use) {
   return {};
 }
 
+// Here and in `open` only a failure looks at the queue of errors: ErrorsKept would be paid for by every record.
 Result<void> AesGcm::seal(std::uint64_t nonce, std::string_view associated, std::span<const std::string_view> plaintext,
                           char* out) {
-  const ErrorsKept errors;
   bool sealed = begin(context_.get(), nonce, associated);
   for (const std::string_view piece : plaintext) {
     sealed = sealed && take_in(context_.get(), piece, out);
@@ -78,6 +79,7 @@ Result<void> AesGcm::seal(std::uint64_t nonce, std::string_view associated, std:
   int size = 0;
   if (!sealed || EVP_CipherFinal_ex(context_.get(), bytes_at(out), &size) != 1 ||
       EVP_CIPHER_CTX_ctrl(context_.get(), EVP_CTRL_AEAD_GET_TAG, kTagBytes, out) != 1) {
+    ERR_clear_error();
     return Error{Errc::crypto_failed, "OpenSSL does not encrypt"};
   }
   return {};
@@ -87,7 +89,6 @@ bool AesGcm::open(std::uint64_t nonce, std::string_view associated, std::string_
   if (sealed.size() < kTagBytes) {
     return false;
   }
-  const ErrorsKept errors;
   const std::string_view text = sealed.substr(0, sealed.size() - kTagBytes);
   std::array<char, kTagBytes> tag{};
   sealed.copy(tag.data(), kTagBytes, text.size());
@@ -97,6 +98,7 @@ bool AesGcm::open(std::uint64_t nonce, std::string_view associated, std::string_
                      EVP_CIPHER_CTX_ctrl(context_.get(), EVP_CTRL_AEAD_SET_TAG, kTagBytes, tag.data()) == 1 &&
                      EVP_CipherFinal_ex(context_.get(), &nothing, &size) == 1;
   if (!valid) {
+    ERR_clear_error();
     wipe(out, text.size());
   }
   return valid;

@@ -4,7 +4,11 @@
 #include <cstring>
 #include <utility>
 
+#include "peercore/crypto/secret.hpp"
+
 namespace peercore::link {
+
+Block::~Block() { crypto::wipe(room, kBytes); }
 
 BlockPool::~BlockPool() {
   while (free_ != nullptr) {
@@ -23,12 +27,12 @@ Block* BlockPool::take() {
   free_ = block->next;
   --kept_;
   block->next = nullptr;
-  block->filled = 0;
+  block->filled = block->marked = 0;
   return block;
 }
 
 void BlockPool::give(Block* block) noexcept {
-  if (kept_ == kMostKept) {
+  if (kept_ == kMostKept && !hoards_) {
     --blocks_;
     delete block;
     return;
@@ -36,6 +40,13 @@ void BlockPool::give(Block* block) noexcept {
   block->next = free_;
   free_ = block;
   ++kept_;
+}
+
+void BlockPool::trim() noexcept {
+  hoards_ = false;
+  for (; kept_ > kMostKept; --blocks_, --kept_) {
+    delete static_cast<Block*>(std::exchange(free_, free_->next));
+  }
 }
 
 void ByteQueue::add(Piece* piece) noexcept {

@@ -1,6 +1,6 @@
 #include "peercore/link/message_format.hpp"
 
-#include <cstring>
+#include "peercore/base/short_text.hpp"
 
 namespace peercore::link {
 namespace {
@@ -23,10 +23,7 @@ char* MessageHead::write(char* out) const noexcept {
     out = put_varint(out, message_.request_id);
   }
   *out++ = static_cast<char>(message_.type.size());
-  if (!message_.type.empty()) {
-    std::memcpy(out, message_.type.data(), message_.type.size());
-    out += message_.type.size();
-  }
+  out = copy_text(out, message_.type);
   return unpacked_bytes_ ? put_varint(out, *unpacked_bytes_) : out;
 }
 

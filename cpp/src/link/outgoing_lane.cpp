@@ -5,11 +5,21 @@
 #include <cstring>
 #include <utility>
 
+#include "peercore/base/large_memory.hpp"
+
 namespace peercore::link {
 namespace {
 
 // Half of a record. What is more is encrypted where it lies, and no record has two of that size.
 constexpr std::size_t kMostCopied = std::size_t{8} << 10U;
+constexpr std::size_t kLargePayload = std::size_t{1} << 20U;
+
+// In one piece and in large pages: the pool's blocks would be touched for the first time, at four times the price.
+Tail copy(std::string_view payload) {
+  Memory memory = allocate_memory(payload.size());
+  std::memcpy(memory.get(), payload.data(), payload.size());
+  return {{memory.get(), payload.size()}, std::shared_ptr<char[]>(std::move(memory))};
+}
 
 }  // namespace
 
@@ -23,13 +33,19 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
       std::memcpy(at, payload.data(), payload.size());
     }
   } else {
+    const Tail copied = payload.size() >= kLargePayload ? copy(payload) : Tail{};  // first: memory may run out
     std::array<char, kMaxHeadBytes> bytes;
     queue_.append({bytes.data(), static_cast<std::size_t>(head.write(bytes.data()) - bytes.data())});
-    queue_.append(payload);
+    if (copied.owner != nullptr) {
+      queue_.append(copied.bytes, copied.owner);
+    } else {
+      queue_.append(payload);
+    }
     if (tail != nullptr) {
       queue_.append(tail->bytes, tail->owner);
     }
   }
+  queue_.mark();
   end_ += size;
   if (awaited) {
     awaited_end_ = end_;
@@ -64,10 +80,13 @@ Violation OutgoingLane::resume(std::uint64_t taken_by_peer, std::uint64_t at, st
 // Were a part of a message dropped, the peer's next process could never make sense of the rest.
 Violation OutgoingLane::drop_messages(std::uint64_t bytes) noexcept {
   while (bytes > 0) {
-    std::array<char, kMaxSizeBytes> start;
-    Reader reader({start.data(), queue_.peek(start.data(), start.size())});
-    const std::uint64_t body = reader.varint();
-    const std::uint64_t size = varint_bytes(body) + body;
+    std::uint64_t size = queue_.before_mark();  // whole messages, without a look at any
+    if (size == 0 || size > bytes) {
+      std::array<char, kMaxSizeBytes> start;
+      Reader reader({start.data(), queue_.peek(start.data(), start.size())});
+      const std::uint64_t body = reader.varint();
+      size = varint_bytes(body) + body;
+    }
     if (size > bytes) {
       return Violation::acknowledged_part;
     }

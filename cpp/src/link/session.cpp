@@ -3,7 +3,6 @@
 #include <cstring>
 #include <utility>
 
-#include "peercore/base/large_memory.hpp"
 #include "peercore/crypto/random.hpp"
 
 namespace peercore::link {
@@ -14,15 +13,6 @@ Lane lane_for(std::size_t message_bytes, bool urgent) noexcept {
     return urgent ? Lane::urgent : Lane::small;
   }
   return message_bytes <= kLargeMessage ? Lane::large : Lane::huge;
-}
-
-constexpr std::size_t kLargePayload = std::size_t{1} << 20U;
-
-// In one piece and in large pages: the pool's blocks would be touched for the first time, at four times the price.
-Tail copy(std::string_view payload) {
-  Memory memory = allocate_memory(payload.size());
-  std::memcpy(memory.get(), payload.data(), payload.size());
-  return {{memory.get(), payload.size()}, std::shared_ptr<char[]>(std::move(memory))};
 }
 
 }  // namespace
@@ -56,29 +46,24 @@ Result<Place> Session::send(const Message& message, const SendOptions& options) 
   if (!can_take(payload_bytes, urgent)) {
     return Errc::link_queue_full;
   }
-  Message sent = message;
-  std::optional<std::size_t> unpacked_bytes;
   const std::size_t compress_from = commons_.settings().compress_from;
   if (compress_from != 0 && payload_bytes >= compress_from && !message.encrypted && message.tail == nullptr) {
     if (const auto packed = commons_.codec_.pack(message.payload)) {
-      unpacked_bytes = payload_bytes;
-      sent.payload = *packed;
+      Message smaller = message;
+      smaller.payload = *packed;
+      return enqueue(MessageHead(smaller, payload_bytes), urgent, options);
     }
   }
-  const MessageHead head(sent, unpacked_bytes);
+  return enqueue(MessageHead(message, std::nullopt), urgent, options);
+}
+
+Result<Place> Session::enqueue(const MessageHead& head, bool urgent, const SendOptions& options) {
   const Lane lane = options.lane.value_or(lane_for(head.message_bytes(), urgent));
   if (takes_small_only(lane) && head.message_bytes() > kSmallMessage) {
     return Error{Errc::invalid_argument, "the lane for small messages takes 64 KB at most"};
   }
-  Tail copied;
-  if (sent.payload.size() >= kLargePayload) {
-    copied = copy(sent.payload);  // as many bytes as before, so the head stays right
-    sent.payload = {};
-    sent.tail = &copied;
-  }
   ++commons_.counters_.messages_sent;
-  OutgoingLane& outgoing = outgoing_[static_cast<std::size_t>(lane)];
-  return Place{lane, outgoing.push(head, options.awaited)};
+  return Place{lane, outgoing_[static_cast<std::size_t>(lane)].push(head, options.awaited)};
 }
 
 // The peer may accept only urgent messages until its handlers have this answer: then it goes in the urgent lane.

@@ -175,9 +175,12 @@ void LocalStream::offer_when_busy() {
   FileDescriptor memory;
   std::unique_ptr<SharedChannel> channel = SharedChannel::create(loop_.calls(), memory);
   const std::array<int, 2> offered{memory.get(), bell->fd()};
-  if (channel != nullptr && socket_.send_descriptors(offered).kind == Io::Kind::done) {
+  const Io::Kind sent = channel != nullptr ? socket_.send_descriptors(offered).kind : Io::Kind::failed;
+  if (sent == Io::Kind::done) {
     channel_ = std::move(channel);
     bell->add(*channel_, fd());
+  } else if (sent == Io::Kind::would_block) {
+    writes_ = 1;  // another try later: a link whose socket is full gains most
   }
 }
 

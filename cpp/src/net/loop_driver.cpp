@@ -88,15 +88,38 @@ std::size_t LoopDriver::turn(std::size_t most) {
   }
   in_turn_ = true;
   std::size_t done = doorbell_ != nullptr ? doorbell_->dispatch() : 0;
-  const std::size_t events = poller_->dispatch(most);
-  done += events;
-  if (is_round_over(events, most) && timers_.next()) {
-    done += timers_.run_due(now(), most);
+  polled_ = most != kMemoryOnly;
+  if (polled_) {
+    const std::size_t events = poller_->dispatch(most);
+    done += events;
+    if (is_round_over(events, most) && timers_.next()) {
+      done += timers_.run_due(now(), most);
+    }
   }
   in_turn_ = false;
   arm();
   wait_anew();
   return done;
+}
+
+bool LoopDriver::look_out() noexcept {
+  constexpr int kMostLooks = 8;
+  constexpr Seconds kLongest{10e-6};  // another thread may keep the core for long
+  if (!polled_) {
+    return false;
+  }
+  const bool shares = doorbell_ != nullptr && !guard_.forked();
+  const Seconds end = now() + kLongest;
+  for (int looks = shares ? kMostLooks : 1; looks > 0; --looks) {
+    ::sched_yield();
+    if (shares && doorbell_->has_news()) {
+      return true;
+    }
+    if (now() > end) {
+      break;
+    }
+  }
+  return false;
 }
 
 // After a long pause there is more to see than one turn takes in. What came in time, such as an answer, is dealt with

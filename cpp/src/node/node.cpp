@@ -11,6 +11,9 @@
 namespace peercore::node {
 namespace {
 
+// For how long the memory of a burst of messages is kept for the next one.
+constexpr Seconds kBurst{1.0};
+
 std::uint32_t seed_from(const crypto::HashKey& key) noexcept {
   std::uint32_t seed = 0;
   std::memcpy(&seed, &key, sizeof seed);
@@ -56,6 +59,7 @@ Node::Node(net::LoopDriver& loop, net::Dialer dialer, crypto::LinkIdentity ident
       random_(seed_from(key)) {}
 
 Node::~Node() {
+  loop_.cancel(trim_at_);
   listeners_.clear();
   attempts_.clear();
   connections_.clear();
@@ -144,10 +148,14 @@ Peer* Node::find(const std::string& peer_id) const noexcept {
 
 Result<link::Place> Node::send(Peer& peer, const link::Message& message, Ticket ticket) {
   const bool answers = message.kind == link::MessageKind::reply || message.kind == link::MessageKind::failure;
-  if (leaving_ && (!answers || peer.connection == nullptr)) {
-    return Error{Errc::link_lost, kStopped};
+  const bool refused = leaving_ && (!answers || peer.connection == nullptr);
+  // One result for every way out, so that it is made where the caller reads it.
+  Result<link::Place> place = refused ? Result<link::Place>(Error{Errc::link_lost, kStopped})
+                                      : peer.session->send(message, {ticket != 0, std::nullopt});
+  if (commons_.blocks().overflows()) [[unlikely]] {
+    commons_.blocks().hoard();
+    trim_at_ = loop_.schedule(loop_.now() + kBurst, trim_);
   }
-  const auto place = peer.session->send(message, {ticket != 0, std::nullopt});
   if (answers) {
     answered(peer, place);
   }

@@ -174,7 +174,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     std::vector<char>& buffer = relay_.buffer_;
     for (int reads = 0; !from.ended && !to.is_behind() && (reads < kMostReads || from.stream->has_buffered());
          ++reads) {
-      const net::Stream::Io read = from.stream->read(buffer.data(), buffer.size());
+      const auto [read, lent] = from.stream->lend(buffer.data(), buffer.size());
       if (read.kind == Kind::would_block) {
         break;
       }
@@ -185,13 +185,14 @@ class Relay::Passage final : private net::TimerHeap::Handler {
       if (from.ended) {
         break;
       }
-      const std::string_view bytes(buffer.data(), read.bytes);
+      const std::string_view bytes(lent, read.bytes);
       relay_.counters_.bytes += bytes.size();
       const net::Stream::Io written = to.stream->write(bytes);
       if (written.kind == Kind::failed) {
         return false;
       }
       to.unsent = bytes.substr(written.kind == Kind::done ? written.bytes : 0);
+      from.stream->give_back();
       if (read.bytes < buffer.size() && !from.stream->has_buffered()) {
         break;
       }

@@ -113,7 +113,7 @@ class Handlers:
     def deliver(self, messages: list[_core.Message], message_type: str | None) -> None:
         """Run the handlers of `messages`, in order: plain ones here, async ones as a Task each.
 
-        message_type: of all of them; None when they differ.
+        message_type: of all of them; None when they differ, or one of them is a request.
         """
         if message_type is not None and (handler := self._together.get(message_type)) is not None:
             self._deliver_together(handler, messages)
@@ -122,7 +122,10 @@ class Handlers:
         try:
             for message in rest:
                 if together := self._together.get(message.type):
-                    self._deliver_together(together, [message])
+                    if message._request:  # such a handler cannot answer
+                        self._refuse(message)
+                    else:
+                        self._deliver_together(together, [message])
                     continue
                 handler = self._by_type.get(message.type) or self._by_type.get(OTHERS)
                 if handler is None:
@@ -143,12 +146,6 @@ class Handlers:
             raise
 
     def _deliver_together(self, handler: Handler, messages: list[_core.Message]) -> None:
-        for message in messages:  # mostly there is one, and none that asks
-            if message._request:
-                messages = self._without_requests(messages)
-                break
-        if not messages:
-            return
         try:
             result = handler(messages)
         except Exception as error:
@@ -156,13 +153,6 @@ class Handlers:
         else:
             if result is not None and inspect.isawaitable(result):
                 self.start(self._finish_together(messages, result))
-
-    def _without_requests(self, messages: list[_core.Message]) -> list[_core.Message]:
-        """Nobody answers these."""
-        for message in messages:
-            if message._request:
-                self._refuse(message)
-        return [message for message in messages if not message._request]
 
     async def _finish_together(self, messages: list[_core.Message], work: Awaitable[Any]) -> None:
         try:

@@ -354,9 +354,9 @@ class Node:
         future, number = sent
         try:
             return await future
-        finally:
-            if future.cancelled() or not future.done():
-                core.forget(number)
+        except BaseException:
+            core.forget(number)
+            raise
 
     @property
     def onion(self) -> OnionRouter:

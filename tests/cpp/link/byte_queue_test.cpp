@@ -127,5 +127,36 @@ TEST(ByteQueueTest, DoesWhatAStringDoes) {
   }
 }
 
+TEST(BlockPool, HoardsUntilItIsTrimmed) {
+  BlockPool pool;
+  ByteQueue queue(pool);
+  queue.append(std::string((BlockPool::kMostKept + 50) * Block::kBytes, 'x'));
+  ASSERT_TRUE(pool.overflows());
+  pool.hoard();
+  queue.drop_all();
+  EXPECT_FALSE(pool.overflows());
+  EXPECT_EQ(pool.memory_bytes(), (BlockPool::kMostKept + 50) * sizeof(Block));
+  pool.trim();
+  EXPECT_EQ(pool.memory_bytes(), BlockPool::kMostKept * sizeof(Block));
+}
+
+TEST(ByteQueue, KnowsTheLastMarkOfItsFirstPiece) {
+  BlockPool pool;
+  ByteQueue queue(pool);
+  for (const char* marked : {"one", "two"}) {
+    queue.append(marked);
+    queue.mark();
+  }
+  queue.append("three");
+  EXPECT_EQ(queue.read_in_place(11), "onetwothree");
+  queue.drop(2);
+  EXPECT_EQ(queue.before_mark(), 4U);
+  queue.drop(5);
+  EXPECT_EQ(queue.before_mark(), 0U);
+  queue.drop(4);
+  queue.append("in the same block");
+  EXPECT_EQ(queue.before_mark(), 0U);
+}
+
 }  // namespace
 }  // namespace peercore::link

@@ -117,6 +117,31 @@ TEST_F(LocalStreamTest, ManyGoThroughMemoryWithoutTheSocket) {
   EXPECT_EQ(caller_.calls.sends + called_.calls.sends, 0U);
 }
 
+TEST_F(LocalStreamTest, AnOfferThatFindsTheSocketFullIsMadeAgain) {
+  const std::string much(1'000'000, 'x');
+  std::size_t written = 0;
+  for (int i = 0; i < LocalStream::kBusyWrites; ++i) {
+    written += caller_.stream->write(much).bytes;
+  }
+  called_.loop.run_until([&] { return called_.got.size() == written; });
+  make_busy();
+  EXPECT_TRUE(caller_.stream->writes_memory());
+}
+
+TEST_F(LocalStreamTest, WhoLooksOutTakesMemoryFirstButNotTwiceInARow) {
+  make_busy();
+  LoopDriver& driver = *called_.loop.driver;
+  const LoopDriver::Awake awake(driver);
+  called_.got.clear();
+  EXPECT_FALSE(driver.look_out());
+  EXPECT_EQ(caller_.stream->write("one").bytes, 3U);
+  ASSERT_TRUE(driver.look_out());
+  driver.turn(LoopDriver::kMemoryOnly);
+  EXPECT_EQ(called_.got, "one");
+  EXPECT_EQ(caller_.stream->write("two").bytes, 3U);
+  EXPECT_FALSE(driver.look_out()) << "sockets and timers have their turn";
+}
+
 TEST_F(LocalStreamTest, WhoIsAtWorkNeedNotBeRung) {
   make_busy();
   const LoopDriver::Awake awake(*called_.loop.driver);

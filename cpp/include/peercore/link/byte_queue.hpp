@@ -1,9 +1,12 @@
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
 #include <string_view>
+
+#include "peercore/base/prefetch.hpp"
 
 namespace peercore::link {
 
@@ -12,6 +15,7 @@ struct Piece {
   Piece* next = nullptr;
   const char* bytes = nullptr;
   std::size_t filled = 0;
+  std::size_t marked = 0;  ///< its bytes before the last mark in it
   bool pooled = false;
 };
 
@@ -23,6 +27,10 @@ struct Block : Piece {
     bytes = room;
     pooled = true;
   }
+  Block(const Block&) = delete;
+  Block& operator=(const Block&) = delete;
+  /// Wipes it: messages wait here before they are encrypted.
+  ~Block();
 
   char room[kBytes];
 };
@@ -44,6 +52,11 @@ class BlockPool {
 
   [[nodiscard]] Block* take();
   void give(Block* block) noexcept;
+  /// From now until `trim` all free blocks are kept: a new one costs more than filling it.
+  void hoard() noexcept { hoards_ = true; }
+  void trim() noexcept;
+  /// Whether there are more blocks than it keeps by itself, and it does not hoard them.
+  [[nodiscard]] bool overflows() const noexcept { return blocks_ > kMostKept && !hoards_; }
 
   /// Of all blocks, free or in use.
   [[nodiscard]] std::size_t memory_bytes() const noexcept { return blocks_ * sizeof(Block); }
@@ -52,6 +65,7 @@ class BlockPool {
   Piece* free_ = nullptr;
   std::size_t kept_ = 0;
   std::size_t blocks_ = 0;
+  bool hoards_ = false;
 };
 
 /// Bytes that are written once, read in order, read again if need be, and dropped at last. Has no memory while empty.
@@ -72,6 +86,7 @@ class ByteQueue {
       add(pool_->take());
     }
     char* const room = static_cast<Block*>(last_)->room + last_->filled;
+    prefetch(last_->bytes + std::min(last_->filled + kAhead, Block::kBytes), kAhead / 4);
     last_->filled += size;
     size_ += size;
     unread_ += size;
@@ -80,6 +95,12 @@ class ByteQueue {
   void append(std::string_view bytes);
   /// Puts the bytes into the queue without copying them.
   void append(std::string_view bytes, std::shared_ptr<const void> owner);
+  /// Marks the end of a queue that is not empty. Each piece remembers its last mark.
+  void mark() noexcept { last_->marked = last_->filled; }
+  /// Bytes from the front to the last mark in the first piece; 0 when there is none.
+  [[nodiscard]] std::size_t before_mark() const noexcept {
+    return first_ != nullptr && first_->marked > dropped_ ? first_->marked - dropped_ : 0;
+  }
 
   /// Copies the next unread bytes, at most `most`; returns how many.
   std::size_t read(char* out, std::size_t most) noexcept;
@@ -97,6 +118,8 @@ class ByteQueue {
   [[nodiscard]] std::size_t unread() const noexcept { return unread_; }
 
  private:
+  static constexpr std::size_t kAhead = 1024;  // the blocks of a long queue are in no cache
+
   [[nodiscard]] std::size_t room() const noexcept {
     return last_ != nullptr && last_->pooled ? Block::kBytes - last_->filled : 0;
   }

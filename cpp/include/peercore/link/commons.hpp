@@ -5,6 +5,7 @@
 #include <cstdint>
 
 #include "peercore/crypto/link_identity.hpp"
+#include "peercore/crypto/secret.hpp"
 #include "peercore/link/byte_queue.hpp"
 #include "peercore/link/incoming_lane.hpp"
 #include "peercore/link/payload_codec.hpp"
@@ -50,9 +51,11 @@ class Commons {
         landing_(landing) {}
   Commons(const Commons&) = delete;
   Commons& operator=(const Commons&) = delete;
+  ~Commons() { crypto::wipe(opened_.data(), opened_.size()); }
 
   [[nodiscard]] const Settings& settings() const noexcept { return settings_; }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
+  [[nodiscard]] BlockPool& blocks() noexcept { return blocks_; }
   /// Held for messages and records, pooled memory included.
   [[nodiscard]] std::size_t memory_bytes() const noexcept {
     return blocks_.memory_bytes() + buffers_.memory_bytes() + unfinished_.used();

@@ -93,6 +93,7 @@ class Session {
   /// No link carries the session any more.
   void pause() noexcept;
 
+  [[nodiscard]] Result<Place> enqueue(const MessageHead& head, bool urgent, const SendOptions& options);
   [[nodiscard]] bool is_held_up(const Message& message, std::size_t payload_bytes) const noexcept;
   [[nodiscard]] OutgoingLane& outgoing(std::size_t lane) noexcept { return outgoing_[lane]; }
   [[nodiscard]] IncomingLane& incoming(std::size_t lane) noexcept { return incoming_[lane]; }

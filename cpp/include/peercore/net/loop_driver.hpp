@@ -56,6 +56,11 @@ class LoopDriver final : private Poller::Handler {
   /// Does what is ready: at most `most` events, and as many due timers once every descriptor that is ready has had its
   /// turn. Does not wait. Returns how much that was. What is left keeps `fd()` readable.
   std::size_t turn(std::size_t most = Poller::kMostEvents);
+  /// For `turn`: only what has come through shared memory, which takes no system call.
+  static constexpr std::size_t kMemoryOnly = 0;
+  /// The pause between two turns of somebody who does not sleep: lets other threads have the core, and watches shared
+  /// memory for some microseconds. True: something has come there, and the rest can wait for the turn after the next.
+  [[nodiscard]] bool look_out() noexcept;
 
   /// While it lives, turns follow each other and whoever shares memory with this loop need not wake it: so it is asked
   /// for that once at the end, not after every turn.
@@ -94,6 +99,7 @@ class LoopDriver final : private Poller::Handler {
   TlsBuffers tls_buffers_;
   std::optional<Seconds> armed_for_;  ///< what the timerfd is set to; nothing when it is not
   std::size_t seen_ = 0;              ///< events since timers had their turn
+  bool polled_ = true;                ///< the last turn has seen to descriptors and timers
   bool in_turn_ = false;
   int awake_ = 0;
 };

@@ -179,6 +179,7 @@ class Node final : private Connection::Owner {
   void on_acknowledged(Connection& connection, link::Place up_to) override;
   void on_leaving(Connection& connection, link::Reason reason) override;
   void on_closed(Connection& connection) override;
+  void on_trim(std::uint64_t /*tag*/) { commons_.blocks().trim(); }
   void flush_later(Connection& connection, Connection::Flush when);
   void accept(std::unique_ptr<net::Stream> stream, const net::Address& from);
   void stop_trying(const Error& error);
@@ -237,6 +238,8 @@ class Node final : private Connection::Owner {
   Due<&Node::on_give_up> give_up_{*this};
   Due<&Node::on_deadline> deadline_{*this};
   Due<&Node::on_resume> resume_{*this};
+  Due<&Node::on_trim> trim_{*this};
+  net::Timer trim_at_;
   bool leaving_ = false;
   Hold hold_ = Hold::nobody;
 
