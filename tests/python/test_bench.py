@@ -31,7 +31,7 @@ ROWS = {
     "message_router": 11,
     "multi_hop_router": 6,
     "cbor": 4,
-    "node": 20,
+    "node": 21,
     "onion": 8,
 }
 CURVES = {

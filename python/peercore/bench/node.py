@@ -20,13 +20,15 @@ from peercore.bench.node_large import large_rows
 from peercore.bench.node_memory import idle_row
 from peercore.bench.node_relayed import relay_rows
 from peercore.bench.node_rivals import asking, rivals, row_beside
-from peercore.bench.report import Result, Row
+from peercore.bench.report import Goal, Result, Row
 from peercore.bench.rounds import ResultsDiffer, Side, interleave, nothing_logged
 from peercore.bench.scale import Scale
 
 COMPONENT = "node"
 Announce = Callable[[str], object]
 _BURST = 8
+_HANDSHAKES_PER_S = 2800
+"""Wanted of a core that does one side of each."""
 
 
 @dataclass
@@ -105,11 +107,11 @@ def one_way_rows(bench: NodeBench) -> list[Row]:
 
 def core(bench: NodeBench) -> list[Row]:
     """Both ends of a link in one thread, without sockets and Python."""
-    names = {
-        "handshake": "C++ core: a handshake, both sides",
-        "burst/1000": "C++ core: 1000 messages of 200 B, both sides",
-    }
-    return core_rows("link_bench", names)
+    (handshake,) = core_rows(
+        "link_handshake_bench", {"handshake/strangers:1": "C++ core: a first handshake, both sides"}
+    )
+    handshake.goal = Goal("value", round(2e9 / _HANDSHAKES_PER_S))
+    return [handshake, *core_rows("link_bench", {"burst/1000": "C++ core: 1000 messages of 200 B, both sides"})]
 
 
 Part = Callable[[NodeBench], Sequence[Result]]
@@ -117,7 +119,7 @@ PARTS: dict[str, Part] = {
     "request and reply": request_rows,
     "latency": lambda bench: [latency_curve(bench)],
     "messages one way": one_way_rows,
-    "over a relay": lambda bench: relay_rows(bench.loop, bench.scale),
+    "over a relay": lambda bench: relay_rows(bench.loop, bench.scale, _telling(bench, V1_2, 0)),
     "64 MB": lambda bench: large_rows(bench.loop, bench.teller(NODE), bench.scale.node_rounds),
     "idle links": lambda bench: [idle_row(bench.scale)],
     "C++ core": core,

@@ -10,21 +10,20 @@ import json
 import statistics
 import subprocess
 import sys
-from time import perf_counter_ns
 
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.node_asking import NodeTalker, answering
+from peercore.bench.node_asking import NodeTalker, answering, time_one_way
 from peercore.bench.node_kinds import BYTES, NODE
 from peercore.bench.node_memory import processor_s
-from peercore.bench.report import Goal, Row
-from peercore.bench.rounds import ResultsDiffer
+from peercore.bench.report import Goal, Row, compared
+from peercore.bench.rounds import Side, interleave
 from peercore.bench.scale import Scale
 
 
-def relay_rows(loop: asyncio.AbstractEventLoop, scale: Scale) -> list[Row]:
-    """Time per message from end to end, and processor time of the relay per message."""
+def relay_rows(loop: asyncio.AbstractEventLoop, scale: Scale, http: Side) -> list[Row]:
+    """Time per message from end to end, beside one hop of `http`, and processor time of the relay per message."""
     run, count = loop.run_until_complete, scale.node_messages
-    whole, middle = [], []
+    middle = []
     with answering(NODE) as where:
         command = [sys.executable, "-m", "peercore.bench.node_relayed", where["peer_id"], where["address"]]
         with subprocess.Popen(
@@ -33,20 +32,22 @@ def relay_rows(loop: asyncio.AbstractEventLoop, scale: Scale) -> list[Row]:
             assert relay.stdout is not None
             talker = NodeTalker()
             run(talker.open({**where, "address": json.loads(relay.stdout.readline())}))
-            for _ in range(scale.node_rounds):
-                payloads = [b"%0*d" % (BYTES, number) for number in range(count)]
-                start, busy = perf_counter_ns(), processor_s(relay.pid)
-                run(talker.tell(payloads, count))
-                if run(talker.count()) != count:
-                    raise ResultsDiffer("not every message came over the relay")
-                whole.append((perf_counter_ns() - start) / count)
+
+            def sample() -> float:
+                busy = processor_s(relay.pid)
+                taken = run(time_one_way(talker, count))
                 middle.append((processor_s(relay.pid) - busy) * 1e9 / count)
+                return taken
+
+            samples = interleave([Side(NODE, sample), http], scale.node_rounds)
             run(talker.close())
             relay.communicate()
+    whole = samples[NODE]
     rate = Row(f"over a relay, {BYTES} B, three processes", "ns", Goal("value", 500), ours=statistics.median(whole))
-    rate.note = f"{1e9 / statistics.median(whole):,.0f} messages/s"
+    rate.note = f"{1e9 / statistics.median(whole):,.0f} messages/s; worst round {max(whole):.0f} ns"
     return [
         rate,
+        compared("the same, beside one hop over HTTP", Goal("ratio", 50), http.name, samples),
         Row("the same, processor time of the relay", "ns", Goal("value", 300), ours=statistics.median(middle)),
     ]
 

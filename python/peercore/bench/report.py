@@ -45,6 +45,8 @@ class Row:
     ratio: Spread | None = None
     note: str = ""
     absent: Verdict | None = None
+    worst_ratio: float | None = None
+    """Of any one round."""
 
     @property
     def verdict(self) -> Verdict:
@@ -73,8 +75,8 @@ def compared(
 ) -> Row:
     """Make the row that compares the samples of side `ours` with those of side `opponent`."""
     mine, theirs = samples[ours], samples[opponent]
-    spread = Spread.of(ratios(theirs, mine))
-    return Row(name, unit, goal, opponent, middle(mine), middle(theirs), spread, note)
+    each = ratios(theirs, mine)
+    return Row(name, unit, goal, opponent, middle(mine), middle(theirs), Spread.of(each), note, worst_ratio=min(each))
 
 
 Result = Row | Curve

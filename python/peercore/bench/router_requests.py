@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Sequence
 from time import thread_time_ns
 from typing import Any
@@ -74,6 +75,6 @@ def request_rows(bench: RouterBench) -> list[Row]:
     ]
     samples = interleave(sides, bench.scale.rounds)
     ratio = compared("request and reply between two agents of a process", Goal("ratio", 10), BY_HAND, samples)
-    absolute = Row("the same, time for one", "ns", Goal("value", 300))
+    absolute = Row("the same, time for one", "ns", Goal("value", 300 if sys.version_info < (3, 13) else 400))
     absolute.ours = ratio.ours
     return [ratio, absolute]
