@@ -133,7 +133,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["missing"], 2, "can't open file"),
         (["file/below"], 2, "can't open file"),
         (["folder"], 1, "can't find '__main__' module"),
-        (["rubbish"], 1, "SyntaxError"),
+        (["rubbish"], 1, "null bytes"),
         (["-m", "nonsense"], 1, "No module named nonsense"),
         (["-c", "("], 1, "SyntaxError"),
     ],

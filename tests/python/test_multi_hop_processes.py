@@ -43,19 +43,25 @@ def test_messages_cross_nodes_of_both_kinds_both_ways(nodes: dict[str, HopNode],
         assert sorted(nodes[receiver].wait_for(numbers)["received"]) == numbers
 
 
-@pytest.mark.parametrize("killed", ["b", "c"], ids=["a native node", "a v1.2 node"])
-def test_nothing_that_was_acknowledged_is_lost_with_a_node(nodes: dict[str, HopNode], killed: str) -> None:
-    line = {name: nodes[name] for name in "abdce"}
-    connect(line, pairwise(line))
-    nodes["e"].ask(clear=True)
-    numbers = list(range(500))
+@pytest.mark.parametrize(
+    ("shape", "killed", "other"), [("line", "b", "h"), ("line", "c", "e"), ("ring", "b", "d"), ("grid", "c", "d")]
+)
+def test_nothing_that_was_acknowledged_is_lost_with_a_node(
+    nodes: dict[str, HopNode], shape: str, killed: str, other: str
+) -> None:
+    """Messages go both ways between `a` and another node. The one that is killed lies on the only shortest way."""
+    connect(nodes, LINKS[shape])
+    ways = {"a": other, other: "a"}
+    for name in ways:
+        nodes[name].ask(clear=True)
+    numbers = list(range(100))
     with ThreadPoolExecutor() as pool:
-        confirmed = pool.submit(nodes["a"].ask, send=numbers, to="e", confirm=True)
+        confirmed = [pool.submit(nodes[name].ask, send=numbers, to=to, confirm=True) for name, to in ways.items()]
         time.sleep(0.02)  # some have arrived, some are on their way, some in its queue
         nodes[killed].kill()
         time.sleep(0.5)
         nodes[killed].start()
-        introduce(line)
-        connect(line, pairwise(line))
-        assert confirmed.result() == numbers
-    assert sorted(nodes["e"].ask()["received"]) == numbers
+        introduce(nodes)
+        connect(nodes, LINKS[shape])
+        assert [each.result() for each in confirmed] == [numbers, numbers]
+    assert [sorted(nodes[name].ask()["received"]) for name in ways] == [numbers, numbers]

@@ -24,7 +24,7 @@ def socket_address(node):
 async def test_strangers_on_the_port_are_sent_away():
     async with pair(connection_timeout=0.3) as (left, right):
         right.on("echo", lambda message: message.payload)
-        for text in (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", os.urandom(100_000), b"\x00"):
+        for text in (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", os.urandom(1_000_000), b"\x00"):
             reader, writer = await asyncio.open_connection(*socket_address(right))
             writer.write(text)
             with contextlib.suppress(ConnectionError):
@@ -32,6 +32,16 @@ async def test_strangers_on_the_port_are_sent_away():
             writer.close()
         await until(lambda: right.get_stats()["handshakes_failed"] == 3)
         assert await left.request(right.peer_id, "echo", 1) == 1
+
+
+async def test_a_message_that_cannot_be_decoded_is_counted_and_holds_up_no_other():
+    async with pair() as (left, right):
+        right.on("echo", lambda message: message.payload)
+        assert await left._core.send(right.peer_id, b"\xff", None)
+        with pytest.raises(errors.RequestFailed, match="decode"):
+            await left._core.request(right.peer_id, b"\xff", None, 5.0)[0]
+        assert await left.request(right.peer_id, "echo", 1) == 1
+        assert right.get_stats()["messages_unreadable"] == 2
 
 
 @pytest.mark.rss

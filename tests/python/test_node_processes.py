@@ -77,10 +77,11 @@ async def test_a_peer_that_stands_still_is_given_up():
             assert await node.request(other.peer_id, "echo", 2) == 2
 
 
-async def test_eight_nodes_of_which_one_stands_still_and_one_is_killed():
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"], ids=["left for shared memory", "TCP throughout"])
+async def test_eight_nodes_of_which_one_stands_still_and_one_is_killed(host):
     count = 300
     with ExitStack() as stack:
-        others = [stack.enter_context(NodeProcess(number)) for number in range(2, 10)]
+        others = [stack.enter_context(NodeProcess(number, f"tcp://{host}:0")) for number in range(2, 10)]
         addresses = {each.peer_id: each.address for each in others}
         still, killed = others[2], others[5]
         async with Node(identity(1), None) as node:
