@@ -15,7 +15,7 @@ PyObject *direct_ = nullptr, *broadcast_ = nullptr, *multicast_ = nullptr;  // m
 PyObject *send_to_each_ = nullptr, *audience_ = nullptr;
 PyObject *msg_id_ = nullptr, *nonce_ = nullptr, *broadcast_message_ = nullptr;
 PyObject *duplicate_ = nullptr, *all_failed_ = nullptr, *send_failed_ = nullptr;
-QuickClock clock_;  // the GIL
+constinit QuickClock clock_;  // the GIL
 
 PyObject* list_of(std::initializer_list<PyObject*> items) {
   PyObject* list = PyList_New(static_cast<Py_ssize_t>(items.size()));

@@ -23,6 +23,8 @@ class QuickClock {
     Seconds monotonic{0.0};            ///< as the system told it last: a stride late at most
   };
 
+  constexpr QuickClock() noexcept = default;
+
   [[nodiscard]] Reading now() noexcept {
     const Cycles at = cycles();
     return covers(at) ? estimate(at) : ask_system(at);

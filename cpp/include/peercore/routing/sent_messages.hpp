@@ -102,7 +102,7 @@ class SentMessages {
   using Entry = typename FifoTable<Message>::Entry;
 
   [[nodiscard]] Entry* find(const Id& id, std::uint32_t hash) {
-    return table_.find(hash, [id, hash](const Entry& entry) { return entry.hash == hash && entry.value.id == id; });
+    return table_.find(hash, [&id, hash](const Entry& entry) { return entry.hash == hash && entry.value.id == id; });
   }
 
   [[nodiscard]] bool expired(const Message& message, Seconds now) const noexcept {
