@@ -53,10 +53,16 @@ def _prepare() -> None:
 
 
 def _finish() -> None:
-    """At the interpreter's exit: no socket and no thread is left to what comes after it."""
-    while _drivers:
-        _drivers.popitem()[1].close()
-    _core.close_io_threads()
+    """At the interpreter's exit: no socket and no thread is left, but for loops that still run in daemon threads.
+
+    Closing theirs would fail what they are waiting for, and they would print that if they got the GIL once more.
+    """
+    for known in list(_drivers):
+        loop = known()
+        if (loop is None or not loop.is_running()) and (driver := _drivers.pop(known, None)) is not None:
+            driver.close()
+    if not _drivers:
+        _core.close_io_threads()
 
 
 def _forget() -> None:

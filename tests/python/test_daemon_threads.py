@@ -90,3 +90,17 @@ def test_a_handler_of_atexit_can_still_use_the_loop() -> None:
         environ=ENVIRON,
     )
     assert printed == "None\n"
+
+
+def test_requests_go_on_while_handlers_of_atexit_run() -> None:
+    watch = """
+import atexit
+
+@atexit.register  # before peercore has a handler, so it runs after that
+def see_more_answers():
+    for _ in range(3):
+        begun.clear()
+        assert begun.wait(30)
+"""
+    code = PROGRAM.replace("{work}", watch + CASES["messages-asyncio"])
+    assert run_code(code, environ=ENVIRON) == "end\n"
