@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import inspect
 import logging
-import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.node.eager_task import start_eagerly
 from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
 from peercore.node.message import HttpMessage
 from peercore.node.turns import Turns
@@ -52,15 +52,6 @@ def failure_text(error: Exception) -> str:
 
 class NoHandler(LookupError):
     """Nobody takes messages of this type."""
-
-
-def _begin(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Make a Task of `work`. From CPython 3.12 on it runs now, up to where it first waits, and may be done then."""
-    loop = asyncio.get_running_loop()
-    # The application's own factory is asked: it may be what traces or counts its tasks.
-    if sys.version_info >= (3, 12) and loop.get_task_factory() is None:
-        return asyncio.Task(work, loop=loop, eager_start=True)
-    return loop.create_task(work)
 
 
 class Handlers:
@@ -111,7 +102,7 @@ class Handlers:
         self._regulate()
 
     def deliver(self, messages: list[_core.Message], message_type: str | None) -> None:
-        """Run the handlers of `messages`, in order: plain ones here, async ones as a Task each.
+        """Run the handlers of `messages`, in order and here: async ones up to where they first wait.
 
         message_type: of all of them; None when they differ, or one of them is a request.
         """
@@ -224,7 +215,7 @@ class Handlers:
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
         """Run `work` as a handler: counted, waited for by `drain`, and others have to wait when there are too many."""
-        task = _begin(work)
+        task = start_eagerly(work)
         if task.done():
             return
         self._running.add(task)
