@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from stack_process import python
 
 from peercore import Identity, Node
 
@@ -116,3 +119,29 @@ def test_a_relay_reaches_it(shown: Shown) -> None:
         relay.send_signal(signal.SIGINT)
         assert relay.wait(30) == 130
     assert run("relay", "nobody")[0] == 2
+
+
+async def test_doctor_links_to_it_and_shows_its_links_to_its_operator(tmp_path: Path) -> None:
+    def doctor(*arguments: str) -> tuple[int, str]:
+        ended = python("-m", "peercore", "doctor", *arguments, cwd=tmp_path, environ={"COLUMNS": "200"})
+        return ended.returncode, ended.stdout
+
+    operator = Identity.create()
+    operator.save(tmp_path / "operator.pem")
+    shown = Shown("--status-for", operator.peer_id)
+    try:
+        async with Node(Identity.create(), None) as other:
+            await other.request(await other.dial(shown.address), "ping")
+            code, output = await asyncio.to_thread(doctor, "--node", shown.address, "--identity", "operator.pem")
+            assert code == 0
+            assert f"links of {shown.address}" in output
+            assert re.search(rf"\d ms .* {other.peer_id}", output)
+            assert f"ok: {shown.peer_id}: Noise_XX" in output
+            assert operator.peer_id not in output
+        code, output = doctor("--json", "--node", shown.address, "--node", "tcp://127.0.0.1:1")
+    finally:
+        shown.process.kill()
+        shown.process.communicate()
+    report = json.loads(output)
+    assert (code, report["links"]) == (1, {shown.address: None})
+    assert [check["name"] for check in report["checks"] if not check["ok"]] == ["link to tcp://127.0.0.1:1"]

@@ -54,7 +54,7 @@ LEFT_OUT = {
     "counted by another metric too": {"dropped_oldest", "corrupt", "cleaned"},
     "seen by health": {"running", "has_peer_service"},
     "for developers": {"largest_batch", "withdrawn", "recipients_active", "forwarded_cache_size"},
-    "details of a peer or file": {"last_failure", "data_file_exists"},
+    "details of a peer or file": {"last_failure", "data_file_exists", "links"},
 }
 
 

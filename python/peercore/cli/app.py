@@ -32,6 +32,7 @@ _DOCTOR_EPILOG = f"""\b
 Examples:
   {PROGRAM} doctor
   {PROGRAM} doctor ~/stack --json
+  {PROGRAM} doctor --node tcp://127.0.0.1:7400 --identity operator.pem
 """
 
 _PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}  # the part parses them itself, --help too
@@ -69,9 +70,17 @@ def doctor(
             show_default=False,
         ),
     ] = None,
+    nodes: Annotated[
+        Optional[list[str]],  # noqa: UP045
+        typer.Option("--node", help="Address of a node to link to; may be given several times.", show_default=False),
+    ] = None,
+    identity: Annotated[
+        Optional[Path],  # noqa: UP045
+        typer.Option(exists=True, dir_okay=False, help="Key that those nodes tell their links to.", show_default=False),
+    ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the report as JSON.")] = False,
 ) -> None:
-    """Show versions, native paths and what is replaced here.
+    """Show versions, native paths, links and what is replaced here.
 
     With PATH also whether the native services have all that the stack uses of them, private attributes included, and
     as warnings where they do something else. Looks at the sources without importing them. Exit code 1 if a check fails.
@@ -79,7 +88,7 @@ def doctor(
     with reported("doctor", ImportError):
         from peercore.cli import doctor as report_of
 
-        report = report_of.examine(path)
+        report = report_of.examine(path, nodes or (), identity)
         if as_json:
             typer.echo(report_of.as_json(report))
         else:

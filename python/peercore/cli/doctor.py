@@ -25,24 +25,26 @@ import peercore
 from peercore import services
 from peercore.cli import sqlite_copies, usage
 from peercore.cli.queue_view import console as stdout_console
+from peercore.cli.queue_view import printable
 from peercore.overlay import catalog
 
 _OPTIONAL = ("starlette", "fastapi", "uvicorn", "typer", "rich")
 
 
-def examine(path: Path | None = None) -> dict[str, Any]:
-    """Return the report as plain data, ready for JSON.
+def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path | None = None) -> dict[str, Any]:
+    """Return the report as plain data, ready for JSON. nodes: addresses to visit, as the identity in `key_file`.
 
     Keys: ``python`` and ``packages`` (versions), ``build`` (from the compiled core), ``native_paths`` (name -> bool),
-    ``overlay`` (see `_overlay`), ``checks`` (list of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no
-    failures) and ``ok`` (bool, all checks).
+    ``overlay`` (see `_overlay`), ``links`` (address -> what `link_check.visit` finds of that node's), ``checks`` (list
+    of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no failures) and ``ok`` (bool, all checks).
     """
     # All that are there, and what the overlay counts on.
     modules = {found.name: f"{services.__name__}.{found.name}" for found in pkgutil.iter_modules(services.__path__)}
     modules |= catalog.SERVICES | {name: graft.module for name, graft in catalog.GRAFTS.items()}
     imports = [_import_check(name, module) for name, module in modules.items()]
     build, native_paths, checks = _native()  # after the services: a path is active once a service uses it
-    checks += [*imports, _link_check()]
+    visits, links = _visits(nodes, key_file)
+    checks += [*imports, _link_check(), *visits]
     overlay = _overlay(path)
     loads = all(check["ok"] for check in (checks[0], *imports))
     fits, warnings = _fits(path, overlay["folder"]) if loads else ([], [])
@@ -59,6 +61,7 @@ def examine(path: Path | None = None) -> dict[str, Any]:
         "native_paths": native_paths,
         "packages": {name: _version(name) for name in _OPTIONAL},
         "overlay": overlay,
+        "links": links,
         "checks": checks,
         "warnings": sqlite_copies.warnings(build) + warnings,
         "ok": all(check["ok"] for check in checks),
@@ -75,6 +78,8 @@ def show(report: dict[str, Any], console: Console | None = None) -> None:
     console = console or stdout_console(markup=True)
     console.print(_table("peercore", _version_rows(report)))
     console.print(_table("overlay", _overlay_rows(report["overlay"])))
+    for address, links in report["links"].items():
+        console.print(_table(f"links of {address}", _link_rows(links)))
     rows = [(check["name"], f"{'ok' if check['ok'] else 'FAILED'}: {check['detail']}") for check in report["checks"]]
     rows += [("warning", text) for text in report["warnings"]]
     console.print(_table("checks", rows))
@@ -183,6 +188,21 @@ def _link_check() -> dict[str, Any]:
         return _check("links between nodes", False, str(error) or type(error).__name__)
 
 
+def _visits(nodes: Iterable[str], key_file: Path | None) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Return a check for each node, and the links of those that were reached."""
+    checks, links = [], {}
+    for address in nodes:
+        try:
+            from peercore.cli.link_check import visit  # needs the native core
+
+            identity = peercore.Identity.load(key_file) if key_file else peercore.Identity.create()
+            detail, links[address] = visit(address, identity)
+            checks.append(_check(f"link to {address}", True, detail))
+        except Exception as error:
+            checks.append(_check(f"link to {address}", False, str(error) or type(error).__name__))
+    return checks, links
+
+
 def _check(name: str, ok: bool, detail: str) -> dict[str, Any]:
     return {"name": name, "ok": ok, "detail": detail}
 
@@ -226,8 +246,15 @@ def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, str]]:
     return rows
 
 
+def _link_rows(links: dict[str, float | None] | None) -> list[tuple[str, str]]:
+    if links is None:
+        return [("not told", "a node tells its status to those it was told to: give --identity")]
+    rows = [("not measured" if took is None else f"{1e3 * took:.2f} ms", printable(to)) for to, took in links.items()]
+    return rows or [("none", "but the one of this visit")]
+
+
 def _table(title: str, rows: Iterable[tuple[str, str]]) -> Table:
-    table = Table(title=title, show_header=False, title_justify="left")
+    table = Table(title=escape(title), show_header=False, title_justify="left")
     table.add_column(style="bold", no_wrap=True)
     table.add_column(overflow="fold")
     for name, value in rows:

@@ -1,15 +1,20 @@
-"""Whether encrypted links work here: two nodes of this process, a link between them, and how quick it is."""
+"""Whether encrypted links work from here, and how quick they are: within this process, and to nodes that run."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import statistics
 import time
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 from peercore import Identity, Node
+from peercore.node.errors import RequestFailed
 
-_REQUESTS = 50
+_REQUESTS = 20
 _PATIENCE_S = 10.0
+_CIPHER = "Noise_XX_25519_AESGCM_SHA256"
 
 
 def try_link() -> str:
@@ -17,19 +22,54 @@ def try_link() -> str:
     return asyncio.run(asyncio.wait_for(_try_link(), _PATIENCE_S))
 
 
+def visit(address: str, identity: Identity) -> tuple[str, dict[str, float | None] | None]:
+    """Make a link to the node at `address`; say who is there and how long that took. Raises what goes wrong.
+
+    Also returns that node's own links as `Node.links` has them; None if it does not tell its status to `identity`.
+    """
+    return asyncio.run(asyncio.wait_for(_visit(address, identity), _PATIENCE_S))
+
+
 async def _try_link() -> str:
+    async def echo(peer_id: str) -> None:
+        if await asking.request(peer_id, "echo", peer_id) != peer_id:
+            raise ConnectionError("the answer is not what was asked for")
+
     async with Node(Identity.create()) as asked, Node(Identity.create(), None) as asking:
         asked.on("echo", lambda message: message.payload)
-        begun = time.perf_counter()
-        peer_id = await asking.dial(asked.addresses[0], asked.peer_id)
-        linked = time.perf_counter()
-        times = []
-        for number in range(_REQUESTS):
-            start = time.perf_counter()
-            if await asking.request(peer_id, "echo", number) != number:
-                raise ConnectionError("the answer is not what was asked for")
-            times.append(time.perf_counter() - start)
-        return (
-            f"{asked.addresses[0]}: Noise_XX_25519_AESGCM_SHA256, linked in {1e3 * (linked - begun):.1f} ms, "
-            f"answers in {1e6 * statistics.median(times):.0f} µs"
-        )
+        _, times = await _timed(asking.dial(asked.addresses[0], asked.peer_id), echo)
+        return f"{asked.addresses[0]}: {times}"
+
+
+async def _visit(address: str, identity: Identity) -> tuple[str, dict[str, float | None] | None]:
+    async def ask(peer_id: str, message_type: str = "ping") -> Any:
+        with contextlib.suppress(RequestFailed):  # it has no handler for this, and says so
+            return await own.request(peer_id, message_type)
+
+    async with Node(identity, None) as own:
+        peer_id, times = await _timed(own.dial(address), ask)
+        return f"{peer_id}: {times}", _links_in(await ask(peer_id, "status"), own.peer_id)
+
+
+async def _timed(dial: Awaitable[str], ask: Callable[[str], Awaitable[Any]]) -> tuple[str, str]:
+    """Return who was dialled, and in words how long that and a request take."""
+    begun = time.perf_counter()
+    peer_id = await dial
+    linked = time.perf_counter()
+    times = []
+    for _ in range(_REQUESTS):
+        start = time.perf_counter()
+        await ask(peer_id)
+        times.append(time.perf_counter() - start)
+    answers = statistics.median(times)
+    return peer_id, f"{_CIPHER}, linked in {1e3 * (linked - begun):.1f} ms, answers in {1e6 * answers:.0f} µs"
+
+
+def _links_in(health: Any, visitor: str) -> dict[str, float | None] | None:
+    """Return the links that a node's `Monitor.health` names, but for the visitor's. A stranger may answer anything."""
+    try:
+        nodes = [each for each in health["components"].values() if each["component"] == "node"]
+        links = {str(peer): took for each in nodes for peer, took in each["figures"]["links"].items()}
+        return {peer: None if took is None else float(took) for peer, took in links.items() if peer != visitor}
+    except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
+        return None

@@ -6,6 +6,7 @@ numbers. Those of pools return peer id -> such a dict. They raise what the compo
 
 from __future__ import annotations
 
+import heapq
 import os
 import weakref
 from collections.abc import Mapping
@@ -18,6 +19,7 @@ from peercore.pool.pool_metrics import SupportsSnapshot
 Figures = dict[str, Any]
 
 _file_counts: weakref.WeakKeyDictionary[Any, FileCounts] = weakref.WeakKeyDictionary()
+_MOST_LINKS = 100
 _BREAKER_STATES = ("closed", "open", "half_open")
 _OF_CONNECTIONS = ("in_use", "idle", "waiting", "opened", "reused", "waited")
 """Counters of a pool's connections that have metrics of their own; others are its events."""
@@ -138,10 +140,11 @@ def multi_hop_router(router: Any) -> Figures:
 
 
 def node(node: Any) -> Figures:
-    """Of a Node. `round_trip_seconds`: of its links, by quantile."""
+    """Of a Node. `round_trip_seconds`: of its links, by quantile. `links`: as `Node.links`, the hundred slowest."""
     stats = node.get_stats()
     round_trips = {"0.5": stats["round_trip_us"] / 1e6, "1": stats["longest_round_trip_us"] / 1e6}
-    return {**stats, "round_trip_seconds": round_trips, "max_handlers": node._handlers.max_running}
+    links = dict(heapq.nlargest(_MOST_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
+    return {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}
 
 
 def onion_router(router: Any) -> Figures:
