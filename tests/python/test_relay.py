@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
+import select
+import struct
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from node_pairs import identity
+from node_process import NodeProcess
 from stack_process import run_code
 from waiting import until
 
@@ -149,3 +155,32 @@ async def test_many_links_over_one_relay():
             assert relay.get_stats()["passages"] == 40
             await asyncio.gather(*(node.stop() for node in nodes))
             await until(lambda: relay.get_stats()["passages"] == 0)
+
+
+ASKER = """
+import asyncio, sys
+from peercore import Identity, Node
+
+async def main():
+    async with Node(Identity.create(), None) as node:
+        peer_id = await node.dial(*sys.argv[1:])
+        print(await node.request(peer_id, "echo", "through"), flush=True)
+
+input()
+asyncio.run(main())
+"""
+
+
+def test_a_chain_of_relays_forwards_while_their_process_holds_the_gil():
+    libc = ctypes.PyDLL(None)  # its calls keep the GIL
+    with (
+        NodeProcess(2) as last,
+        Relay(peers={last.peer_id: last.address}) as far,
+        Relay(peers={last.peer_id: far.addresses[0]}) as near,
+    ):
+        command = [sys.executable, "-c", ASKER, near.addresses[0], last.peer_id]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as asker:
+            answer = ctypes.create_string_buffer(struct.pack("ihh", asker.stdout.fileno(), select.POLLIN, 0))
+            libc.write(asker.stdin.fileno(), b"\n", 1)
+            assert libc.poll(answer, 1, 60_000) == 1
+            assert asker.communicate()[0] == b"through\n"

@@ -13,13 +13,13 @@
 namespace peercore::link::sim {
 namespace {
 
-constexpr std::uint64_t kBlocks = 10;
+constexpr std::uint64_t kBlocks = 10;  // of 35 seeds: the three tests with cuts go through 1,050 histories
 
 std::vector<std::uint64_t> seeds_of(std::uint64_t block) {
   if (const char* seed = std::getenv("PEERCORE_SIM_SEED"); seed != nullptr) {
     return block == 0 ? std::vector<std::uint64_t>{std::strtoull(seed, nullptr, 10)} : std::vector<std::uint64_t>{};
   }
-  std::vector<std::uint64_t> seeds(std::getenv("PEERCORE_SOAK") != nullptr ? 1000 : 25);
+  std::vector<std::uint64_t> seeds(std::getenv("PEERCORE_SOAK") != nullptr ? 1000 : 35);
   std::iota(seeds.begin(), seeds.end(), block * seeds.size());
   return seeds;
 }
