@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <array>
+#include <initializer_list>
 #include <optional>
 #include <string>
 #include <utility>
@@ -156,35 +157,42 @@ py::dict stats(NodeHost& host) {
     waiting += peer->session->waiting_bytes();
   }
   const auto [round_trip, longest_round_trip] = round_trips(node);
-  const std::array<std::pair<const char*, std::uint64_t>, 29> values{{{"peers", node.peers().size()},
-                                                                      {"linked", linked},
-                                                                      {"connections", node.connections()},
-                                                                      {"handshakes", node.handshakes()},
-                                                                      {"waiting_bytes", waiting},
-                                                                      {"memory_bytes", node.commons().memory_bytes()},
-                                                                      {"round_trip_us", round_trip},
-                                                                      {"longest_round_trip_us", longest_round_trip},
-                                                                      {"accepted", counters.accepted},
-                                                                      {"dialled", counters.dialled},
-                                                                      {"dials_failed", counters.dials_failed},
-                                                                      {"links_opened", counters.opened},
-                                                                      {"links_lost", counters.lost},
-                                                                      {"links_left", counters.left},
-                                                                      {"peers_refused", counters.refused},
-                                                                      {"peers_slowed", counters.slowed},
-                                                                      {"peers_given_up", counters.gave_up},
-                                                                      {"handshakes_cut", counters.handshakes_cut},
-                                                                      {"handshakes_failed", links.handshakes_failed},
-                                                                      {"protocol_violations", links.violations},
-                                                                      {"peers_silent", links.peers_silent},
-                                                                      {"peers_restarted", links.restarts_seen},
-                                                                      {"messages_sent", links.messages_sent},
-                                                                      {"messages_received", links.messages_received},
-                                                                      {"messages_unreadable", host.unreadable()},
-                                                                      {"bytes_sent", links.bytes_sent},
-                                                                      {"bytes_received", links.bytes_received},
-                                                                      {"circuits_carried", circuits.table().size()},
-                                                                      {"cells_carried", circuits.carried()}}};
+  const std::initializer_list<std::pair<const char*, std::uint64_t>> values{
+      {"peers", node.peers().size()},
+      {"linked", linked},
+      {"connections", node.connections()},
+      {"handshakes", node.handshakes()},
+      {"waiting_bytes", waiting},
+      {"memory_bytes", node.commons().memory_bytes()},
+      {"round_trip_us", round_trip},
+      {"longest_round_trip_us", longest_round_trip},
+      {"accepted", counters.accepted},
+      {"dialled", counters.dialled},
+      {"dials_failed", counters.dials_failed},
+      {"links_opened", counters.opened},
+      {"links_acquired", counters.acquired},
+      {"links_reused", counters.reused},
+      {"links_validated", links.validated},
+      {"links_released", counters.released},
+      {"links_evicted", counters.evicted},
+      {"links_lost", counters.lost},
+      {"links_left", counters.left},
+      {"peers_refused", counters.refused},
+      {"peers_slowed", counters.slowed},
+      {"peers_given_up", counters.gave_up},
+      {"handshakes_cut", counters.handshakes_cut},
+      {"handshakes_failed", links.handshakes_failed},
+      {"protocol_violations", links.violations},
+      {"peers_silent", links.peers_silent},
+      {"peers_restarted", links.restarts_seen},
+      {"messages_sent", links.messages_sent},
+      {"messages_received", links.messages_received},
+      {"messages_unreadable", host.unreadable()},
+      {"bytes_sent", links.bytes_sent},
+      {"bytes_received", links.bytes_received},
+      {"circuits_carried", circuits.table().size()},
+      {"cells_carried", circuits.carried()},
+  };
   for (const auto& [name, value] : values) {
     all[name] = value;
   }

@@ -368,10 +368,7 @@ void NodeHost::on_message(node::Peer& peer, const link::Message& message) {
   Ref type = type_of(notes, message.type);
   Ref payload = type ? payload_of(message) : Ref();
   if (!payload) {
-    ++unreadable_;
-    driver_->want_batch();
-    const Ref error = take_exception();
-    const Ref text = Ref::steal(PyObject_Str(error.get()));
+    const Ref text = Ref::steal(PyObject_Str(reject(peer).get()));
     if (message.kind == MessageKind::request && text &&
         !answer(peer, message.request_id, text.get(), true, message.urgent)) {
       PyErr_Clear();  // the requester's time will run out
@@ -382,6 +379,17 @@ void NodeHost::on_message(node::Peer& peer, const link::Message& message) {
   keep(Ref::steal(new_message(Ref::share(notes.id.get()), Ref::share(type.get()), std::move(payload), request,
                               message.urgent)),
        request == 0 ? type.get() : Py_None);
+}
+
+// Takes the error that decoding has set, and returns it. Want of memory is not the peer's fault.
+Ref NodeHost::reject(node::Peer& peer) {
+  ++unreadable_;
+  if (PyErr_ExceptionMatches(PyExc_MemoryError) == 0) {
+    node::Node::reject(peer);
+  }
+  Ref error = take_exception();
+  driver_->want_batch();
+  return error;
 }
 
 Ref NodeHost::type_of(Notes& notes, std::string_view type) {
@@ -409,7 +417,7 @@ void NodeHost::on_delivered(node::Ticket ticket) {
   set_future_result(future.get(), Py_True);
 }
 
-void NodeHost::on_answer(node::Ticket ticket, const link::Message& answer) {
+void NodeHost::on_answer(node::Peer& peer, node::Ticket ticket, const link::Message& answer) {
   const CollectionPaused paused;
   const Ref future = future_of(ticket);
   const Ref payload = payload_of(answer);
@@ -421,7 +429,7 @@ void NodeHost::on_answer(node::Ticket ticket, const link::Message& answer) {
     const Ref text = PyUnicode_Check(payload.get()) ? Ref::share(payload.get()) : text_of("the peer's handler failed");
     PyErr_SetObject(type, text.get());
   }
-  set_future_exception(future.get(), take_exception().get());
+  set_future_exception(future.get(), (payload ? take_exception() : reject(peer)).get());
 }
 
 void NodeHost::on_failed(node::Ticket ticket, const Error& error) {

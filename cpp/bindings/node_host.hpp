@@ -77,7 +77,7 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
 
   void on_message(node::Peer& peer, const link::Message& message) override;
   void on_delivered(node::Ticket ticket) override;
-  void on_answer(node::Ticket ticket, const link::Message& answer) override;
+  void on_answer(node::Peer& peer, node::Ticket ticket, const link::Message& answer) override;
   void on_failed(node::Ticket ticket, const Error& error) override;
   void on_room(node::Peer& peer) override;
 
@@ -98,6 +98,7 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   void write_ahead(node::Peer& peer);
   [[nodiscard]] Notes& notes_of(node::Peer& peer);
   [[nodiscard]] static Ref type_of(Notes& notes, std::string_view type);
+  [[nodiscard]] Ref reject(node::Peer& peer);
   void keep(Ref message, PyObject* type);
   void tell_quiet();
   [[nodiscard]] bool tell_circuit_news();

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import socket
+import sys
 
 import pytest
 from node_pairs import identity, pair
@@ -13,6 +14,7 @@ from resident_memory import resident_bytes
 from waiting import until
 
 from peercore import Node
+from peercore.cbor import CborError
 from peercore.node import errors
 
 
@@ -34,14 +36,30 @@ async def test_strangers_on_the_port_are_sent_away():
         assert await left.request(right.peer_id, "echo", 1) == 1
 
 
-async def test_a_message_that_cannot_be_decoded_is_counted_and_holds_up_no_other():
+async def test_a_message_that_cannot_be_decoded_costs_the_link_and_no_other_message():
     async with pair() as (left, right):
-        right.on("echo", lambda message: message.payload)
-        assert await left._core.send(right.peer_id, b"\xff", None)
+        notes = []
+        right.on("note", lambda message: notes.append(message.payload))
+        sent = [left._core.send(right.peer_id, kind, n) for n, kind in enumerate(["note", b"\xff", "note"])]
+        assert all(await asyncio.gather(*sent))
         with pytest.raises(errors.RequestFailed, match="decode"):
-            await left._core.request(right.peer_id, b"\xff", None, 5.0)[0]
-        assert await left.request(right.peer_id, "echo", 1) == 1
-        assert right.get_stats()["messages_unreadable"] == 2
+            await left._core.request(right.peer_id, b"\xff", None, 30.0)[0]
+        assert await left.send(right.peer_id, "note", 3)
+        assert notes == [0, 2, 3]
+        stats = right.get_stats()
+        assert (stats["messages_unreadable"], stats["protocol_violations"], stats["links_opened"]) == (2, 2, 3)
+
+
+async def test_a_payload_that_cannot_be_decoded_ends_the_link_in_a_question_and_in_an_answer():
+    colliding = {n * sys.hash_info.modulus for n in range(5000)}  # can be written; no reader takes it
+    async with pair() as (left, right):
+        right.on("ask", lambda message: colliding if message.payload else "fine")
+        with pytest.raises(errors.RequestFailed, match="hash"):
+            await left.request(right.peer_id, "ask", colliding)
+        with pytest.raises(CborError, match="hash"):
+            await left.request(right.peer_id, "ask", True)
+        assert await left.request(right.peer_id, "ask", False) == "fine"
+        assert [node.get_stats()["protocol_violations"] for node in (left, right)] == [1, 1]
 
 
 @pytest.mark.rss

@@ -151,3 +151,25 @@ async def test_a_new_address_is_tried_at_once_though_the_old_one_keeps_silent() 
             await until(lambda: left.get_stats()["dialled"])
             left.add_peer(right.peer_id, right.addresses[0])
             assert await asyncio.wait_for(sending, 5)
+
+
+async def test_every_step_in_the_life_of_a_link_is_counted() -> None:
+    def steps(*names: str) -> list[int]:
+        return [left.get_stats()[f"links_{name}"] for name in names]
+
+    async with Node(identity(1), keep_alive_interval=0.05, max_idle_time=2.0) as left, Node(identity(2)) as right:
+        left.add_peer(right.peer_id, right.addresses[0])
+        go_on = asyncio.Event()
+        right.on("wait", lambda _: go_on.wait())
+        asked = asyncio.ensure_future(left.request(right.peer_id, "wait"))
+        await until(lambda: right.get_stats()["handlers_running"] == 1)
+        assert steps("opened", "acquired", "reused", "released") == [1, 1, 0, 0]
+        go_on.set()
+        await asked
+        await until(lambda: steps("released") == [1])
+        await left.request(right.peer_id, "wait")
+        await until(lambda: steps("released") == [2])
+        assert steps("opened", "acquired", "reused", "evicted") == [1, 2, 1, 0]
+        await until(lambda: steps("evicted", "left") == [1, 1])
+        assert steps("validated")[0] > 0
+        assert steps("acquired", "released", "lost") == [2, 2, 0]

@@ -23,6 +23,7 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
   if (state_ == State::ended) {
     return {};
   }
+  commons_.counters_.validated += liveness_.is_asked() ? 1U : 0U;
   liveness_.heard(now);
   commons_.counters_.bytes_received += bytes.size();
   if (state_ == State::handshake) {

@@ -38,6 +38,8 @@ const char* text_of(Violation violation) noexcept {
       return "a compressed payload that does not decode";
     case Violation::payload_bomb:
       return "a compressed payload that is too large when decoded";
+    case Violation::payload_unreadable:
+      return "a message whose type or payload does not decode";
   }
   return "an unknown violation";
 }

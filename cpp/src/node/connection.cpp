@@ -22,6 +22,7 @@ Connection::Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net
 }
 
 Connection::~Connection() {
+  note_use(false);
   shared_.loop.cancel(timer_);
   shared_.loop.poller().remove(stream_->fd(), *this);
 }
@@ -55,6 +56,7 @@ void Connection::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
   if (now >= cut_at_) {
     gone_ = true;
   } else if (idles() && now >= link_.used_at() + shared_.config.max_idle) {
+    ++shared_.counters.evicted;
     leave(link::Reason::leaving);
     shared_.owner.on_leaving(*this, link::Reason::leaving);
   } else {
@@ -113,6 +115,7 @@ void Connection::write() {
 
 // Waits for whatever comes next. The last thing that any entry does: the owner may destroy this.
 void Connection::settle() {
+  note_use(has_work());
   if (link_.ended() && cut_at_ == Seconds::max()) {
     cut_at_ = shared_.loop.now() + kLastWords;
   }
@@ -146,8 +149,21 @@ void Connection::leave(link::Reason reason) {
   link_.leave(reason, shared_.loop.now());
 }
 
-bool Connection::idles() const noexcept {
-  return link_.open() && !leaving_ && link_.session()->waiting_bytes() == 0 && peer->requests + peer->owed == 0;
+void Connection::note_use(bool in_use) noexcept {
+  if (std::exchange(in_use_, in_use) == in_use) {
+    return;
+  }
+  Counters& counters = shared_.counters;
+  if (in_use) {
+    ++counters.acquired;
+    counters.reused += std::exchange(was_used_, true) ? 1U : 0U;
+  } else {
+    ++counters.released;
+  }
+}
+
+bool Connection::has_work() const noexcept {
+  return link_.open() && (peer->requests + peer->owed > 0 || link_.session()->waiting_bytes() > 0);
 }
 
 Seconds Connection::next_time() const noexcept {

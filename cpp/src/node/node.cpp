@@ -54,7 +54,7 @@ Node::Node(net::LoopDriver& loop, net::Dialer dialer, crypto::LinkIdentity ident
       loop_(loop),
       dialer_(std::move(dialer)),
       id_(crypto::peer_id_of(identity_.public_key())),
-      shared_{loop, commons_, *this, config_},
+      shared_{loop, commons_, *this, config_, counters_},
       handshakes_(config.max_handshakes, config.max_handshakes_per_source),
       random_(seed_from(key)) {}
 

@@ -151,7 +151,7 @@ void Node::on_message(Connection& connection, const link::Message& message) {
   // Nobody but the peer that was asked may answer.
   const auto found = requests_.find(message.request_id);
   if (found != requests_.end() && found->second.peer == connection.peer) {
-    observer_.on_answer(forget(message.request_id), message);
+    observer_.on_answer(*connection.peer, forget(message.request_id), message);
   }
 }
 

@@ -316,6 +316,12 @@ COMPONENTS = {
             Metric("handshakes", "Connections whose peer has yet to prove who it is.", "handshakes"),
             Metric("links_opened_total", "Links that came about.", "links_opened"),
             Metric(
+                "link_transitions_total",
+                "Steps in the life of links.",
+                {f"links_{step}": step for step in ("acquired", "reused", "validated", "released", "evicted")},
+                "transition",
+            ),
+            Metric(
                 "links_ended_total",
                 "Links that ended.",
                 {"links_lost": "lost", "links_left": "left"},

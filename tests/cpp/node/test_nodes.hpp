@@ -58,7 +58,7 @@ class TestNode final : public Node::Observer {
     }
   }
   void on_delivered(Ticket ticket) override { delivered.push_back(ticket); }
-  void on_answer(Ticket ticket, const link::Message& answer) override {
+  void on_answer(Peer& /*peer*/, Ticket ticket, const link::Message& answer) override {
     answered.emplace_back(ticket, std::string(answer.payload));
   }
   void on_failed(Ticket ticket, const Error& error) override {

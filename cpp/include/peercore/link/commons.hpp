@@ -24,7 +24,8 @@ struct Counters {
   std::uint64_t handshakes_failed = 0;
   std::uint64_t violations = 0;  ///< links ended because the peer broke the wire format
   std::array<std::uint64_t, kViolations> violations_by_kind{};
-  std::uint64_t peers_silent = 0;
+  std::uint64_t validated = 0;     ///< times that a peer answered the ping after `Settings::keep_alive` of silence
+  std::uint64_t peers_silent = 0;  ///< and that it did not
   std::uint64_t restarts_seen = 0;
   std::uint64_t messages_sent = 0;  ///< taken by `Session::send`
   std::uint64_t messages_received = 0;

@@ -43,8 +43,8 @@ enum class Reason : std::uint8_t {
 /// other ends with Reason::replaced, and nothing is lost.
 class Link {
  public:
-  /// Called during `receive`, `on_time` and `leave`. May send messages, hold sessions and call `leave` or `output`. May
-  /// neither destroy the link nor call `receive` of any link.
+  /// Called during `receive`, `on_time` and `leave`. May send messages, hold sessions and call `leave`, `reject` or
+  /// `output`. May neither destroy the link nor call `receive` of any link.
   class Observer {
    public:
     Observer() = default;
@@ -103,6 +103,10 @@ class Link {
   /// `Settings::leave_within` allows. Then `ended` is true. What is sent meanwhile waits for the next link, unless this
   /// is called again after it. A link that the peer may already rely on in place of another opens first.
   void leave(Reason reason, Seconds now);
+
+  /// For `Observer::on_message`: the message does not decode, and that ends the link as any violation does. It counts
+  /// as taken, so the next link goes on behind it.
+  void reject() { fail(Violation::payload_unreadable); }
 
   /// Nothing follows: write the last output and close the connection.
   [[nodiscard]] bool ended() const noexcept { return state_ == State::ended; }

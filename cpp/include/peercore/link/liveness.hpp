@@ -30,6 +30,8 @@ class Liveness {
   /// The peer has to answer.
   void ask(Seconds now) noexcept;
   void on_time(Seconds now) noexcept;
+  /// Whether it was asked, and nothing has come since.
+  [[nodiscard]] bool is_asked() const noexcept { return asked_at_.has_value(); }
   [[nodiscard]] bool is_silent(Seconds now) const noexcept { return asked_at_ && now >= *asked_at_ + answer_within_; }
   [[nodiscard]] Seconds next_time() const noexcept {
     return asked_at_ ? *asked_at_ + answer_within_ : heard_at_ + keep_alive_;

@@ -24,8 +24,9 @@ enum class Violation : std::uint8_t {
   message_broken,       ///< a message whose head does not parse
   payload_broken,       ///< a compressed payload that does not decode to the size it states
   payload_bomb,         ///< one that would be far larger than what was sent
+  payload_unreadable,   ///< a type or payload that the link's owner cannot decode (`Link::reject`)
 };
-inline constexpr std::size_t kViolations = 17;
+inline constexpr std::size_t kViolations = 18;
 
 /// For people, and for the peer.
 [[nodiscard]] const char* text_of(Violation violation) noexcept;

@@ -13,6 +13,7 @@
 #include "peercore/net/loop_driver.hpp"
 #include "peercore/net/stream.hpp"
 #include "peercore/node/config.hpp"
+#include "peercore/node/counters.hpp"
 
 namespace peercore::node {
 
@@ -57,6 +58,7 @@ class Connection final : private net::Poller::Handler, private net::TimerHeap::H
     link::Commons& commons;
     Owner& owner;
     const Config& config;
+    Counters& counters;
     std::array<char, std::size_t{64} << 10U> received{};
   };
 
@@ -115,7 +117,10 @@ class Connection final : private net::Poller::Handler, private net::TimerHeap::H
   void read();
   void write();
   void settle();
-  [[nodiscard]] bool idles() const noexcept;
+  void note_use(bool in_use) noexcept;
+  /// Whether either side waits for something that goes over the link.
+  [[nodiscard]] bool has_work() const noexcept;
+  [[nodiscard]] bool idles() const noexcept { return link_.open() && !leaving_ && !has_work(); }
   [[nodiscard]] Seconds next_time() const noexcept;
   void wake_by(Seconds time);
 
@@ -130,6 +135,8 @@ class Connection final : private net::Poller::Handler, private net::TimerHeap::H
   bool gone_ = false;                ///< the stream has ended or failed
   bool leaving_ = false;
   bool pinged_ = false;
+  bool in_use_ = false;  ///< as it was counted last
+  bool was_used_ = false;
   bool said_all_ = false;
   std::string reason_;  ///< the stream's
 };

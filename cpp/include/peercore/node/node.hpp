@@ -17,25 +17,12 @@
 #include "peercore/net/listener.hpp"
 #include "peercore/node/config.hpp"
 #include "peercore/node/connection.hpp"
+#include "peercore/node/counters.hpp"
 #include "peercore/node/endpoint.hpp"
 #include "peercore/node/handshakes.hpp"
 #include "peercore/node/peer.hpp"
 
 namespace peercore::node {
-
-/// What a node's connections have gone through. Only grows.
-struct Counters {
-  std::uint64_t accepted = 0;
-  std::uint64_t dialled = 0;
-  std::uint64_t dials_failed = 0;  ///< no connection, or no link over it
-  std::uint64_t opened = 0;
-  std::uint64_t lost = 0;            ///< links that ended without a farewell
-  std::uint64_t left = 0;            ///< links that ended in good order, idle ones among them
-  std::uint64_t refused = 0;         ///< peers beyond a limit
-  std::uint64_t handshakes_cut = 0;  ///< that had to make room for others
-  std::uint64_t slowed = 0;          ///< times that a peer was made to wait for sending too much
-  std::uint64_t gave_up = 0;         ///< times that a peer was not there for `Config::give_up_after`
-};
 
 /// One node on one event loop: it listens, dials, keeps a link to every peer that is needed, and finds it again when it
 /// is lost.
@@ -60,7 +47,7 @@ class Node final : private Connection::Owner {
     /// The peer's node has taken the message.
     virtual void on_delivered(Ticket ticket) = 0;
     /// A `reply` or `failure`.
-    virtual void on_answer(Ticket ticket, const link::Message& answer) = 0;
+    virtual void on_answer(Peer& peer, Ticket ticket, const link::Message& answer) = 0;
     /// Errc::link_lost or Errc::link_wrong_peer, as above; for a request also Errc::request_timeout.
     virtual void on_failed(Ticket ticket, const Error& error) = 0;
     /// Less waits for the peer than before.
@@ -113,6 +100,12 @@ class Node final : private Connection::Owner {
   [[nodiscard]] Result<std::uint64_t> request(Peer& peer, link::Message message, Seconds within, Ticket ticket);
   /// Nothing follows for this request any more. Returns its ticket, 0 if it has ended already.
   Ticket forget(std::uint64_t request);
+  /// For `Observer::on_message` and `on_answer`, as `link::Link::reject`: what the peer has sent does not decode.
+  static void reject(Peer& peer) {
+    if (link::Link* const link = peer.session->link()) {
+      link->reject();
+    }
+  }
   /// Back-pressure: whoever is held may send no more than a window's worth (`link::Session::hold`).
   enum class Hold : std::uint8_t {
     nobody,
@@ -230,9 +223,9 @@ class Node final : private Connection::Owner {
   net::LoopDriver& loop_;
   net::Dialer dialer_;
   std::string id_;
+  Counters counters_;
   Connection::Shared shared_;
   Handshakes handshakes_;
-  Counters counters_;
   std::minstd_rand random_;  ///< spreads redials; nothing secret
   Due<&Node::on_redial> redial_{*this};
   Due<&Node::on_give_up> give_up_{*this};
