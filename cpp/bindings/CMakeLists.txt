@@ -92,6 +92,8 @@ pybind11_add_module(_core
   circuit_lines.cpp
   circuit_carrier.cpp
   node_host.cpp
+  node_host_receive.cpp
+  node_calls.cpp
   node.cpp)
 target_link_libraries(_core PRIVATE peercore_ratelimit peercore_storage peercore_crypto peercore_registry
                       peercore_pool peercore_routing peercore_wire peercore_net peercore_node peercore_onion

@@ -47,6 +47,13 @@ bool fetch(PyObject*& kept, const char* module, const char* name) noexcept {
   return kept != nullptr;
 }
 
+// Null with a Python error set.
+Ref running_loop() noexcept {
+  return fetch(get_running_loop_, "asyncio.events", "get_running_loop")
+             ? Ref::steal(PyObject_CallNoArgs(get_running_loop_))
+             : Ref();
+}
+
 }  // namespace
 
 std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop) {
@@ -117,6 +124,15 @@ bool LoopIo::tell_residents() {
 }
 
 bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
+
+bool LoopIo::is_running() const noexcept {
+  if (stepping_.get() == this) [[likely]] {
+    return true;
+  }
+  const Ref loop = running_loop();
+  PyErr_Clear();
+  return loop && is_for(loop.get());
+}
 
 bool LoopIo::on_own_thread() const noexcept { return PyThread_get_thread_ident() == thread_; }
 
@@ -266,9 +282,7 @@ std::shared_ptr<LoopIo> running_io() {
   if (stepping_ != nullptr && !stepping_->closed()) [[likely]] {
     return stepping_;
   }
-  const Ref loop = fetch(get_running_loop_, "asyncio.events", "get_running_loop")
-                       ? Ref::steal(PyObject_CallNoArgs(get_running_loop_))
-                       : Ref();
+  const Ref loop = running_loop();
   if (!loop) {
     return nullptr;
   }

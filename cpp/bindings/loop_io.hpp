@@ -90,6 +90,8 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] bool is_for(PyObject* loop) const noexcept { return loop_ == loop && alive(); }
   /// Null once the loop is gone. Borrowed.
   [[nodiscard]] PyObject* loop() const noexcept { return alive() ? loop_ : nullptr; }
+  /// Whether its loop is the one that runs on this thread.
+  [[nodiscard]] bool is_running() const noexcept;
   [[nodiscard]] bool on_own_thread() const noexcept;
   /// A new LoopFuture. Null with a Python error set.
   [[nodiscard]] PyObject* new_future(bool direct = false) const;

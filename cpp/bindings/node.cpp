@@ -30,21 +30,15 @@ py::object or_none(PyObject* made) {
 }
 
 node::Node& node_of(NodeHost& host) {
-  if (!host.running()) {
-    if (PyObject* type = errors_class("NodeClosed")) {
-      PyErr_SetString(type, "the node is not running");
-    }
+  if (!host.require_running()) {
     throw py::error_already_set();
   }
   return host.node();
 }
 
-node::Peer& peer_of(NodeHost& host, const std::string& peer_id) {
-  node::Peer* const peer = node_of(host).find(peer_id);
+node::Peer& peer_of(NodeHost& host, std::string_view peer_id) {
+  node::Peer* const peer = host.known(peer_id);
   if (peer == nullptr) {
-    if (PyObject* type = errors_class("UnknownPeer")) {
-      PyErr_Format(type, "no address of the peer \"%s\" is known, and it has no link to this node", peer_id.c_str());
-    }
     throw py::error_already_set();
   }
   return *peer;
@@ -201,6 +195,12 @@ py::dict stats(NodeHost& host) {
 
 }  // namespace
 
+NodeHost* host_of(PyObject* object) noexcept {
+  static const py::detail::type_info* const type = py::detail::get_type_info(typeid(NodeHost));
+  py::detail::type_caster_generic caster(type);  // `cast` would look the type up by its name each time
+  return caster.load(object, false) ? static_cast<NodeHost*>(caster.value) : nullptr;
+}
+
 void register_node(py::module_& module) {
   register_link_handshake(module);
   register_relay(module);
@@ -275,16 +275,6 @@ void register_node(py::module_& module) {
       .def("request", &request, py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("timeout"),
            py::arg("spin") = 0.0, py::arg("urgent") = false,
            "Return a future of the answer and the request's number; None when the queue is full.")
-      .def(
-          "answer",
-          [](NodeHost& self, const std::string& peer_id, std::uint64_t number, const py::object& payload, bool failed,
-             bool urgent) {
-            if (!self.answer(peer_of(self, peer_id), number, payload.ptr(), failed, urgent)) {
-              throw py::error_already_set();
-            }
-          },
-          py::arg("peer_id"), py::arg("request"), py::arg("payload"), py::arg("failed") = false,
-          py::arg("urgent") = false, "Answer a request; with the text of what went wrong if it failed.")
       .def(
           "forget", [](NodeHost& self, std::uint64_t number) { self.forget(number); }, py::arg("request"),
           "Nobody waits for the answer any more.")
@@ -371,6 +361,9 @@ void register_node(py::module_& module) {
           "End every link in good order. Return a future that is done when that has happened.")
       .def(
           "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut what is left.");
+  if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {
+    throw py::error_already_set();
+  }
 }
 
 }  // namespace peercore::bindings

@@ -5,6 +5,8 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <string_view>
+#include <vector>
 
 #include "circuit_carrier.hpp"
 #include "loop_io.hpp"
@@ -33,6 +35,16 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   [[nodiscard]] node::Node& node() noexcept { return *node_; }
   /// False after `close`, and when its loop was closed or the process forked.
   [[nodiscard]] bool running() const noexcept { return node_ != nullptr; }
+  /// Whether it is running, and its loop is the one that runs on this thread.
+  [[nodiscard]] bool runs_here() const noexcept { return running() && driver_->is_running(); }
+  [[nodiscard]] Seconds linger() const noexcept override { return linger_; }
+
+  /// Null for a peer that is not known. Only while it is running.
+  [[nodiscard]] node::Peer* find(std::string_view peer_id) { return node_->find(sought_.assign(peer_id)); }
+  /// The same at any time; null with NodeClosed or UnknownPeer set.
+  [[nodiscard]] node::Peer* known(std::string_view peer_id);
+  /// False with NodeClosed set.
+  [[nodiscard]] bool require_running() const;
 
   /// All of these give a LoopFuture, or null with a Python error set; the first two null without one when as much as
   /// may wait for the peer is waiting.
@@ -70,7 +82,20 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
 
  private:
   /// What is kept with a peer.
-  struct Notes;
+  struct Notes {
+    Ref id;
+    Ref type;  ///< of the last message, and its text: the next one mostly has the same
+    std::string type_text;
+    std::vector<Ref> room;  ///< futures of `room`
+  };
+
+  /// A ticket is a reference to the future that waits.
+  [[nodiscard]] static node::Ticket ticket_of(PyObject* future) noexcept {
+    return reinterpret_cast<node::Ticket>(Py_NewRef(future));
+  }
+  [[nodiscard]] static Ref future_of(node::Ticket ticket) noexcept {
+    return Ref::steal(reinterpret_cast<PyObject*>(ticket));  // NOLINT(performance-no-int-to-ptr): it was one
+  }
 
   NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, Seconds linger)
       : driver_(std::move(driver)), deliver_(Ref::share(deliver)), linger_(linger) {}
@@ -87,7 +112,6 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   [[nodiscard]] bool after_turn() override;
   void after_batch() noexcept override;
   void on_close() noexcept override { close("the event loop was closed"); }
-  [[nodiscard]] Seconds linger() const noexcept override { return linger_; }
 
   /// Where the messages end that were sent together.
   using Ends = std::array<std::optional<link::Place>, link::kLanes>;
@@ -114,8 +138,14 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   Ref quiet_;         ///< future of `leave`
   std::unique_ptr<CircuitCarrier> circuits_;
   Ref circuit_taker_;
+  std::string sought_;            ///< so that `find` need not allocate
   std::string room_;              ///< for `EncodedPayload`
   std::uint64_t unreadable_ = 0;  ///< messages whose payload or type does not decode
 };
+
+/// The host in a peercore._core.Node; null for any other object.
+[[nodiscard]] NodeHost* host_of(PyObject* object) noexcept;
+/// Adds what node_calls.cpp has to the module, and to the class of those. False with a Python error set.
+[[nodiscard]] bool register_node_calls(PyObject* module, PyObject* core_type);
 
 }  // namespace peercore::bindings

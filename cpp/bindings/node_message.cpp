@@ -11,16 +11,6 @@ namespace {
 
 PyTypeObject* type_ = nullptr;
 
-struct MessageObject {
-  PyObject_HEAD
-  PyObject* sender;
-  PyObject* type;
-  PyObject* payload;
-  unsigned long long id;
-  unsigned long long request;
-  bool urgent;
-};
-
 MessageObject* as_message(PyObject* object) noexcept { return reinterpret_cast<MessageObject*>(object); }
 
 // The payload may be large: its kind has to do.
@@ -98,6 +88,10 @@ PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, 
     }
   }
   return reinterpret_cast<PyObject*>(made);
+}
+
+const MessageObject* message_of(PyObject* object) noexcept {
+  return Py_IS_TYPE(object, type_) ? as_message(object) : nullptr;
 }
 
 bool register_node_message(PyObject* module) { return add_type(module, spec, type_); }

@@ -1,7 +1,7 @@
 """Native core of peercore: private. What is public stands in peercore.services."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
 from contextvars import Context
 from datetime import datetime
 from types import CodeType, CoroutineType, FrameType, FunctionType, TracebackType
@@ -603,6 +603,13 @@ class HopRouter:
     @classmethod
     def _bind(cls) -> None: ...
 
+@disjoint_base
+class NodeCalls:
+    _core: Node | None
+    _http_peers: Mapping[str, object]
+    _lines: Mapping[str, object]
+    _spill: Any
+
 @final
 class Message:
     @property
@@ -703,7 +710,7 @@ class Node:
     def request(
         self, peer_id: str, type: str, payload: Any, timeout: float, spin: float = 0.0, urgent: bool = False
     ) -> tuple[LoopFuture, int] | None: ...
-    def answer(self, peer_id: str, request: int, payload: Any, failed: bool = False, urgent: bool = False) -> None: ...
+    def answer(self, request: Message, payload: Any, failed: bool, /) -> None: ...
     def forget(self, request: int) -> None: ...
     def tell(self, peer_id: str, type: str, payloads: list[Any]) -> int: ...
     def deliver_again(self, messages: list[Message]) -> None: ...

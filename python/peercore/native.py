@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from peercore import _core
 
+_Method = TypeVar("_Method", bound=Callable[..., Any])
 
-def native(operation: str) -> Callable[[Callable[..., Any]], Any]:
+
+def native(operation: str) -> Callable[[_Method], _Method]:
     """Decorator: the function, plain or async, is performed by the native `operation`.
 
     Its own body is the definition, and runs where the native operation does not apply.
     """
-    return functools.partial(_core.NativeMethod, operation)
+    return cast("Callable[[_Method], _Method]", functools.partial(_core.NativeMethod, operation))

@@ -90,7 +90,7 @@ def test_native_methods_make_native_coroutines(limiter):
 
 
 def test_every_operation_is_used_by_a_service():
-    for module in catalog.SERVICES.values():
+    for module in (*catalog.SERVICES.values(), "peercore.node.node"):
         importlib.import_module(module)
     assert set(_core.native_paths().values()) == {True}
 

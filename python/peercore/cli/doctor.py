@@ -42,9 +42,10 @@ def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path 
     modules = {found.name: f"{services.__name__}.{found.name}" for found in pkgutil.iter_modules(services.__path__)}
     modules |= catalog.SERVICES | {name: graft.module for name, graft in catalog.GRAFTS.items()}
     imports = [_import_check(name, module) for name, module in modules.items()]
-    build, native_paths, checks = _native()  # after the services: a path is active once a service uses it
+    own_link = _link_check()
     visits, links = _visits(nodes, key_file)
-    checks += [*imports, _link_check(), *visits]
+    build, native_paths, checks = _native()  # after the others: a path is active once a service uses it
+    checks += [*imports, own_link, *visits]
     overlay = _overlay(path)
     loads = all(check["ok"] for check in (checks[0], *imports))
     fits, warnings = _fits(path, overlay["folder"]) if loads else ([], [])

@@ -309,7 +309,7 @@ class Handlers:
         if not message._request or self.core is None:
             return
         try:
-            self.core.answer(message.sender, message._request, payload, failed, message._urgent)
+            self.core.answer(message, payload, failed)
         except SendQueueFull:  # the peer may ask nothing more meanwhile
             late = asyncio.get_running_loop().create_task(self._tell_later(self.core, message, payload, failed))
             self._late.add(late)
@@ -322,7 +322,7 @@ class Handlers:
     async def _tell_later(self, core: _core.Node, message: _core.Message, payload: Any, failed: bool) -> None:
         def attempt() -> bool | None:
             try:
-                core.answer(message.sender, message._request, payload, failed, message._urgent)
+                core.answer(message, payload, failed)
             except SendQueueFull:
                 return None
             return True

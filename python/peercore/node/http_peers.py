@@ -74,7 +74,7 @@ class HttpPeers:
 
     async def close(self) -> None:
         """End the connections, and forget what the peers spoke."""
-        self.peers = {peer_id: _Peer(peer.url) for peer_id, peer in self.peers.items()}
+        self.peers.update({peer_id: _Peer(peer.url) for peer_id, peer in self.peers.items()})
         if self._pool is not None:
             pool, self._pool = self._pool, None
             await pool.stop()

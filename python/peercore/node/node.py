@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from peercore import _core
 from peercore.identity import Identity
 from peercore.loop_io import io_of, sweep
+from peercore.native import native
 from peercore.node.arguments import BLOCK, NORMAL, check_handler, check_options, check_text, is_urgent
 from peercore.node.asgi import NodeApplication
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull
@@ -38,7 +39,7 @@ _SHORTEST_S = 0.001
 _HTTP = ("http://", "https://", "http+unix://")
 
 
-class Node:
+class Node(_core.NodeCalls):
     """Sends messages to other nodes, asks them, and answers them, over links that are encrypted and authenticated.
 
     identity: who this node is; its peers know it by `identity.peer_id`. listen: an address or several of them,
@@ -110,12 +111,12 @@ class Node:
         self._handlers = Handlers(max_handlers)
         self._turns = Turns(queue_policy == BLOCK, max_queue_bytes)
         self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after)
-        self._spill = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
+        self._http_peers, self._lines = self._http.peers, self._turns.lines  # the native calls look there
+        self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
         self._is_onion_relay = onion_relay
         self._onion: OnionRouter | None = None
         self._addresses: list[str] = []
         self._added: dict[str, str] = {}
-        self._core: _core.Node | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._posting = Posting()
@@ -248,6 +249,7 @@ class Node:
 
     # -- sending
 
+    @native("node.send")
     async def send(self, peer_id: str, message_type: str, payload: Any = None, *, priority: str = NORMAL) -> bool:
         """Send a message; True when the peer has it, and has called its handler if there is one for this type.
 
@@ -316,6 +318,7 @@ class Node:
         if attempt is not None:
             attempt.add_done_callback(lambda ended: ended.exception() is not None and away())
 
+    @native("node.request")
     async def request(
         self,
         peer_id: str,
@@ -475,12 +478,8 @@ class Node:
         core = self._core
         if core is None:
             raise NodeClosed("the node is not running")
-        return {
-            **core.stats(),
-            **self._http.counts,
-            **self._handlers.counts,
-            "handlers_running": self._handlers.running,
-        }
+        counts = core.stats() | self._http.counts | self._handlers.counts
+        return counts | {"handlers_running": self._handlers.running}
 
     def _known(self) -> dict[str, str]:
         linked = self._core.peers() if self._core is not None else self._added
