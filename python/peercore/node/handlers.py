@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.node.eager_task import start_eagerly
+from peercore.eager_task import start_eagerly
 from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
 from peercore.node.message import HttpMessage
 from peercore.node.turns import Turns

@@ -10,7 +10,7 @@ import pytest
 import uvloop
 from node_pairs import pair
 
-from peercore.node.eager_task import start_eagerly
+from peercore.eager_task import start_eagerly
 
 colour = contextvars.ContextVar("colour", default="none")
 
