@@ -151,14 +151,14 @@ class Scanner {
     return !integer || whole <= kMaxIntegerDigits;
   }
 
-  std::size_t digits() noexcept { return take_while(is_digit); }
+  std::size_t digits() noexcept { return take_while<is_digit>(); }
 
   bool string() noexcept {
     if (!take('"')) {
       return false;
     }
     while (true) {
-      take_while(is_plain);
+      take_while<is_plain>();
       if (take('"')) {
         return true;
       }
@@ -203,11 +203,12 @@ class Scanner {
     return true;
   }
 
-  void skip_space() noexcept { take_while(is_space); }
+  void skip_space() noexcept { take_while<is_space>(); }
 
-  template <class Predicate>
-  std::size_t take_while(Predicate belongs) noexcept {
-    const auto end = std::find_if_not(rest_.begin(), rest_.end(), belongs);
+  // Given as an argument, the function would be called through its address for every byte.
+  template <bool (*Belongs)(char) noexcept>
+  std::size_t take_while() noexcept {
+    const auto end = std::find_if_not(rest_.begin(), rest_.end(), [](char c) { return Belongs(c); });
     const auto count = static_cast<std::size_t>(end - rest_.begin());
     rest_.remove_prefix(count);
     return count;
