@@ -86,13 +86,15 @@ target_link_libraries(peercore_pool PUBLIC peercore_base PRIVATE peercore_flags)
 add_library(peercore_routing STATIC
   src/routing/peer_scores.cpp
   src/routing/multi_hop_message.cpp
+  src/routing/wire_reader.cpp
   src/routing/route_cache.cpp
   src/routing/route_learning.cpp
   src/routing/forwarded_ids.cpp
   src/routing/hop_lane.cpp
   src/routing/forwarding.cpp
   src/routing/forwarding_hops.cpp)
-target_link_libraries(peercore_routing PUBLIC peercore_base peercore_crypto PRIVATE peercore_flags)
+target_link_libraries(peercore_routing PUBLIC peercore_base peercore_crypto
+                      PRIVATE peercore_queue peercore_wire peercore_flags)
 
 # SQLite is linked as the shared library that Python's own sqlite3 module uses, never a copy of our own: two copies in
 # one process undo each other's POSIX locks on a file that both open (decision 6).

@@ -1,6 +1,7 @@
 // peercore._core.HopForwarding: what MultiHopRouter asks of its decider, beside the hot calls of multi_hop_router.cpp.
 #include "multi_hop.hpp"
 
+#include <algorithm>
 #include <optional>
 #include <tuple>
 #include <utility>
@@ -10,6 +11,7 @@
 #include "json_reader.hpp"
 #include "json_writer.hpp"
 #include "peercore/crypto/random.hpp"
+#include "peercore/routing/wire_reader.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -96,6 +98,31 @@ std::pair<std::string_view, std::string> receive(HopForwarding& self, const py::
   return {routing::name_of(arrival), std::move(id)};
 }
 
+bool read_relayed(const HopForwarding& self, PyObject* data, bool over_link, HopMessage& message) {
+  if (!over_link) {
+    return self.read(Py_None, HopParts(data), message);
+  }
+  return PyBytes_CheckExact(data) &&
+         routing::read_wire({PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))}, message) &&
+         message.payload.size() <= self.max_payload_bytes();
+}
+
+// Behind one that is not read here none is taken: it would overtake that one.
+py::list pass_on(HopForwarding& self, const py::list& messages, bool over_link) {
+  const Moment now = self.received_at();
+  py::list results;
+  bool goes_on = true;
+  for (std::size_t i = 0; i < messages.size(); ++i) {  // reading a payload may run code that changes the list
+    const py::object data = messages[i];
+    HopMessage message;
+    goes_on = goes_on && read_relayed(self, data.ptr(), over_link, message);
+    const bool relayed = goes_on && message.final_destination != self.core().own_id();
+    // It needs no sender: that is the last node on its path.
+    results.append(relayed ? routing::name_of(self.core().receive(message, {}, now)) : std::string_view(""));
+  }
+  return results;
+}
+
 // An entry of the storage file, whose times and status it has beside the wire's fields.
 bool restore(HopForwarding& self, const py::dict& wire, std::string_view status, std::int64_t created_us,
              std::int32_t retry_count, std::int32_t max_retries) {
@@ -114,12 +141,21 @@ bool restore(HopForwarding& self, const py::dict& wire, std::string_view status,
   return true;
 }
 
-py::list take(HopForwarding& self, std::string_view hop, std::size_t most, std::size_t most_bytes) {
-  py::list taken;
+py::tuple take(HopForwarding& self, std::string_view hop, std::size_t most, std::size_t most_bytes) {
+  py::list ids;
+  py::list texts;
   for (const Forwarding::Taken& each : self.core().take(hop, most, most_bytes, self.now())) {
-    taken.append(py::make_tuple(each.id, py::bytes(each.wire)));
+    ids.append(py::str(each.id));
+    texts.append(py::bytes(each.wire));
   }
-  return taken;
+  return py::make_tuple(ids, texts);
+}
+
+void settle(HopForwarding& self, std::string_view hop, const py::list& ids, const py::list& answers) {
+  const Moment now = self.now();
+  for (std::size_t i = 0; i < std::min(ids.size(), answers.size()); ++i) {
+    self.core().settle(hop, utf8_of(ids[i].ptr()), answer_of(utf8_of(answers[i].ptr())), now);
+  }
 }
 
 py::object take_one(HopForwarding& self, std::string_view id) {
@@ -347,6 +383,9 @@ void register_multi_hop(py::module_& module) {
       .def("receive", &receive, py::arg("sender"), py::arg("data"), py::arg("over_link") = false,
            "Take any object as a message. Return what became of it, as `stats` names it, and its id. over_link: the "
            "payload may be a JSON text in bytes.")
+      .def("pass_on", &pass_on, py::arg("messages"), py::arg("over_link"),
+           R"(As `receive` for those that are for other nodes. Return what became of each; "" for all that it left. )"
+           "over_link: they are JSON texts in bytes.")
       .def(
           "count", [](Self& self, std::string_view arrival) { self.core().count(arrival_of(arrival)); },
           "Count what became of a message that was not given to `receive`.")
@@ -376,19 +415,16 @@ void register_multi_hop(py::module_& module) {
             return (self.core().next_due(now) - now.steady).count();
           },
           "Return the seconds until `serve` or `tick` has something to do.")
-      .def("take", &take,
-           "Return the next messages of a hop: list of (id, JSON text in bytes). An empty list gives the hop back.")
+      .def(
+          "take", &take,
+          "Return the next messages of a hop: their ids, and their JSON texts in bytes. Empty lists give the hop back.")
       .def("first_waiting",
            timed([](Forwarding& self, std::string_view hop, Moment now) { return self.first_waiting(hop, now); }),
            "Return the id of the message that `take` would begin with. None gives the hop back.")
       .def("take_one", &take_one, "Return (next hop, JSON text in bytes) of a message out of its turn, or None.")
-      .def(
-          "settle",
-          [](Self& self, std::string_view hop, std::string_view id, std::string_view answer) {
-            self.core().settle(hop, id, answer_of(answer), self.now());
-          },
-          R"(Note what a hop said to a message: "accepted", "accepted_ex" (by a native node), "declined" (for now), )"
-          R"("refused", "unreachable", or "unsent" if the sending was given up: that counts as no attempt.)")
+      .def("settle", &settle,
+           R"(Note what a hop said to each of some messages: "accepted", "accepted_ex" (by a native node), "declined" )"
+           R"((for now), "refused", "unreachable", or "unsent" if the sending was given up: that is no attempt.)")
       .def("release", timed([](Forwarding& self, std::string_view hop, Moment now) { self.release(hop, now); }),
            "Give a hop back whose answer will not come: its messages are sent again.")
       .def(

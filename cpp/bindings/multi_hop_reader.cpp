@@ -16,8 +16,6 @@ namespace {
 using routing::Forwarding;
 using routing::HopMessage;
 
-constexpr std::size_t kLongestSignature = 1024;
-
 // Interned and kept for good, in the order in which nodes write them.
 std::array<PyObject*, 3> part_names_{};
 std::array<PyObject*, 9> forward_names_{};
@@ -85,7 +83,7 @@ bool read_extension(PyObject* via, PyObject* signature, HopMessage& message) {
   }
   message.extension = std::make_unique<routing::HopExtension>();
   return read_names(via, message.extension->via) &&
-         (signature == nullptr || read_text(signature, message.extension->signature, kLongestSignature));
+         (signature == nullptr || read_text(signature, message.extension->signature, Forwarding::kLongestSignature));
 }
 
 bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_bytes, std::string& payload) {

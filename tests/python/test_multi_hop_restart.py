@@ -110,7 +110,7 @@ def test_what_has_gone_on_is_recorded_after_a_stop_at_the_wrong_moment(tmp_path:
             a.add_route("b", "b", 1, [], True)
             message_id = await a.send_message("b", {})
             a._forwarding.take_one(message_id)
-            a._forwarding.settle("b", message_id, "accepted")
+            a._forwarding.settle("b", [message_id], ["accepted"])
             a._settled()
             await a.stop()
             await start_again(nodes, "a")

@@ -5,6 +5,7 @@
 
 #include "peercore/base/hex.hpp"
 #include "peercore/base/iso_time.hpp"
+#include "peercore/wire/json/scan.hpp"
 
 namespace peercore::routing {
 namespace {
@@ -54,7 +55,9 @@ void append_names(std::string_view name, const std::vector<std::string>& names, 
 
 void append_quoted(std::string_view text, std::string& out) {
   out += '"';
-  for (const char c : text) {
+  const char* const rest = wire::json::plain_end(text.data(), text.data() + text.size());  // mostly all of it
+  out.append(text.data(), rest);
+  for (const char c : std::string_view(rest, text.data() + text.size())) {
     const auto code = static_cast<unsigned char>(c);
     if (c == '"' || c == '\\') {
       out += '\\';

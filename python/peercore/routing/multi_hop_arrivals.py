@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
@@ -26,7 +26,7 @@ _PAYLOAD = "payload"
 
 
 class HopArrivals:
-    """Takes messages of other nodes for a router. over_link: `read` has read them."""
+    """Takes messages of other nodes for a router. over_link: they come as texts, for `read`."""
 
     def __init__(self, router: MultiHopRouter, *, over_link: bool = False) -> None:
         self._router = router
@@ -46,22 +46,44 @@ class HopArrivals:
             data[_PAYLOAD] = _core.read_json_body(payload)
         return data
 
-    async def take(self, messages: list[Any]) -> list[str]:
-        """Take messages in their order. A handler that takes long holds up neither the others nor the answer."""
-        results = ["local"] * len(messages)  # unless a handler is through in time
+    async def take(self, messages: list[Any], read: Callable[[Any], Any] = lambda data: data) -> list[str]:
+        """Take messages in their order. A handler that takes long holds up neither the others nor the answer.
+
+        read: makes the message of each that Python has to see, where they come as texts. What it raises is raised.
+        """
+        router = self._router
+        results = self._pass_on(messages)
 
         async def receive(place: int, data: Any) -> None:
-            results[place] = await self.receive(_sender(data), data) or "malformed"
+            results[place] = await self._receive(_sender(data), data) or "malformed"
 
         handled = []
-        for place, data in enumerate(messages):
-            if self.is_local(data):
-                handled.append(self._router._dispatcher.own(receive(place, data)))
-            else:
-                await receive(place, data)
+        try:
+            left = {place: read(messages[place]) for place, result in enumerate(results) if not result}
+            for place, data in left.items():
+                if not self.is_local(data):
+                    await receive(place, data)
+                    continue
+                results[place] = "local"  # unless its handler is through in time
+                if not (task := router._dispatcher.begin(receive, place, data)).done():
+                    task.add_done_callback(self._handled)
+                    handled.append(task)
+        finally:
+            self._look()
         if handled:
             await asyncio.wait(handled, timeout=HANDLER_PATIENCE_S)
         return list(results)
+
+    def _handled(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():  # by `stop`
+            self._look()
+
+    def _pass_on(self, messages: list[Any]) -> list[str]:
+        """Queue those for other nodes natively, unless Python code has to see them. "" for each that is left."""
+        router = self._router
+        if router._forwarding.direct and not router._stopped and not router._overrides("get_route"):
+            return router._forwarding.pass_on(messages, self._over_link)
+        return [""] * len(messages)
 
     async def learn(self, sender: Any, data: Any) -> str:
         """Take in a neighbour's advertisement of routes; "" if it is none, or this router learns none."""
@@ -75,6 +97,16 @@ class HopArrivals:
 
     async def receive(self, sender: Any, data: Any) -> str:
         """Take a message. Return what became of it, as the counters name it; "" if it is none for a router."""
+        arrival = await self._receive(sender, data)
+        self._look()
+        return arrival
+
+    def _look(self) -> None:
+        """Act on what has come: tell who waits for a confirmation, and send what can go on."""
+        self._router._settled()
+        self._router._wake()
+
+    async def _receive(self, sender: Any, data: Any) -> str:
         router, forwarding = self._router, self._router._forwarding
         if isinstance(data, dict) and not data.get("forward"):
             return await self.learn(sender, data)
@@ -93,9 +125,8 @@ class HopArrivals:
             arrival = await self._deliver(message_id, data)
         elif arrival == "queued" and router._backlog is not None:
             arrival = await self._keep(router._backlog, message_id)
-        self._tell(message_id, arrival, sender, data)
-        router._settled()
-        router._wake()
+        if not forwarding.direct:
+            self._tell(message_id, arrival, sender, data)
         return arrival
 
     async def _keep(self, backlog: Backlog, message_id: str) -> str:
@@ -154,7 +185,7 @@ class HopArrivals:
                 outcome = "no_handler"
             else:
                 result = handler(payload)
-                if inspect.isawaitable(result):
+                if result is not None and inspect.isawaitable(result):
                     await result
                 outcome = "local"
         except Exception:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from peercore import _core
+from peercore.eager_task import start_eagerly
 
 logger = logging.getLogger("services.multi_hop_router")
 
@@ -63,9 +64,27 @@ class HopDispatcher:
     def own(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run `work` as a task that is kept, and ended by `stop`."""
         task = asyncio.ensure_future(work)
+        self._keep(task)
+        return task
+
+    def begin(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> asyncio.Task[None]:
+        """As `own`, but `work(*arguments)` runs here up to where it first waits, and may be done then."""
+
+        async def kept() -> None:
+            task: Any = asyncio.current_task()
+            self._tasks.add(task)  # already now: a handler may stop the router
+            await work(*arguments)
+
+        task = start_eagerly(kept())
+        if task.done():
+            self._tasks.discard(task)
+        else:
+            self._keep(task)
+        return task
+
+    def _keep(self, task: asyncio.Task[Any]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        return task
 
     def goes_on(self, task: asyncio.Task[Any] | None) -> bool:
         """Whether a task is one of those that `stop` would end."""

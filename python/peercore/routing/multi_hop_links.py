@@ -48,11 +48,13 @@ class HopLinks:
         await self._http.close()
 
     async def _receive(self, message: _core.Message) -> list[str]:
-        messages = _read(message.payload, self._arrivals.read)
-        for each in messages:
-            if isinstance(each, dict) and not each.get("forward"):
-                each["sender"] = message.sender  # the link knows who advertises routes, whatever the message says
-        return await self._arrivals.take(messages)
+        def read(text: bytes) -> Any:
+            data = self._arrivals.read(text)
+            if isinstance(data, dict) and not data.get("forward"):
+                data["sender"] = message.sender  # the link knows who advertises routes, whatever the message says
+            return data
+
+        return await self._arrivals.take(_texts(message.payload), read)
 
 
 class PrivateHops:
@@ -76,7 +78,7 @@ class PrivateHops:
         """Nothing to close: the node keeps running."""
 
     async def _receive(self, message: AnonymousMessage) -> list[str]:
-        return await self._arrivals.take(_read(message.payload, _core.read_json_body))
+        return await self._arrivals.take(_texts(message.payload), _core.read_json_body)
 
 
 async def _ask(
@@ -105,7 +107,7 @@ async def _ask(
     return [answer_of(result) for result in results]
 
 
-def _read(texts: Any, read: Callable[[Any], Any]) -> list[Any]:
+def _texts(texts: Any) -> list[Any]:
     if not isinstance(texts, list) or len(texts) > MOST_TOGETHER:
         raise ValueError(f"expected a list of at most {MOST_TOGETHER} messages")
-    return [read(text) for text in texts]
+    return texts

@@ -25,14 +25,10 @@ class HopSending:
             await self._one_by_one(hop)
             return
         while (transport := router._transport) is not None:
-            batch = forwarding.take(hop, transport.most(hop), MOST_BYTES)
-            if not batch:
+            ids, texts = forwarding.take(hop, transport.most(hop), MOST_BYTES)
+            if not ids:
                 return
-            answers = await transport.send(hop, [wire for _, wire in batch])
-            for (message_id, _), answer in zip(batch, answers, strict=False):
-                forwarding.settle(hop, message_id, answer)
-                router._trace.note(message_id, answer, hop)
-            self._look()
+            self._settle(hop, ids, await transport.send(hop, texts))
         await asyncio.sleep(1.0)  # a caller's own `_send_to_peer` was taken away again, and `start` not called yet
         forwarding.release(hop)
 
@@ -43,7 +39,7 @@ class HopSending:
             taken = await router._forward_message(message_id)
             if forwarding.first_waiting(hop) == message_id and forwarding.take_one(message_id) is not None:
                 # The override has sent it by itself, so that the decider does not know yet.
-                forwarding.settle(hop, message_id, "accepted" if taken else "unreachable")
+                forwarding.settle(hop, [message_id], ["accepted" if taken else "unreachable"])
                 self._look()
 
     async def forward(self, message_id: str) -> bool:
@@ -57,12 +53,12 @@ class HopSending:
         try:
             answer = await self._send(hop, wire)
         except asyncio.CancelledError:
-            self._settle(hop, message_id, "unsent")
+            self._settle(hop, [message_id], ["unsent"])
             raise
         except Exception:
-            self._settle(hop, message_id, "unreachable")
+            self._settle(hop, [message_id], ["unreachable"])
             raise
-        self._settle(hop, message_id, answer)
+        self._settle(hop, [message_id], [answer])
         return answer in ("accepted", "accepted_ex")
 
     async def _send(self, hop: str, wire: bytes) -> str:
@@ -74,9 +70,11 @@ class HopSending:
         (answer,) = await router._transport.send(hop, [wire])
         return answer
 
-    def _settle(self, hop: str, message_id: str, answer: str) -> None:
-        self._router._forwarding.settle(hop, message_id, answer)
-        self._router._trace.note(message_id, answer, hop)
+    def _settle(self, hop: str, ids: list[str], answers: list[str]) -> None:
+        self._router._forwarding.settle(hop, ids, answers)
+        if self._router._options.trace:
+            for message_id, answer in zip(ids, answers, strict=False):
+                self._router._trace.note(message_id, answer, hop)
         self._look()
 
     def _look(self) -> None:

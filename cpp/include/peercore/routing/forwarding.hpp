@@ -89,9 +89,10 @@ struct Confirmation {
 /// whose route has gone waits for another (B-F7).
 class Forwarding {
  public:
-  /// Most elements of a path, and bytes of an id, that are taken from others.
+  /// Most elements of a path, and bytes of an id or a signature, that are taken from others.
   static constexpr std::size_t kLongestPath = 64;
   static constexpr std::size_t kLongestId = 512;
+  static constexpr std::size_t kLongestSignature = 1024;
   /// Confirmations that find room beyond `max_queue_size`: without them what has arrived would be sent anew.
   static constexpr std::int64_t kConfirmationsBeyond = 64;
 

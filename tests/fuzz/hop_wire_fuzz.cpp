@@ -1,0 +1,41 @@
+// Multi-hop messages of other nodes: whatever a relay reads is JSON, and is read again as the relay writes it.
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "byte_reader.hpp"
+#include "peercore/queue/json_text.hpp"
+#include "peercore/routing/wire_reader.hpp"
+
+namespace peercore::fuzz {
+namespace {
+
+std::string written(routing::HopMessage message) {
+  const std::string own_id = std::move(message.path.back());
+  message.path.pop_back();
+  std::string text;
+  routing::append_wire(message, own_id, message.id, text);
+  return text;
+}
+
+void check(std::string_view text) {
+  routing::HopMessage message;
+  if (!routing::read_wire(text, message)) {
+    return;
+  }
+  require(message.payload.size() >= 2 * queue::kMaxJsonDepth || queue::is_json(text), "what is read is JSON");
+  const std::string once = written(std::move(message));
+  routing::HopMessage again;
+  require(routing::read_wire(once, again), "what is written can be read");
+  require(written(std::move(again)) == once, "and is the same message");
+}
+
+}  // namespace
+}  // namespace peercore::fuzz
+
+extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size) {
+  peercore::fuzz::check({reinterpret_cast<const char*>(data), size});
+  return 0;
+}
