@@ -45,3 +45,24 @@ async def test_a_request_may_have_any_time():
             await left.request(right.peer_id, "echo", 1, timeout=[5])
         with pytest.raises(ValueError, match="above zero"):
             await left.request(right.peer_id, "echo", 1, timeout=0)
+
+
+@pytest.mark.parametrize("name", ["send", "request"])
+async def test_the_native_calls_do_what_their_definitions_do(name):
+    async def outcome(method, *arguments, **options):
+        try:
+            return await method(left, *arguments, **options)
+        except Exception as error:
+            return type(error), str(error)
+
+    native = getattr(Node, name)
+    async with pair() as (left, right):
+        right.on("*", lambda message: [message.type, message.payload])
+        peer = right.peer_id
+        calls = [((peer, kind, 1), {}) for kind in ("plain", "", "é", "x" * 256, 7)]
+        calls += [((peer, "t"), {}), ((peer, "t", object()), {}), (("0" * 64, "t"), {}), ((None, "t"), {})]
+        calls += [((peer, "t"), {"priority": priority}) for priority in ("urgent", "soon")]
+        calls += [((peer, "t"), {"timeout": timeout}) for timeout in (None, 30, 30.5, "30", 0, -1.0, 10**400)]
+        for arguments, options in calls:
+            defined = await outcome(native.__wrapped_function__, *arguments, **options)
+            assert await outcome(native, *arguments, **options) == defined
