@@ -10,6 +10,7 @@
 
 #include "bindings.hpp"
 #include "errors.hpp"
+#include "node_calls.hpp"
 #include "node_host.hpp"
 
 namespace peercore::bindings {

@@ -1,5 +1,6 @@
-// What a node does for every message, by the interpreter's own interface: `send` and `request` of peercore.Node, whose
-// base is peercore._core.NodeCalls, and the answer of a handler. What is rare is left to node.py.
+// Only the usual case of each call: all others are left to its definition in node.py.
+#include "node_calls.hpp"
+
 #include <structmember.h>
 
 #include <cstddef>

@@ -145,7 +145,5 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
 
 /// The host in a peercore._core.Node; null for any other object.
 [[nodiscard]] NodeHost* host_of(PyObject* object) noexcept;
-/// Adds what node_calls.cpp has to the module, and to the class of those. False with a Python error set.
-[[nodiscard]] bool register_node_calls(PyObject* module, PyObject* core_type);
 
 }  // namespace peercore::bindings

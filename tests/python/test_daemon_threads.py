@@ -58,9 +58,23 @@ def work(begun):
     {loop}.run_until_complete(main())
 """
 
+# Addresses in a short form are looked up as names are, by threads that all loops share.
+NAMES = """
+def work(begun):
+    async def main():
+        async with Node(Identity.create(), None) as node:
+            for number in range(60_000):
+                try:
+                    await node.dial(f"tcp://127.1.{number}:1")
+                except OSError:
+                    begun.set()
+
+    asyncio.new_event_loop().run_until_complete(main())
+"""
+
 ENVIRON = {"ASAN_OPTIONS": "detect_leaks=0"}  # what a daemon thread holds when the interpreter ends looks lost
 LOOPS = {"asyncio": "asyncio.new_event_loop()", "uvloop": "uvloop.new_event_loop()"}
-CASES = {"signing": SIGNING}
+CASES = {"signing": SIGNING, "names": NAMES}
 for _name, _loop in LOOPS.items():
     CASES |= {f"handler-{_name}": HANDLER.format(loop=_loop), f"messages-{_name}": MESSAGES.format(loop=_loop)}
 
