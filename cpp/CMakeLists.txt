@@ -90,6 +90,7 @@ add_library(peercore_routing STATIC
   src/routing/route_cache.cpp
   src/routing/route_learning.cpp
   src/routing/forwarded_ids.cpp
+  src/routing/held_messages.cpp
   src/routing/hop_lane.cpp
   src/routing/forwarding.cpp
   src/routing/forwarding_hops.cpp)

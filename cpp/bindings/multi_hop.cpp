@@ -11,7 +11,6 @@
 #include "json_reader.hpp"
 #include "json_writer.hpp"
 #include "peercore/crypto/random.hpp"
-#include "peercore/routing/wire_reader.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -88,23 +87,24 @@ py::dict stats_of(HopForwarding& self) {
 std::pair<std::string_view, std::string> receive(HopForwarding& self, const py::object& sender, const py::object& data,
                                                  bool over_link) {
   using From = HopForwarding::From;
-  HopMessage message;
-  if (!self.read(sender.ptr(), HopParts(data.ptr()), message, over_link ? From::link : From::anywhere)) {
+  const std::string_view from = utf8_of(sender.ptr());
+  const Moment now = self.received_at();
+  ReadMessage message;
+  if (!self.read(sender.ptr(), data.ptr(), message, over_link ? From::link : From::anywhere)) {
     self.core().count(Arrival::malformed);
     return {routing::name_of(Arrival::malformed), {}};
   }
-  std::string id = message.id;
-  const Arrival arrival = self.core().receive(message, utf8_of(sender.ptr()), self.received_at());
+  std::string id(message.id);
+  const Arrival arrival = self.core().receive(message, from, now);
   return {routing::name_of(arrival), std::move(id)};
 }
 
-bool read_relayed(const HopForwarding& self, PyObject* data, bool over_link, HopMessage& message) {
+bool read_relayed(HopForwarding& self, PyObject* data, bool over_link, ReadMessage& message) {
   if (!over_link) {
-    return self.read(Py_None, HopParts(data), message);
+    return self.read(Py_None, data, message);
   }
   return PyBytes_CheckExact(data) &&
-         routing::read_wire({PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))}, message) &&
-         message.payload.size() <= self.max_payload_bytes();
+         self.read_wire({PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))}, message);
 }
 
 // Behind one that is not read here none is taken: it would overtake that one.
@@ -114,7 +114,7 @@ py::list pass_on(HopForwarding& self, const py::list& messages, bool over_link) 
   bool goes_on = true;
   for (std::size_t i = 0; i < messages.size(); ++i) {  // reading a payload may run code that changes the list
     const py::object data = messages[i];
-    HopMessage message;
+    ReadMessage message;
     goes_on = goes_on && read_relayed(self, data.ptr(), over_link, message);
     const bool relayed = goes_on && message.final_destination != self.core().own_id();
     // It needs no sender: that is the last node on its path.
@@ -126,18 +126,19 @@ py::list pass_on(HopForwarding& self, const py::list& messages, bool over_link) 
 // An entry of the storage file, whose times and status it has beside the wire's fields.
 bool restore(HopForwarding& self, const py::dict& wire, std::string_view status, std::int64_t created_us,
              std::int32_t retry_count, std::int32_t max_retries) {
-  HopMessage message;
-  if (!self.read(Py_None, HopParts(wire.ptr()), message, HopForwarding::From::file)) {
+  const Moment now = self.now();
+  ReadMessage message;
+  if (!self.read(Py_None, wire.ptr(), message, HopForwarding::From::file)) {
     return false;
   }
   if (!message.path.empty() && message.path.back() == self.core().own_id()) {
-    message.path.pop_back();
+    message.path = message.path.first(message.path.size() - 1);
   }
   message.status = status_of(status);
   message.created_us = created_us;
   message.retry_count = std::min(retry_count, max_retries - 1);
   message.max_retries = max_retries;
-  self.core().restore(std::move(message), self.now());
+  self.core().restore(std::move(message), now);
   return true;
 }
 
@@ -190,7 +191,10 @@ py::list routes_of(HopForwarding& self) {
 
 // As the fields of v1.2's QueuedMessage, times in microseconds since the epoch, the payload as JSON text.
 py::tuple fields_of(const HopMessage& message, const std::string& own_id) {
-  py::list path = py::cast(message.path);
+  py::list path;
+  for (const std::string_view node : message.path) {
+    path.append(node);
+  }
   path.append(own_id);
   return py::make_tuple(message.id, message.original_sender, message.final_destination, message.payload, path,
                         message.hop_count, message.max_hops, message.ttl_s, message.created_us, message.expires_us,
@@ -363,11 +367,11 @@ void register_multi_hop(py::module_& module) {
           "Counts refusals.")
       .def(
           "submit",
-          [](Self& self, std::string_view to, std::string payload, std::int64_t ttl, bool confirm) {
+          [](Self& self, std::string_view to, std::string_view payload, std::int64_t ttl, bool confirm) {
             if (!can_be_read(payload)) {
               throw py::error_already_set();
             }
-            return self.core().submit(to, std::move(payload), ttl, confirm, self.now()).id;
+            return std::string(self.core().submit(to, payload, ttl, confirm, self.now()).id);
           },
           "Take a message, its payload as a JSON text, and return its id. confirm: `confirmations` will tell its end.")
       .def(

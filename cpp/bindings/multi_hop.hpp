@@ -1,8 +1,10 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/routing/forwarding.hpp"
@@ -14,9 +16,14 @@ namespace peercore::bindings {
 struct HopParts {
   explicit HopParts(PyObject* message);
 
-  PyObject* data;  ///< the message
   PyObject* id = nullptr;
   PyObject* forward = nullptr;  ///< null unless it is a dict
+};
+
+/// A message that was read from Python objects. It points into them, and is good until Python code runs, which a clock
+/// may be, or until another one is read.
+struct ReadMessage : routing::HopMessage {
+  std::string spill;  ///< for `payload_text`
 };
 
 /// peercore._core.HopForwarding: a node's forwarding, for MultiHopRouter. Thread safety: the GIL.
@@ -36,14 +43,24 @@ class HopForwarding {
     return core_;
   }
 
+  /// Whether a message of this id has passed, which is counted.
+  [[nodiscard]] bool drops_as_duplicate(std::string_view id) noexcept {
+    const bool seen = core_.seen(id);
+    if (seen) {
+      core_.count(routing::Arrival::duplicate);
+    }
+    return seen;
+  }
+
   enum class From : std::uint8_t {
     anywhere,
     link,  ///< its payload may be the JSON text that `read_json_around` has left
     file,  ///< this node had taken it before, whatever its size
   };
   /// Reads an incoming message into a new `message`. False when it is malformed; no Python error is set then.
-  [[nodiscard]] bool read(PyObject* sender, const HopParts& parts, routing::HopMessage& message,
-                          From from = From::anywhere) const;
+  [[nodiscard]] bool read(PyObject* sender, PyObject* data, ReadMessage& message, From from = From::anywhere);
+  /// The same for JSON text as native nodes write it (`routing::read_wire`).
+  [[nodiscard]] bool read_wire(std::string_view text, ReadMessage& message);
 
   [[nodiscard]] PyObject* clock() const noexcept { return clock_.get(); }
   void forget_clock() noexcept { clock_ = Ref::share(Py_None); }
@@ -60,6 +77,7 @@ class HopForwarding {
   Ref clock_;  ///< callable, or None
   net::ForkGuard guard_;
   std::size_t max_payload_bytes_;
+  std::vector<std::string_view> path_;  // of the message that was read last
 };
 
 /// The text of a str, valid as long as that object; empty for any other object, and for a str with lone surrogates.
@@ -76,9 +94,9 @@ class HopForwarding {
   return {characters, static_cast<std::size_t>(size)};
 }
 
-/// Fills an empty `text` with a payload's JSON, as json.dumps writes it and no longer than it has to be: it may lie in
-/// the queue for long. False with the error set of json.dumps, or of `can_be_read`.
-[[nodiscard]] bool payload_text(PyObject* payload, std::string& text);
+/// A payload's JSON, as json.dumps writes it; or nothing, with the error set of json.dumps or of `can_be_read`. Good
+/// until Python code runs or the next call. A long or unusual one lies in `spill`, which is empty before.
+[[nodiscard]] std::optional<std::string_view> payload_text(PyObject* payload, std::string& spill);
 /// Whether every node on the way can read a payload, inside whatever it lies in there. False with a ValueError set.
 [[nodiscard]] bool can_be_read(std::string_view payload);
 

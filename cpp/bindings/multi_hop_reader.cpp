@@ -9,6 +9,7 @@
 #include "multi_hop.hpp"
 #include "peercore/base/iso_time.hpp"
 #include "peercore/queue/json_text.hpp"
+#include "peercore/routing/wire_reader.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -25,14 +26,23 @@ auto interned(Texts... texts) {
   return std::array{PyUnicode_InternFromString(texts)...};
 }
 
+// The first test answers nearly always, without a look into the type.
+bool is_dict(PyObject* object) noexcept {
+  if (PyDict_CheckExact(object)) [[likely]] {
+    return true;
+  }
+  return PyDict_Check(object);
+}
+
 // Empty unless it is a str of an acceptable length.
 std::string_view text_of(PyObject* value, std::size_t longest = Forwarding::kLongestId) {
   const std::string_view text = value != nullptr ? utf8_of(value) : std::string_view();
   return text.size() <= longest ? text : std::string_view();
 }
 
-bool read_text(PyObject* value, std::string& text, std::size_t longest = Forwarding::kLongestId) {
-  text.append(text_of(value, longest));
+template <class Text>
+bool read_text(PyObject* value, Text& text, std::size_t longest = Forwarding::kLongestId) {
+  text = text_of(value, longest);
   return !text.empty();
 }
 
@@ -55,14 +65,15 @@ bool read_integer(PyObject* value, Integer& number) {
   return true;
 }
 
-bool read_names(PyObject* value, std::vector<std::string>& names) {
+template <class Text>
+bool read_names(PyObject* value, std::vector<Text>& names) {
+  names.clear();
   if (value == nullptr) {
     return true;
   }
   if (!PyList_Check(value) || static_cast<std::size_t>(PyList_GET_SIZE(value)) > Forwarding::kLongestPath) {
     return false;
   }
-  names.reserve(static_cast<std::size_t>(PyList_GET_SIZE(value)));
   for (Py_ssize_t i = 0; i < PyList_GET_SIZE(value); ++i) {
     if (names.emplace_back(text_of(PyList_GET_ITEM(value, i))).empty()) {
       return false;
@@ -77,46 +88,47 @@ bool read_names(PyObject* value, std::vector<std::string>& names) {
   return time.has_value();
 }
 
-bool read_extension(PyObject* via, PyObject* signature, HopMessage& message) {
-  if (via == nullptr && signature == nullptr) {
-    return true;
-  }
+[[gnu::noinline]] bool read_extension(PyObject* via, PyObject* signature, HopMessage& message) {
   message.extension = std::make_unique<routing::HopExtension>();
   return read_names(via, message.extension->via) &&
          (signature == nullptr || read_text(signature, message.extension->signature, Forwarding::kLongestSignature));
 }
 
-bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_bytes, std::string& payload) {
+bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_bytes, ReadMessage& message) {
   if (value == nullptr) {
-    payload = "{}";
+    message.payload = "{}";
     return true;
   }
   if (from == HopForwarding::From::link && PyBytes_Check(value)) {
-    payload.assign(PyBytes_AS_STRING(value), static_cast<std::size_t>(PyBytes_GET_SIZE(value)));
-    return payload.starts_with('{') && payload.size() <= most_bytes;
+    message.payload = {PyBytes_AS_STRING(value), static_cast<std::size_t>(PyBytes_GET_SIZE(value))};
+    return message.payload.starts_with('{') && message.payload.size() <= most_bytes;
   }
   if (!PyDict_Check(value)) {
     return false;
   }
-  const bool written = payload_text(value, payload);
-  if (!written) {
+  const std::optional<std::string_view> text = payload_text(value, message.spill);
+  if (!text) {
     PyErr_Clear();  // what JSON cannot hold did not come over the wire
+    return false;
   }
-  return written && payload.size() <= most_bytes;
+  message.payload = *text;
+  return text->size() <= most_bytes;
 }
 
 }  // namespace
 
-[[gnu::noinline]] bool payload_text(PyObject* payload, std::string& text) {
+[[gnu::noinline]] std::optional<std::string_view> payload_text(PyObject* payload, std::string& spill) {
   constexpr std::size_t kMostSpare = 1 << 16;
   static std::string room;  // used under the GIL, by nothing that runs Python code
   const auto written = write_json_over(room, payload, false);
-  text.append(written.value_or(std::string_view()));
-  if (room.size() > kMostSpare) {
-    room.clear();
-    room.shrink_to_fit();
+  if (room.size() > kMostSpare) [[unlikely]] {
+    spill.swap(room);  // the characters stay where they are
   }
-  return written || (append_json(text, payload) && can_be_read(text));
+  if (written) [[likely]] {
+    return written;
+  }
+  spill.clear();
+  return append_json(spill, payload) && can_be_read(spill) ? std::optional<std::string_view>(spill) : std::nullopt;
 }
 
 bool can_be_read(std::string_view payload) {
@@ -134,11 +146,11 @@ void intern_hop_fields() {
                             "expires_at", "via", "signature");
 }
 
-HopParts::HopParts(PyObject* message) : data(message) {
-  if (PyDict_Check(message)) {
+HopParts::HopParts(PyObject* message) {
+  if (is_dict(message)) [[likely]] {
     const auto [its_id, its_forward] = items_named(message, std::array{part_names_[0], part_names_[1]});
     id = its_id;
-    forward = its_forward != nullptr && PyDict_Check(its_forward) ? its_forward : nullptr;
+    forward = its_forward != nullptr && is_dict(its_forward) ? its_forward : nullptr;
   }
 }
 
@@ -146,25 +158,34 @@ PyObject* destination_of(PyObject* forward) {
   return items_named(forward, std::array{forward_names_[0], forward_names_[1]}).back();
 }
 
-// The payload comes last: writing it may run Python code, after which nothing that is borrowed can be relied on.
-[[gnu::flatten]] bool HopForwarding::read(PyObject* sender, const HopParts& parts, HopMessage& message,
-                                          From from) const {
+// The payload comes first: writing it may run Python code, after which nothing that was borrowed could be relied on.
+[[gnu::flatten]] bool HopForwarding::read(PyObject* sender, PyObject* data, ReadMessage& message, From from) {
+  const std::size_t most_bytes = from == From::file ? std::string::npos : max_payload_bytes_;
+  if (!PyDict_Check(data) || !read_payload(items_named(data, part_names_).back(), from, most_bytes, message)) {
+    return false;
+  }
+  const HopParts parts(data);
   if (parts.forward == nullptr) {
     return false;
   }
   const auto [original_sender, destination, path, hop_count, max_hops, ttl, expires_at, via, signature] =
       items_named(parts.forward, forward_names_);
+  if (!read_names(path, path_)) {
+    return false;
+  }
+  message.path = path_;
   message.ttl_s = default_ttl_s();
   message.max_hops = routing::ForwardingConfig{}.max_hops;
   return read_text(parts.id, message.id) && read_text(destination, message.final_destination) &&
          read_text(original_sender != nullptr ? original_sender : sender, message.original_sender) &&
-         read_names(path, message.path) && read_integer(ttl, message.ttl_s) &&
-         read_integer(hop_count, message.hop_count) && message.hop_count >= 0 &&
+         read_integer(ttl, message.ttl_s) && read_integer(hop_count, message.hop_count) && message.hop_count >= 0 &&
          read_integer(max_hops, message.max_hops) &&
          (expires_at == nullptr || read_deadline(expires_at, message.expires_us)) &&
-         read_extension(via, signature, message) &&
-         read_payload(items_named(parts.data, part_names_).back(), from,
-                      from == From::file ? std::string::npos : max_payload_bytes_, message.payload);
+         ((via == nullptr && signature == nullptr) || read_extension(via, signature, message));
+}
+
+bool HopForwarding::read_wire(std::string_view text, ReadMessage& message) {
+  return routing::read_wire(text, path_, message) && message.payload.size() <= max_payload_bytes_;
 }
 
 }  // namespace peercore::bindings

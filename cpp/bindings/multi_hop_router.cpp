@@ -8,6 +8,7 @@
 #include "errors.hpp"
 #include "native_method.hpp"
 #include "override_guard.hpp"
+#include "peercore/base/short_text.hpp"
 #include "registration.hpp"
 
 namespace peercore::bindings {
@@ -35,8 +36,10 @@ HopRouterObject* as_router(PyObject* object) noexcept { return reinterpret_cast<
 // Null when Python code has to see the messages.
 HopForwarding* short_cut(PyObject* object) {
   HopRouterObject* self = as_router(object);
-  return self->native != nullptr && self->native->direct && routes_.pristine(Py_TYPE(object), self->dict) ? self->native
-                                                                                                          : nullptr;
+  if (self->native == nullptr || !self->native->direct || !routes_.pristine(Py_TYPE(object), self->dict)) [[unlikely]] {
+    return nullptr;
+  }
+  return self->native;
 }
 
 // Lets the sending begin, if it does not go on already. The caller's own transport needs no `start`, so that whoever
@@ -62,15 +65,16 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
     *result = Py_NewRef(Py_None);
     return Step::returned;
   }
-  std::string payload;
-  if (!payload_text(arguments[2], payload)) {
+  const routing::Moment now = native->now();
+  std::string spill;
+  const std::optional<std::string_view> payload = payload_text(arguments[2], spill);
+  if (!payload) {
     return Step::raised;
   }
-  if (payload.size() > native->max_payload_bytes()) {
+  if (payload->size() > native->max_payload_bytes()) {
     return Step::delegate;
   }
-  const std::string& id =
-      native->core().submit(destination, std::move(payload), native->default_ttl_s(), false, native->now()).id;
+  const std::string_view id = native->core().submit(destination, *payload, native->default_ttl_s(), false, now).id;
   const Ref text = Ref::steal(PyUnicode_FromStringAndSize(id.data(), static_cast<Py_ssize_t>(id.size())));
   if (!text || !wake(arguments[0], *native)) {
     return Step::raised;
@@ -80,18 +84,19 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
 }
 
 // A new message, unless it is for this node: a handler has to see that one.
-[[gnu::noinline]] Step take_in(HopForwarding& native, PyObject* const* arguments, PyObject** result) {
-  const HopParts parts(arguments[2]);
-  PyObject* const destination = destination_of(parts.forward);
-  if (destination == nullptr || utf8_of(destination) == native.core().own_id()) {
+[[gnu::noinline]] Step take_in(HopForwarding& native, PyObject* const* arguments, PyObject* forward,
+                               PyObject** result) {
+  PyObject* const destination = destination_of(forward);
+  if (destination == nullptr || same_text(utf8_of(destination), native.core().own_id())) {
     return Step::delegate;
   }
-  routing::HopMessage message;
-  const bool readable = native.read(arguments[1], parts, message);
+  const std::string_view sender = utf8_of(arguments[1]);
+  const routing::Moment now = native.received_at();
+  ReadMessage message;
+  const bool readable = native.read(arguments[1], arguments[2], message);
   if (!readable) {
     native.core().count(Arrival::malformed);
-  } else if (native.core().receive(message, utf8_of(arguments[1]), native.received_at()) == Arrival::queued &&
-             !wake(arguments[0], native)) {
+  } else if (native.core().receive(message, sender, now) == Arrival::queued && !wake(arguments[0], native)) {
     return Step::raised;
   }
   *result = Py_NewRef(readable ? Py_True : Py_False);
@@ -100,19 +105,18 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
 
 [[gnu::flatten]] Step run_incoming(PyObject* const* arguments, PyObject** result) {
   HopForwarding* native = short_cut(arguments[0]);
-  if (native == nullptr) {
+  if (native == nullptr) [[unlikely]] {
     return Step::delegate;
   }
   const HopParts parts(arguments[2]);
-  if (parts.forward == nullptr || PyDict_GET_SIZE(parts.forward) == 0) {
+  if (parts.forward == nullptr || PyDict_GET_SIZE(parts.forward) == 0) [[unlikely]] {
     return Step::delegate;
   }
-  if (routing::Forwarding& core = native->core(); parts.id != nullptr && core.seen(utf8_of(parts.id))) {
-    core.count(Arrival::duplicate);
+  if (parts.id != nullptr && native->drops_as_duplicate(utf8_of(parts.id))) {
     *result = Py_NewRef(Py_True);
     return Step::returned;
   }
-  return take_in(*native, arguments, result);
+  return take_in(*native, arguments, parts.forward, result);
 }
 
 constexpr NativeOperation kSend{

@@ -111,7 +111,8 @@ class Run {
   std::string id() {
     const std::uint8_t choice = input_.byte();
     const auto here = forwarding_.messages();
-    return choice % 2 == 0 || here.empty() ? kIds[choice / 2 % kIds.size()] : here[choice / 2 % here.size()]->id;
+    return std::string(choice % 2 == 0 || here.empty() ? kIds[choice / 2 % kIds.size()]
+                                                       : here[choice / 2 % here.size()]->id);
   }
 
   template <class Integer>
@@ -123,19 +124,21 @@ class Run {
                        : static_cast<Integer>(kind / 12);
   }
 
-  std::vector<std::string> path() {
-    std::vector<std::string> nodes(input_.below(4));
+  template <class Text>
+  std::vector<Text> path() {
+    std::vector<Text> nodes(input_.below(4));
     std::generate(nodes.begin(), nodes.end(), [this] { return node(); });
     return nodes;
   }
 
+  /// Its texts last until the next one is made.
   HopMessage message() {
     HopMessage made;
-    made.id = id();
+    made.id = id_ = id();
     made.original_sender = node();
     made.final_destination = node();
     made.payload = "{}";
-    made.path = path();
+    made.path = path_ = path<std::string_view>();
     made.ttl_s = number<std::int64_t>();
     made.hop_count = std::max(number<std::int32_t>(), 0);
     made.max_hops = number<std::int32_t>();
@@ -146,7 +149,7 @@ class Run {
                                           : now_.wall_us + (shape / 4 - 8) * std::int64_t{1'000'000};
     if (input_.below(4) == 0) {
       made.extension = std::make_unique<routing::HopExtension>();
-      made.extension->via = path();
+      made.extension->via = path<std::string>();
       made.extension->signature = input_.below(2) == 0 ? "" : "signed";
     }
     return made;
@@ -154,7 +157,7 @@ class Run {
 
   void receive() {
     HopMessage came = message();
-    const std::string id = came.id;
+    const std::string id(came.id);
     const bool returning = came.extension != nullptr && !came.extension->via.empty();
     const bool local = came.final_destination == forwarding_.own_id();
     const bool known = forwarding_.seen(local ? std::string(routing::split_id(id).base) : id);
@@ -176,7 +179,7 @@ class Run {
       return;
     }
     const bool confirm = input_.below(2) == 0;
-    const std::string made = forwarding_.submit(destination, "{}", ttl_s, confirm, now_).id;
+    const std::string made(forwarding_.submit(destination, "{}", ttl_s, confirm, now_).id);
     if (confirm) {
       require(awaited_.insert(made).second, "ids are new");
     }
@@ -252,6 +255,8 @@ class Run {
   Forwarding forwarding_;
   Moment now_{Seconds{1000.0}, kStart};
   std::set<std::string> awaited_;  // ids of messages whose sender waits for a word
+  std::string id_;
+  std::vector<std::string_view> path_;
 };
 
 }  // namespace

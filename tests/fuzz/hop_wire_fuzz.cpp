@@ -4,6 +4,7 @@
 #include <string>
 #include <string_view>
 #include <utility>
+#include <vector>
 
 #include "byte_reader.hpp"
 #include "peercore/queue/json_text.hpp"
@@ -13,8 +14,8 @@ namespace peercore::fuzz {
 namespace {
 
 std::string written(routing::HopMessage message) {
-  const std::string own_id = std::move(message.path.back());
-  message.path.pop_back();
+  const std::string_view own_id = message.path.back();
+  message.path = message.path.first(message.path.size() - 1);
   std::string text;
   routing::append_wire(message, own_id, message.id, text);
   return text;
@@ -22,13 +23,14 @@ std::string written(routing::HopMessage message) {
 
 void check(std::string_view text) {
   routing::HopMessage message;
-  if (!routing::read_wire(text, message)) {
+  std::vector<std::string_view> path;
+  if (!routing::read_wire(text, path, message)) {
     return;
   }
   require(message.payload.size() >= 2 * queue::kMaxJsonDepth || queue::is_json(text), "what is read is JSON");
   const std::string once = written(std::move(message));
   routing::HopMessage again;
-  require(routing::read_wire(once, again), "what is written can be read");
+  require(routing::read_wire(once, path, again), "what is written can be read");
   require(written(std::move(again)) == once, "and is the same message");
 }
 

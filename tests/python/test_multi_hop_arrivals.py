@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import OrderedDict
 from pathlib import Path
 from typing import Any
 
@@ -129,3 +130,30 @@ async def test_a_relay_builds_no_objects_for_what_native_nodes_send() -> None:
     await first.send_message_ex("d", {})
     _, texts = first._forwarding.take("b", 64, 10**6)
     assert await HopArrivals(relay, over_link=True).take(texts, pytest.fail) == ["queued", "queued"]
+
+
+@pytest.mark.parametrize("characters", [10, 100_000])
+@pytest.mark.parametrize("kind", [dict, OrderedDict])
+async def test_what_waits_is_a_copy_of_what_came(kind: type[dict[str, Any]], characters: int) -> None:
+    router = MultiHopRouter("b")
+    router.add_route("d", "c", 1, ["c"])
+    for letter in "xy":
+        message = json.loads(json.dumps(forwarded(letter * 20, path=["a", letter * 30, "é"])))
+        assert await router.handle_incoming_message("a", {**message, "payload": kind(text=letter * characters)})
+    assert [(each.message_id, each.path, each.payload) for each in router._message_queue.values()] == [
+        (letter * 20, ["a", letter * 30, "é", "b"], {"text": letter * characters}) for letter in "xy"
+    ]
+
+
+async def test_a_payload_that_changes_its_message_while_it_is_written_harms_nothing() -> None:
+    router = MultiHopRouter("b")
+    router.add_route("d", "c", 1, ["c"])
+
+    class Fickle(dict[str, Any]):
+        def items(self) -> Any:
+            message.clear()
+            return super().items()
+
+    message = {**json.loads(json.dumps(forwarded())), "payload": Fickle(n=1)}
+    assert await router.handle_incoming_message("a", message) is False
+    assert (router.get_stats()["queue_size"], router.get_stats()["dropped_malformed"]) == (0, 1)

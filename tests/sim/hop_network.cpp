@@ -17,20 +17,19 @@ std::string id_in(const std::string& wire) {
 }
 
 /// What a confirmation is about; empty for any other payload.
-std::string confirmed_in(const std::string& payload) {
+std::string confirmed_in(std::string_view payload) {
   constexpr std::string_view kKind = R"({"type": "multi_hop_confirmation", "message_id": ")";
-  return payload.starts_with(kKind) ? payload.substr(kKind.size(), 16) : std::string();
+  return payload.starts_with(kKind) ? std::string(payload.substr(kKind.size(), 16)) : std::string();
 }
 
 /// The message as the next hop reads it.
-HopMessage copy_of(const HopMessage& message, const std::string& id, const std::string& own_id) {
+HopMessage copy_of(const HopMessage& message, std::string_view id, std::span<const std::string_view> path) {
   HopMessage copy;
   copy.id = id;
   copy.original_sender = message.original_sender;
   copy.final_destination = message.final_destination;
   copy.payload = message.payload;
-  copy.path = message.path;
-  copy.path.push_back(own_id);
+  copy.path = path;
   copy.ttl_s = message.ttl_s;
   copy.expires_us = message.expires_us;
   copy.hop_count = message.hop_count;
@@ -134,7 +133,7 @@ void HopNetwork::send_one() {
   const std::size_t from = below(next_.size());
   const std::size_t to = (from + 1 + below(next_.size() - 1)) % next_.size();
   if (nodes_[from].core->refusal(nodes_[to].name, 1800).empty()) {
-    const std::string id = nodes_[from].core->submit(nodes_[to].name, "{}", 1800, true, now()).id;
+    const std::string id(nodes_[from].core->submit(nodes_[to].name, "{}", 1800, true, now()).id);
     sent_[id].to = to;
     wake(from, now_);
   }
@@ -186,7 +185,10 @@ void HopNetwork::send(std::size_t index, std::size_t hop) {
   for (const Forwarding::Taken& each : taken) {
     HopAnswer answer = HopAnswer::unreachable;
     if (reached) {
-      answer = arrive(index, hop, copy_of(*node.core->find(each.id), id_in(each.wire), node.name));
+      const HopMessage& message = *node.core->find(each.id);
+      std::vector<std::string_view> path(message.path.begin(), message.path.end());
+      path.emplace_back(node.name);
+      answer = arrive(index, hop, copy_of(message, id_in(each.wire), path));
     }
     answers->emplace_back(each.id, answered ? answer : HopAnswer::unreachable);
   }
@@ -200,15 +202,15 @@ HopAnswer HopNetwork::arrive(std::size_t from, std::size_t to, HopMessage messag
     message.expires_us = 0;
     message.hop_count = 0;
     message.max_hops = 1'000'000;
-    message.path.clear();
+    message.path = {};
     if (chance(0.5)) {
       message.original_sender = nodes_.front().name;
     }
   } else if (message.path.size() == static_cast<std::size_t>(message.hop_count) + 1) {  // met no liar
     longest_way_ = std::max(longest_way_, message.path.size());
   }
-  const std::string id = message.id;
-  const std::string sender = message.original_sender;
+  const std::string id(message.id);
+  const std::string sender(message.original_sender);
   const std::string confirmed = confirmed_in(message.payload);
   const Arrival arrival = node.core->receive(message, nodes_[from].name, now());
   if (arrival == Arrival::queued && !node.forwarded.insert(id).second) {

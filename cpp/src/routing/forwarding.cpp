@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "peercore/base/hex.hpp"
+#include "peercore/base/short_text.hpp"
 
 namespace peercore::routing {
 namespace {
@@ -57,9 +58,9 @@ std::string_view Forwarding::refusal(std::string_view destination, std::int64_t 
   return reason;
 }
 
-const HopMessage& Forwarding::submit(std::string_view destination, std::string payload, std::int64_t ttl_s,
+const HopMessage& Forwarding::submit(std::string_view destination, std::string_view payload, std::int64_t ttl_s,
                                      bool confirm, Moment now) {
-  Held& held = begin(own_id_, std::string(destination), std::move(payload), ttl_s, now);
+  Held& held = begin(own_id_, destination, payload, ttl_s, now);
   held.own = true;
   held.confirm = confirm;
   place_new(held, next_hop(held.message, {}, now));
@@ -71,7 +72,7 @@ void Forwarding::restore(HopMessage message, Moment now) {
   const bool own = message.original_sender == own_id_;
   const bool confirm = own && id.confirmed;
   if (confirm) {
-    message.id = std::string(id.base);
+    message.id = id.base;
   }
   const std::uint32_t id_hash = key(message.id).hash;
   if (message.status == HopStatus::delivered || held_.find({message.id, id_hash}) != nullptr) {
@@ -124,8 +125,8 @@ void Forwarding::sign(std::string_view id, std::string signature) {
 
 Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment now) {
   const auto decide = [&] {
-    const bool local = message.final_destination == own_id_;
-    const HashedId id = key(local ? split_id(message.id).base : std::string_view(message.id));
+    const bool local = same_text(message.final_destination, own_id_);
+    const HashedId id = key(local ? split_id(message.id).base : message.id);
     held_.expect(id);
     if (passed_.contains(id)) {
       if (const Held* const first = held_.find(id); first != nullptr && first->lane == &uncopied_) {
@@ -135,12 +136,12 @@ Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment
         passed_.forget(id);  // so that its time begins anew: it comes until its sender has the confirmation
         passed_.add(id, now.steady);
         if (!handling_.contains(id.text)) {  // the confirmation was lost
-          acknowledge(id.text, own_id_, message.original_sender, message.path, now);
+          acknowledge(id.text, own_id_, answerable(message), now);
         }
       }
       return Arrival::duplicate;
     }
-    if (std::find(message.path.begin(), message.path.end(), own_id_) != message.path.end()) {
+    if (message.has_passed(own_id_)) {
       return Arrival::loop;
     }
     const double left = time_left(message, config_.clamp_incoming, config_.default_ttl_s, now);
@@ -190,7 +191,7 @@ Arrival Forwarding::receive_own(HopMessage& message, Moment now) {
     if (static_cast<std::int64_t>(handling_.size()) >= std::max<std::int64_t>(config_.max_queue_size, 1)) {
       return Arrival::queue_full;
     }
-    handling_.emplace(id.base, Answerable{message.original_sender, message.path});
+    handling_.emplace(id.base, answerable(message));
   }
   passed_.add(key(id.base), now.steady);
   return Arrival::local;
@@ -202,7 +203,7 @@ void Forwarding::handled(std::string_view id, Arrival how, Moment now) {
   if (how == Arrival::local) {
     ++counters_.delivered;
     if (found != handling_.end()) {
-      acknowledge(base, own_id_, found->second.original_sender, found->second.path, now);
+      acknowledge(base, own_id_, std::move(found->second), now);
     }
   } else {
     count(how);
@@ -215,23 +216,27 @@ void Forwarding::handled(std::string_view id, Arrival how, Moment now) {
   }
 }
 
+Forwarding::Answerable Forwarding::answerable(const HopMessage& message) {
+  Answerable found{std::string(message.original_sender), {message.path.rbegin(), message.path.rend()}};
+  if (found.via.empty()) {
+    found.via.push_back(found.original_sender);
+  }
+  return found;
+}
+
 // A confirmation is a message as any other, so that v1.2 nodes forward it; the payload says what it is. `by`: the node
 // that has the message, which cannot say so itself if it is a v1.2 one.
-void Forwarding::acknowledge(std::string_view id, const std::string& by, const std::string& sender,
-                             const std::vector<std::string>& path, Moment now) {
+void Forwarding::acknowledge(std::string_view id, std::string_view by, Answerable to, Moment now) {
   if (full(kConfirmationsBeyond)) {
     return;  // its sender asks again
   }
   auto extension = std::make_unique<HopExtension>();
-  extension->via.assign(path.rbegin(), path.rend());
-  if (extension->via.empty()) {
-    extension->via.push_back(sender);
-  }
-  Held& held = begin(by, sender, R"({"type": "multi_hop_confirmation", "message_id": ")" + std::string(id) + "\"}",
-                     std::min<std::int64_t>(config_.default_ttl_s, 600), now);
+  extension->via = std::move(to.via);
+  const std::string payload = R"({"type": "multi_hop_confirmation", "message_id": ")" + std::string(id) + "\"}";
+  Held& held = begin(by, to.original_sender, payload, std::min<std::int64_t>(config_.default_ttl_s, 600), now);
   held.message.extension = std::move(extension);
   if (config_.report_answers && by == own_id_) {
-    answers_.push_back(held.message.id);
+    answers_.emplace_back(held.message.id);
   }
   place(held, now);
 }
@@ -319,7 +324,11 @@ void Forwarding::append_message(std::string_view id, std::string& out) const {
 
 std::string Forwarding::wire_id(const Held& held) {
   constexpr std::uint32_t kNumbers = 10'000;  // those that `split_id` knows
-  return held.confirm ? held.message.id + "~" + std::to_string(held.begun % kNumbers) : held.message.id;
+  std::string id(held.message.id);
+  if (held.confirm) {
+    id.append("~").append(std::to_string(held.begun % kNumbers));
+  }
+  return id;
 }
 
 std::vector<Held*> Forwarding::in_order(const std::set<std::string_view>* destinations) const {
@@ -334,22 +343,25 @@ std::vector<Held*> Forwarding::in_order(const std::set<std::string_view>* destin
 }
 
 // A message that has its origin here.
-Held& Forwarding::begin(std::string sender, std::string destination, std::string payload, std::int64_t ttl_s,
-                        Moment now) {
-  HopMessage message;
+Held& Forwarding::begin(std::string_view sender, std::string_view destination, std::string_view payload,
+                        std::int64_t ttl_s, Moment now) {
+  NewId digits{};
+  HashedId id;
   do {
-    message.id = new_id(now);
-  } while (held(message.id) != nullptr);  // others choose ids, too
-  message.original_sender = std::move(sender);
-  message.final_destination = std::move(destination);
-  message.payload = std::move(payload);
+    digits = new_id(now);
+    id = key({digits.data(), digits.size()});
+  } while (held_.find(id) != nullptr);  // others choose ids, too
+  HopMessage message;
+  message.id = id.text;
+  message.original_sender = sender;
+  message.final_destination = destination;
+  message.payload = payload;
   message.ttl_s = ttl_s;
   message.created_us = now.wall_us;
   message.expires_us = now.wall_us + us_of(static_cast<double>(ttl_s));
   message.max_hops = config_.max_hops;
   message.max_retries = config_.max_retries;
-  const std::uint32_t id_hash = key(message.id).hash;
-  return hold(std::move(message), id_hash, now.steady + Seconds{static_cast<double>(ttl_s)});
+  return hold(std::move(message), id.hash, now.steady + Seconds{static_cast<double>(ttl_s)});
 }
 
 Held& Forwarding::hold(HopMessage&& message, std::uint32_t id_hash, Seconds deadline) {
@@ -378,7 +390,7 @@ void Forwarding::give_up_copy(Held& held, HopStatus how) {
 void Forwarding::finish(Held& held, HopStatus status, std::string_view reason, Moment now) {
   held.message.status = status;
   if (held.confirm) {
-    confirmations_.push_back({held.message.id, status == HopStatus::delivered, reason});
+    confirmations_.push_back({std::string(held.message.id), status == HopStatus::delivered, reason});
     held.confirm = false;
   }
   if (config_.keep_forwarded) {
@@ -389,12 +401,12 @@ void Forwarding::finish(Held& held, HopStatus status, std::string_view reason, M
   }
 }
 
-std::string Forwarding::new_id(Moment now) {
+Forwarding::NewId Forwarding::new_id(Moment now) noexcept {
   const std::array<std::uint64_t, 2> unique = {++sequence_, static_cast<std::uint64_t>(now.wall_us)};
   const std::uint64_t mixed = crypto::siphash13(
       config_.hash_key, {reinterpret_cast<const char*>(unique.data()), unique.size() * sizeof unique.front()});
-  std::string id(16, '0');
-  put_hex<16>(id.data(), mixed);
+  NewId id{};
+  put_hex<sizeof id>(id.data(), mixed);
   return id;
 }
 

@@ -11,10 +11,6 @@ namespace {
 
 constexpr Seconds kUpkeep{60.0};
 
-bool holds(const std::vector<std::string>& names, std::string_view name) noexcept {
-  return std::ranges::any_of(names, [name](const std::string& each) { return same_text(each, name); });
-}
-
 /// The node after this one on a confirmation's way back; empty when there is none.
 std::string_view way_back(const HopMessage& message, std::string_view own_id) noexcept {
   if (message.extension == nullptr || message.extension->via.empty()) {
@@ -23,7 +19,7 @@ std::string_view way_back(const HopMessage& message, std::string_view own_id) no
   const std::vector<std::string>& via = message.extension->via;
   const auto here = std::find(via.begin(), via.end(), own_id);
   const auto next = here == via.end() ? via.begin() : here + 1;
-  const bool leads_on = next != via.end() && *next != own_id && !holds(message.path, *next);
+  const bool leads_on = next != via.end() && *next != own_id && !message.has_passed(*next);
   return leads_on ? std::string_view(*next) : std::string_view();
 }
 
@@ -33,7 +29,7 @@ std::string_view way_back(const HopMessage& message, std::string_view own_id) no
                                                        Moment now) const {
   const auto visited = [&](const Route& route) {
     return same_text(route.next_hop, sender) || same_text(route.next_hop, own_id_) ||
-           holds(message.path, route.next_hop);
+           message.has_passed(route.next_hop);
   };
   const Route* route = nullptr;
   Seconds soonest = kNever;
@@ -133,7 +129,7 @@ Forwarding::Taken Forwarding::start(Held& held, Moment now) {
   message.last_attempt_us = now.wall_us;
   ++message.retry_count;
   ++version_;
-  Taken taken{message.id, {}};
+  Taken taken{std::string(message.id), {}};
   taken.wire.reserve(message.payload.size() + 384);
   const std::string id = wire_id(held);
   append_wire(message, own_id_, id, taken.wire);
@@ -179,7 +175,7 @@ std::optional<std::string> Forwarding::first_waiting(std::string_view hop, Momen
     if (held->message.status == HopStatus::pending) {
       const Seconds when = std::max(held->due, lane.rests_until());
       if (when <= now.steady) {
-        return held->message.id;
+        return std::string(held->message.id);
       }
       due = std::min(due, when);
     }
@@ -249,7 +245,7 @@ void Forwarding::accepted(Held& held, std::string_view hop, bool native, Moment 
   }
   ++(arrived ? counters_.delivered : counters_.forwarded);
   if (arrived && !native && !held.own && split_id(message.id).confirmed) {
-    acknowledge(split_id(message.id).base, message.final_destination, message.original_sender, message.path, now);
+    acknowledge(split_id(message.id).base, message.final_destination, answerable(message), now);
   }
   if (arrived || !config_.keep_forwarded) {
     finish(held, HopStatus::delivered, {}, now);

@@ -39,11 +39,11 @@ void append_time(std::string_view name, std::int64_t us, std::string& out) {
   out += '"';
 }
 
-void append_names(std::string_view name, const std::vector<std::string>& names, std::string_view last,
-                  std::string& out) {
+template <class Text>
+void append_names(std::string_view name, std::span<const Text> names, std::string_view last, std::string& out) {
   append_key(name, out);
   out += '[';
-  for (const std::string& each : names) {
+  for (const Text& each : names) {
     append_quoted(each, out);
     out += ", ";
   }
@@ -99,8 +99,7 @@ void append_wire(const HopMessage& message, std::string_view own_id, std::string
   append_time("expires_at", message.expires_us, out);
   if (const HopExtension* extension = message.extension.get(); extension != nullptr) {
     if (!extension->via.empty()) {
-      const std::vector<std::string> all_but_last(extension->via.begin(), extension->via.end() - 1);
-      append_names("via", all_but_last, extension->via.back(), out);
+      append_names("via", std::span(extension->via).first(extension->via.size() - 1), extension->via.back(), out);
     }
     if (!extension->signature.empty()) {
       append_text("signature", extension->signature, out);

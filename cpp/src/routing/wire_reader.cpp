@@ -27,12 +27,15 @@ class Cursor {
     return there;
   }
 
-  bool name(std::string& out, std::size_t longest = Forwarding::kLongestId) {
+  template <class Text>
+  bool name(Text& out, std::size_t longest = Forwarding::kLongestId) {
     out = quoted();
     return !out.empty() && out.size() <= longest;
   }
 
-  bool names(std::vector<std::string>& out) {
+  template <class Text>
+  bool names(std::vector<Text>& out) {
+    out.clear();
     bool more = literal("[");
     while (more && out.size() < Forwarding::kLongestPath && name(out.emplace_back())) {
       if (literal("]")) {
@@ -62,7 +65,7 @@ class Cursor {
   }
 
   // The last value of the outermost object.
-  bool payload(std::string& out) {
+  bool payload(std::string_view& out) {
     if (!rest_.starts_with('{') || !rest_.ends_with("}}")) {
       return false;
     }
@@ -98,12 +101,17 @@ bool read_extension(Cursor& at, HopMessage& message) {
 
 }  // namespace
 
-bool read_wire(std::string_view text, HopMessage& message) {
+bool read_wire(std::string_view text, std::vector<std::string_view>& path, HopMessage& message) {
   Cursor at(text);
+  const auto read_path = [&] {
+    const bool found = at.names(path);
+    message.path = path;
+    return found;
+  };
   return at.literal(R"({"message_id": )") && at.name(message.id) &&                                 //
          at.literal(R"(, "forward": {"original_sender": )") && at.name(message.original_sender) &&  //
          at.literal(R"(, "final_destination": )") && at.name(message.final_destination) &&          //
-         at.literal(R"(, "path": )") && at.names(message.path) &&                                   //
+         at.literal(R"(, "path": )") && read_path() &&                                              //
          at.literal(R"(, "hop_count": )") && at.count(message.hop_count) &&                         //
          at.literal(R"(, "max_hops": )") && at.count(message.max_hops) &&                           //
          at.literal(R"(, "ttl": )") && at.count(message.ttl_s) &&                                   //

@@ -10,11 +10,13 @@ namespace peercore {
 namespace {
 
 struct NumbersInLine : FifoTable<std::uint32_t> {
+  using FifoTable::FifoTable;
+
   static std::uint32_t hash_of(std::uint32_t number) { return number / 2 * 0x9e3779b1U; }
 
   void add(std::uint32_t number) { push(hash_of(number), number); }
   [[nodiscard]] Entry* entry_of(std::uint32_t number) const {
-    return find(hash_of(number), [number](const Entry& entry) { return entry.value == number; });
+    return find(hash_of(number), [number](std::uint32_t value) { return value == number; });
   }
   [[nodiscard]] std::vector<std::uint32_t> all() const {
     std::vector<std::uint32_t> numbers;
@@ -42,6 +44,24 @@ TEST(FifoTable, AgreesWithAList) {
   }
 }
 
+TEST(FifoTable, NumbersGoRound) {
+  for (const std::uint32_t first : {0x7ffffff0U, 0xfffffff0U, 0U}) {
+    NumbersInLine table(first);
+    for (std::uint32_t number = 0; number < 100; ++number) {  // four at most: the ring stays the one that it is
+      table.add(number);
+      table.add(1000);
+      table.erase(table.newest());
+      if (number >= 2) {
+        table.erase(table.oldest());
+      }
+      for (std::uint32_t other = 0; other < 100; ++other) {
+        ASSERT_EQ(table.entry_of(other) != nullptr, other == number || other + 1 == number) << number;
+      }
+    }
+    EXPECT_EQ(table.capacity(), 4U);
+  }
+}
+
 TEST(FifoTable, WhatIsErasedBehindAnOldEntryTakesNoRoom) {
   NumbersInLine table;
   table.add(0);
@@ -49,7 +69,7 @@ TEST(FifoTable, WhatIsErasedBehindAnOldEntryTakesNoRoom) {
   for (std::uint32_t number = 2; number <= 100'000; ++number) {
     table.add(number);
     table.erase(*table.entry_of(number - 1));
-    ASSERT_LT(table.extent(), 100U);
+    ASSERT_LT(table.capacity(), 100U);
   }
   EXPECT_EQ(table.all(), (std::vector<std::uint32_t>{0, 100'000}));
 }

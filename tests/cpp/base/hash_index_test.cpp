@@ -1,5 +1,6 @@
 #include "peercore/base/hash_index.hpp"
 
+#include <algorithm>
 #include <optional>
 #include <random>
 #include <vector>
@@ -9,56 +10,75 @@
 namespace peercore {
 namespace {
 
-struct Indexed {
-  std::uint32_t hash = 0;
-  std::optional<std::uint32_t> place;
-};
-
 // The parameter says which bits of the hashes differ.
 class HashIndexOf : public testing::TestWithParam<std::uint32_t> {};
 
-TEST_P(HashIndexOf, FindsJustWhatIsThere) {
+TEST_P(HashIndexOf, NeverDeniesWhatIsThere) {
   std::mt19937 random{1};  // NOLINT(cert-msc32-c,cert-msc51-cpp): the same each time
   for (const std::size_t room : {4U, 8U, 16U, 512U}) {
-    HashIndex<Indexed> index(room);
-    std::vector<Indexed> items(2 * room);
+    HashIndex<int> index(room);
+    std::vector<std::optional<std::uint32_t>> hashes(2 * room);
     for (int step = 0; step < 20'000; ++step) {
-      Indexed& item = items[random() % items.size()];
-      const Indexed* const found = index.find(item.hash, [&](const Indexed& each) { return &each == &item; });
-      ASSERT_EQ(found, item.place ? &item : nullptr) << room << ", step " << step;
-      if (item.place) {
-        index.erase(item.hash, *item.place);
-        item.place.reset();
-      } else if (!index.full()) {
-        item.hash = static_cast<std::uint32_t>(random()) & GetParam();
-        item.place = index.insert(item.hash, item);
+      std::optional<std::uint32_t>& hash = hashes[random() % hashes.size()];
+      if (hash) {
+        ASSERT_TRUE(index.may_have(*hash)) << room << ", step " << step;
+        index.erase(*hash);
+        hash.reset();
+      } else if (index.size() < index.capacity()) {
+        hash = static_cast<std::uint32_t>(random()) & GetParam();
+        static_cast<void>(index.insert(*hash, step));
       }
     }
-    std::size_t listed = 0;
-    index.each([&](const Indexed& item) { listed += item.place ? 1 : 1000; });
-    EXPECT_EQ(listed, index.size());
+    EXPECT_EQ(index.size(), std::ranges::count_if(hashes, [](const auto& hash) { return hash.has_value(); }));
   }
 }
 
-// All bits; one group for all, so that counts reach their limit; one tag for all; one hash for all.
-INSTANTIATE_TEST_SUITE_P(Hashes, HashIndexOf, testing::Values(0xffffffffU, 0xfe000000U, 0x0000ffffU, 0U));
+// All bits; one bucket for all, so that counts reach their limit; one tag for all; two tags; one hash for all.
+INSTANTIATE_TEST_SUITE_P(Hashes, HashIndexOf, testing::Values(0xffffffffU, 0xfe000000U, 0x0000ffffU, 0x02000003U, 0U));
 
-TEST(HashIndex, ALookEndsThoughEveryGroupHasOverflowed) {
-  HashIndex<int> index(8);  // two groups
-  int item = 0;
-  const auto fill = [&](std::uint32_t hash, int count) {
-    std::vector<std::uint32_t> places(static_cast<std::size_t>(count));
-    for (std::uint32_t& place : places) {
-      place = index.insert(hash, item);
+TEST(HashIndex, DeniesNearlyAllThatIsNotThereHoweverMuchHasPassed) {
+  std::mt19937 random{2};  // NOLINT(cert-msc32-c,cert-msc51-cpp): the same each time
+  HashIndex<int> index(4096);
+  std::vector<std::uint32_t> window(3000);
+  int mistaken = 0;
+  for (std::size_t step = 0; step < 100'000; ++step) {
+    std::uint32_t& hash = window[step % window.size()];
+    if (step >= window.size()) {
+      index.erase(hash);
     }
-    places.pop_back();  // the one that has gone on to the other group
-    for (const std::uint32_t place : places) {
-      index.erase(hash, place);
+    hash = static_cast<std::uint32_t>(random());
+    mistaken += index.may_have(hash) ? 1 : 0;
+    static_cast<void>(index.insert(hash, 0));
+  }
+  EXPECT_LT(mistaken, 3000);
+}
+
+TEST(HashIndex, TheNewestItemIsTheHeadOfItsChain) {
+  HashIndex<int> index(8);  // two buckets
+  EXPECT_EQ(index.insert(0, 10), 0);
+  EXPECT_EQ(index.insert(1, 11), 0);
+  EXPECT_EQ(index.insert(2, 12), 10);
+  EXPECT_EQ(index.head(0), 12);
+  index.set_head(2, 10);
+  std::vector<int> heads;
+  index.each_head([&](int head) { heads.push_back(head); });
+  EXPECT_EQ(heads, (std::vector{10, 11}));
+}
+
+TEST(HashIndex, ALookEndsThoughEveryBucketHasOverflowed) {
+  HashIndex<int> index(8);  // two buckets
+  const auto overflow = [&](std::uint32_t bucket, std::uint32_t count) {
+    const auto hash = [bucket](std::uint32_t number) { return (8 * bucket + number) << 25U | bucket; };
+    for (std::uint32_t number = 0; number < count; ++number) {
+      static_cast<void>(index.insert(hash(number), 0));
+    }
+    for (std::uint32_t number = 0; number + 1 < count; ++number) {  // the last has gone on to the other bucket
+      index.erase(hash(number));
     }
   };
-  fill(0, 8);
-  fill(1, 7);
-  EXPECT_EQ(index.find(0, [](int) { return false; }), nullptr);
+  overflow(0, 8);
+  overflow(1, 7);
+  EXPECT_FALSE(index.may_have(100U << 25U));
 }
 
 }  // namespace

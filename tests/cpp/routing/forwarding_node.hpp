@@ -1,6 +1,7 @@
 #pragma once
 
 #include <string>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -24,7 +25,7 @@ struct Node : Forwarding {
   }
 
   std::string send(double when, bool confirm = false, std::string_view to = "d", std::int64_t ttl_s = 3600) {
-    return submit(to, "{}", ttl_s, confirm, at(when)).id;
+    return std::string(submit(to, "{}", ttl_s, confirm, at(when)).id);
   }
 
   std::vector<std::string> taken(std::string_view hop, double when, std::size_t most = 64) {
@@ -36,14 +37,15 @@ struct Node : Forwarding {
   }
 };
 
-/// What "a" sends to "d" over "b".
-inline HopMessage from_a(std::string id = "0000000000000001", std::string to = "d") {
+/// What "a" sends to "d" over "b". It points into the arguments.
+inline HopMessage from_a(std::string_view id = "0000000000000001", std::string_view to = "d") {
+  static constexpr std::string_view kPath[] = {"a"};
   HopMessage message;
-  message.id = std::move(id);
-  message.original_sender = std::string("a");
-  message.final_destination = std::move(to);
-  message.payload = std::string("{}");
-  message.path = {"a"};
+  message.id = id;
+  message.original_sender = "a";
+  message.final_destination = to;
+  message.payload = "{}";
+  message.path = kPath;
   message.ttl_s = 3600;
   message.max_hops = 10;
   return message;

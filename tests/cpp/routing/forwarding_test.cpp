@@ -50,7 +50,8 @@ TEST(Forwarding, QueuesWhatIsForOthersWithOneMoreHop) {
 TEST(Forwarding, DropsWithAReason) {
   Node node({.max_queue_size = 0});
   HopMessage looped = from_a();
-  looped.path.emplace_back("b");
+  const std::string_view been_here[] = {"a", "b"};
+  looped.path = been_here;
   EXPECT_EQ(arrive(node, std::move(looped)), Arrival::loop);
   HopMessage old = from_a();
   old.ttl_s = 0;
@@ -196,9 +197,10 @@ TEST(Forwarding, WhatWasStoredGoesOn) {
   before.append_messages(stored);
   EXPECT_THAT(stored, HasSubstr(id + "~0"));
   Node after;
-  HopMessage message = from_a(id + "~0");
+  const std::string stored_id = id + "~0";
+  HopMessage message = from_a(stored_id);
   message.original_sender = std::string("b");
-  message.path.clear();
+  message.path = {};
   message.status = HopStatus::forwarding;
   message.expires_us = at(3600).wall_us;
   after.restore(std::move(message), at(10));

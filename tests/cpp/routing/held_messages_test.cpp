@@ -2,6 +2,9 @@
 
 #include <set>
 #include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
 
 #include "gtest/gtest.h"
 
@@ -12,9 +15,9 @@ namespace {
 HashedId colliding(const std::string& id) { return {id, static_cast<std::uint32_t>(std::stoul(id) / 3)}; }
 
 Held& add(HeldMessages& messages, const std::string& id) {
-  Held& held = messages.add({}, colliding(id).hash);
-  held.message.id = id;
-  return held;
+  HopMessage message;
+  message.id = id;
+  return messages.add(std::move(message), colliding(id).hash);
 }
 
 TEST(HeldMessages, EachStaysWhereItIsUntilItIsErased) {
@@ -33,6 +36,30 @@ TEST(HeldMessages, EachStaysWhereItIsUntilItIsErased) {
   }
 }
 
+TEST(HeldMessages, AMessageOutlivesTheTextsThatItCameWith) {
+  HeldMessages messages;
+  const std::string payload = R"({"text": ")" + std::string(300, 'x') + R"("})";
+  std::string came = "7alicedavebobcarol" + payload;
+  const std::string_view texts = came;
+  std::vector<std::string_view> path = {texts.substr(10, 3), texts.substr(13, 5)};
+  HopMessage message;
+  message.id = texts.substr(0, 1);
+  message.original_sender = texts.substr(1, 5);
+  message.final_destination = texts.substr(6, 4);
+  message.path = path;
+  message.payload = texts.substr(18);
+
+  const HopMessage& kept = messages.add(std::move(message), colliding("7").hash).message;
+  came.assign(came.size(), '?');
+  path.assign(2, "?");
+
+  EXPECT_EQ(kept.id, "7");
+  EXPECT_EQ(kept.original_sender, "alice");
+  EXPECT_EQ(kept.final_destination, "dave");
+  EXPECT_EQ(std::vector(kept.path.begin(), kept.path.end()), (std::vector<std::string_view>{"bob", "carol"}));
+  EXPECT_EQ(kept.payload, payload);
+}
+
 TEST(HeldMessages, GoesThroughAll) {
   HeldMessages messages;
   std::set<std::string> seen;
@@ -40,7 +67,7 @@ TEST(HeldMessages, GoesThroughAll) {
     add(messages, id);
   }
   messages.erase(*messages.find(colliding("2")));
-  messages.each([&](const Held& held) { seen.insert(held.message.id); });
+  messages.each([&](const Held& held) { seen.emplace(held.message.id); });
   EXPECT_EQ(seen, (std::set<std::string>{"1", "3", "4"}));
 }
 

@@ -6,12 +6,13 @@ namespace peercore::routing {
 namespace {
 
 HopMessage message_of_two_hops() {
+  static constexpr std::string_view kPath[] = {"a"};
   HopMessage message;
   message.id = "00112233aabbccdd";
-  message.original_sender = std::string("a");
-  message.final_destination = std::string("d");
+  message.original_sender = "a";
+  message.final_destination = "d";
   message.payload = R"({"n": 1})";
-  message.path = {"a"};
+  message.path = kPath;
   message.ttl_s = 60;
   message.created_us = 1'767'323'045'000'000;
   message.expires_us = 1'767'323'105'000'000;

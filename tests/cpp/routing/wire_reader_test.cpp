@@ -17,7 +17,8 @@ constexpr std::string_view kText =
 
 bool is_read(std::string_view text) {
   HopMessage message;
-  return read_wire(text, message);
+  std::vector<std::string_view> path;
+  return read_wire(text, path, message);
 }
 
 std::string changed(std::string_view part, std::string_view other) {
@@ -26,10 +27,11 @@ std::string changed(std::string_view part, std::string_view other) {
 
 TEST(WireReader, ReadsEveryFieldAndLeavesThePayloadAsItCame) {
   HopMessage message;
-  ASSERT_TRUE(read_wire(kText, message));
-  EXPECT_EQ(message.path, (std::vector<std::string>{"a", "b"}));
+  std::vector<std::string_view> path;
+  ASSERT_TRUE(read_wire(kText, path, message));
+  EXPECT_EQ(path, (std::vector<std::string_view>{"a", "b"}));
   EXPECT_EQ(message.payload, R"({ "n":"é\n" })");
-  message.path.pop_back();
+  message.path = message.path.first(1);
   std::string again;
   append_wire(message, "b", message.id, again);
   EXPECT_EQ(again, kText);
@@ -37,7 +39,9 @@ TEST(WireReader, ReadsEveryFieldAndLeavesThePayloadAsItCame) {
 
 TEST(WireReader, AMessageWithoutWayBackAndSignatureHasNoExtension) {
   HopMessage message;
-  ASSERT_TRUE(read_wire(changed(R"(, "via": ["x"], "signature": "sig")", ""), message));
+  std::vector<std::string_view> path;
+  const std::string text = changed(R"(, "via": ["x"], "signature": "sig")", "");
+  ASSERT_TRUE(read_wire(text, path, message));
   EXPECT_EQ(message.extension, nullptr);
 }
 

@@ -2,7 +2,7 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <deque>
+#include <memory>
 #include <utility>
 
 #include "peercore/base/hash_index.hpp"
@@ -11,89 +11,119 @@ namespace peercore {
 
 /// Values in the order of their arrival, which are also found by hash: what a window of recent ids is made of.
 ///
-/// The values hold their own keys. Any entry may be erased; the gaps are closed when they are as many as the entries,
-/// so memory follows what is kept and not what has passed. References to entries last until the next `push`. Not
-/// thread-safe.
+/// The entries lie in a ring and are numbered as they come. Each knows how far back the one before it in its bucket
+/// is, as in the window of deflate: a chain ends where it leaves the ring, so none has to be mended. The values hold
+/// their own keys. Any entry may be erased; the gaps are closed when the ring is full, so memory follows what is kept
+/// and not what has passed. With trivial values no part of the ring is touched before it is used. References to entries
+/// last until the next `push`. Not thread-safe.
 template <class Value>
 class FifoTable {
  public:
   struct Entry {
     Value value;
     std::uint32_t hash;
-    std::uint32_t place;  ///< in the index
+    std::uint32_t link;  ///< twice the entries between this and the one before it in its bucket; and 1 if it is erased
 
-    [[nodiscard]] bool erased() const noexcept { return place == kNowhere; }
+    [[nodiscard]] bool erased() const noexcept { return (link & 1U) != 0; }
+    [[nodiscard]] std::uint32_t distance() const noexcept { return link / 2 + 1; }
   };
 
-  FifoTable() = default;
+  /// `first`: the number of the first entry. Numbers go round.
+  explicit FifoTable(std::uint32_t first = 1) : ring_(new_ring(index_)), first_(first), next_(first) {}
   FifoTable(const FifoTable&) = delete;
   FifoTable& operator=(const FifoTable&) = delete;
   ~FifoTable() = default;
 
   [[nodiscard]] std::size_t size() const noexcept { return index_.size(); }
   [[nodiscard]] bool empty() const noexcept { return size() == 0; }
-  /// Entries and the gaps between them.
-  [[nodiscard]] std::size_t extent() const noexcept { return entries_.size(); }
+  /// Entries that there is memory for.
+  [[nodiscard]] std::size_t capacity() const noexcept { return index_.capacity(); }
   /// Neither of an empty table.
-  [[nodiscard]] Entry& oldest() noexcept { return entries_.front(); }
-  [[nodiscard]] Entry& newest() noexcept { return entries_.back(); }
+  [[nodiscard]] Entry& oldest() noexcept { return at(first_); }
+  [[nodiscard]] Entry& newest() noexcept { return at(next_ - 1); }
 
   /// Starts loading what is needed to find, push or erase an entry of this hash.
   void prefetch(std::uint32_t hash) const noexcept { index_.prefetch(hash); }
 
-  /// The entry of this hash for which `is_it(entry)` holds, or null.
+  /// The newest entry of this hash for which `is_it(value)` holds, or null.
   template <class IsIt>
   [[nodiscard]] [[gnu::always_inline]] Entry* find(std::uint32_t hash, IsIt is_it) const {
-    return index_.find(hash, is_it);
+    if (!index_.may_have(hash)) {
+      return nullptr;
+    }
+    // A number that is left from an earlier round leads into another chain, which costs a look and no more.
+    for (std::int64_t from_first = index_.head(hash) - first_; from_first >= 0 && from_first < next_ - first_;) {
+      Entry& entry = at(first_ + static_cast<std::uint32_t>(from_first));
+      if (entry.hash == hash && !entry.erased() && is_it(entry.value)) [[likely]] {
+        return &entry;
+      }
+      from_first -= entry.distance();
+    }
+    return nullptr;
   }
 
   /// Adds the newest. When that throws nothing is added.
   [[gnu::always_inline]] void push(std::uint32_t hash, Value value) {
-    if (index_.full() || gaps_ > size() + kFewGaps) [[unlikely]] {
+    if (next_ - first_ > mask_) [[unlikely]] {
       rebuild();
     }
-    Entry& entry = entries_.emplace_back(Entry{std::move(value), hash, kNowhere});
-    entry.place = index_.insert(hash, entry);
+    append(hash, std::move(value));
   }
 
   void erase(Entry& entry) noexcept {
-    index_.erase(entry.hash, std::exchange(entry.place, kNowhere));
-    ++gaps_;
-    for (; gaps_ > 0 && entries_.front().erased(); --gaps_) {
-      entries_.pop_front();
+    index_.erase(entry.hash);
+    entry.link |= 1U;
+    while (first_ != next_ && oldest().erased()) {
+      ++first_;
     }
-    for (; gaps_ > 0 && entries_.back().erased(); --gaps_) {
-      entries_.pop_back();
+    while (first_ != next_ && newest().erased()) {  // its number is given again
+      const Entry& last = at(--next_);
+      index_.set_head(last.hash, next_ - last.distance());
     }
   }
 
   /// Calls `use(value)` for each, the oldest first.
   template <class Use>
   void each(const Use& use) const {
-    for (const Entry& entry : entries_) {
-      if (!entry.erased()) {
+    for (std::uint32_t number = first_; number != next_; ++number) {
+      if (const Entry& entry = at(number); !entry.erased()) {
         use(entry.value);
       }
     }
   }
 
  private:
-  static constexpr std::size_t kFewGaps = 64;
-  static constexpr std::uint32_t kNowhere = UINT32_MAX;
+  using Index = HashIndex<std::uint32_t>;
+  using Ring = std::unique_ptr<Entry[]>;
+
+  [[nodiscard]] static Ring new_ring(const Index& index) {
+    return std::make_unique_for_overwrite<Entry[]>(index.capacity());
+  }
+  [[nodiscard]] Entry& at(std::uint32_t number) const noexcept { return ring_[number & mask_]; }
+
+  [[gnu::always_inline]] void append(std::uint32_t hash, Value value) noexcept {
+    const std::uint32_t number = next_++;
+    at(number) = {std::move(value), hash, (number - index_.insert(hash, number) - 1) * 2};
+  }
 
   [[gnu::noinline]] void rebuild() {
-    index_ = HashIndex<Entry>(index_.next_size());
-    if (std::exchange(gaps_, 0) > 0) {
-      std::erase_if(entries_, [](const Entry& entry) { return entry.erased(); });
-    }
-    for (Entry& entry : entries_) {
-      entry.place = index_.insert(entry.hash, entry);
+    Index index(index_.next_size());
+    const Ring former = std::exchange(ring_, new_ring(index));
+    index_ = std::move(index);
+    const std::uint32_t former_mask = std::exchange(mask_, static_cast<std::uint32_t>(capacity() - 1));
+    const std::uint32_t end = std::exchange(next_, 1);
+    for (std::uint32_t number = std::exchange(first_, 1); number != end; ++number) {
+      if (Entry& entry = former[number & former_mask]; !entry.erased()) {
+        append(entry.hash, std::move(entry.value));
+      }
     }
   }
 
-  std::deque<Entry> entries_;  // none at either end is erased
-  HashIndex<Entry> index_;
-  std::size_t gaps_ = 0;  // erased ones among them
+  Index index_;
+  Ring ring_;  // as many as the index has room for
+  std::uint32_t mask_ = static_cast<std::uint32_t>(index_.capacity() - 1);
+  std::uint32_t first_;  // neither it nor the last one is erased
+  std::uint32_t next_;
 };
 
 }  // namespace peercore

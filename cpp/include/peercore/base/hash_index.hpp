@@ -1,168 +1,133 @@
 #pragma once
 
-#include <array>
 #include <bit>
 #include <cstddef>
 #include <cstdint>
-#include <memory>
-#include <span>
-#include <utility>
 #include <vector>
 
 #include "peercore/base/prefetch.hpp"
 
 namespace peercore {
 
-/// Finds items by the hash of a key that they hold themselves. It has their addresses: somebody else owns them.
+/// The buckets of a chained hash table, each with a filter that spares nearly all walks along a chain in vain.
 ///
-/// Made for tables in which most keys are looked for in vain and then added, as the ids of new messages are. Open
-/// addressing in groups of seven, after Abseil's Swiss tables and Folly's F14: one word for each group has seven bits
-/// of each item's hash, and counts the items that found the group full. That a key is absent mostly follows from this
-/// word alone, and the words for 100,000 items fit in the processor's second cache. The addresses do not, so new ones
-/// are written several at a time: the waits for their memory then overlap.
+/// Made for tables in which most keys are looked for in vain and then added, as the ids of new messages are: both touch
+/// one place of this index, and no other item. The filter has seven bits of each item's hash, in groups of seven with
+/// open addressing, after Abseil's Swiss tables and Folly's F14. Those also have an address for each tag, which is six
+/// times the memory: 100,000 items would not fit in the processor's second cache.
 ///
-/// It does not grow: its owner, who knows the hashes, fills a larger one. Hashes have to be well mixed. Not
-/// thread-safe, not even for reading.
-template <class Item>
+/// The owner has the items and their chains; a `Link` names one of them, and `Link{}` is in a new bucket. The index
+/// does not grow: its owner, who knows the hashes, fills a larger one. Hashes have to be well mixed. Not thread-safe.
+template <class Link>
 class HashIndex {
  public:
-  /// Where an item is, for as long as it is there.
-  using Place = std::uint32_t;
-
   /// With room for `least` items or more.
   explicit HashIndex(std::size_t least = 0)
-      : mask_(std::bit_ceil((least + kLoad - 1) / kLoad) - 1),
-        groups_(mask_ + 1),
-        items_(std::make_unique_for_overwrite<Item*[]>(groups_.size() * kStride)) {}
+      : mask_(std::bit_ceil((least + kLoad - 1) / kLoad) - 1), buckets_(mask_ + 1) {}
 
   [[nodiscard]] std::size_t size() const noexcept { return size_; }
-  [[nodiscard]] bool full() const noexcept { return size_ == (mask_ + 1) * kLoad; }
+  /// A power of two.
+  [[nodiscard]] std::size_t capacity() const noexcept { return (mask_ + 1) * kLoad; }
   /// How much room the next one should have. Small ones grow fourfold: that moves each item a third as often.
-  [[nodiscard]] std::size_t next_size() const noexcept { return size_ * (size_ < kLarge ? 4 : 2); }
+  [[nodiscard]] std::size_t next_size() const noexcept { return size_ < kLarge ? 4 * size_ : size_ + size_ / 4; }
 
-  /// Starts loading what is needed to find, insert or erase an item of this hash.
-  void prefetch(std::uint32_t hash) const noexcept { peercore::prefetch(&groups_[hash & mask_]); }
+  /// Starts loading what is needed to look for, insert or erase an item of this hash.
+  void prefetch(std::uint32_t hash) const noexcept { peercore::prefetch(&buckets_[hash & mask_]); }
 
-  /// An item of this hash for which `is_it(item)` holds, or null.
-  template <class IsIt>
-  [[nodiscard]] [[gnu::always_inline]] Item* find(std::uint32_t hash, IsIt is_it) const {
-    const Group home = groups_[hash & mask_];
-    const Word found = home.matching(hash);
-    if (found == 0 && home.tags < kOnePassed) {
-      return nullptr;
+  /// True if an item of this hash is there, and for about one in forty of the others.
+  [[nodiscard]] [[gnu::always_inline]] bool may_have(std::uint32_t hash) const noexcept {
+    const Bucket& home = buckets_[hash & mask_];
+    if (home.matching(hash) != 0) {
+      return true;
     }
-    if (found != 0 && unwritten_count_ == 0) {
-      if (Item* const first = items_[first_of(hash & mask_, found)]; is_it(*first)) [[likely]] {
-        return first;
+    if (home.overflowed()) [[unlikely]] {
+      return may_have_passed(hash);
+    }
+    return false;
+  }
+
+  /// Where the chain begins that has the items of this hash, among others.
+  [[nodiscard]] Link head(std::uint32_t hash) const noexcept { return buckets_[hash & mask_].head; }
+  void set_head(std::uint32_t hash, Link link) noexcept { buckets_[hash & mask_].head = link; }
+
+  /// Makes an item the head of its chain, and returns the former one. Only below the `capacity`.
+  [[nodiscard]] [[gnu::always_inline]] Link insert(std::uint32_t hash, Link item) noexcept {
+    std::size_t at = hash & mask_;
+    const Link former = buckets_[at].head;
+    buckets_[at].head = item;
+    while (buckets_[at].vacant() == 0) [[unlikely]] {
+        buckets_[at].tags += buckets_[at].one_passed();
+        at = (at + 1) & mask_;
       }
-    }
-    return search(hash, is_it);
-  }
-
-  /// Only while it is not `full`.
-  [[gnu::always_inline]] Place insert(std::uint32_t hash, Item& item) noexcept {
-    std::size_t at = hash & mask_;
-    for (; groups_[at].vacant() == 0; at = (at + 1) & mask_) {
-      groups_[at].tags += groups_[at].one_passed();
-    }
-    const Place place = first_of(at, groups_[at].vacant());
-    groups_[at].tags |= tag_of(hash) << shift_of(place);
+    buckets_[at].tags |= tag_of(hash) * first_of(buckets_[at].vacant());
     ++size_;
-    unwritten_[unwritten_count_++] = {place, &item};
-    if (unwritten_count_ == unwritten_.size()) {
-      write();
-    }
-    return place;
+    return former;
   }
 
-  /// `hash`: what the item in this place was inserted with.
-  void erase(std::uint32_t hash, Place place) noexcept {
+  /// Takes a hash that was inserted out of the filter. The chain is the owner's to mend.
+  void erase(std::uint32_t hash) noexcept {
+    // The first such tag may be another item's, to which this one's is left: the counts lead there as well.
     std::size_t at = hash & mask_;
-    for (; at != place / kStride; at = (at + 1) & mask_) {
-      groups_[at].tags -= groups_[at].one_passed();
+    for (; buckets_[at].matching(hash) == 0; at = (at + 1) & mask_) {
+      buckets_[at].tags -= buckets_[at].one_passed();
     }
-    groups_[at].tags &= ~(Word{0xff} << shift_of(place));
+    buckets_[at].tags ^= tag_of(hash) * first_of(buckets_[at].matching(hash));
     --size_;
   }
 
-  /// Calls `use(item)` for each, in no order.
+  /// Calls `use(head)` for each bucket.
   template <class Use>
-  void each(const Use& use) const {
-    for (std::size_t at = 0; at <= mask_; ++at) {
-      for (Word taken = groups_[at].tags & kTaken; taken != 0; taken &= taken - 1) {
-        use(item_at(first_of(at, taken)));
-      }
+  void each_head(const Use& use) const {
+    for (const Bucket& bucket : buckets_) {
+      use(Link{bucket.head});
     }
   }
 
  private:
   using Word = std::uint64_t;
 
-  static constexpr std::size_t kStride = sizeof(Word);
-  static constexpr std::size_t kLoad = 4;  // on average at most; one group in twenty overflows then
+  static constexpr std::size_t kLoad = 4;  // on average at most; one bucket in twenty overflows then
   static constexpr std::size_t kLarge = std::size_t{1} << 16U;
   static constexpr Word kOnes = 0x0001010101010101U;
   static constexpr Word kTaken = kOnes * 0x80;
   static constexpr Word kOnePassed = Word{1} << 56U;
 
   // Sets of places are words with the high bits of their tags.
-  struct Group {
+  struct [[gnu::packed]] Bucket {
     Word tags = 0;  // a byte for each place, 0 or with its high bit set; in the highest, how many have passed on
+    Link head{};
 
     [[nodiscard]] Word vacant() const noexcept { return ~tags & kTaken; }
-    // A borrow may add a neighbour, but never a vacant place.
+    // A borrow may add a neighbour above one that matches.
     [[nodiscard]] Word matching(std::uint32_t hash) const noexcept {
       const Word differences = tags ^ (tag_of(hash) * kOnes);
       return (differences - kOnes) & ~differences & kTaken;
     }
+    [[nodiscard]] bool overflowed() const noexcept { return tags >= kOnePassed; }
     // A count that has reached 255 stays.
     [[nodiscard]] Word one_passed() const noexcept { return tags < kOnePassed * 0xff ? kOnePassed : 0; }
   };
 
   [[nodiscard]] static Word tag_of(std::uint32_t hash) noexcept { return hash >> 25U | 0x80U; }
-  [[nodiscard]] static std::size_t shift_of(Place place) noexcept { return place % kStride * 8; }
-  [[nodiscard]] static Place first_of(std::size_t group, Word places) noexcept {
-    return static_cast<Place>(group * kStride) + static_cast<Place>(std::countr_zero(places)) / 8;
-  }
+  // The lowest bit of the first of some places.
+  [[nodiscard]] static Word first_of(Word places) noexcept { return (places & -places) >> 7U; }
 
-  template <class IsIt>
-  [[nodiscard]] [[gnu::noinline]] Item* search(std::uint32_t hash, IsIt is_it) const {
+  [[nodiscard]] [[gnu::noinline]] bool may_have_passed(std::uint32_t hash) const noexcept {
     const std::size_t home = hash & mask_;
-    std::size_t at = home;
-    do {
-      const Group group = groups_[at];
-      for (Word found = group.matching(hash); found != 0; found &= found - 1) {
-        if (Item& item = item_at(first_of(at, found)); is_it(item)) {
-          return &item;
-        }
+    for (std::size_t at = (home + 1) & mask_; at != home; at = (at + 1) & mask_) {
+      if (buckets_[at].matching(hash) != 0) {
+        return true;
       }
-      if (group.tags < kOnePassed) {
+      if (!buckets_[at].overflowed()) {
         break;
       }
-      at = (at + 1) & mask_;
-    } while (at != home);
-    return nullptr;
-  }
-
-  [[nodiscard]] Item& item_at(Place place) const noexcept {
-    if (unwritten_count_ > 0) {
-      write();
     }
-    return *items_[place];
-  }
-
-  [[gnu::noinline]] void write() const noexcept {
-    for (const auto& [place, item] : std::span(unwritten_).first(std::exchange(unwritten_count_, 0))) {
-      items_[place] = item;
-    }
+    return false;
   }
 
   std::size_t mask_;
-  std::vector<Group> groups_;
-  std::unique_ptr<Item*[]> items_;  // by place
+  std::vector<Bucket> buckets_;
   std::size_t size_ = 0;
-  mutable std::size_t unwritten_count_ = 0;
-  std::array<std::pair<Place, Item*>, 32> unwritten_;
 };
 
 }  // namespace peercore

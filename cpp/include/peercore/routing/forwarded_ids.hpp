@@ -43,7 +43,7 @@ class ForwardedIds {
   using Entry = FifoTable<Passed>::Entry;
 
   [[nodiscard]] Entry* find(const HashedId& id) const noexcept {
-    return ids_.find(id.hash, [text = id.text](const Entry& entry) { return same_text(entry.value.id(), text); });
+    return ids_.find(id.hash, [text = id.text](const Passed& passed) { return same_text(passed.id(), text); });
   }
   void erase(Entry& entry) noexcept;
 

@@ -115,7 +115,7 @@ class Forwarding {
   /// Why a message would not be taken: "no_route", "queue_full", "ttl"; empty when it would. Counts refusals.
   [[nodiscard]] std::string_view refusal(std::string_view destination, std::int64_t ttl_s);
   /// Takes a message. `payload`: JSON text. `confirm`: its end is told in `confirmations`.
-  const HopMessage& submit(std::string_view destination, std::string payload, std::int64_t ttl_s, bool confirm,
+  const HopMessage& submit(std::string_view destination, std::string_view payload, std::int64_t ttl_s, bool confirm,
                            Moment now);
   /// Takes back a message that was stored. One that was under way is sent again (B-F20).
   void restore(HopMessage message, Moment now);
@@ -201,9 +201,9 @@ class Forwarding {
   [[nodiscard]] std::uint64_t version() const noexcept { return version_; }
 
  private:
-  struct Answerable {  // a local message whose handler runs, and whose sender wants to know
+  struct Answerable {  // a message whose sender wants to know that it has arrived
     std::string original_sender;
-    std::vector<std::string> path;
+    std::vector<std::string> via;  // the way back
   };
 
   [[nodiscard]] bool full(std::int64_t beyond = 0) const noexcept {
@@ -215,15 +215,17 @@ class Forwarding {
   [[nodiscard]] static std::string wire_id(const Held& held);
   /// Messages in order of arrival. `destinations`: only what is for these.
   [[nodiscard]] std::vector<Held*> in_order(const std::set<std::string_view>* destinations = nullptr) const;
-  Held& begin(std::string sender, std::string destination, std::string payload, std::int64_t ttl_s, Moment now);
+  Held& begin(std::string_view sender, std::string_view destination, std::string_view payload, std::int64_t ttl_s,
+              Moment now);
   Held& hold(HopMessage&& message, std::uint32_t id_hash, Seconds deadline);
   void drop(Held& held);
   void give_up_copy(Held& held, HopStatus how);
   void finish(Held& held, HopStatus status, std::string_view reason, Moment now);
   [[nodiscard]] Arrival receive_own(HopMessage& message, Moment now);
-  void acknowledge(std::string_view id, const std::string& by, const std::string& sender,
-                   const std::vector<std::string>& path, Moment now);
-  [[nodiscard]] std::string new_id(Moment now);
+  [[nodiscard]] static Answerable answerable(const HopMessage& message);
+  void acknowledge(std::string_view id, std::string_view by, Answerable to, Moment now);
+  using NewId = std::array<char, 16>;
+  [[nodiscard]] NewId new_id(Moment now) noexcept;
   /// Empty when there is none. Valid until a route changes or the message goes.
   [[nodiscard]] std::string_view next_hop(const HopMessage& message, std::string_view sender, Moment now) const;
   [[nodiscard]] Seconds rests_until(std::string_view hop) const noexcept;
@@ -254,7 +256,7 @@ class Forwarding {
   HopLane stranded_;     // no route leads on at present
   HopLane unconfirmed_;  // sent; when `due`, they are sent again unless a confirmation has come
   HopLane listed_;       // over; `keep_forwarded` has them listed until they are `due`
-  std::map<std::string, Answerable, std::less<>> handling_;
+  std::map<std::string, Answerable, std::less<>> handling_;  // local ones whose handlers run
   std::vector<Confirmation> confirmations_;
   std::vector<std::pair<std::string, HopStatus>> gone_;
   std::vector<std::string> answers_;

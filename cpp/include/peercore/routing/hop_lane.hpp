@@ -29,8 +29,8 @@ struct Held {
   HopLane* lane = nullptr;
   Held* previous = nullptr;
   Held* next = nullptr;
+  Held* chained = nullptr;  ///< the next one in its bucket of `HeldMessages`
   std::uint32_t id_hash = 0;
-  std::uint32_t place = 0;  ///< in the index of held messages
 };
 
 /// The messages for one next hop, in order of arrival, and how that hop is doing. Links only: somebody else owns the

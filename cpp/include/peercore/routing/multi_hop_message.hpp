@@ -3,11 +3,13 @@
 #include <cstdint>
 #include <limits>
 #include <memory>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
 
 #include "peercore/base/clock.hpp"
+#include "peercore/base/short_text.hpp"
 
 namespace peercore::routing {
 
@@ -34,15 +36,19 @@ struct HopExtension {
   std::string signature;
 };
 
-/// A message on its way over several hops, as it lies in a node's queue (contract message_router, B1).
+/// A message on its way over several hops (contract message_router, B1).
+///
+/// Its texts are views. One that comes in points into what was read, so that nothing is copied of one that is dropped;
+/// one in a node's queue points into the queue's own copy (`HeldMessages`).
 struct HopMessage {
   static constexpr std::int32_t kNoRetryLimit = std::numeric_limits<std::int32_t>::max();
 
-  std::string id;
-  std::string original_sender;
-  std::string final_destination;
-  std::string payload;            ///< JSON text
-  std::vector<std::string> path;  ///< nodes it has passed before this one; this one is added when it is shown or sent
+  std::string_view id;
+  std::string_view original_sender;
+  std::string_view final_destination;
+  std::string_view payload;  ///< JSON text
+  /// Nodes it has passed before this one; this one is added when it is shown or sent.
+  std::span<const std::string_view> path;
   std::int64_t ttl_s = 0;
   std::int64_t created_us = 0;
   std::int64_t expires_us = 0;
@@ -53,6 +59,15 @@ struct HopMessage {
   std::int32_t max_retries = 0;  ///< most sends
   HopStatus status = HopStatus::pending;
   std::unique_ptr<HopExtension> extension;  ///< null: nothing
+
+  [[nodiscard]] bool has_passed(std::string_view node) const noexcept {
+    for (const std::string_view each : path) {
+      if (same_text(each, node)) {
+        return true;
+      }
+    }
+    return false;
+  }
 };
 
 /// Ids of messages whose sender waits for a confirmation end in `~n`, n counting the times it began anew. The id is all

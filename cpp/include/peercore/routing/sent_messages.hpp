@@ -92,8 +92,8 @@ class SentMessages {
 
  private:
   struct Message {
-    Id id{};
-    double time = 0.0;  // when it was begun; negative while it is on its way
+    Id id;
+    double time;  // when it was begun; negative while it is on its way
 
     [[nodiscard]] bool on_its_way() const noexcept { return time < 0.0; }
     [[nodiscard]] Seconds begun() const noexcept { return Seconds{std::abs(time)}; }
@@ -102,7 +102,7 @@ class SentMessages {
   using Entry = typename FifoTable<Message>::Entry;
 
   [[nodiscard]] Entry* find(const Id& id, std::uint32_t hash) {
-    return table_.find(hash, [&id, hash](const Entry& entry) { return entry.hash == hash && entry.value.id == id; });
+    return table_.find(hash, [&id](const Message& message) { return message.id == id; });
   }
 
   [[nodiscard]] bool expired(const Message& message, Seconds now) const noexcept {
