@@ -27,7 +27,9 @@ int free_count_ = 0;
     }
     Py_CLEAR(self->arguments[i]);
   }
-  Py_CLEAR(self->arguments.back());
+  if (self->arguments.back() != nullptr) [[unlikely]] {
+    Py_CLEAR(self->arguments.back());
+  }
 }
 
 // ---- stepping
@@ -106,16 +108,10 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   return finish(self, self->resumes ? resume(self, outcome, result) : outcome);
 }
 
-PySendResult start(Coroutine* self, PyObject** result) {
-  self->state = State::running;
-  NativeMethod& method = *self->method;
-  const Step step = method.operation->run(self->arguments.data(), result);
-  if (step == Step::returned) {
-    drop_arguments(self);  // a finished Task keeps this object, which the garbage collector does not know
-    self->state = State::done;
-    return PYGEN_RETURN;
-  }
-  if (step == Step::raised) {
+// The operation's first step has not given the result.
+[[gnu::noinline]] [[gnu::flatten]] PySendResult go_on(Coroutine* self, Step step, PyObject** result) {
+  const NativeMethod& method = *self->method;
+  if (step == Step::raised) [[unlikely]] {
     add_frame(self);
     drop_arguments(self);
     return finish(self, PYGEN_ERROR);
@@ -124,7 +120,7 @@ PySendResult start(Coroutine* self, PyObject** result) {
     self->inner = std::exchange(*result, nullptr);
     self->resumes = method.operation->resume != nullptr;
     if (self->resumes) {
-      const PySendResult outcome = step_inner(self, Py_None, result);
+      const PySendResult outcome = finish(self, resume(self, send_to(self->inner, Py_None, result), result));
       if (outcome == PYGEN_NEXT && method.operation->suspended != nullptr) {
         method.operation->suspended(self->arguments.data());
       }
@@ -137,15 +133,11 @@ PySendResult start(Coroutine* self, PyObject** result) {
   return self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
 }
 
-[[gnu::flatten]] PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result) {
-  Coroutine* self = as_coroutine(object);
-  *result = nullptr;
+// Any step but a proper first one.
+[[gnu::noinline]] PySendResult send_later(Coroutine* self, PyObject* value, PyObject** result) {
   switch (self->state) {
     case State::created:
-      if (value != Py_None && value != nullptr) [[unlikely]] {
-        return fail(PyExc_TypeError, "can't send non-None value to a just-started coroutine");
-      }
-      return start(self, result);
+      return fail(PyExc_TypeError, "can't send non-None value to a just-started coroutine");
     case State::suspended:
       return step_inner(self, value, result);
     case State::running:
@@ -154,6 +146,22 @@ PySendResult start(Coroutine* self, PyObject** result) {
       break;
   }
   return fail(PyExc_RuntimeError, "cannot reuse already awaited coroutine");
+}
+
+// What is rare has functions of its own, so that this one has few registers to save.
+PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result) {
+  Coroutine* self = as_coroutine(object);
+  *result = nullptr;
+  if (self->state != State::created || value != Py_None) [[unlikely]] {
+    return send_later(self, value, result);
+  }
+  self->state = State::running;
+  if (const Step step = self->method->operation->run(self->arguments.data(), result); step != Step::returned) {
+    return go_on(self, step, result);
+  }
+  drop_arguments(self);  // a finished Task keeps this object, which the garbage collector does not know
+  self->state = State::done;
+  return PYGEN_RETURN;
 }
 
 PyObject* coroutine_next(PyObject* object) {
@@ -371,8 +379,8 @@ void recycle(Coroutine* self) noexcept {
 // Most have ended in their first step, unseen by anybody, and hold nothing but their method.
 void coroutine_dealloc(PyObject* object) {
   Coroutine* self = as_coroutine(object);
-  if (self->state != State::done || self->tracked || self->finalised || self->weak_references != nullptr ||
-      self->origin != nullptr || free_count_ == kFreeListSize) [[unlikely]] {
+  if (self->state != State::done || self->tracked || self->finalised || any_of(self->weak_references, self->origin) ||
+      free_count_ == kFreeListSize) [[unlikely]] {
     take_apart(object);
     return;
   }
@@ -408,52 +416,49 @@ PyType_Spec spec = {
     "peercore._core.NativeCoroutine", sizeof(Coroutine), 0,
     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
 
-Coroutine* allocate() {
-  if (first_free_ != nullptr) [[likely]] {
-    Coroutine* self = std::exchange(first_free_, first_free_->next_free);
-    --free_count_;
-    PyObject* object = reinterpret_cast<PyObject*>(self);
-#ifdef Py_TRACE_REFS
-    _Py_NewReference(object);
-#else
-    Py_SET_REFCNT(object, 1);
-#endif
-    return self;
-  }
-  Coroutine* self = PyObject_GC_New(Coroutine, type_);
-  if (self != nullptr) {
-    self->arguments.fill(nullptr);
-    self->inner = nullptr;
-    self->origin = nullptr;
-    self->weak_references = nullptr;
-    self->tracked = false;
-    self->finalised = false;
-  }
-  return self;
-}
-
-}  // namespace
-
-PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments) {
-  Coroutine* self = allocate();
-  if (self == nullptr) {
-    return nullptr;
-  }
+[[gnu::always_inline]] inline PyObject* fill(Coroutine* self, NativeMethod& method,
+                                             std::span<PyObject* const> arguments) {
   Py_INCREF(&method);
   self->method = &method;
   self->given = arguments.size();
   for (std::size_t i = 0; i < arguments.size(); ++i) {
     self->arguments[i] = Py_XNewRef(arguments[i]);
   }
-  if (method.operation->expect != nullptr) {
-    method.operation->expect(self->arguments.data());
-  }
   self->state = State::created;
   self->resumes = false;
+  if (method.operation->expect != nullptr) [[unlikely]] {
+    method.operation->expect(self->arguments.data());
+  }
   if (const int depth = PyThreadState_GET()->coroutine_origin_tracking_depth; depth > 0) [[unlikely]] {
     self->origin = collect_origin(depth);
   }
   return reinterpret_cast<PyObject*>(self);
+}
+
+[[gnu::noinline]] PyObject* allocate(NativeMethod& method, std::span<PyObject* const> arguments) {
+  Coroutine* self = PyObject_GC_New(Coroutine, type_);
+  if (self == nullptr) {
+    return nullptr;
+  }
+  self->arguments.fill(nullptr);
+  self->inner = nullptr;
+  self->origin = nullptr;
+  self->weak_references = nullptr;
+  self->tracked = false;
+  self->finalised = false;
+  return fill(self, method, arguments);
+}
+
+}  // namespace
+
+PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments) {
+  if (first_free_ == nullptr) [[unlikely]] {
+    return allocate(method, arguments);
+  }
+  Coroutine* self = std::exchange(first_free_, first_free_->next_free);
+  --free_count_;
+  revive(reinterpret_cast<PyObject*>(self));
+  return fill(self, method, arguments);
 }
 
 int init_coroutine_type() {

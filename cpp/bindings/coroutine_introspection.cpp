@@ -60,7 +60,7 @@ PyFrameObject* new_frame(const Coroutine* self) {
 }
 
 // sys.set_coroutine_origin_tracking_depth (asyncio's debug mode): frames as (file, line, function).
-PyObject* collect_origin(int depth) {
+[[gnu::cold]] [[gnu::noinline]] PyObject* collect_origin(int depth) {
   const Ref frames = Ref::steal(PyList_New(0));
   PyFrameObject* frame = PyEval_GetFrame();
   Py_XINCREF(frame);

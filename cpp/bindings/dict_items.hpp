@@ -81,8 +81,9 @@ struct DictTable {
 template <class Use>
 [[nodiscard]] [[gnu::always_inline]] inline bool all_items(PyObject* dict, const Use& use) {
   if (const DictTable& table = DictTable::of(dict); table.readable()) [[likely]] {
+#pragma GCC unroll 4
     for (const DictEntry& entry : table.entries()) {
-      if (entry.value != nullptr && !use(entry.key, entry.value)) {
+      if (entry.value != nullptr && !use(entry.key, entry.value)) [[unlikely]] {
         return false;
       }
     }
@@ -126,7 +127,7 @@ template <std::size_t Count>
     bool in_order = true;
 #pragma GCC unroll 16
     for (std::size_t i = 0; i < Count; ++i) {
-      if (in_order && i < entries.size()) {
+      if (in_order && i < entries.size()) [[likely]] {
         in_order = entries[i].is_named(names[i]);
         values[i] = entries[i].value;
       }

@@ -32,7 +32,10 @@ PyObject* list_of(std::initializer_list<PyObject*> items) {
 
 // Whether `value` is truthy; a str, which ids are, is so at a glance.
 bool is_truthy(PyObject* value) {
-  return PyUnicode_CheckExact(value) ? PyUnicode_GET_LENGTH(value) != 0 : PyObject_IsTrue(value) == 1;
+  if (PyUnicode_CheckExact(value)) [[likely]] {
+    return PyUnicode_GET_LENGTH(value) != 0;
+  }
+  return PyObject_IsTrue(value) == 1;
 }
 
 // The first truthy of `msg_id` and `nonce`, or a new id. Null with a Python error set.
@@ -252,21 +255,30 @@ bool is_direct(PyObject* strategy) noexcept { return strategy == direct_ || stra
   const MessageRouterObject& router = *as_router(arguments[0]);
   PyObject *message = arguments[1], *target = arguments[3];
   const bool to_one = recipients == Recipients::peer || recipients == Recipients::agent;
+  const QuickClock::Reading now = clock_.now();
   Ref own_id = id_of(message);
   PyObject* const id = own_id.get();
   if (id == nullptr) {
     return Step::raised;
   }
   const std::optional<std::uint32_t> hash = expect_message(*router.state, id);
-  const QuickClock::Reading now = clock_.now();
   Ref answer = Ref::steal(new_result(std::move(own_id), to_one ? target : Py_None, now.wall));
+  // While the table's memory is on its way.
+  Ref prepared = answer && hash && recipients == Recipients::peer ? prepare_send(router, message, target) : Ref();
   const Begun begun = answer ? begin_message(*router.state, id, hash, now.monotonic) : Begun::failed;
   if (begun != Begun::yes) [[unlikely]] {
+    if (prepared && !Ref::steal(PyObject_CallMethod(prepared.get(), "close", nullptr))) {
+      return Step::raised;
+    }
     return begun == Begun::duplicate ? refuse_duplicate(std::move(answer), result) : Step::raised;
   }
   RoutingResultObject& outcome = *as_result(answer.get());
   outcome.recipients = recipients;
   keep(arguments, std::move(answer));
+  if (prepared) [[likely]] {
+    *result = prepared.release();
+    return Step::await;
+  }
   Sent sent = recipients == Recipients::agent     ? ask_agent(agent, message)
               : recipients == Recipients::several ? send_to_several(arguments, outcome)
                                                   : hand_over(router, message, to_one ? target : nullptr);
@@ -340,6 +352,28 @@ Step request(PyObject* const* arguments, PyObject** result) {
   return *result != nullptr ? Step::returned : Step::raised;
 }
 
+// Where no time has to be watched, the handler's own coroutine is all that a request is.
+PyObject* coroutine_of_handler(std::span<PyObject* const> arguments) {
+  if (!PyUnicode_CheckExact(arguments[1]) ||
+      (arguments.size() > 3 && arguments[3] != nullptr && arguments[3] != Py_None)) {
+    return nullptr;
+  }
+  const Ref handler = Ref::share(PyDict_GetItemWithError(as_router(arguments[0])->agents, arguments[1]));
+  if (!handler) {
+    return nullptr;
+  }
+  PyObject* const function = PyMethod_Check(handler.get()) ? PyMethod_GET_FUNCTION(handler.get()) : handler.get();
+  if (!PyFunction_Check(function) || !is_async_def(function)) {
+    return nullptr;
+  }
+  PyObject* call[] = {nullptr, arguments[2]};  // with room for a method's self
+  PyObject* const made = PyObject_Vectorcall(handler.get(), &call[1], 1 | PY_VECTORCALL_ARGUMENTS_OFFSET, nullptr);
+  if (made == nullptr && PyErr_ExceptionMatches(PyExc_TypeError) != 0) {
+    PyErr_Clear();  // it takes other arguments, which is raised when the request is awaited
+  }
+  return made;
+}
+
 constexpr NativeOperation kRequest{
     .name = "message_router.request",
     .run = Guarded<request, Step::raised>::call,
@@ -347,6 +381,7 @@ constexpr NativeOperation kRequest{
     .parameters = {"agent_id", "message", "timeout"},
     .required = 2,
     .positional = 3,
+    .stand_in = coroutine_of_handler,
 };
 
 PyObject* bind(PyObject* /*module*/, PyObject* args) {

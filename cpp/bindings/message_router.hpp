@@ -14,7 +14,7 @@ namespace peercore::bindings {
 /// The id of a message as the table of sent ones has it: the str itself, of which the table holds a reference, or the
 /// number that a KeyRing gives any other hashable object.
 struct MessageId {
-  std::uintptr_t bits = 0;  ///< address of the str, or twice the number and one
+  std::uintptr_t bits;  ///< address of the str, or twice the number and one
 
   [[nodiscard]] bool is_text() const noexcept { return (bits & 1U) == 0; }
   // NOLINTNEXTLINE(performance-no-int-to-ptr): it was one
@@ -78,7 +78,7 @@ void end_message(RouterState& state, PyObject* id, bool arrived);
 void note_send(RouterState& state, PyObject* peer, bool arrived, double suspended_at);
 /// The same, unless it says nothing new: a peer got a message at once, and none has a history.
 inline void note_outcome(RouterState& state, PyObject* peer, bool arrived, double suspended_at) {
-  if (!arrived || suspended_at != 0.0 || !state.scores.empty()) {
+  if (!arrived || suspended_at != 0.0 || !state.scores.empty()) [[unlikely]] {
     note_send(state, peer, arrived, suspended_at);
   }
 }
@@ -101,6 +101,9 @@ struct Sent {
 [[nodiscard]] bool is_plain_target(const MessageRouterObject& router, PyObject* target);
 /// Gives a message to the peer service, for one peer or, without `target`, for all.
 [[nodiscard]] Sent hand_over(const MessageRouterObject& router, PyObject* message, PyObject* target);
+/// The coroutine of `hand_over` to one peer, where it is known that making it has no effect. Otherwise nothing, with no
+/// error set.
+[[nodiscard]] Ref prepare_send(const MessageRouterObject& router, PyObject* message, PyObject* target);
 /// For `NativeOperation::suspended`: notes the time in the RoutingResult that was kept. The peer's time is counted from
 /// then on, since a peer service that answers at once has not asked the peer.
 void note_suspended(PyObject* const* arguments);

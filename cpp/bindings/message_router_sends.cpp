@@ -283,6 +283,19 @@ Sent hand_over(const MessageRouterObject& router, PyObject* message, PyObject* t
                      : call_method(broadcast_message_, std::array{service, type, message}));
 }
 
+Ref prepare_send(const MessageRouterObject& router, PyObject* message, PyObject* target) {
+  PyObject* const type = type_of(message);
+  PyObject* const function = router.state->send_message.find(send_message_, router.peer_service);
+  if (function == nullptr || !is_async_def(function)) [[unlikely]] {
+    return {};
+  }
+  Ref made = MethodCache::call_found(function, std::array{router.peer_service, target, type, message});
+  if (!made) [[unlikely]] {
+    PyErr_Clear();  // `hand_over` meets it again
+  }
+  return made;
+}
+
 Ref text_of_exception() {
   const Ref error = take_exception();
   const Ref name = Ref::steal(PyObject_GetAttrString(reinterpret_cast<PyObject*>(Py_TYPE(error.get())), "__name__"));

@@ -52,7 +52,7 @@ Begun begin(RouterState& state, const MessageId& id, std::uint32_t hash, Seconds
 [[gnu::cold]] [[gnu::noinline]] Begun begin_any(RouterState& state, PyObject* object, Seconds now) {
   // A class derived from str may refer to anything; what is kept is the plain text.
   const Ref id = KeyRing::is_text(object) ? Ref::steal(PyUnicode_FromObject(object)) : Ref::share(object);
-  MessageId known;
+  MessageId known{};
   return id && read_id(state, id.get(), true, known) ? begin(state, known, state.hash(known.bytes()), now)
                                                      : Begun::failed;
 }
@@ -60,7 +60,7 @@ Begun begin(RouterState& state, const MessageId& id, std::uint32_t hash, Seconds
 [[gnu::noinline]] void end_any(RouterState& state, PyObject* id, bool arrived) {
   PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
   PyErr_Fetch(&type, &value, &traceback);
-  if (MessageId known; read_id(state, id, false, known)) {
+  if (MessageId known{}; read_id(state, id, false, known)) {
     state.sent.end(known, state.hash(known.bytes()), arrived);
   }
   state.others.settle();

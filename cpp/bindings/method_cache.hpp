@@ -28,18 +28,29 @@ class MethodCache {
  public:
   /// As `call_method`, with the same `name` each time.
   [[nodiscard]] Ref call(PyObject* name, std::span<PyObject* const> arguments) {
+    PyObject* const function = find(name, arguments[0]);
+    return function != nullptr ? call_found(function, arguments) : call_method(name, arguments);
+  }
+
+  /// The Python function that is the object's method, borrowed; null if that is not known.
+  [[nodiscard]] PyObject* find([[maybe_unused]] PyObject* name, [[maybe_unused]] PyObject* object) noexcept {
 #if PY_MINOR_VERSION == 11
-    PyTypeObject* const type = Py_TYPE(arguments[0]);
+    PyTypeObject* const type = Py_TYPE(object);
     if (version_ == 0 || type->tp_version_tag != version_ ||
         (function_ != nullptr && attribute_names(type).used_entries != names_)) [[unlikely]] {
       look_up(type, name);
     }
-    if (function_ != nullptr && own_dict(arguments[0]) == nullptr) [[likely]] {
-      // The function's frame holds it and the arguments from before any Python code runs.
-      return Ref::steal(_PyFunction_Vectorcall(function_, arguments.data(), arguments.size(), nullptr));
+    if (function_ != nullptr && own_dict(object) == nullptr) [[likely]] {
+      return function_;
     }
 #endif
-    return call_method(name, arguments);
+    return nullptr;
+  }
+
+  /// Calls what `find` has just given. Its frame holds it and the arguments from before any Python code runs.
+  [[nodiscard]] static Ref call_found(PyObject* function, std::span<PyObject* const> arguments) {
+    const vectorcallfunc call = reinterpret_cast<PyFunctionObject*>(function)->vectorcall;
+    return Ref::steal(call(function, arguments.data(), arguments.size(), nullptr));
   }
 
 #if PY_MINOR_VERSION == 11

@@ -30,14 +30,15 @@ int parameter_index(const NativeMethod& self, PyObject* keyword) {
   return -1;
 }
 
+// What self nearly always is: of the service class itself, which derives from the native type directly.
+bool is_service(const NativeMethod& self, PyObject* object) noexcept {
+  return Py_TYPE(object)->tp_base == self.self_type;
+}
+
 // Whether the positional arguments begin with a self of the right type, and are not too many.
-[[gnu::always_inline]] inline bool fits(const NativeMethod& self, PyObject* const* args, Py_ssize_t count) {
-  if (count < 1 || count - 1 > self.operation->positional) {
-    return false;
-  }
-  // Nearly always the service class itself, which derives from the native type directly.
-  PyTypeObject* type = Py_TYPE(args[0]);
-  return type->tp_base == self.self_type || PyType_IsSubtype(type, self.self_type) != 0;
+bool fits(const NativeMethod& self, PyObject* const* args, Py_ssize_t count) {
+  return count >= 1 && count - 1 <= self.operation->positional &&
+         (is_service(self, args[0]) || PyObject_TypeCheck(args[0], self.self_type));
 }
 
 // Lays borrowed arguments out by parameter. False when the call does not fit; the Python function then says why.
@@ -65,6 +66,11 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
   return true;
 }
 
+PyObject* stand_in_or_new(NativeMethod& self, std::span<PyObject* const> arguments) {
+  PyObject* const other = self.operation->stand_in(arguments);
+  return other != nullptr || PyErr_Occurred() != nullptr ? other : new_coroutine(self, arguments);
+}
+
 [[gnu::noinline]] PyObject* call_in_any_way(PyObject* object, PyObject* const* args, std::size_t flags,
                                             PyObject* keywords) {
   NativeMethod* self = as_method(object);
@@ -77,17 +83,19 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
     const Step step = self->operation->run(placed.data(), &result);
     return step == Step::delegate ? PyObject_Vectorcall(self->function, args, flags, keywords) : result;
   }
-  return new_coroutine(*self, placed);
+  return self->operation->stand_in != nullptr ? stand_in_or_new(*self, placed) : new_coroutine(*self, placed);
 }
 
 // Arguments that are given by position lie in their order already.
-PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
-  NativeMethod* self = as_method(object);
+template <auto Make>
+[[gnu::flatten]] PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
+  NativeMethod& self = *as_method(object);
   const Py_ssize_t count = PyVectorcall_NARGS(flags);
-  if (keywords == nullptr && count > self->operation->required && fits(*self, args, count)) [[likely]] {
-    return new_coroutine(*self, {args, static_cast<std::size_t>(count)});
+  if (keywords != nullptr || count <= self.operation->required || count - 1 > self.operation->positional ||
+      !is_service(self, args[0])) [[unlikely]] {
+    return call_in_any_way(object, args, flags, keywords);
   }
-  return call_in_any_way(object, args, flags, keywords);
+  return Make(self, {args, static_cast<std::size_t>(count)});
 }
 
 PyObject* method_get(PyObject* object, PyObject* instance, PyObject* /*owner*/) {
@@ -183,7 +191,9 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
     return nullptr;
   }
   NativeMethod* self = as_method(object.get());
-  self->vectorcall = operation->plain ? call_in_any_way : call_async;
+  self->vectorcall = operation->plain                 ? call_in_any_way
+                     : operation->stand_in != nullptr ? call_async<stand_in_or_new>
+                                                      : call_async<new_coroutine>;
   self->self_type = operation->self_type();
   self->operation = operation;
   self->function = Py_NewRef(function);

@@ -5,7 +5,7 @@ namespace peercore::bindings {
 bool OverrideGuard::watch(PyTypeObject* owner, PyObject* names) {
   count_ = 0;
   known_type_ = nullptr;
-  known_dict_ = 0;
+  known_dict_ = kNoDict;
   for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names); ++i) {
     PyObject* name = PyTuple_GET_ITEM(names, i);
     PyObject* meaning = _PyType_Lookup(owner, name);
@@ -43,7 +43,7 @@ bool OverrideGuard::watch(PyTypeObject* owner, PyObject* names) {
     }
     PyErr_Clear();
   }
-  known_dict_ = version;
+  known_dict_ = version != 0 ? version : kNoDict;
   return true;
 }
 

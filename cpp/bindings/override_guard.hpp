@@ -25,6 +25,8 @@ class OverrideGuard {
   [[nodiscard]] bool pristine(PyTypeObject* type, PyObject* dict);
 
  private:
+  static constexpr std::uint64_t kNoDict = UINT64_MAX;
+
   [[nodiscard]] bool type_is_pristine(PyTypeObject* type);
   [[nodiscard]] bool instance_is_pristine(PyObject* dict);
   /// A number that no other dict has, nor this one after a change (PEP 509); 0 from CPython 3.12 on.
@@ -35,7 +37,7 @@ class OverrideGuard {
   std::size_t count_ = 0;
   PyTypeObject* known_type_ = nullptr;  ///< compared, never followed: a new type at the same address has another tag
   unsigned int known_version_ = 0;
-  std::uint64_t known_dict_ = 0;  ///< version of the last dict that overrode nothing
+  std::uint64_t known_dict_ = kNoDict;  ///< version of the last dict that overrode nothing
 };
 
 inline std::uint64_t OverrideGuard::version_of([[maybe_unused]] PyObject* dict) noexcept {
@@ -47,12 +49,18 @@ inline std::uint64_t OverrideGuard::version_of([[maybe_unused]] PyObject* dict) 
 }
 
 [[gnu::always_inline]] inline bool OverrideGuard::pristine(PyTypeObject* type, PyObject* dict) {
-  if ((type != known_type_ || type->tp_version_tag != known_version_ || known_version_ == 0) &&
-      !type_is_pristine(type)) {
-    return false;
+  if (type != known_type_ || type->tp_version_tag != known_version_ || known_version_ == 0) [[unlikely]] {
+    if (!type_is_pristine(type)) {
+      return false;
+    }
   }
-  return dict == nullptr || PyDict_GET_SIZE(dict) == 0 || (known_dict_ != 0 && version_of(dict) == known_dict_) ||
-         instance_is_pristine(dict);
+  if (dict == nullptr) [[unlikely]] {
+    return true;
+  }
+  if (version_of(dict) == known_dict_) [[likely]] {
+    return true;
+  }
+  return PyDict_GET_SIZE(dict) == 0 || instance_is_pristine(dict);
 }
 
 }  // namespace peercore::bindings

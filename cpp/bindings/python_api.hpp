@@ -37,6 +37,21 @@ class Ref {
   PyObject* object_ = nullptr;
 };
 
+/// Whether any of some objects is there: one branch for all, where mostly none is.
+template <class... Objects>
+[[nodiscard]] inline bool any_of(Objects*... objects) noexcept {
+  return (reinterpret_cast<std::uintptr_t>(objects) | ...) != 0;
+}
+
+/// Gives an object of a free list its first reference.
+inline void revive(PyObject* object) noexcept {
+#ifdef Py_TRACE_REFS
+  _Py_NewReference(object);
+#else
+  Py_SET_REFCNT(object, 1);
+#endif
+}
+
 /// The characters of a str for which PyUnicode_IS_COMPACT_ASCII holds: they follow its head.
 [[nodiscard]] inline std::string_view ascii_of(PyObject* text) noexcept {
   return {reinterpret_cast<const char*>(reinterpret_cast<PyASCIIObject*>(text) + 1),

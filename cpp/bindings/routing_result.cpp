@@ -102,15 +102,27 @@ constexpr std::size_t kSpares = 16;
 PyObject* first_spare_ = nullptr;  // the next one is its `peer`
 std::size_t spare_count_ = 0;
 
-[[gnu::flatten]] void dealloc(PyObject* object) {
+// Whether it holds no more than it was made with: nobody has asked for a list or the time, or given it anything.
+bool is_bare(const RoutingResultObject& self) noexcept {
+  return !any_of(self.dict, self.weak_references, self.values[field_recipients], self.values[field_failed_recipients],
+                 self.values[field_timestamp], self.values[field_errors]);
+}
+
+void dealloc(PyObject* object) {
+  RoutingResultObject& self = *as_result(object);
   PyObject_GC_UnTrack(object);
-  if (as_result(object)->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
+  if (!is_bare(self)) [[unlikely]] {
+    if (self.weak_references != nullptr) {
+      PyObject_ClearWeakRefs(object);
+    }
+    static_cast<void>(clear(object));
   }
-  static_cast<void>(clear(object));
+  Py_CLEAR(self.values[field_success]);
+  Py_CLEAR(self.values[field_message_id]);
+  Py_CLEAR(self.peer);
   PyTypeObject* type = Py_TYPE(object);
   if (type == type_ && spare_count_ < kSpares) [[likely]] {
-    as_result(object)->peer = std::exchange(first_spare_, object);  // it keeps its reference to the type
+    self.peer = std::exchange(first_spare_, object);  // it keeps its reference to the type
     ++spare_count_;
     return;
   }
@@ -125,11 +137,7 @@ PyObject* allocate() {
   PyObject* object = first_spare_;
   first_spare_ = std::exchange(as_result(object)->peer, nullptr);
   --spare_count_;
-#ifdef Py_TRACE_REFS
-  _Py_NewReference(object);
-#else
-  Py_SET_REFCNT(object, 1);
-#endif
+  revive(object);
   PyObject_GC_Track(object);
   return object;
 }
@@ -187,7 +195,7 @@ PyObject* new_result(Ref message_id, PyObject* peer, std::chrono::nanoseconds ma
 void settle_result(PyObject* result, bool arrived, PyObject* reasons) {
   RoutingResultObject& self = *as_result(result);
   self.arrived = arrived;
-  Py_XSETREF(self.values[field_success], Py_NewRef(arrived ? Py_True : Py_False));
+  self.values[field_success] = Py_NewRef(arrived ? Py_True : Py_False);
   if (reasons != nullptr) {
     Py_XSETREF(self.values[field_errors], reasons);
   }

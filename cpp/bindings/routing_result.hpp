@@ -47,7 +47,7 @@ struct RoutingResultObject {
 
 /// A result without an outcome yet. `peer`: None if it is for several. New reference, or null with a Python error set.
 [[nodiscard]] PyObject* new_result(Ref message_id, PyObject* peer, std::chrono::nanoseconds made_at);
-/// Gives it the outcome; `reason` (a new reference to a list, or null) says why it failed.
+/// Gives it the outcome, once; `reason` (a new reference to a list, or null) says why it failed.
 void settle_result(PyObject* result, bool arrived, PyObject* reasons);
 
 [[nodiscard]] bool init_routing_result(PyObject* module);

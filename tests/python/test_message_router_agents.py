@@ -112,3 +112,41 @@ async def test_agents_that_ask_each_other_without_end_reach_the_recursion_limit(
     router.register_agent("echo", pass_on if through_python else lambda message: router.request("echo", message))
     with pytest.raises(RecursionError):
         await router.request("echo", {})
+
+
+class Calculator:
+    """An agent whose handler is a method."""
+
+    def __init__(self) -> None:
+        self.asked = 0
+
+    async def double(self, message: dict[str, Any]) -> int:
+        self.asked += 1
+        return await double(message)
+
+
+async def test_a_request_does_nothing_before_it_is_awaited() -> None:
+    router, agent = MessageRouter(), Calculator()
+    router.register_agent("a", agent.double)
+    dropped, kept = router.request("a", MESSAGE), router.request(agent_id="a", message=MESSAGE, timeout=None)
+    dropped.close()
+    await asyncio.sleep(0)
+    assert agent.asked == 0
+    assert (await asyncio.create_task(kept), agent.asked) == (4, 1)
+
+
+async def test_a_request_finds_an_agent_that_is_registered_before_the_await() -> None:
+    router = MessageRouter()
+    request = router.request("a", MESSAGE)
+    router.register_agent("a", double)
+    assert await request == 4
+
+
+async def test_a_handler_that_takes_no_message_raises_when_the_request_is_awaited() -> None:
+    async def deaf() -> None: ...
+
+    router = MessageRouter()
+    router.register_agent("a", deaf)  # type: ignore[arg-type]
+    request = router.request("a", MESSAGE)
+    with pytest.raises(TypeError, match="positional argument"):
+        await request

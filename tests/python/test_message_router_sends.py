@@ -367,3 +367,25 @@ async def test_an_id_whose_hash_sends_messages_while_ids_are_listed() -> None:
         await router.route_message({"msg_id": each}, target="b")
     to_send += [{}] * 2000
     assert list(router._sent_messages) == ids
+
+
+async def test_the_peer_service_sees_nothing_of_a_duplicate() -> None:
+    """Its coroutine is made before the id is looked up; left unawaited it would warn, which fails any test here."""
+    service = Peers("b")
+    router = router_for(service)
+    results = [await router.route_message({"msg_id": "m"}, target="b") for _ in range(3)]
+    gc.collect()
+    assert [result.errors for result in results] == [[], ["Duplicate message"], ["Duplicate message"]]
+    assert service.targets == ["b"]
+
+
+async def test_a_send_message_with_other_parameters_is_a_failed_send() -> None:
+    class Unfit:
+        async def send_message(self, target_id: str) -> bool:
+            return True
+
+    router = router_for(Unfit())
+    for _ in range(2):  # what has failed is no duplicate
+        result = await router.route_message({"msg_id": "m"}, target="b")
+        assert (result.success, result.errors[0]) == (False, "Send failed")
+        assert result.errors[1].startswith("TypeError")

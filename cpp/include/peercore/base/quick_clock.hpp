@@ -27,7 +27,10 @@ class QuickClock {
 
   [[nodiscard]] Reading now() noexcept {
     const Cycles at = cycles();
-    return covers(at) ? estimate(at) : ask_system(at);
+    if (covers(at)) [[likely]] {
+      return estimate(at);
+    }
+    return ask_system(at);
   }
 
   // -- what `now` is made of
