@@ -199,7 +199,7 @@ TEST(Forwarding, WhatWasStoredGoesOn) {
   Node after;
   const std::string stored_id = id + "~0";
   HopMessage message = from_a(stored_id);
-  message.original_sender = std::string("b");
+  message.original_sender = "b";
   message.path = {};
   message.status = HopStatus::forwarding;
   message.expires_us = at(3600).wall_us;
