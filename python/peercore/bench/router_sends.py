@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any
 
 from peercore.bench.report import Goal, Row, compared
-from peercore.bench.rounds import ResultsDiffer, interleave
+from peercore.bench.rounds import ResultsDiffer, interleave, middle
 from peercore.bench.router_sides import (
     EVERYBODY,
     MATCHES,
@@ -18,12 +18,12 @@ from peercore.bench.router_sides import (
     Driver,
     Messages,
     RouterBench,
+    drive_above_stub,
     drive_anycast,
     drive_broadcast,
     drive_direct,
     drive_direct_bound,
     drive_multicast,
-    drive_stub,
 )
 
 OURS = "peercore"
@@ -88,15 +88,14 @@ def broadcast_rows(bench: RouterBench) -> list[Row]:
     count = bench.messages // _FEWER
     sides = [
         bench.side(OURS, drive_broadcast, lambda: bench.router(bench.native, peers), bench.native, count),
-        bench.side("stub", drive_stub, lambda: bench.router(bench.native, peers), bench.native, count),
+        bench.side("above", drive_above_stub, lambda: bench.router(bench.native, peers), bench.native, count),
         bench.side(
             bench.opponent_name, drive_broadcast, lambda: bench.router(bench.opponent, peers), bench.opponent, count
         ),
     ]
     samples = interleave(sides, bench.scale.rounds)
-    above = [(ours - stub) / EVERYBODY for ours, stub in zip(samples[OURS], samples["stub"], strict=True)]
     extra = Row("the same, per recipient above the peer service's own work", "ns", Goal("value", 10))
-    extra.ours = sorted(above)[len(above) // 2]
+    extra.ours = middle(samples["above"]) / EVERYBODY
     return [compared(f"BROADCAST to {EVERYBODY} peers", Goal("ratio", 2.2), bench.opponent_name, samples), extra]
 
 

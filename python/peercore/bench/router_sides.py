@@ -20,6 +20,8 @@ MATCHES = 10
 SKILL = "translate"
 _WARM = 500
 """Messages made at a time."""
+_TURN = 50
+"""Broadcasts in a row, where two ways to send them take turns."""
 
 Message = dict[str, Any]
 
@@ -141,7 +143,20 @@ async def drive_broadcast(router: Any, module: Any, messages: Sequence[Message])
     return taken
 
 
-async def drive_stub(router: Any, module: Any, messages: Sequence[Message]) -> int:
+async def drive_above_stub(router: Any, module: Any, messages: Sequence[Message]) -> int:
+    """Return nanoseconds that messages to everybody take beyond the stub's own work.
+
+    That is a twentieth of either time, and less than a machine drifts from one sample to the next: so the two take
+    turns within a sample.
+    """
+    above = 0
+    for start in range(0, len(messages), _TURN):
+        some = messages[start : start + _TURN]
+        above += await drive_broadcast(router, module, some) - await _drive_stub(router, some)
+    return above
+
+
+async def _drive_stub(router: Any, messages: Sequence[Message]) -> int:
     """Return nanoseconds for what the stub itself takes for a broadcast."""
     reached, service = 0, router.peer_service
     start = thread_time_ns()
