@@ -113,6 +113,12 @@ template <class Use>
   return nullptr;
 }
 
+/// The same for any key. A str that has been in a dict knows its hash as an interned one does.
+[[nodiscard]] [[gnu::always_inline]] inline PyObject* item_under(PyObject* dict, PyObject* key) noexcept {
+  const bool is_hashed = PyUnicode_CheckExact(key) && reinterpret_cast<PyASCIIObject*>(key)->hash != -1;
+  return is_hashed ? item_named(dict, key) : PyDict_GetItemWithError(dict, key);
+}
+
 /// `items_named` for a dict that has its keys in any order. `values` are null before.
 void find_items(PyObject* dict, std::span<PyObject* const> names, std::span<PyObject*> values) noexcept;
 

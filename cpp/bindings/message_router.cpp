@@ -334,13 +334,13 @@ constexpr NativeOperation kRoute{
 // ---- agents of this process
 
 // Hands the message to the agent's handler; its reply is the result.
-Step request(PyObject* const* arguments, PyObject** result) {
+[[gnu::flatten]] Step request(PyObject* const* arguments, PyObject** result) {
   const MessageRouterObject& router = *as_router(arguments[0]);
-  if (arguments[3] != nullptr && arguments[3] != Py_None) {
+  if (arguments[3] != nullptr && arguments[3] != Py_None) [[unlikely]] {
     return Step::delegate;  // somebody has to watch the time
   }
-  const Ref handler = Ref::share(PyDict_GetItemWithError(router.agents, arguments[1]));
-  if (!handler) {
+  const Ref handler = Ref::share(item_under(router.agents, arguments[1]));
+  if (!handler) [[unlikely]] {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
   Sent sent = ask_agent(handler, arguments[2]);
@@ -352,28 +352,6 @@ Step request(PyObject* const* arguments, PyObject** result) {
   return *result != nullptr ? Step::returned : Step::raised;
 }
 
-// Where no time has to be watched, the handler's own coroutine is all that a request is.
-PyObject* coroutine_of_handler(std::span<PyObject* const> arguments) {
-  if (!PyUnicode_CheckExact(arguments[1]) ||
-      (arguments.size() > 3 && arguments[3] != nullptr && arguments[3] != Py_None)) {
-    return nullptr;
-  }
-  const Ref handler = Ref::share(PyDict_GetItemWithError(as_router(arguments[0])->agents, arguments[1]));
-  if (!handler) {
-    return nullptr;
-  }
-  PyObject* const function = PyMethod_Check(handler.get()) ? PyMethod_GET_FUNCTION(handler.get()) : handler.get();
-  if (!PyFunction_Check(function) || !is_async_def(function)) {
-    return nullptr;
-  }
-  PyObject* call[] = {nullptr, arguments[2]};  // with room for a method's self
-  PyObject* const made = PyObject_Vectorcall(handler.get(), &call[1], 1 | PY_VECTORCALL_ARGUMENTS_OFFSET, nullptr);
-  if (made == nullptr && PyErr_ExceptionMatches(PyExc_TypeError) != 0) {
-    PyErr_Clear();  // it takes other arguments, which is raised when the request is awaited
-  }
-  return made;
-}
-
 constexpr NativeOperation kRequest{
     .name = "message_router.request",
     .run = Guarded<request, Step::raised>::call,
@@ -381,7 +359,6 @@ constexpr NativeOperation kRequest{
     .parameters = {"agent_id", "message", "timeout"},
     .required = 2,
     .positional = 3,
-    .stand_in = coroutine_of_handler,
 };
 
 PyObject* bind(PyObject* /*module*/, PyObject* args) {

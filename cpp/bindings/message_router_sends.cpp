@@ -256,11 +256,12 @@ void note_suspended(PyObject* const* arguments) {
 Ref agent_of(const MessageRouterObject& router, PyObject* target) {
   const bool may_be = PyDict_GET_SIZE(router.agents) != 0 && target != nullptr && PyUnicode_CheckExact(target) &&
                       PyUnicode_GET_LENGTH(target) != 0;
-  return may_be ? Ref::share(PyDict_GetItemWithError(router.agents, target)) : Ref();
+  return may_be ? Ref::share(item_under(router.agents, target)) : Ref();
 }
 
 Sent ask_agent(const Ref& handler, PyObject* message) {
-  return sent_of(Ref::steal(PyObject_CallOneArg(handler.get(), message)));
+  return sent_of(PyFunction_Check(handler.get()) ? call_python_function(handler.get(), std::array{message})
+                                                 : Ref::steal(PyObject_CallOneArg(handler.get(), message)));
 }
 
 bool is_plain_target(const MessageRouterObject& router, PyObject* target) {
@@ -284,12 +285,11 @@ Sent hand_over(const MessageRouterObject& router, PyObject* message, PyObject* t
 }
 
 Ref prepare_send(const MessageRouterObject& router, PyObject* message, PyObject* target) {
-  PyObject* const type = type_of(message);
   PyObject* const function = router.state->send_message.find(send_message_, router.peer_service);
   if (function == nullptr || !is_async_def(function)) [[unlikely]] {
     return {};
   }
-  Ref made = MethodCache::call_found(function, std::array{router.peer_service, target, type, message});
+  Ref made = call_python_function(function, std::array{router.peer_service, target, type_of(message), message});
   if (!made) [[unlikely]] {
     PyErr_Clear();  // `hand_over` meets it again
   }

@@ -19,6 +19,12 @@ namespace peercore::bindings {
   return returned;
 }
 
+/// Calls what is known to be a Python function. Its frame holds it and the arguments from before any Python code runs.
+[[nodiscard]] inline Ref call_python_function(PyObject* function, std::span<PyObject* const> arguments) {
+  const vectorcallfunc call = reinterpret_cast<PyFunctionObject*>(function)->vectorcall;
+  return Ref::steal(call(function, arguments.data(), arguments.size(), nullptr));
+}
+
 /// Calls a method of somebody's object without looking for it each time, as the interpreter's own inline caches do.
 ///
 /// What was found holds while the class has the same version tag, the object has no dict of its own, and no instance of
@@ -29,7 +35,7 @@ class MethodCache {
   /// As `call_method`, with the same `name` each time.
   [[nodiscard]] Ref call(PyObject* name, std::span<PyObject* const> arguments) {
     PyObject* const function = find(name, arguments[0]);
-    return function != nullptr ? call_found(function, arguments) : call_method(name, arguments);
+    return function != nullptr ? call_python_function(function, arguments) : call_method(name, arguments);
   }
 
   /// The Python function that is the object's method, borrowed; null if that is not known.
@@ -45,12 +51,6 @@ class MethodCache {
     }
 #endif
     return nullptr;
-  }
-
-  /// Calls what `find` has just given. Its frame holds it and the arguments from before any Python code runs.
-  [[nodiscard]] static Ref call_found(PyObject* function, std::span<PyObject* const> arguments) {
-    const vectorcallfunc call = reinterpret_cast<PyFunctionObject*>(function)->vectorcall;
-    return Ref::steal(call(function, arguments.data(), arguments.size(), nullptr));
   }
 
 #if PY_MINOR_VERSION == 11

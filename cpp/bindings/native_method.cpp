@@ -66,11 +66,6 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
   return true;
 }
 
-PyObject* stand_in_or_new(NativeMethod& self, std::span<PyObject* const> arguments) {
-  PyObject* const other = self.operation->stand_in(arguments);
-  return other != nullptr || PyErr_Occurred() != nullptr ? other : new_coroutine(self, arguments);
-}
-
 [[gnu::noinline]] PyObject* call_in_any_way(PyObject* object, PyObject* const* args, std::size_t flags,
                                             PyObject* keywords) {
   NativeMethod* self = as_method(object);
@@ -83,11 +78,10 @@ PyObject* stand_in_or_new(NativeMethod& self, std::span<PyObject* const> argumen
     const Step step = self->operation->run(placed.data(), &result);
     return step == Step::delegate ? PyObject_Vectorcall(self->function, args, flags, keywords) : result;
   }
-  return self->operation->stand_in != nullptr ? stand_in_or_new(*self, placed) : new_coroutine(*self, placed);
+  return new_coroutine(*self, placed);
 }
 
 // Arguments that are given by position lie in their order already.
-template <auto Make>
 [[gnu::flatten]] PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
   NativeMethod& self = *as_method(object);
   const Py_ssize_t count = PyVectorcall_NARGS(flags);
@@ -95,7 +89,7 @@ template <auto Make>
       !is_service(self, args[0])) [[unlikely]] {
     return call_in_any_way(object, args, flags, keywords);
   }
-  return Make(self, {args, static_cast<std::size_t>(count)});
+  return new_coroutine(self, {args, static_cast<std::size_t>(count)});
 }
 
 PyObject* method_get(PyObject* object, PyObject* instance, PyObject* /*owner*/) {
@@ -191,9 +185,7 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
     return nullptr;
   }
   NativeMethod* self = as_method(object.get());
-  self->vectorcall = operation->plain                 ? call_in_any_way
-                     : operation->stand_in != nullptr ? call_async<stand_in_or_new>
-                                                      : call_async<new_coroutine>;
+  self->vectorcall = operation->plain ? call_in_any_way : call_async;
   self->self_type = operation->self_type();
   self->operation = operation;
   self->function = Py_NewRef(function);

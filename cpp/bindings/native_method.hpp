@@ -40,10 +40,6 @@ struct NativeOperation {
   Step (*resume)(PyObject* const* arguments, PyObject* value, PyObject** result) = nullptr;
   /// Called when the coroutine suspends for the first time, or null. Only beside `resume`.
   void (*suspended)(PyObject* const* arguments) = nullptr;
-  /// Called in the place of making the coroutine, or null. May give another one, not yet started, that does all the
-  /// work by itself; must have no effect either. Null without a Python error: there is none. `arguments` may end before
-  /// those that are not given.
-  PyObject* (*stand_in)(std::span<PyObject* const> arguments) = nullptr;
 };
 
 /// The descriptor that stands in a class for an `async def` method: calling it makes a native coroutine. (Or for a

@@ -142,6 +142,16 @@ async def test_a_request_finds_an_agent_that_is_registered_before_the_await() ->
     assert await request == 4
 
 
+async def test_a_request_does_not_reach_an_agent_that_has_left_before_the_await() -> None:
+    router, agent = MessageRouter(), Calculator()
+    router.register_agent("a", agent.double)
+    request = router.request("a", MESSAGE)
+    router.unregister_agent("a")
+    with pytest.raises(LookupError):
+        await request
+    assert agent.asked == 0
+
+
 async def test_a_handler_that_takes_no_message_raises_when_the_request_is_awaited() -> None:
     async def deaf() -> None: ...
 

@@ -191,8 +191,7 @@ class MessageRouter(_core.MessageRouter):
         """Give `message` to an agent of this process and return its handler's reply.
 
         timeout: seconds; None: for ever. Raises LookupError if there is no such agent, TimeoutError (asyncio's before
-        CPython 3.11), and whatever the handler raises. The handler runs when this is awaited. Without a timeout an
-        async one is chosen at the call already, so that `unregister_agent` does not stop a request that is made.
+        CPython 3.11), and whatever the handler raises.
         """
         handler = self._agents.get(agent_id)
         if handler is None:
