@@ -4,6 +4,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include <cstdint>
+#include <cstring>
 #include <string>
 #include <thread>
 #include <utility>
@@ -38,6 +40,24 @@ TEST_F(SharedChannelTest, CarriesBytesBothWays) {
   EXPECT_EQ(read(*theirs_), "ion");
   EXPECT_EQ(theirs_->write("answer")->bytes, 6U);
   EXPECT_EQ(read(*ours_), "answer");
+}
+
+TEST_F(SharedChannelTest, LiesInMemoryAsTheWireFormatSays) {
+  EXPECT_EQ(ours_->write("question")->bytes, 8U);
+  EXPECT_EQ(theirs_->write("answer")->bytes, 6U);
+  EXPECT_EQ(read(*theirs_, 5), "quest");
+  std::string memory(400'000, '?');
+  ASSERT_EQ(::pread(memory_.get(), memory.data(), memory.size(), 0), 327'680);
+  const auto number_at = [&](std::size_t place) {
+    std::uint64_t number = 0;
+    std::memcpy(&number, &memory[place], sizeof number);
+    return number;
+  };
+  EXPECT_EQ(number_at(0), 8U);
+  EXPECT_EQ(number_at(128), 6U);
+  EXPECT_EQ(number_at(136), 5U);
+  EXPECT_EQ(memory.substr(65'536, 8), "question");
+  EXPECT_EQ(memory.substr(196'608, 6), "answer");
 }
 
 TEST_F(SharedChannelTest, TakesNoMoreThanThereIsRoomFor) {
