@@ -48,6 +48,9 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
     for (char& byte : record) {
       byte = static_cast<char>(reader.byte());
     }
+    if (record.size() == 0xFF) {  // one that is decrypted into the memory of an unfinished message
+      record.resize(peercore::link::kMaxPlaintext / 2, 'x');
+    }
     check(node, *link, peer.send(record));
     static_cast<void>(peer.read());
   }

@@ -3,6 +3,7 @@
 #include <openssl/err.h>
 #include <openssl/evp.h>
 
+#include <algorithm>
 #include <array>
 #include <limits>
 #include <new>
@@ -85,21 +86,26 @@ Result<void> AesGcm::seal(std::uint64_t nonce, std::string_view associated, std:
   return {};
 }
 
-bool AesGcm::open(std::uint64_t nonce, std::string_view associated, std::string_view sealed, char* out) {
+bool AesGcm::open(std::uint64_t nonce, std::string_view associated, std::string_view sealed, std::span<char> head,
+                  char* out) {
   if (sealed.size() < kTagBytes) {
     return false;
   }
   const std::string_view text = sealed.substr(0, sealed.size() - kTagBytes);
   std::array<char, kTagBytes> tag{};
   sealed.copy(tag.data(), kTagBytes, text.size());
+  const std::string_view first = text.substr(0, head.size());
+  const std::string_view rest = text.substr(first.size());
   int size = 0;
   std::uint8_t nothing = 0;
-  const bool valid = begin(context_.get(), nonce, associated) && take_in(context_.get(), text, out) &&
+  const bool valid = begin(context_.get(), nonce, associated) && take_in(context_.get(), first, head.data()) &&
+                     take_in(context_.get(), rest, out) &&
                      EVP_CIPHER_CTX_ctrl(context_.get(), EVP_CTRL_AEAD_SET_TAG, kTagBytes, tag.data()) == 1 &&
                      EVP_CipherFinal_ex(context_.get(), &nothing, &size) == 1;
   if (!valid) {
     ERR_clear_error();
-    wipe(out, text.size());
+    std::fill(head.begin(), head.end(), '\0');
+    wipe(out, rest.size());
   }
   return valid;
 }

@@ -29,11 +29,11 @@ Result<void> NoiseCipher::seal(std::string_view plaintext, std::string& out) {
   return sealed;
 }
 
-Result<std::size_t> NoiseCipher::open(std::string_view sealed, char* out) {
+Result<std::size_t> NoiseCipher::open(std::string_view sealed, std::span<char> head, char* out) {
   if (count_ == kLastCount) {
     return Error{Errc::link_protocol, "no nonce is left: the link has to be made anew"};
   }
-  if (!cipher_.open(count_, {}, sealed, out)) {
+  if (!cipher_.open(count_, {}, sealed, head, out)) {
     return Error{Errc::link_protocol, "a record does not authenticate"};
   }
   ++count_;

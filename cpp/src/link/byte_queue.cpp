@@ -102,12 +102,16 @@ std::size_t ByteQueue::read(char* out, std::size_t most) noexcept {
   return done;
 }
 
-std::string_view ByteQueue::read_in_place(std::size_t size) noexcept {
+std::size_t ByteQueue::contiguous() noexcept {
   const Piece* const piece = readable();
-  if (piece == nullptr || piece->filled - read_ < size) {
+  return piece != nullptr ? piece->filled - read_ : 0;
+}
+
+std::string_view ByteQueue::read_in_place(std::size_t size) noexcept {
+  if (size == 0 || contiguous() < size) {
     return {};
   }
-  const std::string_view bytes(piece->bytes + read_, size);
+  const std::string_view bytes(reading_->bytes + read_, size);
   read_ += size;
   unread_ -= size;
   return bytes;

@@ -72,11 +72,20 @@ Violation IncomingLane::keep(std::string_view& bytes) {
   if (part.size() > capacity_ - have_) {
     return Violation::beyond_credit;
   }
-  copy(part);
+  if (part.data() != room().data()) {
+    copy(part);
+  }
   have_ += static_cast<std::uint32_t>(part.size());
   received_ += part.size();
   bytes.remove_prefix(part.size());
   return Violation::none;
+}
+
+std::span<char> IncomingLane::room() const noexcept {
+  if (site_.at == nullptr) {
+    return {unfinished_.get() + have_, capacity_ - have_};
+  }
+  return have_ >= site_.head ? std::span(site_.at + (have_ - site_.head), capacity_ - have_) : std::span<char>();
 }
 
 void IncomingLane::copy(std::string_view part) noexcept {

@@ -43,6 +43,23 @@ void Link::sent(std::size_t bytes) {
   writer_.sent(bytes);
 }
 
+std::optional<std::size_t> Link::output_into(std::span<char> room, Seconds now) {
+  if (room.size() < kMaxRecord || !writer_.unsent().empty()) {
+    return std::nullopt;
+  }
+  writer_.divert(room);
+  try {
+    static_cast<void>(output(now));
+  } catch (...) {  // the room is not this link's beyond the call, and records that are lost cannot be made again
+    static_cast<void>(writer_.end_diversion());
+    fail(Reason::internal_error, Errc::link_lost, "no memory for a record");
+    throw;
+  }
+  const std::size_t bytes = writer_.end_diversion();
+  commons_.counters_.bytes_sent += bytes;
+  return bytes;
+}
+
 bool Link::write_record(Seconds now) {
   if (state_ == State::ended && !due_.end) {
     return false;
@@ -140,11 +157,10 @@ char* Link::write_data(char* at, const char* end, Seconds now) noexcept {
   for (std::size_t turn = 0; turn < kLanes; ++turn) {
     const std::size_t lane = (first + turn) % kLanes;
     OutgoingLane& outgoing = session_->outgoing_[lane];
-    const std::size_t ready = outgoing.ready();
-    if (ready == 0 || end - at <= kDataHead) {
+    if (outgoing.ready() == 0 || end - at <= kDataHead) {
       continue;
     }
-    const std::size_t size = std::min(ready, static_cast<std::size_t>(end - at - kDataHead));
+    const std::size_t size = outgoing.portion(static_cast<std::size_t>(end - at - kDataHead));
     char* const kind = at;
     at = put_varint(at + 1, size);
     const OutgoingLane::Taken taken = outgoing.take(at, size);

@@ -1,5 +1,6 @@
 // What comes over a link: the handshake, then records full of frames.
 
+#include <span>
 #include <utility>
 
 #include "peercore/link/link.hpp"
@@ -10,6 +11,9 @@ namespace {
 constexpr std::uint8_t kLaneBits = 0x03;
 static_assert(kLanes == kLaneBits + 1);
 constexpr std::uint8_t kLastIgnorable = 0xBF;
+constexpr std::size_t kLongRecord = kMaxPlaintext / 2;
+// A kind, and a size from 128 bytes to 16 KB, which does not fit into fewer bytes.
+constexpr std::size_t kLongFrameHead = 1 + 2;
 
 constexpr std::uint8_t number(FrameKind kind) noexcept { return static_cast<std::uint8_t>(kind); }
 
@@ -35,11 +39,10 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
     }
   }
   while (!bytes.empty() && state_ != State::ended && state_ != State::handshake) {
-    std::string_view plaintext;
-    Violation wrong = reader_.next(bytes, peer_->receive, commons_.opened_, plaintext);
-    if (wrong == Violation::none && plaintext.data() != nullptr) {
-      ++commons_.counters_.records_received;
-      wrong = on_record(plaintext, now);
+    RecordReader::Sealed sealed;
+    Violation wrong = reader_.next(bytes, sealed);
+    if (wrong == Violation::none && !sealed.bytes.empty()) {
+      wrong = open_record(sealed.bytes, now);
     }
     if (wrong != Violation::none) {
       fail(wrong);
@@ -94,7 +97,38 @@ void Link::carry(Session& session) {
   session.link_ = this;
 }
 
+Violation Link::open_record(std::string_view sealed, Seconds now) {
+  if (sealed.size() >= kLongRecord && state_ == State::open) {
+    for (std::size_t lane = 0; lane < kLanes; ++lane) {
+      if (const std::span<char> room = session_->incoming_[lane].room(); room.size() >= sealed.size()) {
+        return open_in_place(sealed, lane, room.data(), now);
+      }
+    }
+  }
+  const Result<std::size_t> size = peer_->receive.open(sealed, commons_.opened_.data());
+  return size ? on_record({commons_.opened_.data(), size.value()}, now) : Violation::record_forged;
+}
+
+// While a large message is under way, a long record is nearly always one frame with its next bytes. So what follows
+// the head of such a frame is decrypted where those bytes belong, and copied only if it was something else.
+Violation Link::open_in_place(std::string_view sealed, std::size_t lane, char* place, Seconds now) {
+  char* const opened = commons_.opened_.data();
+  const Result<std::size_t> size = peer_->receive.open(sealed, {opened, kLongFrameHead}, place);
+  if (!size) {
+    return Violation::record_forged;
+  }
+  const std::string_view rest(place, size.value() - kLongFrameHead);
+  Reader head({opened, kLongFrameHead});
+  if (head.byte() == number(FrameKind::data) + lane && head.varint() == rest.size() && !head.failed()) {
+    ++commons_.counters_.records_received;
+    return on_data(lane, rest, now);
+  }
+  rest.copy(opened + kLongFrameHead, rest.size());
+  return on_record({opened, size.value()}, now);
+}
+
 Violation Link::on_record(std::string_view plaintext, Seconds now) {
+  ++commons_.counters_.records_received;
   Reader reader(plaintext);
   while (!reader.empty() && state_ != State::ended) {
     const std::uint8_t kind = reader.byte();
@@ -233,7 +267,6 @@ Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds 
     report_by_ = now + commons_.settings().acknowledge_within;
   }
   used_at_ = now;
-  IncomingLane::Body body;
   ReceivedMessage received;
   received.message.urgent = static_cast<Lane>(lane) == Lane::urgent;
   while (!bytes.empty()) {
@@ -242,7 +275,8 @@ Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds 
       behind_ = true;
       break;
     }
-    Violation wrong = incoming.next(bytes, body);
+    IncomingLane::Body body{incoming.take_whole(bytes), {}, {}};
+    Violation wrong = body.bytes.data() != nullptr ? Violation::none : incoming.next(bytes, body);
     if (wrong == Violation::none && body.bytes.data() == nullptr) {
       break;
     }

@@ -12,6 +12,7 @@ namespace {
 
 // Half of a record. What is more is encrypted where it lies, and no record has two of that size.
 constexpr std::size_t kMostCopied = std::size_t{8} << 10U;
+constexpr std::size_t kWorthAFrame = std::size_t{1} << 10U;
 constexpr std::size_t kLargePayload = std::size_t{1} << 20U;
 
 // In one piece and in large pages: the pool's blocks would be touched for the first time, at four times the price.
@@ -51,6 +52,15 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
     awaited_end_ = end_;
   }
   return end_;
+}
+
+// Where more frames follow anyway, one ends with its block: then all that follow are encrypted where they lie.
+std::size_t OutgoingLane::portion(std::size_t most) noexcept {
+  if (ready() <= most) {
+    return ready();
+  }
+  const std::size_t contiguous = queue_.contiguous();
+  return contiguous >= kWorthAFrame ? std::min(contiguous, most) : most;
 }
 
 OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {

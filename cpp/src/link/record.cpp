@@ -5,6 +5,8 @@
 #include <cstring>
 #include <utility>
 
+#include "peercore/crypto/secret.hpp"
+
 namespace peercore::link {
 namespace {
 
@@ -15,10 +17,15 @@ std::size_t size_at(const volatile char* bytes) noexcept {
 
 }  // namespace
 
+void OutputBuffers::Free::operator()(char* buffer) const noexcept {
+  crypto::wipe(buffer, kMaxRecord);
+  delete[] buffer;
+}
+
 OutputBuffers::Buffer OutputBuffers::take() {
   if (free_.empty()) {
     ++buffers_;
-    return std::make_unique_for_overwrite<char[]>(kBytes);
+    return Buffer(new char[kBytes]);
   }
   Buffer buffer = std::move(free_.back());
   free_.pop_back();
@@ -53,25 +60,38 @@ char* RecordWriter::begin() {
   if (!buffer_) {
     buffer_ = buffers_->take();
   }
-  return OutputBuffers::kBytes - end_ < kMaxRecord ? nullptr : buffer_.get() + end_ + kRecordSizeBytes;
+  const std::size_t left = room_.data() != nullptr ? room_.size() : OutputBuffers::kBytes - end_;
+  return left < kMaxRecord ? nullptr : buffer_.get() + end_ + kRecordSizeBytes;
 }
 
 Result<void> RecordWriter::seal(std::size_t size, crypto::NoiseCipher& cipher) {
-  char* const start = buffer_.get() + end_;
-  char* const text = start + kRecordSizeBytes;
+  const bool diverted = room_.data() != nullptr;
+  char* const start = diverted ? room_.data() : buffer_.get() + end_;
+  const char* const text = buffer_.get() + end_ + kRecordSizeBytes;
   const std::string_view borrowed = std::exchange(borrowed_, {});
   const char* const before = borrowed.empty() ? text : borrowed_at_;
   const char* const after = before + borrowed.size();
   const std::array<std::string_view, 3> pieces{std::string_view(text, before), borrowed,
                                                std::string_view(after, text + size)};
-  if (Result<void> sealed = cipher.seal(pieces, text); !sealed) {
+  if (Result<void> sealed = cipher.seal(pieces, start + kRecordSizeBytes); !sealed) {
     return sealed;
   }
   const std::size_t record = size + crypto::NoiseCipher::kTagBytes;
   start[0] = static_cast<char>(record >> 8U);
   start[1] = static_cast<char>(record & 0xFFU);
-  end_ += kRecordSizeBytes + record;
+  if (diverted) {
+    room_ = room_.subspan(kRecordSizeBytes + record);
+    diverted_ += kRecordSizeBytes + record;
+  } else {
+    end_ += kRecordSizeBytes + record;
+  }
   return {};
+}
+
+std::size_t RecordWriter::end_diversion() {
+  room_ = {};
+  release();
+  return std::exchange(diverted_, 0);
 }
 
 void RecordWriter::sent(std::size_t bytes) {
@@ -81,9 +101,8 @@ void RecordWriter::sent(std::size_t bytes) {
   }
 }
 
-Violation RecordReader::next(std::string_view& bytes, crypto::NoiseCipher& cipher, Plaintext& out,
-                             std::string_view& plaintext) {
-  plaintext = {};
+Violation RecordReader::next(std::string_view& bytes, Sealed& sealed) {
+  sealed.bytes = {};
   // Up to here the record is to be completed: its size first, then the rest.
   const auto fill = [&](std::size_t size) {
     const std::size_t part = std::min(size - std::min(size, partial_.size()), bytes.size());
@@ -100,23 +119,17 @@ Violation RecordReader::next(std::string_view& bytes, crypto::NoiseCipher& ciphe
   if (size < crypto::NoiseCipher::kTagBytes || size > kMaxRecord - kRecordSizeBytes) {
     return Violation::record_size;
   }
-  std::string_view sealed;
   if (partial_.empty() && bytes.size() >= kRecordSizeBytes + size) {
-    sealed = bytes.substr(kRecordSizeBytes, size);
+    sealed.bytes = bytes.substr(kRecordSizeBytes, size);
     bytes.remove_prefix(kRecordSizeBytes + size);
-  } else {
-    partial_.reserve(kRecordSizeBytes + size);
-    if (!fill(kRecordSizeBytes + size)) {
-      return Violation::none;
-    }
-    sealed = std::string_view(partial_).substr(kRecordSizeBytes);
+    return Violation::none;
   }
-  const Result<std::size_t> opened = cipher.open(sealed, out.data());
-  std::string().swap(partial_);
-  if (!opened) {
-    return Violation::record_forged;
+  partial_.reserve(kRecordSizeBytes + size);
+  if (fill(kRecordSizeBytes + size)) {
+    sealed.kept.clear();
+    sealed.kept.swap(partial_);
+    sealed.bytes = std::string_view(sealed.kept).substr(kRecordSizeBytes);
   }
-  plaintext = {out.data(), opened.value()};
   return Violation::none;
 }
 

@@ -164,6 +164,17 @@ Stream::Io LocalStream::write_memory(std::string_view head, std::string_view bod
   return gone ? fail("the other side has gone") : Io{Io::Kind::would_block, 0};
 }
 
+// Of broken memory the `write` tells that follows when there is no room.
+std::span<char> LocalStream::room() noexcept {
+  return writes_memory_ && !guard_.forked() ? channel_->room().value_or(std::span<char>()) : std::span<char>();
+}
+
+void LocalStream::commit(std::size_t bytes) noexcept {
+  if (channel_->put_in(bytes)) {
+    Doorbell::ring(their_bell_.get());
+  }
+}
+
 void LocalStream::offer_when_busy() {
   const Seconds now = loop_.now();
   writes_ = now < wrote_at_ + kPause ? writes_ + 1 : 1;

@@ -4,8 +4,6 @@
 #include <sys/mman.h>
 #include <sys/stat.h>
 
-#include <algorithm>
-#include <cstring>
 #include <utility>
 
 namespace peercore::net {
@@ -66,20 +64,26 @@ bool SharedChannel::take_out(std::size_t bytes) noexcept {
   return is_awaited(kForRoom);
 }
 
-std::optional<SharedChannel::Written> SharedChannel::write(std::string_view bytes) noexcept {
+std::optional<std::span<char>> SharedChannel::room() const noexcept {
   const std::uint64_t waiting = written_ - theirs_->read.load(std::memory_order_acquire);
-  if (waiting > kCapacity) {
+  return waiting <= kCapacity ? std::optional(std::span(outgoing_ + written_ % kCapacity, kCapacity - waiting))
+                              : std::nullopt;
+}
+
+bool SharedChannel::put_in(std::size_t bytes) noexcept {
+  written_ += bytes;
+  ours_->written.store(written_, std::memory_order_release);
+  return is_awaited(kForBytes);
+}
+
+std::optional<SharedChannel::Written> SharedChannel::write(std::string_view bytes) noexcept {
+  const std::optional<std::span<char>> free = room();
+  if (!free) {
     return std::nullopt;
   }
-  const std::size_t taken = std::min<std::size_t>(bytes.size(), kCapacity - waiting);
+  const std::size_t taken = bytes.copy(free->data(), free->size());
   blocked_ = taken < bytes.size();
-  if (taken == 0) {
-    return Written{};
-  }
-  std::memcpy(outgoing_ + written_ % kCapacity, bytes.data(), taken);
-  written_ += taken;
-  ours_->written.store(written_, std::memory_order_release);
-  return Written{taken, is_awaited(kForBytes)};
+  return Written{taken, taken > 0 && put_in(taken)};
 }
 
 // Each side first says what it has done, or what it waits for, and then looks at what the other has said. With a full

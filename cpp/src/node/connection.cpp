@@ -1,6 +1,7 @@
 #include "peercore/node/connection.hpp"
 
 #include <algorithm>
+#include <span>
 #include <utility>
 
 #include "peercore/node/peer.hpp"
@@ -93,6 +94,12 @@ void Connection::read() {
 void Connection::write() {
   blocked_ = false;
   for (int writes = 0; !gone_ && !blocked_; ++writes) {
+    if (const std::optional<std::size_t> bytes = writes < kMostWrites ? write_in_place() : std::nullopt) {
+      if (*bytes == 0) {
+        return;
+      }
+      continue;
+    }
     const std::string_view output = link_.output(shared_.loop.now());
     if (output.empty()) {
       blocked_ = stream_->has_unsent() && stream_->flush().kind == Kind::would_block;
@@ -111,6 +118,18 @@ void Connection::write() {
     blocked_ = io.kind == Kind::would_block || io.bytes < output.size();
     link_.sent(io.bytes);
   }
+}
+
+// How many bytes were written; nothing if they have to go the usual way.
+std::optional<std::size_t> Connection::write_in_place() {
+  constexpr std::size_t kAtOnce = 3 * link::kMaxRecord;  // the other side decrypts these while the next are encrypted
+  const std::span<char> room = stream_->room();
+  const std::optional<std::size_t> bytes =
+      link_.output_into(room.first(std::min(room.size(), kAtOnce)), shared_.loop.now());
+  if (bytes && *bytes > 0) {
+    stream_->commit(*bytes);
+  }
+  return bytes;
 }
 
 // Waits for whatever comes next. The last thing that any entry does: the owner may destroy this.

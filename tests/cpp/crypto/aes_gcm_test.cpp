@@ -34,6 +34,17 @@ TEST(AesGcm, encrypts_as_published) {
             from_hex("cea7403d4d606b6e074ec5d3baf39d18d0d1c8a799996bf0265b98b5d48ab919"));
 }
 
+TEST(AesGcm, opens_into_two_places) {
+  AesGcm sealing = with_key({}, AesGcm::Use::seal);
+  AesGcm opening = with_key({}, AesGcm::Use::open);
+  const std::string text = sealed(sealing, 1, "", "head and rest");
+  std::string head(4, '?'), rest(9, '?');
+  EXPECT_TRUE(opening.open(1, "", text, head, rest.data()));
+  EXPECT_EQ(head + '|' + rest, "head| and rest");
+  EXPECT_FALSE(opening.open(2, "", text, head, rest.data()));
+  EXPECT_EQ(head + rest, std::string(13, '\0'));
+}
+
 TEST(AesGcm, opens_only_what_was_sealed_so) {
   const Secret key = secret_of(std::string(32, 'k'));
   AesGcm sealing = with_key(key, AesGcm::Use::seal);

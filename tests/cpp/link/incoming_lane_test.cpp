@@ -237,5 +237,24 @@ TEST(IncomingLaneTest, WhatHasLandedOfAnUnfinishedMessageIsGivenBack) {
   EXPECT_EQ(feed(lane, message_of(3)).size(), 1U);
 }
 
+TEST(IncomingLaneTest, TakesWholeOnlyWhatIsSmallCompleteAndBeginsThere) {
+  Budget budget(0);
+  IncomingLane lane(Lane::small, kWindow, budget);
+  open(lane);
+  for (const std::string& stream : {message_of(20'000), message_of(200).substr(0, 201), std::string("\x80")}) {
+    std::string_view bytes = stream;
+    EXPECT_EQ(lane.take_whole(bytes).data(), nullptr);
+    EXPECT_EQ(bytes, stream);
+  }
+  const std::string stream = message_of(200) + message_of(5);
+  std::string_view bytes = stream;
+  EXPECT_EQ(lane.take_whole(bytes), std::string(200, 'b'));
+  EXPECT_EQ(bytes, message_of(5));
+  EXPECT_EQ(lane.taken(), 202U);
+  EXPECT_EQ(lane.received(), 202U);
+  feed(lane, "\x10");
+  EXPECT_EQ(lane.take_whole(bytes).data(), nullptr) << "these belong to the message that has begun";
+}
+
 }  // namespace
 }  // namespace peercore::link

@@ -156,5 +156,26 @@ TEST(LinkOutputTest, APeerThatTakesNothingMakesNoTimersFire) {
   EXPECT_GT(pair.right_link->next_time(), pair.now + Seconds{1});
 }
 
+TEST(LinkOutputTest, GoesIntoTheConnectionsMemoryOnlyBehindWhatWaitsAlready) {
+  TestPair pair(plain());
+  pair.run();
+  Link& link = *pair.left_link;
+  std::string room(2 * kMaxRecord, '?');
+  ASSERT_TRUE(pair.left.session().send(one_way("n", "first")).ok());
+  ASSERT_FALSE(link.output(pair.now).empty());
+  ASSERT_TRUE(pair.left.session().send(one_way("n", std::string(50'000, 'x'))).ok());
+  EXPECT_FALSE(link.output_into(room, pair.now));
+  const std::string first(link.output(pair.now));
+  link.sent(first.size());
+  ASSERT_TRUE(pair.right_link->receive(first, pair.now).ok());
+  EXPECT_FALSE(link.output_into({room.data(), kMaxRecord - 1}, pair.now));
+  while (const std::size_t bytes = link.output_into(room, pair.now).value_or(0)) {
+    ASSERT_TRUE(pair.right_link->receive({room.data(), bytes}, pair.now).ok());
+  }
+  ASSERT_EQ(pair.right.received, 2U);
+  EXPECT_EQ(pair.right.messages[1].payload, std::string(50'000, 'x'));
+  EXPECT_EQ(pair.left.commons().counters().bytes_sent, pair.right.commons().counters().bytes_received);
+}
+
 }  // namespace
 }  // namespace peercore::link

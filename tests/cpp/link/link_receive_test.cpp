@@ -173,5 +173,62 @@ TEST_F(LinkReceiveTest, SaysWhyThePeerEnded) {
   EXPECT_TRUE(peer.read().empty()) << "nothing is left to say";
 }
 
+/// A large message of which the first bytes have come, so that long records are decrypted into its memory.
+class LargeMessageTest : public LinkReceiveTest {
+ protected:
+  static constexpr std::size_t kLane = 1;
+  static constexpr std::size_t kLong = 10'000;
+
+  void SetUp() override {
+    greet();
+    for (std::size_t i = 0; payload.size() < 6 * kLong; ++i) {
+      payload += std::to_string(i);
+    }
+    stream = RawPeer::number(3 + payload.size()) + std::string("\x00\x01t", 3) + payload;
+    ASSERT_TRUE(peer.send(frame(100)).ok());
+  }
+  /// With the next bytes of the message.
+  std::string frame(std::size_t size) {
+    const std::string bytes = stream.substr(0, size);
+    stream.erase(0, size);
+    return RawPeer::data_frame(bytes, kLane);
+  }
+  void finish() {
+    while (!stream.empty()) {
+      ASSERT_TRUE(peer.send(frame(kLong)).ok());
+    }
+    ASSERT_FALSE(node.messages.empty());
+    EXPECT_EQ(node.messages.back().payload, payload);
+  }
+
+  std::string payload;
+  std::string stream;
+};
+
+TEST_F(LargeMessageTest, ArrivesFromRecordsThatHoldNothingElse) { finish(); }
+
+TEST_F(LargeMessageTest, IsNotHarmedByLongRecordsOfAnotherForm) {
+  const std::string other_payload(kLong, 'o');
+  const std::string small = RawPeer::number(3 + kLong) + std::string("\x00\x01t", 3) + other_payload;
+  ASSERT_TRUE(peer.send(RawPeer::data_frame(small)).ok());
+  ASSERT_TRUE(peer.send(frame(kLong) + "\x02\x07").ok());
+  ASSERT_TRUE(peer.send("\x02\x08" + frame(kLong)).ok());
+  const std::string few = frame(5);
+  ASSERT_TRUE(peer.send(few + frame(kLong)).ok());
+  finish();
+  ASSERT_EQ(node.messages.size(), 2U);
+  EXPECT_EQ(node.messages[0].payload, other_payload);
+  EXPECT_NE(peer.read().back().find("\x03\x08"), std::string::npos) << "the pong";
+}
+
+TEST_F(LargeMessageTest, GetsNothingOfAForgedRecord) {
+  std::string sealed;
+  ASSERT_TRUE(peer.sending().seal(frame(kLong), sealed).ok());
+  sealed[kLong / 2] = static_cast<char>(sealed[kLong / 2] ^ 1);
+  EXPECT_FALSE(peer.send_sealed(sealed).ok());
+  EXPECT_EQ(node.commons().counters().violations_by_kind[static_cast<std::size_t>(Violation::record_forged)], 1U);
+  EXPECT_EQ(node.received, 0U);
+}
+
 }  // namespace
 }  // namespace peercore::link

@@ -127,5 +127,19 @@ TEST_F(OutgoingLaneTest, ATailIsNotCopied) {
   EXPECT_EQ(owner.use_count(), 2);
 }
 
+TEST_F(OutgoingLaneTest, AFloodOfSmallMessagesIsTakenWhereItLies) {
+  constexpr std::size_t kMost = 16'372;
+  for (int i = 0; i < 1000; ++i) {
+    push(std::string(200, 'x'));
+  }
+  ASSERT_EQ(lane.resume(0, 0, lane.end()), Violation::none);
+  take(5000);
+  std::string out(kMost, '?');
+  while (lane.ready() > kMost) {
+    EXPECT_NE(lane.take(out.data(), lane.portion(kMost)).bytes.data(), out.data());
+  }
+  EXPECT_EQ(lane.portion(kMost), lane.ready()) << "the rest needs one frame";
+}
+
 }  // namespace
 }  // namespace peercore::link

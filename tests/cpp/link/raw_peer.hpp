@@ -2,6 +2,7 @@
 
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "link/test_node.hpp"
@@ -48,11 +49,15 @@ class RawPeer {
     std::vector<std::string> records;
     std::string_view rest = bytes;
     while (!rest.empty()) {
-      std::string_view plaintext;
-      if (reader_.next(rest, peer_.receive, opened_, plaintext) != Violation::none || plaintext.data() == nullptr) {
+      RecordReader::Sealed sealed;
+      if (reader_.next(rest, sealed) != Violation::none || sealed.bytes.empty()) {
         break;
       }
-      records.emplace_back(plaintext);
+      std::string plaintext(sealed.bytes.size() - crypto::NoiseCipher::kTagBytes, '\0');
+      if (!peer_.receive.open(sealed.bytes, plaintext.data())) {
+        break;
+      }
+      records.push_back(std::move(plaintext));
     }
     return records;
   }
@@ -98,7 +103,6 @@ class RawPeer {
   Seconds now_;
   crypto::LinkPeer peer_ = no_peer();
   RecordReader reader_;
-  RecordReader::Plaintext opened_;
   std::string early_;
 
   static crypto::LinkPeer no_peer() {

@@ -2,6 +2,7 @@
 
 #include <gtest/gtest.h>
 
+#include <array>
 #include <cstring>
 #include <string>
 #include <vector>
@@ -19,12 +20,21 @@ class RecordTest : public ::testing::Test {
     writer.sent(bytes.size());
     return bytes;
   }
-  Violation next(std::string_view& bytes) { return reader.next(bytes, opening, opened, plaintext); }
+  /// Leaves the record in `plaintext`, if one is complete.
+  Violation next(std::string_view& bytes) {
+    RecordReader::Sealed sealed;
+    const Violation wrong = reader.next(bytes, sealed);
+    plaintext = {};
+    if (!sealed.bytes.empty()) {
+      plaintext = {opened.data(), opening.open(sealed.bytes, opened.data()).value()};
+    }
+    return wrong;
+  }
 
   OutputBuffers buffers;
   RecordWriter writer{buffers};
   RecordReader reader;
-  RecordReader::Plaintext opened;
+  std::array<char, kMaxPlaintext> opened{};
   std::string_view plaintext;
   crypto::NoiseCipher sealing = crypto::NoiseCipher::create({}, crypto::AesGcm::Use::seal).value();
   crypto::NoiseCipher opening = crypto::NoiseCipher::create({}, crypto::AesGcm::Use::open).value();
@@ -72,15 +82,29 @@ TEST_F(RecordTest, RefusesSizesThatCannotBe) {
   for (const std::string& size :
        {std::string("\x00\x00", 2), std::string("\x00\x0F", 2), std::string("\x40\x11"), std::string("\xFF\xFF")}) {
     std::string_view bytes = size;
-    EXPECT_EQ(RecordReader().next(bytes, opening, opened, plaintext), Violation::record_size);
+    RecordReader::Sealed sealed;
+    EXPECT_EQ(RecordReader().next(bytes, sealed), Violation::record_size);
   }
 }
 
-TEST_F(RecordTest, RefusesForgeries) {
-  std::string bytes = record("hello");
-  bytes.back() = static_cast<char>(bytes.back() ^ 1);
-  std::string_view rest = bytes;
-  EXPECT_EQ(next(rest), Violation::record_forged);
+TEST_F(RecordTest, DivertedRecordsFillTheRoomWithNothingButWhatIsEncrypted) {
+  std::string room(kMaxRecord + 30, '?');
+  writer.divert(room);
+  for (const std::string_view text : {"a secret", "another one"}) {
+    text.copy(writer.begin(), text.size());
+    EXPECT_EQ(room.find(text), std::string::npos);
+    ASSERT_TRUE(writer.seal(text.size(), sealing).ok());
+  }
+  EXPECT_EQ(writer.begin(), nullptr) << "a third might not fit";
+  EXPECT_TRUE(writer.unsent().empty());
+  std::string_view bytes = std::string_view(room).substr(0, writer.end_diversion());
+  EXPECT_EQ(room.find_first_not_of('?', bytes.size()), std::string::npos);
+  ASSERT_EQ(next(bytes), Violation::none);
+  EXPECT_EQ(plaintext, "a secret");
+  ASSERT_EQ(next(bytes), Violation::none);
+  EXPECT_EQ(plaintext, "another one");
+  EXPECT_TRUE(bytes.empty());
+  EXPECT_FALSE(record("in the buffer again").empty());
 }
 
 TEST_F(RecordTest, ABufferHoldsFourLargeRecordsAndGoesBack) {

@@ -117,6 +117,17 @@ TEST_F(LocalStreamTest, ManyGoThroughMemoryWithoutTheSocket) {
   EXPECT_EQ(caller_.calls.sends + called_.calls.sends, 0U);
 }
 
+TEST_F(LocalStreamTest, WhatIsPutIntoItsRoomWakesTheOtherSide) {
+  EXPECT_TRUE(caller_.stream->room().empty()) << "a socket has none";
+  make_busy();
+  called_.got.clear();
+  ASSERT_EQ(caller_.stream->write("one ").bytes, 4U);
+  ASSERT_EQ(caller_.stream->room().size(), SharedChannel::kCapacity - 4);
+  called_.loop.run_until([&] { return called_.got == "one "; });
+  caller_.stream->commit(std::string("two").copy(caller_.stream->room().data(), 3));
+  called_.loop.run_until([&] { return called_.got == "one two"; });
+}
+
 TEST_F(LocalStreamTest, AnOfferThatFindsTheSocketFullIsMadeAgain) {
   const std::string much(1'000'000, 'x');
   std::size_t written = 0;

@@ -37,7 +37,12 @@ class AesGcm {
                                   std::span<const std::string_view> plaintext, char* out);
   /// Writes `sealed.size() - kTagBytes` bytes to `out`, which may be `sealed`'s own memory. False when they do not
   /// authenticate; `out` is zeros then.
-  [[nodiscard]] bool open(std::uint64_t nonce, std::string_view associated, std::string_view sealed, char* out);
+  [[nodiscard]] bool open(std::uint64_t nonce, std::string_view associated, std::string_view sealed, char* out) {
+    return open(nonce, associated, sealed, {}, out);
+  }
+  /// The same with the first bytes, as many as there are, in `head`, and only the others at `out`.
+  [[nodiscard]] bool open(std::uint64_t nonce, std::string_view associated, std::string_view sealed,
+                          std::span<char> head, char* out);
 
   /// The next key as Noise's REKEY makes it (section 4.2): from this one, and not the other way round.
   [[nodiscard]] Result<void> rekey(Use use);

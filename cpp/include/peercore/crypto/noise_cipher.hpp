@@ -36,7 +36,9 @@ class NoiseCipher {
   /// Writes the plaintext to `out`, which may be `sealed`'s own memory and has room for `sealed.size() - kTagBytes`.
   /// Returns its size. Errc::link_protocol when the message is not the peer's next one; `out` has none of it then, and
   /// the link is to be ended.
-  [[nodiscard]] Result<std::size_t> open(std::string_view sealed, char* out);
+  [[nodiscard]] Result<std::size_t> open(std::string_view sealed, char* out) { return open(sealed, {}, out); }
+  /// The same with the first bytes, as many as there are, in `head`, and only the others at `out`.
+  [[nodiscard]] Result<std::size_t> open(std::string_view sealed, std::span<char> head, char* out);
 
   /// Goes on with a new key (Noise's Rekey), which does not give away what was sent before. Both sides do it between
   /// the same two messages. `count` goes on.

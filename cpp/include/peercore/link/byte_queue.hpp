@@ -107,6 +107,8 @@ class ByteQueue {
   /// The next `size` unread bytes without a copy; they stay where they are until they are dropped. Empty, and nothing
   /// is read, when they do not lie in one piece.
   [[nodiscard]] std::string_view read_in_place(std::size_t size) noexcept;
+  /// How many of the unread bytes lie in one piece.
+  [[nodiscard]] std::size_t contiguous() noexcept;
   /// Copies bytes from the front, read or not; returns how many there were.
   std::size_t peek(char* out, std::size_t most) const noexcept;
   /// Takes read bytes off the front.

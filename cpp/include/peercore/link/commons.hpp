@@ -76,7 +76,7 @@ class Commons {
   Budget unfinished_;
   std::size_t unpacked_ = 0;  ///< what the links have unpacked, each since its last output
   Landing* const landing_;
-  RecordReader::Plaintext opened_;  ///< the record that a link is reading just now
+  std::array<char, kMaxPlaintext> opened_;  ///< the record that a link is reading just now
 };
 
 }  // namespace peercore::link

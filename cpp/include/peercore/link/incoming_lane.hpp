@@ -2,12 +2,14 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <string_view>
 
 #include "peercore/base/large_memory.hpp"
 #include "peercore/link/landing.hpp"
 #include "peercore/link/message.hpp"
 #include "peercore/link/message_format.hpp"
+#include "peercore/link/varint.hpp"
 #include "peercore/link/violation.hpp"
 
 namespace peercore::link {
@@ -63,9 +65,25 @@ class IncomingLane {
     Memory kept;  ///< their memory, if they came in pieces
     Tail tail;    ///< what follows them, if that has landed elsewhere
   };
+  /// What nearly always comes: takes a small message off the front if all of it is there, and gives it without its
+  /// size. Null otherwise; then nothing was taken, and `next` goes on.
+  [[nodiscard]] std::string_view take_whole(std::string_view& bytes) noexcept {
+    Reader reader(bytes);
+    const std::string_view body = reader.take(reader.varint());
+    const std::size_t size_bytes = bytes.size() - reader.rest().size() - body.size();
+    if (size_bytes_ != 0 || reader.failed() || size_bytes > 2) [[unlikely]] {  // up to 16 KB, which any lane takes
+      return {};
+    }
+    bytes = reader.rest();
+    taken_ = received_ += size_bytes + body.size();
+    return body;
+  }
   /// Takes bytes off the front until a message is complete. Without one all bytes were taken and `body.bytes` is null.
   /// Otherwise the bytes are part of the given ones or kept by `body`; the message counts as taken.
   [[nodiscard]] Violation next(std::string_view& bytes, Body& body);
+  /// Where the next bytes of the unfinished message go; empty when there is none. Anything may be written there, and
+  /// `next` does not copy bytes that lie at its beginning already.
+  [[nodiscard]] std::span<char> room() const noexcept;
 
   /// What to tell the peer: both are more than last time by so much.
   struct Report {

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 
@@ -93,6 +94,10 @@ class Link {
   [[nodiscard]] std::string_view output(Seconds now);
   /// The connection took this much of it. Ask for more output after that.
   void sent(std::size_t bytes);
+  /// In the place of both, for a connection that has memory to write into: encrypts into `room` as many records as are
+  /// sure to fit, and gives their size, which counts as sent. Nothing: the room is smaller than `kMaxRecord`, or
+  /// `output` has something that comes first.
+  [[nodiscard]] std::optional<std::size_t> output_into(std::span<char> room, Seconds now);
 
   /// When `on_time` is to be called, at the latest. Changes with every call.
   [[nodiscard]] Seconds next_time() const noexcept;
@@ -159,6 +164,8 @@ class Link {
   void shake_hands(std::string_view& bytes);
   void on_peer_known();
   void carry(Session& session);
+  [[nodiscard]] Violation open_record(std::string_view sealed, Seconds now);
+  [[nodiscard]] Violation open_in_place(std::string_view sealed, std::size_t lane, char* place, Seconds now);
   [[nodiscard]] Violation on_record(std::string_view plaintext, Seconds now);
   [[nodiscard]] Violation on_frame(std::uint8_t kind, Reader& reader, Seconds now);
   [[nodiscard]] Violation on_greeting(std::string_view bytes, Seconds now);

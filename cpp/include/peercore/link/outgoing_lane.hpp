@@ -40,6 +40,8 @@ class OutgoingLane {
   }
   /// Whether the peer lets so many more come, behind all that waits.
   [[nodiscard]] bool allows(std::size_t bytes) const noexcept { return end_ + bytes <= allowed_; }
+  /// How many of the ready bytes are best taken for a frame that has room for `most`.
+  [[nodiscard]] std::size_t portion(std::size_t most) noexcept;
   struct Taken {
     std::string_view bytes;  ///< in `out`, or where they lie until they are acknowledged
     bool awaited = false;    ///< somebody waits for a message that ends among them

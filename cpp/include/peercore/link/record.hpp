@@ -1,9 +1,9 @@
 #pragma once
 
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -26,7 +26,11 @@ class OutputBuffers {
  public:
   static constexpr std::size_t kBytes = 4 * kMaxRecord;
   static constexpr std::size_t kMostKept = 16;
-  using Buffer = std::unique_ptr<char[]>;
+  /// Wipes the place of the first record, where those that are diverted leave their plaintext.
+  struct Free {
+    void operator()(char* buffer) const noexcept;
+  };
+  using Buffer = std::unique_ptr<char[], Free>;
 
   [[nodiscard]] Buffer take();
   void give(Buffer buffer);
@@ -59,6 +63,12 @@ class RecordWriter {
   /// Encrypts the bytes written there. Without this they are forgotten.
   [[nodiscard]] Result<void> seal(std::size_t size, crypto::NoiseCipher& cipher);
 
+  /// Until `end_diversion`, records are put into `room` and not into the buffer; `begin` is null when the next one
+  /// might not fit. No plaintext is ever there. Only while nothing is unsent.
+  void divert(std::span<char> room) noexcept { room_ = room; }
+  /// How many bytes of the room are records now.
+  [[nodiscard]] std::size_t end_diversion();
+
   [[nodiscard]] std::string_view unsent() const noexcept { return {buffer_.get() + sent_, end_ - sent_}; }
   void sent(std::size_t bytes);
 
@@ -69,19 +79,23 @@ class RecordWriter {
   OutputBuffers::Buffer buffer_;
   std::size_t sent_ = 0;
   std::size_t end_ = 0;
+  std::span<char> room_;  ///< what is left of it; null: there is no diversion
+  std::size_t diverted_ = 0;
   const char* borrowed_at_ = nullptr;
   std::string_view borrowed_;
 };
 
-/// Cuts what comes into records and decrypts them. Not thread-safe. Holds the beginning of one record at most.
+/// Cuts what comes into records. Not thread-safe. Holds the beginning of one record at most.
 class RecordReader {
  public:
-  using Plaintext = std::array<char, kMaxPlaintext>;
-
-  /// Takes bytes off the front until a record is complete and decrypts it into `out`. Without one all bytes were taken
-  /// and `plaintext.data()` is null.
-  [[nodiscard]] Violation next(std::string_view& bytes, crypto::NoiseCipher& cipher, Plaintext& out,
-                               std::string_view& plaintext);
+  /// A record as it came, without its size: at least a tag, and at most `kMaxPlaintext` bytes before that.
+  struct Sealed {
+    std::string_view bytes;
+    std::string kept;  ///< their memory, if they came in pieces
+  };
+  /// Takes bytes off the front until a record is complete. Without one all bytes were taken and `sealed.bytes` is
+  /// empty. Otherwise its bytes are part of the given ones or kept by `sealed`.
+  [[nodiscard]] Violation next(std::string_view& bytes, Sealed& sealed);
 
  private:
   std::string partial_;

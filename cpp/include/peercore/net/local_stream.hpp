@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string_view>
 #include <vector>
 
@@ -45,6 +46,8 @@ class LocalStream final : public Stream {
   [[nodiscard]] Lent lend(char* room, std::size_t size) override;
   void give_back() noexcept override;
   [[nodiscard]] Io write(std::string_view head, std::string_view body = {}) override;
+  [[nodiscard]] std::span<char> room() noexcept override;
+  void commit(std::size_t bytes) noexcept override;
   [[nodiscard]] Io peek() override;
   [[nodiscard]] std::uint32_t wanted_events(bool reading, bool writing) const noexcept override;
   void shutdown() noexcept override { socket_.shutdown(); }

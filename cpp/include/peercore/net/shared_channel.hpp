@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string_view>
 #include <utility>
 
@@ -42,6 +43,10 @@ class SharedChannel {
   [[nodiscard]] std::optional<std::string_view> read() const noexcept;
   /// Gives up so many bytes of that. True: the other side waits for room, and has to be woken up.
   [[nodiscard]] bool take_out(std::size_t bytes) noexcept;
+  /// Where the next bytes go, in one piece.
+  [[nodiscard]] std::optional<std::span<char>> room() const noexcept;
+  /// Hands over so many bytes of that. True: the other side waits for bytes, and has to be woken up.
+  [[nodiscard]] bool put_in(std::size_t bytes) noexcept;
   /// Puts in as much of `bytes` as there is room for.
   [[nodiscard]] std::optional<Written> write(std::string_view bytes) noexcept;
 

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <span>
 #include <string_view>
 
 #include "peercore/base/errc.hpp"
@@ -49,6 +50,12 @@ class Stream {
   /// Writes `head`, then `body`, in one system call and, with TLS, as few records as there can be. `bytes` counts both;
   /// call again with the rest. An empty write is done with 0 bytes.
   [[nodiscard]] virtual Io write(std::string_view head, std::string_view body = {}) = 0;
+
+  /// Memory in which the next bytes can be put together, to save the copy that `write` makes; empty where there is
+  /// none. Whoever reads them can see and change it meanwhile.
+  [[nodiscard]] virtual std::span<char> room() noexcept { return {}; }
+  /// Writes so many bytes from the beginning of what `room` has just given.
+  virtual void commit(std::size_t /*bytes*/) noexcept {}
 
   /// TLS: bytes that `write` took may still wait for room in the socket; while this is true they have not been sent.
   /// Wait for `wanted_events` and call `flush` until it is false.

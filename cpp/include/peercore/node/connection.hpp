@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 #include <utility>
 
@@ -116,6 +117,7 @@ class Connection final : private net::Poller::Handler, private net::TimerHeap::H
   [[nodiscard]] bool awaits_handlers() const noexcept { return flush_due == Flush::after_handlers; }
   void read();
   void write();
+  [[nodiscard]] std::optional<std::size_t> write_in_place();
   void settle();
   void note_use(bool in_use) noexcept;
   /// Whether either side waits for something that goes over the link.
