@@ -10,10 +10,10 @@ import sys
 
 import pytest
 from node_pairs import identity, pair
-from resident_memory import resident_bytes
 from waiting import until
 
 from peercore import Node
+from peercore.bench.memory_probe import resident_bytes
 from peercore.cbor import CborError
 from peercore.node import errors
 
