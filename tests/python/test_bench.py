@@ -15,7 +15,7 @@ import pytest
 
 from peercore.bench import baseline, environment, queue_disk, report_page
 from peercore.bench.rate_limiter_checks import same_answer, shuffled_keys
-from peercore.bench.report import Goal, Report, Row, Section, compared
+from peercore.bench.report import Goal, Report, Row, Section, always, bounded, compared
 from peercore.bench.rounds import Side, Spread, interleave, order_of, own_code
 from peercore.cli import main
 
@@ -28,10 +28,10 @@ ROWS = {
     "persistent_offline_queue": 22,
     "distributed_registry": 20,
     "connection_pool": 34,
-    "message_router": 11,
+    "message_router": 12,
     "multi_hop_router": 6,
     "cbor": 4,
-    "node": 21,
+    "node": 22,
     "onion": 8,
 }
 CURVES = {
@@ -83,6 +83,20 @@ def test_interleave_measures_each_side_once_a_round_without_gc() -> None:
     assert calls[at - 1 : at + 2] == ["before a", "a", "after a"]
 
 
+def test_sides_take_turns_within_a_round_whose_figure_is_their_mean() -> None:
+    calls: list[str] = []
+
+    def side(name: str) -> Side:
+        def sample() -> float:
+            calls.append(name)
+            return float(calls.count(name))
+
+        return Side(name, sample)
+
+    assert interleave([side("a"), side("b")], rounds=2, turns=3) == {"a": [5.0, 8.0], "b": [5.0, 8.0]}
+    assert all(set(calls[at : at + 2]) == {"a", "b"} for at in range(0, 18, 2))
+
+
 def test_sides_do_not_share_code_objects() -> None:
     def driver(number: int, *, factor: int = 2) -> int:
         return number * factor
@@ -117,6 +131,17 @@ def test_ratio_is_the_median_of_the_rounds_own_ratios() -> None:
 def test_verdicts(row: Row, verdict: str) -> None:
     assert row.verdict == verdict
     assert row.as_dict()["verdict"] == verdict
+
+
+def test_a_goal_for_every_round_is_missed_by_one() -> None:
+    samples = {"peercore": [1.0, 1.0, 2.0], "baseline": [5.0, 5.0, 5.0]}
+    rows = [compared("a", always(bound), "baseline", samples) for bound in (2.5, 3)]
+    rows += [bounded("b", "ns", bound, [400, 410, 520]) for bound in (520, 500)]
+    assert [row.verdict for row in rows] == ["reached", "not reached"] * 2
+    assert [row.as_dict()["goal_text"] for row in rows[1::2]] == [
+        "≥ 3× in the worst round: 2.50×",
+        "≤ 500 ns in the worst round: 520 ns",
+    ]
 
 
 def test_report_is_plain_data() -> None:

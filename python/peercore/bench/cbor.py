@@ -11,7 +11,7 @@ from types import ModuleType
 from typing import Any
 
 from peercore import cbor
-from peercore.bench.report import Goal, Row, compared
+from peercore.bench.report import Row, always, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
 from peercore.bench.scale import Scale
 
@@ -45,17 +45,18 @@ def measure(scale: Scale, announce: Announce, done: Callable[[], object]) -> lis
     encoders, decoders = codecs(_package("cbor2"), _package("msgspec.msgpack"))
     same_results(encoders, decoders)
     rows: list[Row] = []
+    calls = scale.keys // scale.node_turns
     for part, codec, goal in zip(PARTS, (encoders, decoders), (12, 2.5), strict=True):
         announce(part)
         sides = [
-            Side(name, _sampler(function, MESSAGE if part == "encode" else encoders[name](MESSAGE), scale.keys))
+            Side(name, _sampler(function, MESSAGE if part == "encode" else encoders[name](MESSAGE), calls))
             for name, function in codec.items()
         ]
-        samples = interleave(sides, scale.rounds)
+        samples = interleave(sides, scale.rounds, scale.node_turns)
         for rival, bound in ((CBOR2, goal), (MSGSPEC, 1)):
             name = f"{part} a message of {len(cbor.encode(MESSAGE))} B"
             known = rival in samples
-            row = compared(name, Goal("ratio", bound), rival, samples) if known else _absent(name, bound, rival)
+            row = compared(name, always(bound), rival, samples) if known else _absent(name, bound, rival)
             rows.append(row)
         done()
     return rows
@@ -94,7 +95,7 @@ def _sampler(function: Codec, argument: object, calls: int) -> Callable[[], floa
 
 
 def _absent(name: str, bound: float, rival: str) -> Row:
-    return Row(name, "ns", Goal("ratio", bound), rival, absent="not installed")
+    return Row(name, "ns", always(bound), rival, absent="not installed")
 
 
 def _package(name: str) -> ModuleType | None:

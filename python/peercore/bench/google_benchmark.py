@@ -34,5 +34,5 @@ def core_rows(program: str, names: dict[str, str], folder: Path | None = None) -
             rows.append(Row(label, "ns", absent="not built", note="make bench builds it"))
             continue
         note = f"{min(times):.1f}–{max(times):.1f} ns in {len(times)} repetitions"
-        rows.append(Row(label, "ns", ours=middle(times), note=note))
+        rows.append(Row(label, "ns", ours=middle(times), note=note, worst_value=max(times)))
     return rows

@@ -20,7 +20,7 @@ from peercore.bench.node_large import large_rows
 from peercore.bench.node_memory import idle_row
 from peercore.bench.node_relayed import relay_rows
 from peercore.bench.node_rivals import asking, rivals, row_beside
-from peercore.bench.report import Goal, Result, Row
+from peercore.bench.report import Goal, Result, Row, always
 from peercore.bench.rounds import ResultsDiffer, Side, interleave, nothing_logged
 from peercore.bench.scale import Scale
 
@@ -70,24 +70,26 @@ def measure(opponent: Opponent, scale: Scale, announce: Announce, done: Callable
 
 
 def request_rows(bench: NodeBench) -> list[Row]:
-    """One question after the other, the median time of each sample."""
+    """One question after the other, the median time of each turn."""
     name = f"request and reply, {BYTES} B, one in flight, p50"
     goals = {STREAMS: 1.25, V1_2: 6, ZENOH: 3, NATS: 6, IROH: 6, SLIM: 6}
-    samples = interleave([_asking(bench, each) for each in bench.talkers], bench.scale.rounds)
-    rows = [row_beside(bench.missing, name, goal, kind, samples) for kind, goal in goals.items()]
+    samples = _requests(bench, bench.talkers)
+    rows = [row_beside(bench.missing, name, always(goal), kind, samples) for kind, goal in goals.items()]
     with bench.open([SPINNING, STREAMS]) as awake:  # not beside the others: it keeps the whole loop from sleeping
-        samples = interleave([_asking(bench, each, awake) for each in awake], bench.scale.rounds)
-    rows.append(row_beside(bench.missing, f"{name}, spin_us=50", 6, STREAMS, samples, ours=SPINNING))
+        samples = _requests(bench, awake)
+    rows.append(row_beside(bench.missing, f"{name}, spin_us=50", always(6), STREAMS, samples, ours=SPINNING))
     cpu = min(os.sched_getaffinity(0))
     with on_one_core(cpu), bench.open([NODE, STREAMS], str(cpu)) as alone:
-        samples = interleave([_asking(bench, each, alone) for each in alone], bench.scale.rounds)
-    return [*rows, row_beside(bench.missing, f"{name}, both processes on one core", 3, STREAMS, samples)]
+        samples = _requests(bench, alone)
+    return [*rows, row_beside(bench.missing, f"{name}, both processes on one core", always(3), STREAMS, samples)]
 
 
 def latency_curve(bench: NodeBench) -> Curve:
     """The slowest of those requests."""
     kinds = (NODE, V1_2, STREAMS, ZENOH, NATS)
-    sides = [_asking(bench, kind, count=bench.scale.latency_calls) for kind in kinds if kind in bench.talkers]
+    sides = [
+        _asking(bench, kind, bench.talkers[kind], bench.scale.latency_calls) for kind in kinds if kind in bench.talkers
+    ]
     absent = {kind: why for kind, why in bench.missing.items() if why and kind in kinds}
     return latency(f"request and reply, {BYTES} B, one in flight", sides, bench.scale.curve_rounds, absent)
 
@@ -96,8 +98,8 @@ def one_way_rows(bench: NodeBench) -> list[Row]:
     """Messages that nobody answers, until the other end has counted them all."""
     rows = []
     for name, burst, goals in (
-        (f"messages one way, {BYTES} B", 0, {ZENOH: 3, NATS: 12, V1_2: 100}),
-        (f"the same in bursts of {_BURST}", _BURST, {ZENOH: 1, NATS: None}),
+        (f"messages one way, {BYTES} B", 0, {ZENOH: always(3), NATS: always(12), V1_2: always(100)}),
+        (f"the same in bursts of {_BURST}", _BURST, {ZENOH: always(1), NATS: None}),
     ):
         sides = [_telling(bench, kind, burst) for kind in (NODE, *goals) if kind in bench.talkers]
         samples = interleave(sides, bench.scale.node_rounds)
@@ -107,11 +109,13 @@ def one_way_rows(bench: NodeBench) -> list[Row]:
 
 def core(bench: NodeBench) -> list[Row]:
     """Both ends of a link in one thread, without sockets and Python."""
-    (handshake,) = core_rows(
-        "link_handshake_bench", {"handshake/strangers:1": "C++ core: a first handshake, both sides"}
-    )
-    handshake.goal = Goal("value", round(2e9 / _HANDSHAKES_PER_S))
-    return [handshake, *core_rows("link_bench", {"burst/1000": "C++ core: 1000 messages of 200 B, both sides"})]
+    names = {
+        "handshake/strangers:0": "C++ core: a handshake, both sides",
+        "handshake/strangers:1": "the same between strangers, whose signatures have to be verified",
+    }
+    again, first = core_rows("link_handshake_bench", names)
+    again.goal = Goal("value", round(2e9 / _HANDSHAKES_PER_S), every_round=True)
+    return [again, first, *core_rows("link_bench", {"burst/1000": "C++ core: 1000 messages of 200 B, both sides"})]
 
 
 Part = Callable[[NodeBench], Sequence[Result]]
@@ -120,20 +124,25 @@ PARTS: dict[str, Part] = {
     "latency": lambda bench: [latency_curve(bench)],
     "messages one way": one_way_rows,
     "over a relay": lambda bench: relay_rows(bench.loop, bench.scale, _telling(bench, V1_2, 0)),
-    "64 MB": lambda bench: large_rows(bench.loop, bench.teller(NODE), bench.scale.node_rounds),
+    "64 MB": lambda bench: large_rows(bench.loop, bench.teller(NODE), bench.scale),
     "idle links": lambda bench: [idle_row(bench.scale)],
     "C++ core": core,
 }
 
 
-def _asking(bench: NodeBench, name: str, talkers: dict[str, Asker] | None = None, count: int | None = None) -> Side:
-    each = (talkers or bench.talkers)[name]
+def _requests(bench: NodeBench, talkers: dict[str, Asker]) -> dict[str, list[float]]:
+    scale = bench.scale
+    sides = [_asking(bench, name, each, scale.node_requests // scale.node_turns) for name, each in talkers.items()]
+    return interleave(sides, scale.rounds, scale.node_turns)
+
+
+def _asking(bench: NodeBench, name: str, each: Asker, count: int) -> Side:
     question = b"q" * BYTES
     calls: list[list[int]] = []
 
     async def ask() -> float:
         times = []
-        for _ in range(count or bench.scale.node_requests):
+        for _ in range(count):
             start = perf_counter_ns()
             answer = await each.ask(question)
             times.append(perf_counter_ns() - start)

@@ -6,34 +6,36 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import ctypes.util
 import json
 import os
-import shutil
 import socket
 import subprocess
 import sys
-from time import perf_counter_ns
+from collections.abc import Callable
+from time import perf_counter_ns, thread_time_ns
 
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.node_asking import Talker, expect
 from peercore.bench.node_kinds import NODE
-from peercore.bench.report import Goal, Row, compared
-from peercore.bench.rounds import Side, interleave
+from peercore.bench.report import Row, always, compared
+from peercore.bench.rounds import ResultsDiffer, Side, interleave
+from peercore.bench.scale import Scale
 
 _BYTES = 64_000_000
 _MESSAGES = 16
 _WHOLE = "one message"
 _SOCKET = "TCP socket on loopback"
+_CIPHER = "AES-256-GCM on one core"
 _SLOWER = "TCP socket on loopback or AES-256-GCM on one core, the slower"
 _AT_ONCE = 1 << 20
-_RECORD = 16384
-_CIPHER_RUNS = 3
-"""Before the rounds: each takes a second, in which everything else would get cold."""
+_PIECE = 250_000
+"""Stays in the processor's cache, and makes the time of a call nothing beside that of the cipher."""
 
 
-def large_rows(loop: asyncio.AbstractEventLoop, talker: Talker, rounds: int) -> list[Row]:
+def large_rows(loop: asyncio.AbstractEventLoop, talker: Talker, scale: Scale) -> list[Row]:
     """Milliseconds for 64 MB of random bytes, until the other end has all of them."""
-    cipher = min(_encrypt() for _ in range(_CIPHER_RUNS)) if shutil.which("openssl") else 0.0
     whole = os.urandom(_BYTES)
     parts = [os.urandom(_BYTES // _MESSAGES) for _ in range(_MESSAGES)]
 
@@ -53,11 +55,13 @@ def large_rows(loop: asyncio.AbstractEventLoop, talker: Talker, rounds: int) -> 
                 Side(_WHOLE, lambda: tell([whole])),
                 Side(_SOCKET, lambda: _send(plain, whole)),
             ]
-            samples = interleave(sides, rounds)
-    samples[_SLOWER] = [max(each, cipher) for each in samples[_SOCKET]]
+            if library := ctypes.util.find_library("crypto"):
+                sides.append(Side(_CIPHER, _cipher(ctypes.CDLL(library))))
+            samples = interleave(sides, scale.node_rounds, scale.node_turns)
+    samples[_SLOWER] = list(map(max, samples[_SOCKET], samples.get(_CIPHER, samples[_SOCKET])))
     note = f"in {_MESSAGES} messages"
     return [
-        compared("64 MB between processes", Goal("ratio", 0.6), _SLOWER, samples, unit="ms", note=note),
+        compared("64 MB between processes", always(0.6), _SLOWER, samples, unit="ms", note=note),
         compared("64 MB between processes, one message", None, _SLOWER, samples, ours=_WHOLE, unit="ms"),
     ]
 
@@ -69,11 +73,28 @@ def _send(plain: socket.socket, payload: bytes) -> float:
     return (perf_counter_ns() - start) / 1e6
 
 
-def _encrypt() -> float:
-    """What `openssl speed` needs for as much, in pieces as large as a link's records."""
-    command = ["openssl", "speed", "-mr", "-seconds", "1", "-bytes", str(_RECORD), "-evp", "aes-256-gcm"]
-    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
-    return _BYTES * 1e3 / next(float(line.rpartition(":")[2]) for line in lines if line.startswith("+F:"))
+def _cipher(openssl: ctypes.CDLL) -> Callable[[], float]:
+    """Return what encrypts as much with the system's OpenSSL and tells its milliseconds.
+
+    As ``openssl speed`` does it: one small buffer again and again, and no tags. That program runs for whole seconds, so
+    it could not take turns with the other sides.
+    """
+    openssl.EVP_CIPHER_CTX_new.restype = openssl.EVP_aes_256_gcm.restype = ctypes.c_void_p
+    buffer, written = ctypes.create_string_buffer(_PIECE), ctypes.c_int()
+
+    def encrypt() -> float:
+        context = ctypes.c_void_p(openssl.EVP_CIPHER_CTX_new())
+        fine = openssl.EVP_EncryptInit(context, ctypes.c_void_p(openssl.EVP_aes_256_gcm()), bytes(32), bytes(12))
+        start = thread_time_ns()
+        for _ in range(_BYTES // _PIECE):
+            fine &= openssl.EVP_EncryptUpdate(context, buffer, ctypes.byref(written), buffer, _PIECE)
+        taken = thread_time_ns() - start
+        openssl.EVP_CIPHER_CTX_free(context)
+        if not fine:
+            raise ResultsDiffer("OpenSSL does not encrypt")
+        return taken / 1e6
+
+    return encrypt
 
 
 def main() -> None:

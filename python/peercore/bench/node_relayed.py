@@ -15,8 +15,8 @@ from peercore.bench.child_environment import without_leak_check
 from peercore.bench.node_asking import NodeTalker, answering, time_one_way
 from peercore.bench.node_kinds import BYTES, NODE
 from peercore.bench.node_memory import processor_s
-from peercore.bench.report import Goal, Row, compared
-from peercore.bench.rounds import Side, interleave
+from peercore.bench.report import Row, always, bounded, compared
+from peercore.bench.rounds import WARM_UP_ROUNDS, Side, interleave
 from peercore.bench.scale import Scale
 
 
@@ -42,13 +42,11 @@ def relay_rows(loop: asyncio.AbstractEventLoop, scale: Scale, http: Side) -> lis
             samples = interleave([Side(NODE, sample), http], scale.node_rounds)
             run(talker.close())
             relay.communicate()
-    whole = samples[NODE]
-    rate = Row(f"over a relay, {BYTES} B, three processes", "ns", Goal("value", 500), ours=statistics.median(whole))
-    rate.note = f"{1e9 / statistics.median(whole):,.0f} messages/s; worst round {max(whole):.0f} ns"
+    rate = f"{1e9 / statistics.median(samples[NODE]):,.0f} messages/s"
     return [
-        rate,
-        compared("the same, beside one hop over HTTP", Goal("ratio", 50), http.name, samples),
-        Row("the same, processor time of the relay", "ns", Goal("value", 300), ours=statistics.median(middle)),
+        bounded(f"over a relay, {BYTES} B, three processes", "ns", 500, samples[NODE], rate),
+        compared("the same, beside one hop over HTTP", always(50), http.name, samples),
+        bounded("the same, processor time of the relay", "ns", 300, middle[WARM_UP_ROUNDS:]),
     ]
 
 

@@ -193,14 +193,13 @@ def asker(kind: str, baseline: ModuleType | None) -> Asker:
 def row_beside(
     missing: dict[str, str],
     name: str,
-    goal: float | None,
+    goal: Goal | None,
     kind: str,
     samples: dict[str, list[float]],
     ours: str = NODE,
     unit: str = "µs",
 ) -> Row:
     """Make the row that compares peercore with another kind; it says what is `missing` where that was not measured."""
-    bound = None if goal is None else Goal("ratio", goal)
     if kind not in samples:
-        return Row(name, unit, bound, kind, absent="not installed", note=missing.get(kind, ""))
-    return compared(name, bound, kind, samples, ours, unit)
+        return Row(name, unit, goal, kind, absent="not installed", note=missing.get(kind, ""))
+    return compared(name, goal, kind, samples, ours, unit)

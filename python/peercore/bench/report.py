@@ -20,16 +20,30 @@ class Goal:
 
     of: Literal["ratio", "value"]
     bound: float
+    every_round: bool = False
+    """Whether the worst round counts, and not the median."""
 
     def holds(self, row: Row) -> bool:
         """Tell whether the row's figure is within the bound."""
         if self.of == "ratio":
-            return row.ratio is not None and row.ratio.median >= self.bound
-        return row.ours is not None and row.ours <= self.bound
+            ratio = row.worst_ratio if self.every_round else row.ratio and row.ratio.median
+            return ratio is not None and ratio >= self.bound
+        value = row.worst_value if self.every_round else row.ours
+        return value is not None and value <= self.bound
 
-    def text(self, unit: str) -> str:
-        """The goal as people write it."""
-        return f"≥ {self.bound:g}×" if self.of == "ratio" else f"≤ {self.bound:g} {unit}".rstrip()
+    def text(self, row: Row) -> str:
+        """The goal as people write it, and the row's worst round if that counts."""
+        sign, unit = ("≥", "×") if self.of == "ratio" else ("≤", f" {row.unit}")
+        worst = row.worst_ratio if self.of == "ratio" else row.worst_value
+        text = f"{sign} {self.bound:g}{unit}".rstrip()
+        if not self.every_round or worst is None:
+            return text
+        return f"{text} in the worst round: {worst:,.{2 if worst < 10 else 0}f}{unit}"
+
+
+def always(ratio: float) -> Goal:
+    """Return the goal of being so many times as fast in every round."""
+    return Goal("ratio", ratio, every_round=True)
 
 
 @dataclass
@@ -47,6 +61,8 @@ class Row:
     absent: Verdict | None = None
     worst_ratio: float | None = None
     """Of any one round."""
+    worst_value: float | None = None
+    """Our own largest of any one round, in a row that compares nothing."""
 
     @property
     def verdict(self) -> Verdict:
@@ -61,7 +77,7 @@ class Row:
         """The row as plain data."""
         data = asdict(self)
         del data["absent"]
-        return {**data, "goal_text": self.goal.text(self.unit) if self.goal else "", "verdict": self.verdict}
+        return {**data, "goal_text": self.goal.text(self) if self.goal else "", "verdict": self.verdict}
 
 
 def compared(
@@ -77,6 +93,12 @@ def compared(
     mine, theirs = samples[ours], samples[opponent]
     each = ratios(theirs, mine)
     return Row(name, unit, goal, opponent, middle(mine), middle(theirs), Spread.of(each), note, worst_ratio=min(each))
+
+
+def bounded(name: str, unit: str, bound: float, values: Sequence[float], note: str = "") -> Row:
+    """Make the row of a figure of our own, `values` in as many rounds, none of which is to be above `bound`."""
+    goal = Goal("value", bound, every_round=True)
+    return Row(name, unit, goal, ours=middle(values), note=note, worst_value=max(values))
 
 
 Result = Row | Curve

@@ -69,7 +69,7 @@ def _blocks(section: Section) -> Iterable[str]:
         "v1.2": lambda row: figure(row.theirs, row.unit),
         "peercore": lambda row: figure(row.ours, row.unit),
         "Ratio (quartiles)": ratio,
-        "Goal": lambda row: row.goal.text(row.unit) if row.goal else "",
+        "Goal": lambda row: row.goal.text(row) if row.goal else "",
         "Reached": lambda row: _VERDICTS.get(row.verdict, row.verdict),
     }
     if rows := [row for row in measured if not row.opponent or row.opponent.startswith(_OLD)]:

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from statistics import median, quantiles
+from statistics import fmean, median, quantiles
 from types import FunctionType
 from typing import Any, TypeVar
 
@@ -58,9 +58,10 @@ class ResultsDiffer(Exception):
 
 
 @contextmanager
-def quiet_gc() -> Iterator[None]:
+def quiet_gc(collect: bool = True) -> Iterator[None]:
     """Collect, then keep the cyclic collector out of what runs inside: the same on every side."""
-    gc.collect()
+    if collect:
+        gc.collect()
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -90,20 +91,26 @@ def order_of(count: int, round_number: int) -> list[int]:
     return order if (round_number // count) % 2 == 0 else order[::-1]
 
 
-def interleave(sides: Sequence[Side], rounds: int) -> dict[str, list[float]]:
-    """Measure all `sides` in each of `rounds` rounds, after warm-up; return nanoseconds per operation by side name."""
+def interleave(sides: Sequence[Side], rounds: int, turns: int = 1) -> dict[str, list[float]]:
+    """Measure all `sides` in each of `rounds` rounds, after warm-up; return nanoseconds per operation by side name.
+
+    turns: samples of each side in a round, whose mean is the round's figure. Where every single round is judged, the
+    sides have to take turns more often than the machine changes its speed.
+    """
     samples: dict[str, list[float]] = {side.name: [] for side in sides}
     for round_number in range(-WARM_UP_ROUNDS, rounds):
-        for position in order_of(len(sides), round_number):
-            side = sides[position]
-            value = _sample(side)
-            if round_number >= 0:
-                samples[side.name].append(value)
+        taken: dict[str, list[float]] = {side.name: [] for side in sides}
+        for turn in range(turns):
+            for position in order_of(len(sides), round_number * turns + turn):
+                taken[sides[position].name].append(_sample(sides[position], collect=turn == 0))
+        if round_number >= 0:
+            for name, values in taken.items():
+                samples[name].append(fmean(values))
     return samples
 
 
-def _sample(side: Side) -> float:
-    with quiet_gc():  # around both: a collection between them would cool the caches that `prepare` has warmed
+def _sample(side: Side, collect: bool) -> float:
+    with quiet_gc(collect):  # around both: a collection between them would cool the caches that `prepare` has warmed
         if side.prepare is not None:
             side.prepare()
         value = side.sample()

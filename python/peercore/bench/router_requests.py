@@ -13,6 +13,7 @@ from peercore.bench.rounds import ResultsDiffer, interleave
 from peercore.bench.router_sides import PEER, Message, RouterBench
 
 OURS = "peercore"
+ALONE = "its handler awaited directly"
 BY_HAND = "a queue for the agent and a future for the reply"
 
 
@@ -48,16 +49,23 @@ async def drive_requests(router: Any, module: Any, messages: Sequence[Message]) 
     """Return nanoseconds for one request and its reply each."""
     inboxes = None if hasattr(router, "request") else Inboxes()
     target = inboxes or router
-    replies = 0
     start = thread_time_ns()
     for message in messages:
-        replies += await target.request(PEER, message)
+        if await target.request(PEER, message) != 3:
+            raise ResultsDiffer("a request had the wrong reply")
     taken = thread_time_ns() - start
     if inboxes is not None:
         inboxes.close()
-    if replies != 3 * len(messages):
-        raise ResultsDiffer("not every request had its reply")
     return taken
+
+
+async def drive_handler(router: Any, module: Any, messages: Sequence[Message]) -> int:
+    """Return nanoseconds for awaiting the handler itself, with no router: the least that a request can take."""
+    start = thread_time_ns()
+    for message in messages:
+        if await answer(message) != 3:
+            raise ResultsDiffer("the handler gave the wrong reply")
+    return thread_time_ns() - start
 
 
 def request_rows(bench: RouterBench) -> list[Row]:
@@ -71,10 +79,11 @@ def request_rows(bench: RouterBench) -> list[Row]:
     count = bench.messages // 5
     sides = [
         bench.side(OURS, drive_requests, make, bench.native, count),
+        bench.side(ALONE, drive_handler, object, bench.native, count),
         bench.side(BY_HAND, drive_requests, object, bench.native, count),
     ]
     samples = interleave(sides, bench.scale.rounds)
     ratio = compared("request and reply between two agents of a process", Goal("ratio", 10), BY_HAND, samples)
     absolute = Row("the same, time for one", "ns", Goal("value", 300 if sys.version_info < (3, 13) else 400))
     absolute.ours = ratio.ours
-    return [ratio, absolute]
+    return [ratio, absolute, compared("the same, beside no router at all", None, ALONE, samples)]

@@ -10,7 +10,7 @@ from typing import Any
 from peercore.bench.node_asking import Talker, time_one_way
 from peercore.bench.node_kinds import BYTES, NATS, ZENOH
 from peercore.bench.node_rivals import asking, rivals, row_beside
-from peercore.bench.report import Row
+from peercore.bench.report import Goal, Row
 from peercore.bench.rounds import Side, interleave, own_code
 from peercore.bench.router_sides import PEER, Message, RouterBench, drive_direct_bound
 
@@ -39,6 +39,6 @@ def socket_rows(bench: RouterBench) -> list[Row]:
         samples = interleave([ours, *(side(*each) for each in talkers.items())], bench.scale.rounds)
     name = f"one message of {BYTES} B, in process against"
     return [
-        row_beside(missing, f"{name} brokered", 15, NATS, samples, unit="ns"),
-        row_beside(missing, f"{name} TCP", 4, ZENOH, samples, unit="ns"),
+        row_beside(missing, f"{name} brokered", Goal("ratio", 15), NATS, samples, unit="ns"),
+        row_beside(missing, f"{name} TCP", Goal("ratio", 4), ZENOH, samples, unit="ns"),
     ]

@@ -76,7 +76,9 @@ class Scale:
     node_rounds: int
     """Interleaved rounds of messages between nodes."""
     node_requests: int
-    """Requests per sample, one after the other."""
+    """Requests per round, one after the other."""
+    node_turns: int
+    """Turns that each side has in a round of requests, of 64 MB, or of the codec."""
     node_messages: int
     """Messages per sample, one way."""
     node_idle: int
@@ -135,6 +137,7 @@ FULL = Scale(
     hop_held=(20_000, 30_000, 40_000),
     node_rounds=9,
     node_requests=500,
+    node_turns=10,
     node_messages=100_000,
     node_idle=5_000,
     onion_packets=200,
@@ -181,6 +184,7 @@ QUICK = Scale(
     hop_held=(2_000,),
     node_rounds=1,
     node_requests=20,
+    node_turns=1,
     node_messages=1_000,
     node_idle=50,
     onion_packets=10,

@@ -59,7 +59,7 @@ def _cells(row: Row) -> list[str]:
     median, _, quartiles = ratio(row).partition(" ")
     return [
         row.name,
-        row.goal.text(row.unit) if row.goal else "",
+        row.goal.text(row) if row.goal else "",
         row.opponent,
         figure(row.theirs, row.unit),
         figure(row.ours, row.unit),
