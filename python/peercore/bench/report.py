@@ -26,7 +26,7 @@ class Goal:
     def holds(self, row: Row) -> bool:
         """Tell whether the row's figure is within the bound."""
         if self.of == "ratio":
-            ratio = row.worst_ratio if self.every_round else row.ratio and row.ratio.median
+            ratio = row.worst_ratio if self.every_round else row.ratio.median if row.ratio else None
             return ratio is not None and ratio >= self.bound
         value = row.worst_value if self.every_round else row.ours
         return value is not None and value <= self.bound
