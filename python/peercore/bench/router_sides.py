@@ -147,12 +147,15 @@ async def drive_above_stub(router: Any, module: Any, messages: Sequence[Message]
     """Return nanoseconds that messages to everybody take beyond the stub's own work.
 
     That is a twentieth of either time, and less than a machine drifts from one sample to the next: so the two take
-    turns within a sample.
+    turns within a sample, and in being the one that finds the messages in no cache.
     """
     above = 0
-    for start in range(0, len(messages), _TURN):
+    for turn, start in enumerate(range(0, len(messages), _TURN)):
         some = messages[start : start + _TURN]
-        above += await drive_broadcast(router, module, some) - await _drive_stub(router, some)
+        if turn % 2:
+            above += await drive_broadcast(router, module, some) - await _drive_stub(router, some)
+        else:
+            above += -await _drive_stub(router, some) + await drive_broadcast(router, module, some)
     return above
 
 
