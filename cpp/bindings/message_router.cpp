@@ -55,19 +55,35 @@ Ref id_of(PyObject* message) {
 
 // ---- the outcome
 
+// Gives a new empty list room for `count` items; null for none, or without memory. PyList_New would clear that room
+// with calloc, which passes by malloc's quickest cache.
+PyObject** reserve_items(PyObject* list, Py_ssize_t count) noexcept {
+#ifdef Py_GIL_DISABLED
+  count = 0;  // its lists have something before their items
+#endif
+  auto& self = *reinterpret_cast<PyListObject*>(list);
+  self.ob_item = count != 0 ? PyMem_New(PyObject*, static_cast<std::size_t>(count)) : nullptr;
+  self.allocated = self.ob_item != nullptr ? count : 0;
+  return self.ob_item;
+}
+
 // The peers of a broadcast that all of them got: its answer has nothing but True. Null, with no error set, for another.
 Ref all_reached(PyObject* answers) {
-  const Py_ssize_t count = PyDict_GET_SIZE(answers);
-  Ref peers = count != 0 ? Ref::steal(PyList_New(count)) : Ref();
-  if (!peers || PyDict_GET_SIZE(answers) != count) {  // making the list may have run the garbage collector
+  Ref peers = Ref::steal(PyList_New(0));  // first: it may run the garbage collector, and that anybody's code
+  PyObject** const first = peers ? reserve_items(peers.get(), PyDict_GET_SIZE(answers)) : nullptr;
+  if (first == nullptr) [[unlikely]] {
     PyErr_Clear();
     return {};
   }
-  PyObject** next = PySequence_Fast_ITEMS(peers.get());
-  const bool all = all_items(answers, [&next](PyObject* peer, PyObject* arrived) {
+  PyObject** next = first;
+  const bool all = all_items(answers, [&next, yes = Py_True](PyObject* peer, PyObject* arrived) {
+    if (arrived != yes) [[unlikely]] {
+      return false;
+    }
     *next++ = Py_NewRef(peer);
-    return arrived == Py_True;
+    return true;
   });
+  Py_SET_SIZE(peers.get(), next - first);
   return all ? std::move(peers) : Ref();
 }
 

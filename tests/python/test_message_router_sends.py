@@ -369,6 +369,28 @@ async def test_an_id_whose_hash_sends_messages_while_ids_are_listed() -> None:
     assert list(router._sent_messages) == ids
 
 
+@pytest.mark.parametrize("failed", [None, 0, 50, 99])
+async def test_the_recipients_of_a_broadcast_are_a_list_like_any_other(failed: int | None) -> None:
+    names = [f"peer-{number}" for number in range(100)]
+
+    class Service:
+        async def broadcast_message(self, message_type: str, payload: Any) -> dict[str, bool]:
+            answers = {"gone": True} | {name: number != failed for number, name in enumerate(names)}
+            del answers["gone"]
+            return answers
+
+    expected = [name for number, name in enumerate(names) if number != failed]
+    references = sys.getrefcount(names[1])
+    recipients = (await router_for(Service()).route_message({}, RoutingStrategy.BROADCAST)).recipients
+    assert recipients == expected
+    recipients += names
+    assert recipients == expected + names
+    del recipients
+    gc.collect()
+    left = sys.getrefcount(names[1])
+    assert left == references
+
+
 async def test_the_peer_service_sees_nothing_of_a_duplicate() -> None:
     """Its coroutine is made before the id is looked up; left unawaited it would warn, which fails any test here."""
     service = Peers("b")
