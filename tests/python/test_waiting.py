@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import pytest
 
@@ -42,7 +43,8 @@ async def test_a_cancellation_is_never_forgotten(comes_first: str) -> None:
     if comes_first == "result":
         event.set()
         await asyncio.sleep(0)  # the inner task has ended, and nobody knows yet
-    task.cancel()
+    in_time = task.cancel()
     event.set()
-    with pytest.raises(asyncio.CancelledError):
-        await task
+    await asyncio.wait([task])
+    assert task.cancelled() == in_time
+    assert in_time or (comes_first == "result" and sys.version_info >= (3, 12))  # which has no inner task

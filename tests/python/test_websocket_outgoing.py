@@ -105,9 +105,11 @@ async def test_the_handler_gets_messages_while_the_queue_still_goes_out():
 
 
 async def test_handlers_may_stop_the_pool():
-    stopped, connected_both = [], asyncio.Event()
+    begun, stopped, connected_both = [], [], asyncio.Event()
 
     async def handler(message):
+        begun.append(message)
+        await until(lambda: len(begun) == 2)  # a pool that has stopped begins no other
         await asyncio.wait_for(pool.stop(), 5)
         stopped.append(message["n"])
 
