@@ -1,5 +1,7 @@
 #include "dict_items.hpp"
 
+#include "peercore/base/short_text.hpp"
+
 namespace peercore::bindings {
 namespace {
 
@@ -25,6 +27,11 @@ bool is_laid_out_as_known(PyObject* dict) {
 }
 
 }  // namespace
+
+[[gnu::noinline]] bool spells(PyObject* key, PyObject* name) noexcept {
+  const auto size = static_cast<std::size_t>(PyUnicode_GET_LENGTH(key));
+  return PyUnicode_IS_ASCII(key) && same_text({static_cast<const char*>(PyUnicode_DATA(key)), size}, ascii_of(name));
+}
 
 bool check_dict_layout() {
   const Ref texts = Ref::steal(Py_BuildValue("{sisisi}", "first", 1, "second", 2, "third", 3));

@@ -10,18 +10,22 @@
 
 namespace peercore::bindings {
 
+/// Whether a key has the text of an ASCII `name`, as those of parsed messages do without being the same object. Much
+/// quicker than PyUnicode_Compare.
+[[nodiscard]] bool spells(PyObject* key, PyObject* name) noexcept;
+
 /// An entry of a dict whose keys are all exactly str. Both null: it was deleted.
 struct DictEntry {
   PyObject* key;
   PyObject* value;
 
-  /// `name` is interned. Such a str knows its hash, and so does the key of a dict.
+  /// `name` is ASCII and interned. Such a str knows its hash, and so does the key of a dict.
   [[nodiscard]] [[gnu::always_inline]] bool is_named(PyObject* name) const noexcept {
     const auto hash_of = [](PyObject* text) { return reinterpret_cast<PyASCIIObject*>(text)->hash; };
     if (key == name) [[likely]] {
       return true;
     }
-    return key != nullptr && hash_of(key) == hash_of(name) && PyUnicode_Compare(key, name) == 0;
+    return key != nullptr && hash_of(key) == hash_of(name) && spells(key, name);
   }
 };
 
@@ -115,8 +119,9 @@ template <class Use>
 
 /// The same for any key. A str that has been in a dict knows its hash as an interned one does.
 [[nodiscard]] [[gnu::always_inline]] inline PyObject* item_under(PyObject* dict, PyObject* key) noexcept {
-  const bool is_hashed = PyUnicode_CheckExact(key) && reinterpret_cast<PyASCIIObject*>(key)->hash != -1;
-  return is_hashed ? item_named(dict, key) : PyDict_GetItemWithError(dict, key);
+  const bool is_name =
+      PyUnicode_CheckExact(key) && PyUnicode_IS_COMPACT_ASCII(key) && reinterpret_cast<PyASCIIObject*>(key)->hash != -1;
+  return is_name ? item_named(dict, key) : PyDict_GetItemWithError(dict, key);
 }
 
 /// `items_named` for a dict that has its keys in any order. `values` are null before.

@@ -152,6 +152,16 @@ async def test_a_request_does_not_reach_an_agent_that_has_left_before_the_await(
     assert agent.asked == 0
 
 
+@pytest.mark.parametrize("name", ["a", "agent-seven", "an agent with a rather long name", "agent-é", "代理"])
+async def test_an_agent_is_found_by_any_text_that_equals_its_name(name: str) -> None:
+    router = MessageRouter()
+    router.register_agent(f"{name}!", lambda _: "another")
+    router.register_agent(name, lambda _: name)
+    equal = name.encode().decode()
+    for _ in range(2):  # the second time it knows its hash
+        assert await router.request(equal, MESSAGE) == name
+
+
 async def test_a_handler_that_takes_no_message_raises_when_the_request_is_awaited() -> None:
     async def deaf() -> None: ...
 
