@@ -13,16 +13,24 @@ namespace {
 PyTypeObject* type_ = nullptr;
 
 // Objects are kept for reuse, except those whose finaliser ran: CPython runs it once per allocation, so a recycled one
-// would lose its "never awaited" warning.
-constexpr int kFreeListSize = 64;
+// would lose its "never awaited" warning. The pool is those that are free and those in use to which nothing unusual has
+// happened, so the usual call need not count.
+constexpr int kPoolSize = 64;
 Coroutine* first_free_ = nullptr;
-int free_count_ = 0;
+int pool_size_ = 0;
+
+void join_pool(Coroutine* self) noexcept {
+  self->pooled = pool_size_ < kPoolSize && !self->finalised;
+  pool_size_ += self->pooled ? 1 : 0;
+}
+
+void leave_pool(Coroutine* self) noexcept { pool_size_ -= std::exchange(self->pooled, false) ? 1 : 0; }
 
 [[gnu::always_inline]] inline void drop_arguments(Coroutine* self) {
   const std::size_t given = self->given;
 #pragma GCC unroll 8
   for (std::size_t i = 0; i < kMaxArguments - 1; ++i) {
-    if (i == given) {
+    if (i > 0 && i == given) {
       break;
     }
     Py_CLEAR(self->arguments[i]);
@@ -39,26 +47,11 @@ int free_count_ = 0;
   return PYGEN_ERROR;
 }
 
-// Gives an error that the native code raised the frame that a reader expects to see in its traceback. StopIteration
-// would pass for a result, so it leaves as it would leave a coroutine: as the cause of a RuntimeError.
-[[gnu::cold]] [[gnu::noinline]] void add_frame(Coroutine* self) {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
-  PyFrameObject* frame = new_frame(self);
-  PyErr_Restore(type, value, traceback);
-  if (frame != nullptr) {
-    PyTraceBack_Here(frame);
-    Py_DECREF(frame);
-  }
-  if (PyErr_ExceptionMatches(PyExc_StopIteration) != 0) {
-    wrap_stop_iteration();
-  }
-}
-
 PySendResult finish(Coroutine* self, PySendResult outcome) {
   if (outcome == PYGEN_NEXT) {
     self->state = State::suspended;
     if (!self->tracked) {
+      leave_pool(self);
       self->tracked = true;
       PyObject_GC_Track(self);
     }
@@ -298,6 +291,7 @@ bool needs_finalizer(const Coroutine* self) noexcept {
 
 // Called by the collector too, for one that was suspended in a cycle.
 void coroutine_finalize(PyObject* object) {
+  leave_pool(as_coroutine(object));
   as_coroutine(object)->finalised = true;
   if (!needs_finalizer(as_coroutine(object))) {
     return;
@@ -341,10 +335,7 @@ int coroutine_clear(PyObject* object) {
   return 0;
 }
 
-void recycle(Coroutine* self) noexcept {
-  self->next_free = std::exchange(first_free_, self);
-  ++free_count_;
-}
+void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_free_, self); }
 
 [[gnu::noinline]] void take_apart(PyObject* object) {
   Coroutine* self = as_coroutine(object);
@@ -353,7 +344,7 @@ void recycle(Coroutine* self) noexcept {
       return;  // the warning's handler kept it
     }
   }
-  const bool recyclable = !self->finalised;
+  leave_pool(self);
   if (self->tracked) {
     self->tracked = false;
     PyObject_GC_UnTrack(object);
@@ -368,7 +359,8 @@ void recycle(Coroutine* self) noexcept {
   Py_CLEAR(self->method);
   Py_CLEAR(self->inner);
   Py_CLEAR(self->origin);
-  if (recyclable && free_count_ < kFreeListSize) {
+  join_pool(self);
+  if (self->pooled) {
     recycle(self);
   } else {
     PyObject_GC_Del(self);
@@ -379,8 +371,7 @@ void recycle(Coroutine* self) noexcept {
 // Most have ended in their first step, unseen by anybody, and hold nothing but their method.
 void coroutine_dealloc(PyObject* object) {
   Coroutine* self = as_coroutine(object);
-  if (self->state != State::done || self->tracked || self->finalised || any_of(self->weak_references, self->origin) ||
-      free_count_ == kFreeListSize) [[unlikely]] {
+  if (self->state != State::done || !self->pooled || self->weak_references != nullptr) [[unlikely]] {
     take_apart(object);
     return;
   }
@@ -416,49 +407,64 @@ PyType_Spec spec = {
     "peercore._core.NativeCoroutine", sizeof(Coroutine), 0,
     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
 
+[[gnu::cold]] [[gnu::noinline]] PyObject* note_origin(Coroutine* self, int depth) {
+  leave_pool(self);
+  self->origin = collect_origin(depth);
+  return reinterpret_cast<PyObject*>(self);
+}
+
+[[gnu::cold]] [[gnu::noinline]] Coroutine* allocate() {
+  Coroutine* self = PyObject_GC_New(Coroutine, type_);
+  if (self != nullptr) {
+    self->arguments.fill(nullptr);
+    self->inner = self->origin = self->weak_references = nullptr;
+    self->tracked = self->finalised = false;
+    join_pool(self);
+  }
+  return self;
+}
+
+template <bool Gaps>
 [[gnu::always_inline]] inline PyObject* fill(Coroutine* self, NativeMethod& method,
                                              std::span<PyObject* const> arguments) {
   Py_INCREF(&method);
   self->method = &method;
   self->given = arguments.size();
-  for (std::size_t i = 0; i < arguments.size(); ++i) {
-    self->arguments[i] = Py_XNewRef(arguments[i]);
+  self->arguments[0] = Py_NewRef(arguments[0]);
+#pragma GCC unroll 8
+  for (std::size_t i = 1; i < kMaxArguments; ++i) {
+    if (i == arguments.size()) {
+      break;
+    }
+    self->arguments[i] = Gaps ? Py_XNewRef(arguments[i]) : Py_NewRef(arguments[i]);
   }
   self->state = State::created;
   self->resumes = false;
   if (method.operation->expect != nullptr) [[unlikely]] {
     method.operation->expect(self->arguments.data());
   }
-  if (const int depth = PyThreadState_GET()->coroutine_origin_tracking_depth; depth > 0) [[unlikely]] {
-    self->origin = collect_origin(depth);
-  }
-  return reinterpret_cast<PyObject*>(self);
+  const int depth = PyThreadState_GET()->coroutine_origin_tracking_depth;
+  return depth > 0 ? note_origin(self, depth) : reinterpret_cast<PyObject*>(self);
 }
 
-[[gnu::noinline]] PyObject* allocate(NativeMethod& method, std::span<PyObject* const> arguments) {
-  Coroutine* self = PyObject_GC_New(Coroutine, type_);
-  if (self == nullptr) {
-    return nullptr;
-  }
-  self->arguments.fill(nullptr);
-  self->inner = nullptr;
-  self->origin = nullptr;
-  self->weak_references = nullptr;
-  self->tracked = false;
-  self->finalised = false;
-  return fill(self, method, arguments);
+Coroutine* reuse() noexcept {
+  Coroutine* self = std::exchange(first_free_, first_free_->next_free);
+  revive(reinterpret_cast<PyObject*>(self));
+  return self;
 }
 
 }  // namespace
 
+[[gnu::noinline]] PyObject* new_coroutine_with_gaps(NativeMethod& method, std::span<PyObject* const> arguments) {
+  Coroutine* self = first_free_ != nullptr ? reuse() : allocate();
+  return self != nullptr ? fill<true>(self, method, arguments) : nullptr;
+}
+
 PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments) {
   if (first_free_ == nullptr) [[unlikely]] {
-    return allocate(method, arguments);
+    return new_coroutine_with_gaps(method, arguments);
   }
-  Coroutine* self = std::exchange(first_free_, first_free_->next_free);
-  --free_count_;
-  revive(reinterpret_cast<PyObject*>(self));
-  return fill(self, method, arguments);
+  return fill<false>(reuse(), method, arguments);
 }
 
 int init_coroutine_type() {

@@ -13,8 +13,10 @@ struct NativeMethod;
 /// It passes for a coroutine everywhere asyncio, anyio and inspect look (contract/general, G1): `send`, `throw`,
 /// `close`, `cr_*`, the warning when it is dropped unawaited, the RuntimeError when it is awaited twice. When the
 /// native short cut does not apply, the method's Python coroutine function runs instead and is stepped in place.
-/// `arguments`: borrowed, kMaxArguments at most, null where not given.
+/// `arguments`: borrowed, self and then the others, kMaxArguments at most.
 [[nodiscard]] PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments);
+/// The same with null for those that are not given.
+[[nodiscard]] PyObject* new_coroutine_with_gaps(NativeMethod& method, std::span<PyObject* const> arguments);
 
 /// Whether a Python function is an `async def` one: its call makes a coroutine, and runs none of its code.
 [[nodiscard]] inline bool is_async_def(PyObject* function) noexcept {

@@ -59,6 +59,20 @@ PyFrameObject* new_frame(const Coroutine* self) {
                      PyFunction_GetGlobals(function_of(self)), nullptr);
 }
 
+[[gnu::cold]] [[gnu::noinline]] void add_frame(const Coroutine* self) {
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  PyFrameObject* frame = new_frame(self);
+  PyErr_Restore(type, value, traceback);
+  if (frame != nullptr) {
+    PyTraceBack_Here(frame);
+    Py_DECREF(frame);
+  }
+  if (PyErr_ExceptionMatches(PyExc_StopIteration) != 0) {
+    wrap_stop_iteration();
+  }
+}
+
 // sys.set_coroutine_origin_tracking_depth (asyncio's debug mode): frames as (file, line, function).
 [[gnu::cold]] [[gnu::noinline]] PyObject* collect_origin(int depth) {
   const Ref frames = Ref::steal(PyList_New(0));

@@ -19,6 +19,7 @@ struct Coroutine {
   std::size_t given;  // later ones of `arguments` are null, but for what is kept in the last
   State state;
   bool resumes;    // the operation goes on when `inner` has ended
+  bool pooled;     // nothing but its method has to be let go before it is used again
   bool tracked;    // by the garbage collector: only once suspended
   bool finalised;  // CPython runs a finaliser once per allocation, whatever became of the object since
 };
@@ -28,6 +29,10 @@ struct Coroutine {
 
 /// A frame of the coroutine function, for tracebacks and `cr_frame`. New reference, or null with a Python error set.
 [[nodiscard]] PyFrameObject* new_frame(const Coroutine* self);
+
+/// Gives an error that the native code raised the frame that a reader expects to see in its traceback. StopIteration
+/// would pass for a result, so it leaves as it would leave a coroutine: as the cause of a RuntimeError.
+[[gnu::cold]] void add_frame(const Coroutine* self);
 
 /// Where the running code is, at most `depth` frames up, as `cr_origin` shows it. New reference, or null with no error
 /// set.

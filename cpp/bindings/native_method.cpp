@@ -78,18 +78,17 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
     const Step step = self->operation->run(placed.data(), &result);
     return step == Step::delegate ? PyObject_Vectorcall(self->function, args, flags, keywords) : result;
   }
-  return new_coroutine(*self, placed);
+  return new_coroutine_with_gaps(*self, placed);
 }
 
 // Arguments that are given by position lie in their order already.
 [[gnu::flatten]] PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
   NativeMethod& self = *as_method(object);
-  const Py_ssize_t count = PyVectorcall_NARGS(flags);
-  if (keywords != nullptr || count <= self.operation->required || count - 1 > self.operation->positional ||
-      !is_service(self, args[0])) [[unlikely]] {
+  const auto count = static_cast<std::size_t>(PyVectorcall_NARGS(flags));
+  if (keywords != nullptr || count - self.fewest > self.optional || !is_service(self, args[0])) [[unlikely]] {
     return call_in_any_way(object, args, flags, keywords);
   }
-  return new_coroutine(self, {args, static_cast<std::size_t>(count)});
+  return new_coroutine(self, {args, count});
 }
 
 PyObject* method_get(PyObject* object, PyObject* instance, PyObject* /*owner*/) {
@@ -188,6 +187,8 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
   self->vectorcall = operation->plain ? call_in_any_way : call_async;
   self->self_type = operation->self_type();
   self->operation = operation;
+  self->fewest = static_cast<std::size_t>(operation->required) + 1;
+  self->optional = static_cast<std::size_t>(operation->positional - operation->required);
   self->function = Py_NewRef(function);
   for (int i = 0; i < kMaxArguments - 1 && operation->parameters[i] != nullptr; ++i) {
     self->parameters[i] = PyUnicode_InternFromString(operation->parameters[i]);

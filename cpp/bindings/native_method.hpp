@@ -1,6 +1,6 @@
 #pragma once
 
-#include <span>
+#include <cstddef>
 #include <vector>
 
 #include "coroutine.hpp"
@@ -53,6 +53,8 @@ struct NativeMethod {
   vectorcallfunc vectorcall;
   const NativeOperation* operation;
   PyTypeObject* self_type;  // the operation's
+  std::size_t fewest;       // arguments of a call by position, with self
+  std::size_t optional;     // that it may have beyond
   PyObject* function;
   PyObject* dict;
   PyObject* parameters[kMaxArguments - 1];  // interned names; null past the last
