@@ -113,9 +113,10 @@ def core(bench: NodeBench) -> list[Row]:
         "handshake/strangers:0": "C++ core: a handshake, both sides",
         "handshake/strangers:1": "the same between strangers, whose signatures have to be verified",
     }
-    again, first = core_rows("link_handshake_bench", names)
-    again.goal = Goal("value", round(2e9 / _HANDSHAKES_PER_S), every_round=True)
-    return [again, first, *core_rows("link_bench", {"burst/1000": "C++ core: 1000 messages of 200 B, both sides"})]
+    handshakes = core_rows("link_handshake_bench", names)
+    for row in handshakes:
+        row.goal = Goal("value", round(2e9 / _HANDSHAKES_PER_S), every_round=True)
+    return [*handshakes, *core_rows("link_bench", {"burst/1000": "C++ core: 1000 messages of 200 B, both sides"})]
 
 
 Part = Callable[[NodeBench], Sequence[Result]]
