@@ -13,7 +13,7 @@ namespace {
 
 PyObject *direct_ = nullptr, *broadcast_ = nullptr, *multicast_ = nullptr;  // members of RoutingStrategy
 PyObject *send_to_each_ = nullptr, *audience_ = nullptr;
-PyObject *msg_id_ = nullptr, *nonce_ = nullptr, *broadcast_message_ = nullptr;
+PyObject *msg_id_ = nullptr, *nonce_ = nullptr;
 PyObject *duplicate_ = nullptr, *all_failed_ = nullptr, *send_failed_ = nullptr;
 constinit QuickClock clock_;  // the GIL
 
@@ -319,7 +319,7 @@ bool is_direct(PyObject* strategy) noexcept { return strategy == direct_ || stra
   if (strategy == multicast_ && capability != nullptr && PyUnicode_CheckExact(capability) && is_truthy(capability)) {
     return route_to(Recipients::several, {}, arguments, result);
   }
-  if (strategy == broadcast_ && PyObject_HasAttr(router.peer_service, broadcast_message_) != 0) {
+  if (strategy == broadcast_ && can_broadcast(router)) {
     return route_to(Recipients::everybody, {}, arguments, result);
   }
   return Step::delegate;
@@ -399,7 +399,6 @@ PyMethodDef router_functions[] = {
 void add_router_operations() {
   msg_id_ = PyUnicode_InternFromString("msg_id");
   nonce_ = PyUnicode_InternFromString("nonce");
-  broadcast_message_ = PyUnicode_InternFromString("broadcast_message");
   audience_ = PyUnicode_InternFromString("_audience");
   duplicate_ = PyUnicode_InternFromString("Duplicate message");
   all_failed_ = PyUnicode_InternFromString("All sends failed");

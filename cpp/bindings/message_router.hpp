@@ -36,8 +36,9 @@ struct RouterState {
   RouterState& operator=(const RouterState&) = delete;
   ~RouterState();
 
-  KeyRing others;            ///< ids that are no text
-  MethodCache send_message;  ///< of the peer service
+  KeyRing others;                 ///< ids that are no text
+  MethodCache send_message;       ///< of the peer service
+  MethodCache broadcast_message;  ///< the same
   crypto::IdHash hash;
   routing::SentMessages<MessageId> sent;
   routing::PeerScores scores;
@@ -99,6 +100,8 @@ struct Sent {
 [[nodiscard]] Sent ask_agent(const Ref& handler, PyObject* message);
 /// Whether `target` is a peer by its name, who is neither an agent of this process nor behind another peer.
 [[nodiscard]] bool is_plain_target(const MessageRouterObject& router, PyObject* target);
+/// Whether the peer service has a `broadcast_message`.
+[[nodiscard]] bool can_broadcast(const MessageRouterObject& router);
 /// Gives a message to the peer service, for one peer or, without `target`, for all.
 [[nodiscard]] Sent hand_over(const MessageRouterObject& router, PyObject* message, PyObject* target);
 /// The coroutine of `hand_over` to one peer, where it is known that making it has no effect. Otherwise nothing, with no

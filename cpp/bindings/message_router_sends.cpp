@@ -276,12 +276,17 @@ bool is_plain_target(const MessageRouterObject& router, PyObject* target) {
   return true;
 }
 
+bool can_broadcast(const MessageRouterObject& router) {
+  return router.state->broadcast_message.find(broadcast_message_, router.peer_service) != nullptr ||
+         PyObject_HasAttr(router.peer_service, broadcast_message_) != 0;
+}
+
 Sent hand_over(const MessageRouterObject& router, PyObject* message, PyObject* target) {
   PyObject* const type = type_of(message);
   PyObject* const service = router.peer_service;
   return sent_of(target != nullptr
                      ? router.state->send_message.call(send_message_, std::array{service, target, type, message})
-                     : call_method(broadcast_message_, std::array{service, type, message}));
+                     : router.state->broadcast_message.call(broadcast_message_, std::array{service, type, message}));
 }
 
 Ref prepare_send(const MessageRouterObject& router, PyObject* message, PyObject* target) {

@@ -335,6 +335,25 @@ async def test_a_send_method_that_is_replaced_counts_at_once(replace: Callable[[
     assert (await router.route_message({}, target="b")).errors == ["Send failed"]
 
 
+@pytest.mark.parametrize("owner", [lambda service: service, type], ids=["instance", "class"])
+async def test_a_broadcast_method_that_is_replaced_counts_at_once(owner: Callable[[Any], Any]) -> None:
+    service = type("Service", (Peers,), {})("b")
+    router = router_for(service)
+    for _ in range(3):
+        assert (await router.route_message({}, BROADCAST)).recipients == ["b"]
+    owner(service).broadcast_message = lambda *_: {"c": True}
+    assert (await router.route_message({}, BROADCAST)).recipients == ["c"]
+
+
+async def test_a_service_that_has_lost_its_broadcast_method_is_sent_to_peer_by_peer() -> None:
+    methods = {name: vars(Peers)[name] for name in ("__init__", "send_message", "broadcast_message")}
+    service = type("Service", (), methods)("b")
+    router = router_for(service)
+    assert (await router.route_message({}, BROADCAST)).recipients == ["b"]
+    del type(service).broadcast_message
+    assert (await router.route_message({}, BROADCAST)).recipients == ["b"]
+
+
 async def test_the_time_of_a_result_lies_between_call_and_return() -> None:
     router, times = router_for(Peers("b")), []
     for _ in range(50_000):  # for long enough that the clock counts cycles between its readings
