@@ -8,6 +8,7 @@
 #include "json_writer.hpp"
 #include "multi_hop.hpp"
 #include "peercore/base/iso_time.hpp"
+#include "peercore/base/prefetch.hpp"
 #include "peercore/queue/json_text.hpp"
 #include "peercore/routing/wire_reader.hpp"
 
@@ -151,6 +152,15 @@ HopParts::HopParts(PyObject* message) {
     const auto [its_id, its_forward] = items_named(message, std::array{part_names_[0], part_names_[1]});
     id = its_id;
     forward = its_forward != nullptr && is_dict(its_forward) ? its_forward : nullptr;
+  }
+}
+
+void expect_parts(PyObject* message) noexcept {
+  constexpr std::size_t kTableBytes = 192;  // of a dict with six items
+  for (PyObject* part : items_named(message, part_names_)) {
+    if (part != nullptr && PyDict_CheckExact(part)) {
+      prefetch(&DictTable::of(part), kTableBytes);
+    }
   }
 }
 
