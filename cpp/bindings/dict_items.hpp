@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <span>
 
+#include "peercore/base/prefetch.hpp"
 #include "python_api.hpp"
 
 namespace peercore::bindings {
@@ -57,6 +58,13 @@ struct DictTable {
 
 /// Compares `DictTable` with what the running interpreter does. Once, at import. False with a Python error set.
 [[nodiscard]] bool check_dict_layout();
+
+/// Starts loading the table of a small dict up to its first `count` items: all at once, where reading finds the items
+/// only by the head.
+[[gnu::always_inline]] inline void expect_items(PyObject* dict, std::size_t count) noexcept {
+  constexpr std::size_t kIndexBytes = 16;
+  prefetch(&DictTable::of(dict), sizeof(DictTable) + kIndexBytes + count * sizeof(DictEntry));
+}
 
 /// PyDict_Next for what is known to be a dict. As that, it is safe with a dict that changes between two calls.
 [[nodiscard]] [[gnu::always_inline]] inline bool next_item(PyObject* dict, Py_ssize_t& position, PyObject*& key,

@@ -101,8 +101,8 @@ class HopForwarding {
 [[nodiscard]] bool can_be_read(std::string_view payload);
 
 void intern_hop_fields();
-/// Starts loading the items of a message's `forward` and payload, side by side. `message`: a dict.
-void expect_parts(PyObject* message) noexcept;
+/// Starts loading what `read` will look at, side by side: it would wait for each piece in turn. Both are dicts.
+void expect_parts(PyObject* message, PyObject* forward) noexcept;
 /// Whom a message is for, by its `forward`. Borrowed; null where missing.
 [[nodiscard]] PyObject* destination_of(PyObject* forward);
 

@@ -149,19 +149,24 @@ void intern_hop_fields() {
 
 HopParts::HopParts(PyObject* message) {
   if (is_dict(message)) [[likely]] {
+    expect_items(message, part_names_.size());
     const auto [its_id, its_forward] = items_named(message, std::array{part_names_[0], part_names_[1]});
     id = its_id;
     forward = its_forward != nullptr && is_dict(its_forward) ? its_forward : nullptr;
   }
 }
 
-void expect_parts(PyObject* message) noexcept {
-  constexpr std::size_t kTableBytes = 192;  // of a dict with six items
-  for (PyObject* part : items_named(message, part_names_)) {
-    if (part != nullptr && PyDict_CheckExact(part)) {
-      prefetch(&DictTable::of(part), kTableBytes);
-    }
+void expect_parts(PyObject* message, PyObject* forward) noexcept {
+  constexpr std::size_t kFirstItems = 6;
+  expect_items(forward, kFirstItems);
+  PyObject* const payload = items_named(message, part_names_).back();
+  if (payload != nullptr && PyDict_CheckExact(payload)) {
+    expect_items(payload, kFirstItems);
   }
+  static_cast<void>(all_items(forward, [](PyObject* /*name*/, PyObject* value) {
+    prefetch(value, sizeof(PyListObject));
+    return true;
+  }));
 }
 
 PyObject* destination_of(PyObject* forward) {

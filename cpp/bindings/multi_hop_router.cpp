@@ -86,7 +86,7 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
 // A new message, unless it is for this node: a handler has to see that one.
 [[gnu::noinline]] Step take_in(HopForwarding& native, PyObject* const* arguments, PyObject* forward,
                                PyObject** result) {
-  expect_parts(arguments[2]);
+  expect_parts(arguments[2], forward);
   PyObject* const destination = destination_of(forward);
   if (destination == nullptr || same_text(utf8_of(destination), native.core().own_id())) {
     return Step::delegate;
