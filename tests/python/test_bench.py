@@ -332,6 +332,7 @@ def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: py
     monkeypatch.setattr(queue_disk, "file_system_of", lambda path: "tmpfs")
     for options, text in (
         (["no_such_service"], "no benchmark for"),
+        (["cbor", "no_such_service"], "no benchmark for 'no_such_service'"),
         (["--plot", str(tmp_path / "p.png")], "matplotlib"),
         (["--against", str(tmp_path)], "no rate_limiter.py"),
         (["--against", str(tmp_path / "missing")], "does not exist"),

@@ -180,8 +180,9 @@ async def test_callers_share_the_numbers(tmp_path: Path) -> None:
 def test_all_there_is_another_side_for(tmp_path: Path) -> None:
     opponent = Opponent(tmp_path, "yours")
     with pytest.raises(NoBaseline, match=r"no rate_limiter\.py and no persistent_offline_queue\.py"):
-        chosen(None, opponent)
+        chosen([], opponent)
     shutil.copy(QUEUE, tmp_path)
-    assert chosen(None, opponent) == ["persistent_offline_queue"]
-    assert chosen("rate_limiter", opponent) == ["rate_limiter"]
-    assert chosen(None, find()) == list(COMPONENTS)
+    assert chosen([], opponent) == ["persistent_offline_queue"]
+    assert chosen(["rate_limiter"], opponent) == ["rate_limiter"]
+    assert chosen(["cbor", "node", "cbor"], opponent) == ["node", "cbor"]
+    assert chosen([], find()) == list(COMPONENTS)

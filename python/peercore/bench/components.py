@@ -49,15 +49,15 @@ class Listener:
     done: Callable[[], object]
 
 
-def run(component: str | None, against: Path | None, folder: Path | None, quick: bool, listener: Listener) -> Report:
-    """Measure `component`, or else all that there is another side for.
+def run(wanted: Sequence[str], against: Path | None, folder: Path | None, quick: bool, listener: Listener) -> Report:
+    """Measure the components that are `wanted`, or else all that there is another side for.
 
     against: services folder in place of our baseline. folder: where the queue files go, on a disk.
     Raises NoBaseline, NotADisk, and ResultsDiffer when two sides do not do the same work.
     """
     scale = QUICK if quick else FULL
     opponent = baseline.find(against)
-    names = chosen(component, opponent)
+    names = chosen(wanted, opponent)
     about = environment.describe(str(opponent.folder if against else baseline.IN_CHECKOUT))
     results: Sequence[Result]
     sections = []
@@ -97,12 +97,12 @@ def run(component: str | None, against: Path | None, folder: Path | None, quick:
     return Report(quick, about, sections)
 
 
-def chosen(component: str | None, opponent: Opponent) -> list[str]:
-    """Return `component`, or all that the opponent has a file of. Raises NoBaseline when that is none.
+def chosen(wanted: Sequence[str], opponent: Opponent) -> list[str]:
+    """Return each that is `wanted` once, or else all that the opponent has a file of: NoBaseline when that is none.
 
     What v1.2 has no file of, and is compared with packages, comes with our own baseline."""
-    if component is not None:
-        return [component]
+    if wanted:
+        return [name for name in COMPONENTS if name in wanted]
     new = [node.COMPONENT, cbor.COMPONENT, onion.COMPONENT]
     services = [name for name in COMPONENTS if name not in new]
     found = [name for name in services if (opponent.folder / f"{name}.py").is_file()]

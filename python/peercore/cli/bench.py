@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from errno import EACCES, EISDIR
 from pathlib import Path
@@ -30,9 +30,9 @@ _STDOUT = Path("-")
 
 
 def bench(
-    component: Annotated[
-        Optional[str],  # noqa: UP045  # typer evaluates the text, also where an old typer meets Python 3.10
-        typer.Argument(help=f"Service to measure: {', '.join(COMPONENTS)}. Default: all.", show_default=False),
+    components: Annotated[
+        Optional[list[str]],  # noqa: UP045  # typer evaluates the text, also where an old typer meets Python 3.10
+        typer.Argument(help=f"Services to measure: {', '.join(COMPONENTS)}. Default: all.", show_default=False),
     ] = None,
     json_file: Annotated[
         Optional[Path],  # noqa: UP045
@@ -72,10 +72,11 @@ def bench(
     Exit codes: 0 measured; 1 the sides gave different results (or, with --gate, a goal was missed); 2 wrong usage.
 
     Examples: python -m peercore bench --json report.json --plot report.png;
-    python -m peercore bench rate_limiter --against ~/stack/services
+    python -m peercore bench rate_limiter message_router --against ~/stack/services
     """
-    if component is not None and component not in COMPONENTS:
-        raise typer.BadParameter(f"no benchmark for {component!r}; there is one for: {', '.join(COMPONENTS)}")
+    for name in components or ():
+        if name not in COMPONENTS:
+            raise typer.BadParameter(f"no benchmark for {name!r}; there is one for: {', '.join(COMPONENTS)}")
     if plot is not None and environment.version_of("matplotlib") is None:
         raise typer.BadParameter("--plot needs matplotlib: pip install 'peercore[bench]'")
     for option, path in (("--json", json_file), ("--markdown", markdown), ("--plot", plot)):
@@ -86,7 +87,7 @@ def bench(
     for path in [] if plot is None else [curve_plot.beside(plot, kind) for kind in KINDS]:
         _check_writable("--plot", path)
     try:
-        report = _measure(component, against, folder, quick)
+        report = _measure(components or (), against, folder, quick)
     except (NoBaseline, NotADisk) as error:
         typer.echo(f"python -m peercore bench: {error}", err=True)
         raise typer.Exit(_USAGE_ERROR) from None
@@ -97,7 +98,7 @@ def bench(
     raise typer.Exit(_CHECK_FAILED if gate and report.missed else 0)
 
 
-def _measure(component: str | None, against: Path | None, folder: Path | None, quick: bool) -> Report:
+def _measure(components: Sequence[str], against: Path | None, folder: Path | None, quick: bool) -> Report:
     columns = (TextColumn("{task.description:<32}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=None)
@@ -106,7 +107,7 @@ def _measure(component: str | None, against: Path | None, folder: Path | None, q
             announce=lambda name: progress.update(task, description=name),
             done=lambda: progress.advance(task),
         )
-        return run(component, against, folder, quick, listener)
+        return run(components, against, folder, quick, listener)
 
 
 def _check_writable(option: str, path: Path) -> None:
