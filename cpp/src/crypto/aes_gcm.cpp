@@ -63,7 +63,9 @@ AesGcm::AesGcm() : context_(EVP_CIPHER_CTX_new()) {
 
 Result<void> AesGcm::set_key(const Secret& key, Use use) {
   const ErrorsKept errors;
-  if (EVP_CipherInit_ex(context_.get(), algorithm(), nullptr, key.bytes.data(), nullptr, use_number(use)) != 1) {
+  // Named again, the cipher would be taken down and set up anew.
+  const EVP_CIPHER* const cipher = EVP_CIPHER_CTX_get0_cipher(context_.get()) == nullptr ? algorithm() : nullptr;
+  if (EVP_CipherInit_ex(context_.get(), cipher, nullptr, key.bytes.data(), nullptr, use_number(use)) != 1) {
     return Error{Errc::crypto_failed, "OpenSSL does not encrypt with AES-256-GCM: its configuration may not allow it"};
   }
   return {};

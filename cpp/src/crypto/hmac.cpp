@@ -6,6 +6,7 @@
 #include <array>
 #include <new>
 
+#include "crypto/sha256_algorithm.hpp"
 #include "peercore/crypto/bytes.hpp"
 
 namespace peercore::crypto {
@@ -13,7 +14,7 @@ namespace peercore::crypto {
 void Hmac::Free::operator()(EVP_MD_CTX* context) const noexcept { EVP_MD_CTX_free(context); }
 
 Hmac::Hmac() : context_(EVP_MD_CTX_new()) {
-  if (context_ == nullptr || EVP_DigestInit_ex(context_.get(), EVP_sha256(), nullptr) != 1) {
+  if (context_ == nullptr || EVP_DigestInit_ex(context_.get(), sha256_algorithm(), nullptr) != 1) {
     throw std::bad_alloc();
   }
 }
