@@ -17,6 +17,8 @@ MANY = 10**9
 TEXT = "x" * 147
 PAYLOAD = {"type": "note", "from": "alice", "text": TEXT, "n": 1}
 """200 bytes as JSON."""
+_MORE_DUPLICATES = 10
+"""They take a tenth of the time. In a sample of one millisecond a third is the processor getting used to the loop."""
 
 
 @dataclass(frozen=True)
@@ -107,9 +109,9 @@ def send_row(bench: HopBench) -> Row:
 def incoming_rows(bench: HopBench) -> list[Row]:
     """`handle_incoming_message`: one that has passed before, and one that is queued for its next hop."""
     count = bench.scale.hop_calls
-    one = incoming(1)
+    again = [incoming(1)] * (count * _MORE_DUPLICATES)
     return [
-        _compare(bench, "handle_incoming_message, duplicate", 2.5, drive_incoming, lambda: [one] * count, known=count),
+        _compare(bench, "handle_incoming_message, duplicate", 2.5, drive_incoming, lambda: again, known=len(again)),
         _compare(
             bench,
             "handle_incoming_message, 200 B, forwarded",
