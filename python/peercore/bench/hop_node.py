@@ -114,8 +114,9 @@ async def serve(listening: socket.socket, name: str, file: str, storage: str) ->
     """Serve until standard input ends."""
     logging.getLogger("services.multi_hop_router").setLevel(logging.ERROR)  # hops are killed here on purpose
     uvicorn: Any = importlib.import_module("uvicorn")
-    config = uvicorn.Config(application(Node(name, file, storage), not file), log_level="error", access_log=False)
-    server = uvicorn.Server(config)
+    app = application(Node(name, file, storage), not file)
+    # v1.2 loses a message that it sends just when the server closes an idle connection: here the client closes first.
+    server = uvicorn.Server(uvicorn.Config(app, log_level="error", access_log=False, timeout_keep_alive=600))
 
     def end() -> None:
         server.should_exit = True
