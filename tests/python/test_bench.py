@@ -268,11 +268,10 @@ def without_numbers(name: str) -> str:
 ONE_ROUND = """
 import sys
 from dataclasses import replace
-from peercore.bench import components, pool_memory
+from peercore.bench import components
 from peercore.cli import main
 
 components.QUICK = replace(components.QUICK, rounds=1, flood_keys=200_000)
-pool_memory._ROUNDS = 1
 sys.exit(main(["bench", *sys.argv[1:]]))
 """
 

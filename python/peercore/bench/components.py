@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from peercore.bench import (
@@ -13,6 +14,7 @@ from peercore.bench import (
     connection_pool,
     distributed_registry,
     environment,
+    fresh_process,
     message_router,
     multi_hop_router,
     nginx,
@@ -22,9 +24,9 @@ from peercore.bench import (
     rate_limiter,
 )
 from peercore.bench.baseline import NoBaseline, Opponent
-from peercore.bench.queue_disk import on_disk
+from peercore.bench.queue_disk import Disk, on_disk
 from peercore.bench.report import Report, Result, Section
-from peercore.bench.scale import FULL, QUICK
+from peercore.bench.scale import FULL, QUICK, Scale
 
 COMPONENTS: dict[str, Sequence[str]] = {
     rate_limiter.COMPONENT: tuple(rate_limiter.PARTS),
@@ -38,6 +40,14 @@ COMPONENTS: dict[str, Sequence[str]] = {
     onion.COMPONENT: onion.PARTS,
 }
 """Component -> names of the parts of its benchmark."""
+_AGAINST_SERVICE: dict[str, Callable[..., Sequence[Result]]] = {
+    module.COMPONENT: module.measure
+    for module in (rate_limiter, distributed_registry, connection_pool, message_router, multi_hop_router, node)
+}
+_WITHOUT_SERVICE: dict[str, Callable[..., Sequence[Result]]] = {
+    cbor.COMPONENT: cbor.measure,
+    onion.COMPONENT: onion.measure,
+}
 
 
 @dataclass(frozen=True)
@@ -50,7 +60,7 @@ class Listener:
 
 
 def run(wanted: Sequence[str], against: Path | None, folder: Path | None, quick: bool, listener: Listener) -> Report:
-    """Measure the components that are `wanted`, or else all that there is another side for.
+    """Measure the components that are `wanted`, or else all that there is another side for: each in a new process.
 
     against: services folder in place of our baseline. folder: where the queue files go, on a disk.
     Raises NoBaseline, NotADisk, and ResultsDiffer when two sides do not do the same work.
@@ -59,42 +69,35 @@ def run(wanted: Sequence[str], against: Path | None, folder: Path | None, quick:
     opponent = baseline.find(against)
     names = chosen(wanted, opponent)
     about = environment.describe(str(opponent.folder if against else baseline.IN_CHECKOUT))
-    results: Sequence[Result]
-    sections = []
+    if connection_pool.COMPONENT in names:
+        about["nginx"] = nginx.version()
     with ExitStack() as stack:
+        disk = None
         if persistent_offline_queue.COMPONENT in names:
             disk = stack.enter_context(on_disk(folder, memory_allowed=quick))
             about["disk"] = disk.as_dict()
         listener.start(sum(len(COMPONENTS[name]) for name in names))
-        if rate_limiter.COMPONENT in names:
-            results = rate_limiter.measure(opponent, scale, listener.announce, listener.done)
-            sections.append(Section(rate_limiter.COMPONENT, scale.rounds, results))
-        if persistent_offline_queue.COMPONENT in names:
-            results = persistent_offline_queue.measure(opponent, scale, disk, listener.announce, listener.done)
-            sections.append(Section(persistent_offline_queue.COMPONENT, scale.queue_rounds, results))
-        if distributed_registry.COMPONENT in names:
-            results = distributed_registry.measure(opponent, scale, listener.announce, listener.done)
-            sections.append(Section(distributed_registry.COMPONENT, scale.rounds, results))
-        if connection_pool.COMPONENT in names:
-            about["nginx"] = nginx.version()
-            results = connection_pool.measure(opponent, scale, listener.announce, listener.done)
-            sections.append(Section(connection_pool.COMPONENT, scale.pool_rounds, results))
-        if message_router.COMPONENT in names:
-            results = message_router.measure(opponent, scale, listener.announce, listener.done)
-            sections.append(Section(message_router.COMPONENT, scale.rounds, results))
-        if multi_hop_router.COMPONENT in names:
-            results = multi_hop_router.measure(opponent, scale, listener.announce, listener.done)
-            sections.append(Section(multi_hop_router.COMPONENT, scale.rounds, results))
-        if node.COMPONENT in names:
-            results = node.measure(opponent, scale, listener.announce, listener.done)
-            sections.append(Section(node.COMPONENT, scale.rounds, results))
-        if cbor.COMPONENT in names:
-            results = cbor.measure(scale, listener.announce, listener.done)
-            sections.append(Section(cbor.COMPONENT, scale.rounds, results))
-        if onion.COMPONENT in names:
-            results = onion.measure(scale, listener.announce, listener.done)
-            sections.append(Section(onion.COMPONENT, scale.rounds, results))
+        works = [partial(_section, name, opponent, scale, disk) for name in names]
+        sections = [fresh_process.call(work, listener.announce, listener.done) for work in works]
     return Report(quick, about, sections)
+
+
+def _section(
+    name: str,
+    opponent: Opponent,
+    scale: Scale,
+    disk: Disk | None,
+    announce: Callable[[str], object],
+    done: Callable[[], object],
+) -> Section:
+    if name == persistent_offline_queue.COMPONENT:
+        assert disk is not None
+        results = persistent_offline_queue.measure(opponent, scale, disk, announce, done)
+        return Section(name, scale.queue_rounds, results)
+    if name in _WITHOUT_SERVICE:
+        return Section(name, scale.rounds, _WITHOUT_SERVICE[name](scale, announce, done))
+    rounds = scale.pool_rounds if name == connection_pool.COMPONENT else scale.rounds
+    return Section(name, rounds, _AGAINST_SERVICE[name](opponent, scale, announce, done))
 
 
 def chosen(wanted: Sequence[str], opponent: Opponent) -> list[str]:

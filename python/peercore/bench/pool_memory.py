@@ -13,7 +13,6 @@ from peercore.bench.report import Goal, Row
 from peercore.bench.rounds import middle
 
 _UNIT = "KB"
-_ROUNDS = 3
 
 
 def memory_rows(bench: PoolBench, opponent_file: Path) -> list[Row]:
@@ -30,9 +29,9 @@ def _memory_row(bench: PoolBench, opponent_file: Path, name: str, target: Target
         return Row(
             name, _UNIT, None, bench.opponent_name, absent="not installed", note="; ".join(bench.missing.values())
         )
-    count = bench.scale.pool_idle
-    ours, theirs = ([_probe(file, target, count) for _ in range(_ROUNDS)] for file in ("", str(opponent_file)))
-    note = f"{min(ours):.1f}–{max(ours):.1f} KB in {_ROUNDS} processes with {count} connections"
+    count, probes = bench.scale.pool_idle, bench.scale.pool_probes
+    ours, theirs = ([_probe(file, target, count) for _ in range(probes)] for file in ("", str(opponent_file)))
+    note = f"{min(ours):.1f}–{max(ours):.1f} KB in {probes} processes with {count} connections"
     return Row(name, _UNIT, Goal("value", bound), bench.opponent_name, middle(ours), middle(theirs), note=note)
 
 

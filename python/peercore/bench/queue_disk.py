@@ -9,7 +9,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from statistics import median
 from time import perf_counter_ns
@@ -39,14 +38,9 @@ class Disk:
     file_system: str
     sync_us: float
 
-    def __post_init__(self) -> None:
-        self._numbers = count(1)
-
     def new_folder(self) -> Path:
         """Make an empty folder."""
-        path = self.folder / str(next(self._numbers))
-        path.mkdir()
-        return path
+        return Path(tempfile.mkdtemp(dir=self.folder))
 
     def copy(self, template: Path) -> Path:
         """Return a copy of a closed queue file, in a folder of its own."""

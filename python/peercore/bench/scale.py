@@ -65,6 +65,8 @@ class Scale:
     """Messages echoed per sample."""
     pool_idle: int
     """Connections kept idle; at most 800."""
+    pool_probes: int
+    """Processes of each side in which their memory is measured."""
     pool_wrk_s: int
     """Seconds that wrk runs."""
     hop_calls: int
@@ -130,6 +132,7 @@ FULL = Scale(
     pool_breaker_calls=20_000,
     pool_messages=2_000,
     pool_idle=500,
+    pool_probes=3,
     pool_wrk_s=5,
     hop_calls=10_000,
     hop_messages=500,
@@ -177,6 +180,7 @@ QUICK = Scale(
     pool_breaker_calls=500,
     pool_messages=50,
     pool_idle=100,
+    pool_probes=1,
     pool_wrk_s=1,
     hop_calls=100,
     hop_messages=20,
