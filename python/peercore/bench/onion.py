@@ -112,6 +112,7 @@ def relay_core_rows() -> list[Row]:
             "agree": "",
             "relay_cell": "C++ core: a relay passes a cell on",
         },
+        repetitions=25,  # as many as other comparisons have rounds: of five, one slow moment decides the ratio
     )
     beside = [(OPERATIONS, 0.9, operations), (CURVE, 0.84, curve)]
     return [*(_beside(packet, opponent, goal, alone) for opponent, goal, alone in beside), cell]
