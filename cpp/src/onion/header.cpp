@@ -39,9 +39,8 @@ Result<void> check(std::span<const Hop> path) {
   return {};
 }
 
-Result<void> agree(LayerCipher& cipher, const Hop& hop, const crypto::Secret& key, Layer& layer,
+Result<void> agree(LayerCipher& cipher, const Hop& hop, const crypto::DhKeyPair& pair, Layer& layer,
                    crypto::Secret& secret) {
-  const crypto::DhKeyPair pair(key);
   const Result<crypto::Secret> agreed = pair.agree(hop.key);
   if (!agreed) {
     return wrong("the onion key of " + to_hex(crypto::view_of(hop.id)) + " is none: " + agreed.error().detail);
@@ -94,10 +93,14 @@ Result<Header> make_header(LayerCipher& cipher, std::span<const Hop> path, Instr
   if (Result<void> sound = check(path); !sound) {
     return sound.error();
   }
+  const auto pairs = crypto::DhKeyPair::of_each(std::span(random.keys).first(path.size()));
+  if (!pairs) {
+    return pairs.error();
+  }
   Header header;
   Layers layers;
   for (std::size_t i = 0; i < path.size(); ++i) {
-    if (Result<void> agreed = agree(cipher, path[i], random.keys[i], layers[i], header.layers[i]); !agreed) {
+    if (Result<void> agreed = agree(cipher, path[i], pairs.value()[i], layers[i], header.layers[i]); !agreed) {
       return agreed.error();
     }
   }

@@ -6,6 +6,7 @@
 #include <algorithm>
 
 #include "peercore/crypto/bytes.hpp"
+#include "peercore/crypto/sha256.hpp"
 #include "vector_file.hpp"
 
 namespace peercore::crypto {
@@ -39,6 +40,30 @@ TEST(DhKeyPair, generated_pairs_differ_and_agree) {
   const DhKeyPair other = DhKeyPair::generate().value();
   EXPECT_NE(one.public_key(), other.public_key());
   EXPECT_EQ(one.agree(other.public_key()).value().bytes, other.agree(one.public_key()).value().bytes);
+}
+
+TEST(DhKeyPair, several_at_once_are_those_made_one_by_one) {
+  std::vector<Secret> secrets;
+  for (const std::string& bytes :
+       {from_hex(kAlice), std::string(32, '\0'), std::string(32, '\xff'), from_hex(kAlice)}) {
+    secrets.push_back(secret_of(bytes));
+  }
+  for (int number = 0; number < 2000; ++number) {  // enough for keys that begin or end with a zero byte
+    secrets.push_back(secret_of(view_of(sha256(std::to_string(number)))));
+  }
+  const DhPublicKey other = key_of(kBobPublic);
+  std::span<const Secret> left = secrets;
+  for (std::size_t turn = 0; !left.empty(); ++turn) {
+    const auto some = left.first(std::min((turn + 4) % 7, left.size()));  // four, and then none to six
+    const std::vector<DhKeyPair> pairs = DhKeyPair::of_each(some).value();
+    ASSERT_EQ(pairs.size(), some.size());
+    for (std::size_t i = 0; i < some.size(); ++i) {
+      const DhKeyPair alone(some[i]);
+      ASSERT_EQ(pairs[i].public_key(), alone.public_key()) << turn;
+      ASSERT_EQ(pairs[i].agree(other).value().bytes, alone.agree(other).value().bytes) << turn;
+    }
+    left = left.subspan(some.size());
+  }
 }
 
 // The points whose order divides 8, on the curve and its twist, and their other encodings. With them the shared secret

@@ -2,6 +2,8 @@
 
 #include <array>
 #include <cstdint>
+#include <span>
+#include <vector>
 
 #include "peercore/base/result.hpp"
 #include "peercore/crypto/secret.hpp"
@@ -18,6 +20,9 @@ class DhKeyPair {
   [[nodiscard]] static Result<DhKeyPair> generate();
   /// The pair of a private key; any 32 bytes are one.
   explicit DhKeyPair(const Secret& secret);
+  /// The pairs of a few private keys, in their order: four take two thirds of the time that they take one by one.
+  /// Errc::crypto_failed.
+  [[nodiscard]] static Result<std::vector<DhKeyPair>> of_each(std::span<const Secret> secrets);
   DhKeyPair(const DhKeyPair&) = delete;
   DhKeyPair& operator=(const DhKeyPair&) = delete;
   DhKeyPair(DhKeyPair&&) noexcept = default;
@@ -30,6 +35,8 @@ class DhKeyPair {
   [[nodiscard]] Result<Secret> agree(const DhPublicKey& other) const;
 
  private:
+  DhKeyPair(const Secret& secret, const DhPublicKey& public_key) : secret_(secret), public_key_(public_key) {}
+
   Secret secret_;
   DhPublicKey public_key_{};
 };

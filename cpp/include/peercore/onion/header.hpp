@@ -28,11 +28,10 @@ struct Header {
 };
 
 /// Makes the header that leads along `path`, and says `last` to the node at its end; the others pass on, or extend
-/// what it accepts. A node costs about 95 us, nearly
-/// all of it the two multiplications of X25519.
+/// what it accepts. A node costs about 65 us, nearly all of it the two multiplications of X25519.
 ///
 /// Errc::invalid_argument when the path is empty, too long or comes to a node twice, when a delay is out of range, or a
-/// node's key is none.
+/// node's key is none; Errc::crypto_failed.
 [[nodiscard]] Result<Header> make_header(LayerCipher& cipher, std::span<const Hop> path, Instruction last,
                                          const Randomness& random);
 
