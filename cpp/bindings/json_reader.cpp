@@ -373,6 +373,8 @@ PyObject* try_read(std::string_view text, PyObject* left = nullptr) {
 
 }  // namespace
 
+PyObject* try_read_json(std::string_view text) { return try_read(text); }
+
 PyObject* read_json(const char* text, std::size_t size) {
   PyObject* found = try_read({text, size});
   if (found != nullptr || PyErr_Occurred() != nullptr) {

@@ -1,7 +1,5 @@
 #pragma once
 
-#include <unistd.h>
-
 #include <chrono>
 #include <memory>
 #include <optional>
@@ -12,6 +10,7 @@
 #include "completion.hpp"
 #include "errors.hpp"
 #include "gil.hpp"
+#include "peercore/net/fork_guard.hpp"
 #include "peercore/queue/queue.hpp"
 #include "peercore/storage/queue_engine.hpp"
 #include "queue_messages.hpp"
@@ -51,9 +50,7 @@ struct EnqueueRules {
 class Engine {
  public:
   Engine(storage::EngineOptions options, EnqueueRules rules)
-      : engine_(std::make_shared<storage::QueueEngine>(std::move(options))),
-        rules_(std::move(rules)),
-        owner_(getpid()) {}
+      : engine_(std::make_shared<storage::QueueEngine>(std::move(options))), rules_(std::move(rules)) {}
   Engine(const Engine&) = delete;
   Engine& operator=(const Engine&) = delete;
   ~Engine() { finish(); }
@@ -61,8 +58,8 @@ class Engine {
   /// Finishes what was accepted, closes the file and waits for that. In a forked child, whose threads are its parent's,
   /// everything is left as it is.
   void finish() {
-    if (owner_ != getpid()) {
-      new std::shared_ptr<storage::QueueEngine>(std::move(engine_));
+    if (process_.forked()) {
+      net::leave_to_parent(std::move(engine_));
       return;
     }
     const ReleasedGil released;
@@ -94,7 +91,7 @@ class Engine {
   }
 
   const std::shared_ptr<storage::QueueEngine>& usable() const {
-    if (owner_ != getpid()) {
+    if (process_.forked()) {
       fail({Errc::forked, "this queue was opened before the process was forked; make a new one in the child"});
     }
     return engine_;
@@ -122,7 +119,7 @@ class Engine {
 
   std::shared_ptr<storage::QueueEngine> engine_;
   EnqueueRules rules_;
-  pid_t owner_;
+  net::ForkGuard process_;
 };
 
 /// Adds the method `enqueue`, which is called far more often than the others and reads its arguments by itself.

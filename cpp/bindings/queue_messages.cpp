@@ -7,6 +7,7 @@
 
 #include "bindings.hpp"
 #include "errors.hpp"
+#include "json_reader.hpp"
 #include "peercore/net/random_pool.hpp"
 #include "peercore/queue/message_id.hpp"
 #include "peercore/queue/timestamp.hpp"
@@ -59,6 +60,9 @@ PyObject* time_of(const std::optional<std::string>& text, bool as_text) {
 
 // The payload's value. json.JSONDecodeError (a ValueError) for what is no JSON.
 PyObject* payload_of(const MessageFactory& factory, const std::string& text) {
+  if (PyObject* usual = try_read_json(text); usual != nullptr || PyErr_Occurred() != nullptr) {
+    return usual;
+  }
   const Ref characters = Ref::steal(PyUnicode_DecodeUTF8(text.data(), static_cast<Py_ssize_t>(text.size()), nullptr));
   if (!characters) {
     return nullptr;
