@@ -75,6 +75,30 @@ std::size_t put_utc(char* out, PyObject* time) noexcept {
   return static_cast<std::size_t>(at - out);
 }
 
+// Starts loading what is signed: one after the other each value would be waited for. The capabilities are two
+// steps further away than the rest, so they come first.
+void expect_signed(PyObject* const* values, EntryField signature) noexcept {
+  constexpr std::size_t kShortText = 64, kSignatureText = 144;
+  constexpr Py_ssize_t kMostCapabilities = 8;
+  PyObject* const capabilities = values[field_capabilities];
+  prefetch(capabilities, sizeof(PyListObject));
+  prefetch(values[signature], kSignatureText);
+  for (const EntryField field :
+       {field_public_key, field_entity_id, field_endpoint, field_node_id, field_registered_at}) {
+    prefetch(values[field], kShortText);
+  }
+  if (signature == field_signature_v2) {
+    for (const EntryField field : {field_entity_name, field_hlc, field_vector_clock}) {
+      prefetch(values[field], kShortText);
+    }
+  }
+  if (capabilities != nullptr && PyList_CheckExact(capabilities)) {
+    for (Py_ssize_t i = 0; i < std::min(PyList_GET_SIZE(capabilities), kMostCapabilities); ++i) {
+      prefetch(PyList_GET_ITEM(capabilities, i), kShortText);
+    }
+  }
+}
+
 }  // namespace
 
 bool EntryFields::prepare() {
@@ -133,15 +157,11 @@ bool EntryFields::read_signature(PyObject* entry, SignatureScheme scheme) {
       return true;
     }
   }
-  // Nearly all values will be read. One after the other each would be waited for.
+  const EntryField field = scheme == SignatureScheme::v2 ? field_signature_v2 : field_signature;
   if (Py_TYPE(entry) == registry_types().entry && as_entry(entry)->values != nullptr) {
-    constexpr std::size_t kTextBytes = 64;
-    for (std::size_t i = 0; i < kEntryFields; ++i) {
-      prefetch(as_entry(entry)->values[i], kTextBytes);
-    }
+    expect_signed(as_entry(entry)->values, field);
   }
   PyObject* signature = nullptr;
-  const EntryField field = scheme == SignatureScheme::v2 ? field_signature_v2 : field_signature;
   return optional_text(entry, field, signature, signature_) &&
          optional_text(entry, field_public_key, public_key_object_, entry_.public_key);
 }
