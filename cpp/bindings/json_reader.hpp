@@ -19,7 +19,7 @@ namespace peercore::bindings {
 /// a byte order mark and an empty text are errors.
 [[nodiscard]] PyObject* read_json(const char* text, std::size_t size);
 
-/// The same for a caller that has a reader of its own for the rest: null without an error for what this one does not know.
+/// The same for a caller with another reader for the rest: null without an error for what this one does not know.
 [[nodiscard]] PyObject* try_read_json(std::string_view text);
 
 /// The value of an HTTP answer's body in UTF-8, as aiohttp's `response.json()` gives it: stripped as bytes.strip()

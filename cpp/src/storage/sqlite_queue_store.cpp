@@ -141,16 +141,16 @@ Result<std::optional<Message>> SqliteQueueStore::find(std::string_view message_i
 
 Result<std::optional<MessageState>> SqliteQueueStore::state(std::string_view message_id, bool with_bytes) {
   std::optional<MessageState> found;
-  const auto ran = statement(
-                       "SELECT id, status, recipient_id, retry_count, max_retries, "
-                       "CASE WHEN ?2 THEN length(CAST(payload AS BLOB)) END FROM messages WHERE message_id = ?1")
+  std::string sql = "SELECT id, status, recipient_id, retry_count, max_retries";
+  sql += with_bytes ? ", length(CAST(payload AS BLOB))" : ", 0";
+  const auto ran = statement(sql + " FROM messages WHERE message_id = ?")
                        .for_each(
                            [&](Statement& row) {
                              found = MessageState{row.integer(0), status_of(row.text(1)),  row.text(2),
                                                   row.integer(3), row.optional_integer(4), {}};
                              found->payload_bytes = static_cast<std::size_t>(row.integer(5));
                            },
-                           message_id, std::int64_t{with_bytes});
+                           message_id);
   return ran ? Result<std::optional<MessageState>>(std::move(found)) : ran.error();
 }
 
