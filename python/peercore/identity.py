@@ -6,7 +6,6 @@ import base64
 import binascii
 import contextlib
 import os
-import secrets
 import stat
 from typing import Any, NoReturn, TypeVar
 
@@ -96,7 +95,7 @@ class Identity:
         """
         name = os.fspath(path)
         folder = os.path.dirname(name) or os.curdir
-        part = os.path.join(folder, f".{os.path.basename(name)}.{secrets.token_hex(8)}.tmp")
+        part = os.path.join(folder, f".{os.path.basename(name)}.{os.urandom(8).hex()}.tmp")
         try:
             _write_private(part, _pem_of(self.export_seed()))
             if overwrite:

@@ -13,6 +13,7 @@ import pytest
 
 import peercore
 from peercore import _core
+from peercore.overlay.catalog import SERVICES
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = Path(peercore.__file__).parent
@@ -139,3 +140,14 @@ def test_stub_of_something_that_is_not_there_is_found_out(
     run = stubtest("\ndef not_there() -> None: ...\n")
     assert run.returncode == 1, run.stdout + run.stderr
     assert "_core.not_there" in run.stdout
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_a_service_imports_nothing_slow_that_few_calls_need(service: str) -> None:
+    slow = {"fastapi", "starlette", "aiohttp", "prometheus_client", "typer", "rich", "mimetypes", "uuid", "secrets"}
+    if service != "connection_pool":
+        slow.add("peercore.pool.manager")
+    code = f"import sys; before = {{*sys.modules}}; import {SERVICES[service]}; print(*sys.modules.keys() - before)"
+    imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+    assert SERVICES[service] in imported
+    assert slow.isdisjoint(imported), slow.intersection(imported)

@@ -8,10 +8,9 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-import mimetypes
+import os
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
@@ -83,8 +82,10 @@ def _form(fields: list[tuple[Any, Any]]) -> Body:
 
 
 def _file(file: io.IOBase) -> Body:
+    import mimetypes  # only now: few send files, and all would wait for it
+
     name = getattr(file, "name", None)
-    guessed = mimetypes.guess_type(Path(name).name)[0] if isinstance(name, str) else None
+    guessed = mimetypes.guess_type(os.path.basename(name))[0] if isinstance(name, str) else None
     text = isinstance(file, io.TextIOBase)
     content_type = guessed or ("text/plain; charset=utf-8" if text else "application/octet-stream")
     return Body(pieces=_read(file), length=None if text else _bytes_left(file), content_type=content_type)

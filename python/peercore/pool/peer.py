@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import base64
 import functools
-import hashlib
+import os
 import ssl as ssl_module
 from collections import OrderedDict
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -21,6 +20,7 @@ from peercore.pool.options import HttpPoolOptions
 
 MAX_VARIANTS = 16
 """Other addresses and other TLS settings that calls led to, whose connections are kept, per peer."""
+_SHA256_BYTES = 32
 
 
 class Peer:
@@ -291,8 +291,8 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
         return defaults
     if ssl is False:
         return {**defaults, "verify": False}
-    if isinstance(ssl, (str, Path)):
-        return {**defaults, "ca_file": str(ssl)}
+    if isinstance(ssl, (str, os.PathLike)):
+        return {**defaults, "ca_file": os.fsdecode(ssl)}
     if isinstance(ssl, ssl_module.SSLContext):
         return {
             **defaults,
@@ -301,6 +301,6 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
             "authorities": _authorities(ssl, tuple(ssl.cert_store_stats().values())),
         }
     fingerprint = ssl if isinstance(ssl, bytes) else getattr(ssl, "fingerprint", None)
-    if isinstance(fingerprint, bytes) and len(fingerprint) == hashlib.sha256().digest_size:
+    if isinstance(fingerprint, bytes) and len(fingerprint) == _SHA256_BYTES:
         return {**defaults, "verify": False, "fingerprint": fingerprint}  # as in aiohttp: it stands for the chain
     raise TypeError(f"ssl must be a bool, a CA file, an aiohttp Fingerprint or an SSLContext, not {type(ssl).__name__}")

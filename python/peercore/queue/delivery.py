@@ -7,7 +7,6 @@ import itertools
 import math
 import os
 import time
-import uuid
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any
@@ -129,7 +128,7 @@ class DeliveryWorker:
                 return
             else:
                 raise RuntimeError(f"{self.name} runs on another event loop")
-        owner = f"{self.name}:{os.getpid()}:{uuid.uuid4().hex}"
+        owner = f"{self.name}:{os.getpid()}:{os.urandom(16).hex()}"
         self._session = DeliverySession(self._queue, self._sender, self._settings, self._counters, owner)
         self._session.start()
 

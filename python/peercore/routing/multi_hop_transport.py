@@ -9,11 +9,13 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore.asgi import PATH
-from peercore.pool.manager import PooledConnectionManager
 from peercore.routing.multi_hop_endpoints import Endpoints
+
+if TYPE_CHECKING:
+    from peercore.pool.manager import PooledConnectionManager
 
 logger = logging.getLogger("services.multi_hop_router")
 
@@ -40,7 +42,7 @@ class HopTransport:
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
-        self._pool = PooledConnectionManager(compat="native")
+        self._pool: PooledConnectionManager | None = None
         self._urls: dict[str, str] = {}
         self._together: dict[str, int] = {}
 
@@ -79,6 +81,10 @@ class HopTransport:
         if url is None:
             logger.warning("No URL is known for next hop %s", hop, extra={"peer_id": hop})
             return None
+        if self._pool is None:  # a third of this service's import, which a router that has links is spared
+            from peercore.pool.manager import PooledConnectionManager
+
+            self._pool = PooledConnectionManager(compat="native")
         peer = self._peer(hop)
         if self._urls.get(peer) != url:
             self._pool.register_peer(peer, url, **_SETTINGS)
@@ -102,7 +108,8 @@ class HopTransport:
         """End the connections."""
         self._urls.clear()
         self._together.clear()
-        await self._pool.stop()
+        if self._pool is not None:
+            await self._pool.stop()
 
 
 def warn_not_taken(hop: str, count: int, error: Exception) -> None:
