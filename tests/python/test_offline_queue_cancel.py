@@ -68,7 +68,7 @@ async def soak_cancellations(path, count, seed, **options):
         await cancel_at_random(queue, random.Random(seed), 4 * TOGETHER)
         threads, handles = thread_count(), open_handle_count()
         acknowledged, known = await cancel_at_random(queue, random.Random(seed + 1), count)
-        known_before = [row["message_id"] for row in rows_of(path) if row["message_id"] not in set(known)]
+        known_before = list({row["message_id"] for row in rows_of(path)} - set(known))
         assert thread_count() <= threads
         assert open_handle_count() <= handles + 2
         await check_outcomes(queue, path, acknowledged, known + known_before)
