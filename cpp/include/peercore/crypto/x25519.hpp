@@ -20,7 +20,7 @@ class DhKeyPair {
   [[nodiscard]] static Result<DhKeyPair> generate();
   /// The pair of a private key; any 32 bytes are one.
   explicit DhKeyPair(const Secret& secret);
-  /// The pairs of a few private keys, in their order: four take two thirds of the time that they take one by one.
+  /// The pairs of a few private keys, in their order: four take about 30 us less than one by one.
   /// Errc::crypto_failed.
   [[nodiscard]] static Result<std::vector<DhKeyPair>> of_each(std::span<const Secret> secrets);
   DhKeyPair(const DhKeyPair&) = delete;
