@@ -145,8 +145,13 @@ def test_stub_of_something_that_is_not_there_is_found_out(
 @pytest.mark.parametrize("service", SERVICES)
 def test_a_service_imports_nothing_slow_that_few_calls_need(service: str) -> None:
     slow = {"fastapi", "starlette", "aiohttp", "prometheus_client", "typer", "rich", "mimetypes", "uuid", "secrets"}
+    slow |= {"peercore.queue.delivery", "peercore.routing.multi_hop_file"}
     if service != "connection_pool":
         slow.add("peercore.pool.manager")
+    if service in ("connection_pool", "message_router", "multi_hop_router"):
+        slow.add("peercore.services.registry")
+    if service in ("connection_pool", "distributed_registry", "message_router", "multi_hop_router"):
+        slow |= {"pathlib", "urllib.parse"}
     code = f"import sys; before = {{*sys.modules}}; import {SERVICES[service]}; print(*sys.modules.keys() - before)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     assert SERVICES[service] in imported

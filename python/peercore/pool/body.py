@@ -12,7 +12,6 @@ import os
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import urlencode
 
 CHUNK = 1 << 16
 """Bytes read from a file at a time."""
@@ -78,6 +77,8 @@ def _form(fields: list[tuple[Any, Any]]) -> Body:
         except ImportError:
             raise TypeError("form fields that are files need aiohttp, which is not installed") from None
         return _payload(FormData(fields)())
+    from urllib.parse import urlencode  # slow to import, and agents send JSON
+
     return _whole(urlencode(fields, doseq=True).encode(), "application/x-www-form-urlencoded")
 
 

@@ -10,7 +10,6 @@ import ssl as ssl_module
 from collections import OrderedDict
 from contextlib import suppress
 from typing import Any
-from urllib.parse import unquote, urlsplit
 
 from peercore import _core
 from peercore.pool.breaker import CircuitBreaker
@@ -249,9 +248,11 @@ def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:
         ("Accept-Encoding", "gzip, deflate, zstd"),
         ("User-Agent", f"peercore/{_core.__version__}"),
     ]
-    userinfo = urlsplit(url).netloc.rpartition("@")[0]
-    if userinfo:
-        fields.append(("Authorization", "Basic " + base64.b64encode(unquote(userinfo).encode()).decode()))
+    if "@" in url:
+        from urllib.parse import unquote, urlsplit  # slow to import, and few addresses have credentials
+
+        if userinfo := urlsplit(url).netloc.rpartition("@")[0]:
+            fields.append(("Authorization", "Basic " + base64.b64encode(unquote(userinfo).encode()).decode()))
     return fields
 
 

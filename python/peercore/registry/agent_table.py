@@ -7,13 +7,15 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore.registry.agent_index import AgentIndex
 from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
 from peercore.registry.service_info import ServiceInfo, aware, copied
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 logger = logging.getLogger("services.registry")
 

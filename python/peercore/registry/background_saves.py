@@ -11,11 +11,13 @@ import threading
 import weakref
 from collections.abc import Callable
 from enum import Enum
-from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.marked_lock import MarkedLock
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 logger = logging.getLogger("services.registry")
 

@@ -20,10 +20,12 @@ import stat
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore.registry.service_info import ServiceInfo, moment
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 logger = logging.getLogger("services.registry")
 

@@ -7,7 +7,6 @@ import functools
 import math
 from collections.abc import Callable
 from datetime import datetime, timezone
-from pathlib import Path
 from typing import Any, Optional
 
 from peercore import _core
@@ -59,6 +58,8 @@ class ServiceRegistry:
             raise ValueError(f"max_clock_skew must be a number of seconds, not negative, got {max_clock_skew!r}")
         if clock is not None and not callable(clock):
             raise TypeError("clock must be callable")
+        from pathlib import Path  # slow to import, and most distributed registries have no local one
+
         self.data_dir = Path(data_dir or DEFAULT_DATA_DIR)
         self.data_file = self.data_dir / "registry.json"
         self.auto_save = auto_save

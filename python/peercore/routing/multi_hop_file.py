@@ -27,9 +27,9 @@ MAX_FILE_BYTES = 2**30
 class HopFile:
     """Keeps a forwarding queue in a file."""
 
-    def __init__(self, path: Path, forwarding: _core.HopForwarding) -> None:
-        self._path = path
-        self._backup = path.with_name(f"{path.name}.bak")
+    def __init__(self, path: str | os.PathLike[str], forwarding: _core.HopForwarding) -> None:
+        self.path = Path(path)
+        self._backup = self.path.with_name(f"{self.path.name}.bak")
         self._forwarding = forwarding
         self._damage: str | None = None
         self._saved: int | None = None
@@ -38,7 +38,7 @@ class HopFile:
 
     def load(self, max_retries: int) -> None:
         """Take back what was stored. What cannot be read is logged, and kept aside before the next save."""
-        messages = self._messages(self._path)
+        messages = self._messages(self.path)
         if messages is None and self._damage is not None and self._backup.exists():
             messages = self._messages(self._backup)
         unreadable = 0
@@ -50,7 +50,7 @@ class HopFile:
             unreadable += not taken
         if unreadable:
             self._damage = self._damage or f"{unreadable} entries are no messages"
-            logger.error("%s: %d entries are no messages and are left out", self._path, unreadable)
+            logger.error("%s: %d entries are no messages and are left out", self.path, unreadable)
 
     def _messages(self, path: Path) -> list[Any] | None:
         try:
@@ -87,13 +87,13 @@ class HopFile:
             await asyncio.wait([writing])  # or the next save would begin while this one goes on
             raise
         except OSError as error:
-            logger.error("%s cannot be written: %s", self._path, error)
+            logger.error("%s cannot be written: %s", self.path, error)
             return
         self._saved = version
 
     def _write(self, text: bytes) -> None:
-        self._path.parent.mkdir(parents=True, exist_ok=True)
-        file = RegistryFile(self._path)
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        file = RegistryFile(self.path)
         with file.locked():
             if self._damage is None:
                 self._keep_backup()
@@ -106,5 +106,5 @@ class HopFile:
         with contextlib.suppress(OSError):  # none yet, or a file system without links
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(link)
-            os.link(self._path, link)
+            os.link(self.path, link)
             os.replace(link, self._backup)

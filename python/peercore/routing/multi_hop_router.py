@@ -7,8 +7,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timezone
-from pathlib import Path
-from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
+from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
 from peercore.native import native
@@ -19,7 +18,6 @@ from peercore.routing.multi_hop_asgi import HopApplication, OnMessage
 from peercore.routing.multi_hop_backlog import Backlog
 from peercore.routing.multi_hop_dispatch import HopDispatcher
 from peercore.routing.multi_hop_endpoints import Endpoints
-from peercore.routing.multi_hop_file import HopFile
 from peercore.routing.multi_hop_learning import RouteLearner
 from peercore.routing.multi_hop_links import HopLinks, PrivateHops
 from peercore.routing.multi_hop_options import HopOptions
@@ -35,6 +33,11 @@ from peercore.routing.multi_hop_types import (
     entry_of,
     message_of,
 )
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from peercore.routing.multi_hop_file import HopFile
 
 logger = logging.getLogger("services.multi_hop_router")
 
@@ -80,7 +83,7 @@ class MultiHopRouter(_core.HopRouter):
         chosen = HopOptions(**options).resolved()
         self._options = chosen
         self.entity_id = entity_id
-        self.storage_path = Path(storage_path) if storage_path else None
+        self.storage_path: Path | None = None
         clock = None if chosen.clock is HopOptions.clock else chosen.clock
         config = chosen.forwarding(max_queue_size, default_ttl)
         self._forwarding = _core.HopForwarding(entity_id, config, clock, chosen.max_payload_bytes)
@@ -90,7 +93,7 @@ class MultiHopRouter(_core.HopRouter):
         self._trace = HopTrace(chosen.trace, chosen.clock)
         self._signatures = Signatures(chosen.signer, chosen.verifier)
         self._backlog = Backlog(chosen.queue, self._forwarding) if chosen.queue is not None else None
-        self._file = HopFile(self.storage_path, self._forwarding) if self.storage_path else None
+        self._file: HopFile | None = None
         self._transport: HopTransport | HopLinks | PrivateHops | None = None
         self._dispatcher = HopDispatcher(self._forwarding)
         self._learner = None if chosen.learn_routes is None else RouteLearner(self, chosen.learn_routes)
@@ -99,7 +102,11 @@ class MultiHopRouter(_core.HopRouter):
         self._stopped = False
         self._refused = 0
         self._handling = 0
-        if self._file is not None:
+        if storage_path:  # few routers have one, and pathlib is slow to import
+            from peercore.routing.multi_hop_file import HopFile
+
+            self._file = HopFile(storage_path, self._forwarding)
+            self.storage_path = self._file.path
             self._file.load(chosen.max_retries or 1)
 
     # -- life

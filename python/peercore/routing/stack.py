@@ -8,8 +8,6 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from peercore.services import registry as own_registry
-
 
 def find_peer_service() -> Any:
     """Return the process's peer service as v1.2's `peer_service.get_service` gives it, or None."""
@@ -24,7 +22,8 @@ def find_peer_service() -> Any:
 def agents_with(registry: Any, capability: str) -> dict[str, Any]:
     """Return the agents with a capability, as `registry` finds them: id -> endpoint, None where it has none."""
     find = registry.find_by_capability
-    if getattr(find, "__func__", None) is own_registry.ServiceRegistry.find_by_capability:
+    own = sys.modules.get("peercore.registry.service_registry")
+    if own is not None and getattr(find, "__func__", None) is own.ServiceRegistry.find_by_capability:
         endpoints: dict[str, Any] = registry.find_endpoints(capability)
         return endpoints
     return {agent.entity_id: getattr(agent, "endpoint", None) for agent in find(capability)}
@@ -36,4 +35,6 @@ def find_registry() -> Any:
         get_registry = getattr(sys.modules.get(spelling), "get_registry", None)
         if callable(get_registry):
             return get_registry()
+    from peercore.services import registry as own_registry
+
     return own_registry.get_registry()

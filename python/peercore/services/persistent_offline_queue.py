@@ -6,12 +6,15 @@ Importing it configures no logging, opens no file and starts no thread.
 from __future__ import annotations
 
 from inspect import isfunction
+from typing import TYPE_CHECKING, Any
 
-from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull, SchemaVersionError
 from peercore.queue.handle import logger
 from peercore.queue.messages import MessageStatus, PeerStatus, QueuedMessage, QueueStats
 from peercore.queue.offline_queue import PersistentOfflineQueue, create_offline_queue
+
+if TYPE_CHECKING:
+    from peercore.queue.delivery import DeliveryWorker
 
 __all__ = [
     "DeliveryWorker",
@@ -43,3 +46,16 @@ for _base in PersistentOfflineQueue.__mro__[1:-1]:
         if isfunction(_member):  # warnings and tracebacks name the class that callers know
             _member.__qualname__ = f"{PersistentOfflineQueue.__name__}.{_member.__name__}"
 del _public, _base, _member
+
+
+def __getattr__(name: str) -> Any:
+    # Code written for v1.2 knows no worker, and need not wait for its import.
+    if name == "DeliveryWorker":
+        from peercore.queue.delivery import DeliveryWorker
+
+        return DeliveryWorker
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
