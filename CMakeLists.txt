@@ -9,6 +9,7 @@ project(peercore VERSION ${PEERCORE_VERSION} LANGUAGES CXX)
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cpp/cmake")
 include(Options)
 include(RequirePackage)
+include(Unity)
 
 add_subdirectory(cpp)
 if(PEERCORE_TESTS OR PEERCORE_FUZZ)

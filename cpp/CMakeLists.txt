@@ -222,16 +222,13 @@ add_library(peercore_node STATIC
   src/node/relay.cpp)
 target_link_libraries(peercore_node PUBLIC peercore_net peercore_link PRIVATE peercore_flags)
 
-# What nearly every source includes is parsed once. Sanitizers do without: a forgotten include is found there, and their
-# builds share these libraries through the compiler cache, which clang's precompiled headers would prevent.
-if(NOT PEERCORE_SANITIZE)
-  target_precompile_headers(
-    peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
-                          <string_view> <unordered_map> <utility> <vector>)
-  foreach(component crypto crdt registry ratelimit queue pool routing storage wire link onion net node)
-    target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
-  endforeach()
-endif()
+# What nearly every source includes is parsed once.
+target_precompile_headers(
+  peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
+                        <string_view> <unordered_map> <utility> <vector>)
+foreach(component crypto crdt registry ratelimit queue pool routing storage wire link onion net node)
+  target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
+endforeach()
 
 if(PEERCORE_PYTHON)
   add_subdirectory(bindings)

@@ -16,9 +16,9 @@ if(PEERCORE_TESTS)
     message(FATAL_ERROR "No unit tests under tests/cpp: ctest would find nothing and call that a success")
   endif()
   foreach(component IN LISTS components)
-    file(GLOB_RECURSE sources CONFIGURE_DEPENDS cpp/${component}/*.cpp)
+    file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS cpp/${component}/*.cpp)
     add_executable(${component}_tests ${sources})
-    set_target_properties(${component}_tests PROPERTIES UNITY_BUILD ${PEERCORE_UNITY} UNITY_BUILD_BATCH_SIZE 6)
+    unity_batches(${component}_tests 6)
     target_include_directories(${component}_tests PRIVATE cpp)
     target_link_libraries(
       ${component}_tests PRIVATE peercore_${component} peercore_flags peercore_test_flags GTest::gmock
@@ -42,9 +42,13 @@ if(PEERCORE_TESTS)
   require_package(zstd DEBIAN libzstd-dev CONFIG)
   target_link_libraries(wire_tests PRIVATE ZLIB::ZLIB zstd::libzstd_shared)
 
-  # Published vectors, and those of the wire format.
+  # Published vectors, and those of the wire format. One small source knows where they are: the others are the same in
+  # every clone.
+  file(CONFIGURE OUTPUT data_folder.cpp
+       CONTENT "const char* test_data_folder() { return \"@CMAKE_CURRENT_SOURCE_DIR@/data\"; }\n" @ONLY)
+  add_library(data_folder OBJECT "${CMAKE_CURRENT_BINARY_DIR}/data_folder.cpp")
   foreach(component crypto link onion)
-    target_compile_definitions(${component}_tests PRIVATE PEERCORE_TEST_DATA="${CMAKE_CURRENT_SOURCE_DIR}/data")
+    target_link_libraries(${component}_tests PRIVATE data_folder)
   endforeach()
 
   # The tests make their own certificates, and look into the judgement on them.

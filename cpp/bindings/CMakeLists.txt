@@ -105,17 +105,12 @@ target_precompile_headers(
   _core PRIVATE python_api.hpp <algorithm> <array> <chrono> <functional> <memory> <optional> <span>
                 <string> <string_view> <utility> <vector>)
 # pybind11 puts 100 KB of code of its own into every source that includes it: those are compiled a few at a time.
-set_target_properties(_core PROPERTIES UNITY_BUILD ${PEERCORE_UNITY} UNITY_BUILD_MODE GROUP)
-set_source_files_properties(
-  completion.cpp queue_messages.cpp queue_engine.cpp queue_enqueue.cpp PROPERTIES UNITY_GROUP queue)
-set_source_files_properties(
-  loop_io.cpp http_parser.cpp http_peer_type.cpp http_retry.cpp http_settings.cpp websocket_handshake.cpp
-  PROPERTIES UNITY_GROUP pool)
-set_source_files_properties(
-  node.cpp onion.cpp relay.cpp link_handshake.cpp identity.cpp PROPERTIES UNITY_GROUP node)
-set_source_files_properties(
-  module.cpp runtime.cpp pickling.cpp entry_batch.cpp entry_table_type.cpp multi_hop.cpp route_learning.cpp
-  PROPERTIES UNITY_GROUP registry_and_routing)
+unity_group(_core queue completion.cpp queue_messages.cpp queue_engine.cpp queue_enqueue.cpp)
+unity_group(_core pool http_parser.cpp websocket_handshake.cpp loop_io.cpp http_settings.cpp http_peer_type.cpp
+            http_retry.cpp)
+unity_group(_core node identity.cpp link_handshake.cpp relay.cpp onion.cpp node.cpp)
+unity_group(_core registry_and_routing module.cpp pickling.cpp runtime.cpp entry_batch.cpp entry_table_type.cpp
+            multi_hop.cpp route_learning.cpp)
 target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                 PEERCORE_SANITIZERS="${PEERCORE_SANITIZE}")

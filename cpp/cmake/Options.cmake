@@ -75,6 +75,8 @@ if(PEERCORE_COVERAGE)
   target_link_options(peercore_flags INTERFACE --coverage)
 endif()
 if(sanitizers)
+  # A forgotten include is found here. And the compiler cache finds nothing that clang compiled with such a header.
+  set(CMAKE_DISABLE_PRECOMPILE_HEADERS ON)
   target_compile_options(peercore_flags INTERFACE ${sanitizers} -g1 -O1)  # lines, for stack traces
   target_link_options(peercore_flags INTERFACE ${sanitizers})
   # The Python process is not instrumented, so the extension needs the runtime as a shared library that is preloaded.

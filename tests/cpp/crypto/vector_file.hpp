@@ -11,6 +11,9 @@
 #include "peercore/crypto/secret.hpp"
 #include "peercore/crypto/x25519.hpp"
 
+/// The path of tests/data; tests/CMakeLists.txt writes the definition.
+const char* test_data_folder();
+
 namespace peercore::crypto {
 
 inline std::string from_hex(std::string_view hex) {
@@ -46,7 +49,7 @@ class Vector {
 
 /// The blocks of a file under tests/data, which blank lines part; '#' begins a comment.
 inline std::vector<Vector> read_vectors(const std::string& name) {
-  std::ifstream file(PEERCORE_TEST_DATA "/" + name);
+  std::ifstream file(std::string(test_data_folder()) + "/" + name);
   if (!file) {
     throw std::runtime_error("no such file of vectors: " + name);
   }

@@ -28,7 +28,7 @@ constexpr std::uint8_t kSeedOfB = 1;
 using Block = std::vector<std::pair<std::string, std::string>>;
 
 std::vector<Block> read_blocks() {
-  std::ifstream file(PEERCORE_TEST_DATA "/link/session.vectors");
+  std::ifstream file(std::string(test_data_folder()) + "/link/session.vectors");
   std::vector<Block> blocks;
   bool inside = false;
   for (std::string line; std::getline(file, line);) {
