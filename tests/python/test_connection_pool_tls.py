@@ -100,6 +100,18 @@ async def test_what_a_call_says_holds_where_it_is_redirected_to(
             assert await pool.get(PEER, "/", ssl=str(authority.ca_file)) == OK
 
 
+async def test_any_path_like_object_names_an_authority(
+    pool: PooledConnectionManager, authority: Authority, certificate: Certificate
+) -> None:
+    class Location:
+        def __fspath__(self) -> bytes:
+            return bytes(authority.ca_file)
+
+    with ScriptedServer(tls_script(certificate)) as server:
+        pool.register_peer(PEER, f"https://localhost:{server.port}", max_retries=1)
+        assert await pool.get(PEER, "/", ssl=Location()) == OK
+
+
 async def test_a_context_is_read_once(
     pool: PooledConnectionManager, authority: Authority, certificate: Certificate
 ) -> None:
