@@ -114,6 +114,8 @@ unity_group(_core registry_and_routing module.cpp pickling.cpp runtime.cpp entry
 target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                 PEERCORE_SANITIZERS="${PEERCORE_SANITIZE}")
+# Here and not in a header: whichever include reaches Python.h first, pybind11's too, has to find it defined.
+target_compile_definitions(_core PRIVATE PY_SSIZE_T_CLEAN)
 install(TARGETS _core LIBRARY DESTINATION peercore)
 if(PEERCORE_PORTABLE)
   target_link_options(_core PRIVATE -Wl,--exclude-libs,ALL)
