@@ -11,8 +11,6 @@ CLANG ?= 14
 FUZZ_S ?= 60
 SOAK_S ?= 1800
 JOBS ?= $(shell nproc)
-# More than there are cores: tests wait for other processes and for timers a quarter of the time.
-TEST_JOBS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
 PYTEST_ARGS ?=
 SANITIZED ?= tests
 DEMO_ARGS ?=
@@ -104,7 +102,7 @@ test: package cpp-tests  ## C++ unit tests, then pytest over tests/
 	$(call step,C++ unit tests and fuzz regressions)
 	$(call ctest_run,build/unit)
 	$(call step,Python tests)
-	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest -n $(TEST_JOBS) --dist loadfile $(PYTEST_ARGS)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest -n $(JOBS) --dist loadfile $(PYTEST_ARGS)
 
 soak: package cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
