@@ -75,7 +75,7 @@ if(PEERCORE_COVERAGE)
   target_link_options(peercore_flags INTERFACE --coverage)
 endif()
 if(sanitizers)
-  # A forgotten include is found here. And the compiler cache finds nothing that clang compiled with such a header.
+  # Precompiled headers hide a forgotten include, and with those of clang a fresh clone misses the compiler cache.
   set(CMAKE_DISABLE_PRECOMPILE_HEADERS ON)
   target_compile_options(peercore_flags INTERFACE ${sanitizers} -g1 -O1)  # lines, for stack traces
   target_link_options(peercore_flags INTERFACE ${sanitizers})

@@ -2,7 +2,7 @@
 # are relative to the current source folder.
 #
 # CMake's own UNITY_BUILD includes sources by their absolute paths, so that the compiler cache finds nothing for a clone
-# in another folder. UNITY_BUILD_RELOCATABLE of CMake 4.0 can take the place of this.
+# in another folder. CMake 4.0 has UNITY_BUILD_RELOCATABLE for this; Debian 12 has 3.25.
 function(unity_group target group)
   if(NOT PEERCORE_UNITY)
     return()
