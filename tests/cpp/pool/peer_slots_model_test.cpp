@@ -75,6 +75,7 @@ class SlotsModel : public ::testing::Test {
                                      [this](const Idle& idle) { return expiry(idle) > now_; });
     const bool first = account_.waiting.empty();
     const auto acquired = slots_.acquire(Seconds{now_}, ++tag_);
+    ++answers_[acquired.kind];
     if (first && newest != account_.idle.rend()) {
       ASSERT_EQ(acquired.kind, Acquire::reuse);
       ASSERT_EQ(acquired.connection, newest->id);
@@ -132,11 +133,9 @@ class SlotsModel : public ::testing::Test {
     }
   }
 
-  // A connection to be closed is, one that is idle or in use ends.
+  // A connection that is idle or in use ends.
   void close_some() {
-    if (!account_.closing.empty() && pick(2) == 0) {
-      closed(account_.closing[any_of(account_.closing)]);
-    } else if (!account_.idle.empty() && pick(2) == 0) {
+    if (!account_.idle.empty() && pick(2) == 0) {
       closed(account_.idle[any_of(account_.idle)].id);
     } else if (!account_.used.empty()) {
       closed(account_.used[any_of(account_.used)]);
@@ -222,6 +221,11 @@ class SlotsModel : public ::testing::Test {
 
   void step() {
     now_ += 0.5 * pick(3);
+    // Closing takes a few steps. If it took longer, such connections would fill every limit for good.
+    if (!account_.closing.empty() && pick(2) == 0) {
+      closed(account_.closing[any_of(account_.closing)]);
+      return;
+    }
     const int what = pick(100);
     if (what < 40) {
       acquire();
@@ -256,6 +260,7 @@ class SlotsModel : public ::testing::Test {
   PeerSlots slots_{{.max_connections = 4, .max_keepalive = 3, .keepalive_timeout = Seconds{10}}};
   Account account_;
   std::map<Id, bool> seen_;
+  std::map<Acquire, int> answers_;
   double now_ = 100.0;
   std::uint64_t tag_ = 0;
 };
@@ -265,6 +270,9 @@ TEST_F(SlotsModel, AgreesAtEveryStep) {
   for (int i = 0; i < kOperations && !HasFatalFailure() && !HasNonfatalFailure(); ++i) {
     step();
     compare();
+  }
+  for (const Acquire kind : {Acquire::reuse, Acquire::open, Acquire::wait}) {
+    EXPECT_GT(answers_[kind], kOperations / 50) << "the steps hardly reach answer " << static_cast<int>(kind);
   }
   const auto& counters = slots_.counters();
   EXPECT_EQ(counters.opened, seen_.size());
