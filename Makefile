@@ -58,7 +58,7 @@ cmake_configure = cmake -S . -B $(1) -G Ninja --log-level=WARNING $(2)
 # The long form: pip before 23.1, as on Debian 12, does not know -C.
 settings = $(addprefix --config-settings ,$(1))
 # Compiled tests are kept, whatever the environment says: each worker takes 15 s to compile them all.
-KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE= PYTHONPYCACHEPREFIX=$(CURDIR)/build/pycache
+KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE=
 ctest_run = ctest --test-dir $(1) --no-tests=error --output-on-failure -j $(JOBS)
 
 # Installs the packages of its argument that are missing; silent, quick and offline when none is.

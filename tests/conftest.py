@@ -18,8 +18,23 @@ if TYPE_CHECKING:
     from tests.servers.asgi import AsgiServer
 
 
-def pytest_collection_finish() -> None:
-    """Keep the garbage collector from going through all the tests each time that one of them calls it."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Spare the garbage collector the tests themselves: they are many, and stay to the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _few_objects_to_collect() -> Iterator[None]:
+    """Spare it what outlives a file of tests, too: some tests have it run hundreds of times."""
+    yield
+    gc.collect()
     gc.freeze()
 
 

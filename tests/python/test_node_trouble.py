@@ -110,6 +110,7 @@ async def test_waiting_for_room_counts_as_waiting_for_the_answer() -> None:
             await asking
         assert asyncio.get_running_loop().time() - began < 0.9, "not a second more"
         await asyncio.gather(*sends)
+        await right.stop(timeout=0)  # its handler would be waited for
 
 
 async def test_what_dials_while_a_node_stops_does_not_hold_it_up() -> None:

@@ -113,6 +113,7 @@ async def test_waiting_for_room_counts_as_waiting(monkeypatch: pytest.MonkeyPatc
             rest = [asyncio.ensure_future(circuit.request("slow")) for _ in range(5)]
             await asyncio.sleep(0.01)
         assert all(isinstance(each, NodeClosed) for each in await asyncio.gather(*rest, return_exceptions=True))
+        release.set()
 
 
 async def test_all_who_wait_for_room_are_told_that_the_circuit_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -126,6 +127,7 @@ async def test_all_who_wait_for_room_are_told_that_the_circuit_is_closed(monkeyp
         waiting += [asyncio.ensure_future(circuit.request("never")) for _ in range(3)]
         ends = await asyncio.wait_for(asyncio.gather(*waiting, return_exceptions=True), 10)
         assert [type(end) for end in ends] == [NodeClosed] * 6
+        await nodes[2].stop(timeout=0)  # its handler would be waited for
 
 
 def test_who_waited_for_room_when_the_loop_was_closed_is_in_nobodys_way(monkeypatch: pytest.MonkeyPatch) -> None:
