@@ -148,6 +148,10 @@ def test_a_service_imports_nothing_slow_that_few_calls_need(service: str) -> Non
     slow |= {"peercore.queue.delivery", "peercore.routing.multi_hop_file"}
     if service != "connection_pool":
         slow.add("peercore.pool.manager")
+    if service != "rate_limiter":
+        slow.add("peercore.ratelimit.config")
+    if service == "distributed_registry":
+        slow |= {"random", "peercore.registry.validator"}
     if service in ("connection_pool", "message_router", "multi_hop_router"):
         slow.add("peercore.services.registry")
     if service in ("connection_pool", "distributed_registry", "message_router", "multi_hop_router"):

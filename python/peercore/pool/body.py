@@ -10,15 +10,13 @@ import io
 import json
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 CHUNK = 1 << 16
 """Bytes read from a file at a time."""
 
 
-@dataclass(frozen=True)
-class Body:
+class Body(NamedTuple):
     """A request body. `pieces` is None when `data` is all of it; it can be walked once, so such a request is sent once.
 
     length: bytes in all, or None when nobody knows before the end.

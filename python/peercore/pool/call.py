@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.body import Body, body_of
@@ -42,15 +42,14 @@ AIOHTTP_ONLY = frozenset(
 MAX_REDIRECTS = 10
 
 
-@dataclass
-class Timeouts:
+class Timeouts(NamedTuple):
     """Seconds; None is no bound. `connect` covers waiting for a connection and making one."""
 
     total: float | None
     connect: float | None
 
 
-@dataclass
+@dataclass(eq=False, repr=False)  # what is not generated need not be compiled at every import
 class Call:
     """What one request asks for. `headers`: pairs in the caller's order, names as given.
 
@@ -108,7 +107,7 @@ def read_call(
         headers.append(("Content-Type", body.content_type))
     given = {name.lower(): value for name, value in headers}
     if body.pieces is not None and body.length is None and given.get("content-length", "").isdecimal():
-        body = replace(body, length=int(given["content-length"]))
+        body = body._replace(length=int(given["content-length"]))
     repeatable = body.pieces is None and (
         method in IDEMPOTENT or "idempotency-key" in given or bool(options.get("retry", False))
     )

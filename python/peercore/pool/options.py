@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from peercore.compat import V1_2, check_compat, side
 
@@ -13,8 +13,7 @@ LONGEST_SPIN = 0.01
 """Seconds for which a request may hold its event loop up."""
 
 
-@dataclass(frozen=True)
-class HttpPoolOptions:
+class HttpPoolOptions(NamedTuple):
     """Every option of a PooledConnectionManager that v1.2 does not have. None stands for the default side, or for
     v1.2's under `compat="v1.2"`."""
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from peercore.compat import NATIVE, V1_2, check_compat
 from peercore.pool.config import WebSocketConnectionConfig
@@ -15,8 +14,7 @@ DEFAULT_MESSAGES_PER_MINUTE = 120
 _FIELDS = {field.name for field in dataclasses.fields(WebSocketConnectionConfig)} - {"peer_id", "endpoint_url"}
 
 
-@dataclass(frozen=True)
-class WebSocketPoolOptions:
+class WebSocketPoolOptions(NamedTuple):
     """Everything beyond v1.2's three constructor arguments; `WebSocketConnectionPool` explains each."""
 
     flush_on_accept: bool
@@ -45,9 +43,8 @@ def checked(options: WebSocketPoolOptions) -> WebSocketPoolOptions:
     if not callable(options.clock) or not callable(options.random):
         raise TypeError("clock and random must be callable")
     if not v1_2:
-        return dataclasses.replace(options, compat=NATIVE)
-    return dataclasses.replace(
-        options,
+        return options._replace(compat=NATIVE)
+    return options._replace(
         flush_on_accept=False,
         max_queued_per_peer=None,
         queue_ttl=None,

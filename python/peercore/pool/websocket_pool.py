@@ -17,7 +17,7 @@ from peercore.pool.websocket_opening import Headers
 from peercore.pool.websocket_options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, checked
 from peercore.pool.websocket_rate import RateWindow
 from peercore.pool.websocket_tables import PeerTables
-from peercore.ratelimit.config import RateLimitExceeded
+from peercore.ratelimit.errors import RateLimitExceeded
 
 logger = logging.getLogger("services.connection_pool")
 

@@ -1,4 +1,4 @@
-"""Configuration and state of the rate limiter: v1.2's two dataclasses and its exception (contract sections 1 and 2)."""
+"""Configuration and state of the rate limiter: v1.2's two dataclasses (contract sections 1 and 2)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,6 @@ from dataclasses import InitVar, dataclass, field
 from typing import Any
 
 from peercore import _core
-
-
-class RateLimitExceeded(Exception):
-    """A caller went over its limit. v1.2's `connection_pool` imports it from here (fault F30)."""
-
 
 _NUMBERS = ("requests_per_minute", "burst_size", "window_seconds")
 _STORED_NATIVELY = {*_NUMBERS, "refill_rate", "_validated"}

@@ -11,8 +11,9 @@ from typing import Any
 
 from peercore.compat import check_compat
 from peercore.ratelimit.clients import UNKNOWN_CLIENT, TrustedProxies, bounded_key
-from peercore.ratelimit.config import RateLimitConfig, RateLimitExceeded
+from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.endpoint import default_burst
+from peercore.ratelimit.errors import RateLimitExceeded
 from peercore.ratelimit.limiter import TokenBucketRateLimiter
 from peercore.ratelimit.refusal import refusal
 

@@ -19,7 +19,7 @@ import weakref
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
-from peercore.ratelimit.config import RateLimitExceeded
+from peercore.ratelimit.errors import RateLimitExceeded
 
 if TYPE_CHECKING:
     from peercore.ratelimit.limiter import TokenBucketRateLimiter

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import random
+import os
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple  # noqa: UP035  # v1.2's annotations
@@ -34,6 +34,11 @@ if TYPE_CHECKING:
 
 _AT_ONCE = 200
 """Signed entries that are merged before the loop goes on: less than a millisecond's work."""
+
+
+def _seed() -> int:
+    """Return 64 random bits, for the core's choice of peers."""
+    return int.from_bytes(os.urandom(8), "little")
 
 
 class DistributedRegistry(_core.DistributedRegistry):
@@ -119,7 +124,6 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._table = _core.EntryTable(options.table(node_id, max_gossip_peers, tombstone_ttl))
         own_node = node_id if options.keep_own_expired else None
         self._asked = AskedEntries(self._table, own_node, bool(options.show_tombstones))
-        self._random = random.SystemRandom()
         self._peers: Dict[str, Any] = {}  # noqa: UP006
         self._gossip_round = 0
         self._gossip_callbacks: List[GossipCallback] = []  # noqa: UP006
@@ -316,7 +320,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._signatures.renew()
         if self._links is not None:
             self._links.note_peers()
-        now, seed = self._clock(), self._random.getrandbits(64)
+        now, seed = self._clock(), _seed()
         messages = [(self.node_id, {})] if self._to_self else self._table.round(now, seed)
         if self._to_self or _METHODS.overridden(self, "get_digest"):
             messages = [
@@ -327,7 +331,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     async def _do_anti_entropy(self) -> None:
         """A full digest to one known node, whatever is believed of it (fault F12)."""
         self._signatures.renew()
-        self._send(self._table.anti_entropy(self._clock(), self._random.getrandbits(64)))
+        self._send(self._table.anti_entropy(self._clock(), _seed()))
 
     def _request_updates(self, from_node: str, their_digest: Dict[str, int]) -> None:  # noqa: UP006
         entries = self.get_entries_since(their_digest)

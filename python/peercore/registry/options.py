@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from peercore.compat import V1_2, check_compat
 
@@ -16,8 +15,7 @@ class Validator(Protocol):
         """Return something with `valid` (bool) and `reason` (str or None)."""
 
 
-@dataclass(frozen=True)
-class RegistryOptions:
+class RegistryOptions(NamedTuple):
     """Every option of a DistributedRegistry that v1.2 does not have. None stands for the default side, or for v1.2's
     under `compat="v1.2"`."""
 

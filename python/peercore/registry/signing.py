@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from datetime import datetime, timezone
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.registry.callbacks import logger
 from peercore.registry.entry import RegistryEntry
-from peercore.registry.key_manager import signing_identity, text_of
 from peercore.registry.options import Validator
-from peercore.registry.validator import EntrySignatureValidator
+
+if TYPE_CHECKING:
+    from peercore.identity import Identity
 
 
 class OwnSignatures:
@@ -23,9 +24,13 @@ class OwnSignatures:
     def __init__(self, table: _core.EntryTable, node_id: str, identity: Any, validator: Validator | None) -> None:
         self._table = table
         self._node_id = node_id
-        self._identity = None if identity is None else signing_identity(identity)
+        self._identity: Identity | None = None
         self._signed: dict[str, tuple[RegistryEntry, Any]] = {}  # id -> the entry, and its seal then
-        if self._identity is not None:
+        if identity is not None:  # registries that sign nothing are spared these imports
+            from peercore.registry.key_manager import signing_identity, text_of
+            from peercore.registry.validator import EntrySignatureValidator
+
+            self._identity = signing_identity(identity)
             self._public_key = text_of(self._identity.public_key)
             scheme = getattr(validator, "signature_scheme", "v2")
             self._signer = EntrySignatureValidator(signature_scheme=scheme, compat="native")

@@ -10,9 +10,10 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
-from peercore.ratelimit.config import RateLimitConfig, RateLimitExceeded, RateLimitState
+from peercore.ratelimit.config import RateLimitConfig, RateLimitState
 from peercore.ratelimit.decorators import generous_limit, rate_limit, standard_limit, strict_limit
 from peercore.ratelimit.endpoint import EndpointRateLimiter
+from peercore.ratelimit.errors import RateLimitExceeded
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
 from peercore.ratelimit.middleware import RateLimitMiddleware
 
