@@ -59,6 +59,9 @@ cmake_configure = cmake -S . -B $(1) -G Ninja --log-level=WARNING $(2)
 settings = $(addprefix --config-settings ,$(1))
 # Compiled tests are kept, whatever the environment says: each worker takes 15 s to compile them all.
 KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE=
+# A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
+# number of their tests, the slowest would come last.
+WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder
 ctest_run = ctest --test-dir $(1) --no-tests=error --output-on-failure -j $(JOBS)
 
 # Installs the packages of its argument that are missing; silent, quick and offline when none is.
@@ -102,7 +105,7 @@ test: package cpp-tests  ## C++ unit tests, then pytest over tests/
 	$(call step,C++ unit tests and fuzz regressions)
 	$(call ctest_run,build/unit)
 	$(call step,Python tests)
-	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest -n $(JOBS) --dist loadfile $(PYTEST_ARGS)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
 
 soak: package cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
@@ -244,7 +247,7 @@ coverage: $(STAMPS)/coverage-package $(STAMPS)/extra-coverage  ## lines that no 
 	@find build/coverage -name '*.gcda' -delete
 	$(call ctest_run,build/coverage/unit)
 	$(call step,Python tests)
-	COVERAGE_FILE=build/coverage/python build/coverage/venv/bin/python -m pytest -n $(JOBS) --dist loadfile \
+	COVERAGE_FILE=build/coverage/python build/coverage/venv/bin/python -m pytest $(WORKERS) \
 	  -m "not rss and not soak" --cov peercore --cov-report html:build/coverage/python.html --cov-report term:skip-covered \
 	  $(PYTEST_ARGS)
 	$(call step,Lines of C++ that no test runs)
