@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -16,6 +17,12 @@ if TYPE_CHECKING:
     from peercore.bench.certificates import Authority
     from peercore.bench.nginx import Nginx
     from tests.servers.asgi import AsgiServer
+
+
+def pytest_configure() -> None:
+    """Let Ctrl-C reach the programs that tests start: those of a shell's background job would ignore it."""
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
