@@ -57,7 +57,7 @@ watched = mkdir -p build/log; $(2) 2>&1 | tee build/log/$(1).log \
 cmake_configure = cmake -S . -B $(1) -G Ninja --log-level=WARNING $(2)
 # The long form: pip before 23.1, as on Debian 12, does not know -C.
 settings = $(addprefix --config-settings ,$(1))
-# Compiled tests are kept, whatever the environment says: each worker takes 15 s to compile them all.
+# Compiled tests are kept, whatever the environment says: otherwise each worker compiles them all in every run.
 KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE=
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
 # number of their tests, the slowest would come last.

@@ -39,7 +39,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.fixture(scope="module", autouse=True)
 def _few_objects_to_collect() -> Iterator[None]:
-    """Spare it what outlives a file of tests, too: some tests have it run hundreds of times."""
+    """Spare the garbage collector what outlives a file of tests: some tests have it run hundreds of times."""
     yield
     gc.collect()
     gc.freeze()

@@ -113,7 +113,7 @@ async def test_waiting_for_room_counts_as_waiting(monkeypatch: pytest.MonkeyPatc
             rest = [asyncio.ensure_future(circuit.request("slow")) for _ in range(5)]
             await asyncio.sleep(0.01)
         assert all(isinstance(each, NodeClosed) for each in await asyncio.gather(*rest, return_exceptions=True))
-        release.set()
+        release.set()  # or the node's end would wait for the handler
 
 
 async def test_all_who_wait_for_room_are_told_that_the_circuit_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
