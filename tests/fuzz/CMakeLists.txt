@@ -43,6 +43,11 @@ peercore_add_fuzzer(websocket_handshake peercore_wire)
 peercore_add_fuzzer(http_response peercore_wire)
 peercore_add_fuzzer(http_chunked peercore_wire)
 
+# By far the longest test: at the end it would leave the other cores idle.
+if(NOT PEERCORE_FUZZ)
+  set_tests_properties(fuzz.queue_rules PROPERTIES COST 10)
+endif()
+
 # What is decoded has to be encoded first.
 require_package(ZLIB DEBIAN zlib1g-dev)
 require_package(zstd DEBIAN libzstd-dev CONFIG)
