@@ -38,7 +38,8 @@ PACKAGE_SOURCES := $(shell find python cpp -type f -not -name '*.pyc' -not -path
 CXX_SOURCES := $(shell find cpp tests benchmarks -name '*.cpp')
 CXX_HEADERS := $(shell find cpp tests benchmarks -name '*.hpp')
 FUZZERS = $(patsubst tests/fuzz/%_fuzz.cpp,%,$(wildcard tests/fuzz/*_fuzz.cpp))
-BUILD_REQUIRES = $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproject.toml | sed 's/", "/" "/g')
+# pip has --only-deps since 26.2.
+BUILD_TOOLS = "pip>=26.2" $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproject.toml | sed 's/", "/" "/g')
 
 DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
   libzstd-dev zlib1g-dev libwslay-dev libsodium-dev libgtest-dev libgmock-dev
@@ -49,14 +50,13 @@ DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(
 step = @printf '\n==> %s\n' '$(1)'
 # Rewrites the target only when the text changed, so that what depends on it is rebuilt only then.
 keep = mkdir -p $(@D); cat >$@.new; if cmp -s $@.new $@; then rm $@.new; else mv $@.new $@; fi
-shown := ^ *\[[0-9]+/[0-9]+\]|[Ee]rror|[Ww]arning:|^(Collecting|Installing collected|Successfully)
+shown := ^ *\[[0-9]+/[0-9]+\]|[Ee]rror|[Ww]arning:|^Successfully
 # Runs a long build, shows its compiler lines and problems, and everything when it fails.
 watched = mkdir -p build/log; $(2) 2>&1 | tee build/log/$(1).log \
   | (grep --line-buffered -E '$(shown)' || true) \
   || { tail -n 100 build/log/$(1).log; echo "failed; the whole output: build/log/$(1).log"; exit 1; }
 cmake_configure = cmake -S . -B $(1) -G Ninja --log-level=WARNING $(2)
-# The long form: pip before 23.1, as on Debian 12, does not know -C.
-settings = $(addprefix --config-settings ,$(1))
+settings = $(addprefix -C ,$(1))
 # Compiled tests are kept, whatever the environment says: otherwise each worker compiles them all in every run.
 KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE=
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
@@ -91,19 +91,26 @@ define venv_on_top
   $(VENV_PYTHON) -c "$$site" >"$$(build/$(1)/venv/bin/python -c "$$site")/base.pth"
 endef
 
-.PHONY: help demo test soak bench sanitize sanitize-address sanitize-thread fuzz lint format deps deps-bench deps-check \
-        package cpp-tests dist clean FORCE
+.PHONY: help demo test test-cpp test-python soak bench sanitize sanitize-address sanitize-thread coverage fuzz lint \
+        format deps deps-bench deps-check package cpp-tests dist clean FORCE
 
 help:  ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
 
 demo: package  ## all services at work: abuse, sleep, killed processes, private messages
 	$(call step,Demo)
 	$(VENV_PYTHON) -m peercore demo $(DEMO_ARGS)
 
-test: package cpp-tests  ## C++ unit tests, then pytest over tests/
+# pip has work for one core only: it installs what pytest needs while the C++ tests run.
+test:  ## test-cpp, then test-python
+	@$(MAKE) -j $(JOBS) $(STAMPS)/extra-test test-cpp
+	@$(MAKE) test-python
+
+test-cpp: cpp-tests  ## C++ unit tests, simulations and fuzz regressions
 	$(call step,C++ unit tests and fuzz regressions)
 	$(call ctest_run,build/unit)
+
+test-python: package  ## pytest over tests/
 	$(call step,Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
 
@@ -126,14 +133,19 @@ deps-bench: deps
 deps-check: deps  ## those of bench, lint, sanitize and fuzz as well
 	@$(call install_debian,$(DEBIAN_CHECK))
 
-$(STAMPS)/interpreter: FORCE
-	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version)' | { $(keep); }
+$(STAMPS)/tools: FORCE
+	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version, sys.argv[1:])' $(BUILD_TOOLS) | { $(keep); }
 
-$(STAMPS)/venv: $(STAMPS)/interpreter | deps
+$(STAMPS)/venv: $(STAMPS)/tools | deps
 	$(call step,Virtual environment $(VENV))
 	@rm -rf $(VENV) build/asan/venv build/bench/venv build/coverage/venv
 	$(PYTHON) -m venv $(VENV)
-	$(VENV_PYTHON) -m pip install --disable-pip-version-check $(BUILD_REQUIRES)
+	$(VENV_PYTHON) -m pip install --disable-pip-version-check $(BUILD_TOOLS)
+	@touch $@
+
+$(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
+	$(call step,Python packages for $*)
+	$(VENV_PYTHON) -m pip install -q --disable-pip-version-check --no-build-isolation --only-deps ".[$*]"
 	@touch $@
 
 # The list as well as the files: a deleted module has to disappear from the installed package too.
@@ -141,10 +153,10 @@ $(STAMPS)/package-files: FORCE
 	@printf '%s\n' $(sort $(PACKAGE_SOURCES)) | { $(keep); }
 
 # Installed, not editable: the tests see what users get. README.md and LICENSE are part of its metadata.
-$(STAMPS)/package: $(PACKAGE_SOURCES) pyproject.toml $(STAMPS)/package-files $(STAMPS)/venv
+$(STAMPS)/package: $(PACKAGE_SOURCES) $(STAMPS)/package-files $(STAMPS)/extra-test
 	$(call step,Building and installing the package (the first time two or three minutes))
 	@$(call watched,package,$(VENV_PYTHON) -m pip install -v --disable-pip-version-check --no-build-isolation \
-	  $(call settings,build-dir=build/wheel cmake.define.PEERCORE_WERROR=ON) ".[test]")
+	  $(call settings,build-dir=build/wheel cmake.define.PEERCORE_WERROR=ON) .)
 	@touch $@
 
 package: $(STAMPS)/package
@@ -155,12 +167,6 @@ cpp-tests: | deps
 	@cmake --build build/unit
 
 # --- measuring --------------------------------------------------------------------------------------------------------
-
-# The installed package names what an extra needs: nothing is built again.
-$(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv | $(STAMPS)/package
-	$(call step,Python packages for $*)
-	$(VENV_PYTHON) -m pip install --disable-pip-version-check "peercore[$*]"
-	@touch $@
 
 # What peercore is compared with is in an environment of its own: its versions decide nothing about the tests'.
 $(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | $(STAMPS)/package
