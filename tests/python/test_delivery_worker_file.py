@@ -377,7 +377,7 @@ FULL_DISK = """
         async with PersistentOfflineQueue(PATH) as queue:
             async with DeliveryWorker(queue, lambda message: True) as worker:
                 await worker.idle()                      # nothing has been there yet
-            resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, resource.RLIM_INFINITY))
+            resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, limit[1]))
             stored = 0
             try:
                 while True:
@@ -389,7 +389,9 @@ FULL_DISK = """
                 await asyncio.wait_for(worker.idle(), 60)
                 print(stored > 50, worker.stats()["delivered"] == stored)
 
+    limit = resource.getrlimit(resource.RLIMIT_FSIZE)
     asyncio.run(main())
+    resource.setrlimit(resource.RLIMIT_FSIZE, limit)     # a build for coverage writes large files at the exit
 """
 
 
