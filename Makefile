@@ -253,7 +253,7 @@ coverage: $(STAMPS)/coverage-package $(STAMPS)/extra-coverage  ## lines that no 
 	@find build/coverage -name '*.gcda' -delete
 	$(call ctest_run,build/coverage/unit)
 	$(call step,Python tests)
-	COVERAGE_FILE=build/coverage/python build/coverage/venv/bin/python -m pytest $(WORKERS) \
+	COVERAGE_FILE=build/coverage/.coverage build/coverage/venv/bin/python -m pytest $(WORKERS) \
 	  -m "not rss and not soak" --cov peercore --cov-report html:build/coverage/python.html --cov-report term:skip-covered \
 	  $(PYTEST_ARGS)
 	$(call step,Lines of C++ that no test runs)
