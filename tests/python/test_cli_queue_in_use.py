@@ -73,11 +73,6 @@ def test_json_carries_what_the_table_escapes(capsys, nasty_file):
     assert lines(capsys.readouterr().out)[0]["message_id"] == rows(nasty_file)[0][0]
 
 
-def test_printable_escapes_only_what_is_not(capsys):
-    assert queue_view.printable("grün 漢字 🙂") == "grün 漢字 🙂"
-    assert queue_view.printable("a\x1b[0m\x9b\u202e\ud800\n") == "a\\x1b[0m\\x9b\\u202e\\ud800\\n"
-
-
 @pytest.mark.parametrize("width", [20, 40, 80, 100, 132, 200])
 def test_a_line_of_ls_fits_the_terminal(width, capsys, tmp_path, monkeypatch):
     from rich.cells import cell_len

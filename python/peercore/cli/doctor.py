@@ -25,7 +25,7 @@ import peercore
 from peercore import services
 from peercore.cli import sqlite_copies, usage
 from peercore.cli.queue_view import console as stdout_console
-from peercore.cli.queue_view import printable
+from peercore.logs import printable
 from peercore.overlay import catalog
 
 _OPTIONAL = ("starlette", "fastapi", "uvicorn", "typer", "rich")

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 import typer
 
 from peercore.cli import PROGRAM
+from peercore.logs import printable
 
 _FAILED, _INTERRUPTED = 1, 130
 
@@ -41,8 +42,6 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
 
 def complain(command: str, what: str) -> None:
     """Print a line on stderr, without a control character in it."""
-    from peercore.cli.queue_view import printable  # only now: rich takes a while to load
-
     typer.echo(f"{PROGRAM} {command}".rstrip() + f": {printable(what)}", err=True)
 
 

@@ -26,6 +26,7 @@ from peercore.cli.queue_file import (
     record_of,
     stream,
 )
+from peercore.logs import printable
 
 _EPILOG = f"""\b
 FILE is a queue file; where it may be left out, {DEFAULT_FILE}.
@@ -241,7 +242,7 @@ async def _purge(file: Path, wanted: Filter, dry_run: bool, compact: bool = Fals
 
 
 def _confirm(counts: dict[str, int], file: Path) -> None:
-    question = f"Delete {_by_status(counts)} from {view.printable(str(file))}?"
+    question = f"Delete {_by_status(counts)} from {printable(str(file))}?"
     if not typer.confirm(question, err=True):
         raise QueueFileError("nothing deleted")
 
@@ -287,5 +288,5 @@ def _messages(count: int) -> str:
 
 
 def _by_status(counts: dict[str, int]) -> str:
-    parts = ", ".join(f"{count} {view.printable(str(status))}" for status, count in sorted(counts.items()))
+    parts = ", ".join(f"{count} {printable(str(status))}" for status, count in sorted(counts.items()))
     return _messages(sum(counts.values())) + (f" ({parts})" if parts else "")

@@ -15,6 +15,8 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from peercore.logs import printable
+
 _WIDE = 200  # columns of a table that does not go to a terminal
 _LONGEST = 1000  # characters of a payload, which may be megabytes, that are looked at for a line
 _GAP = "  "
@@ -34,13 +36,6 @@ _COLUMNS = {
 }
 _PAYLOAD = 12  # and not less than this, where columns can make room for it
 _DISPENSABLE = ("next try", "created", "type", "failures", "prio", "recipient")  # the first goes first
-
-
-def printable(text: str) -> str:
-    """Return `text` with everything that is not printable as a backslash escape."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def json_text(value: Any, indent: int | None = None) -> str:

@@ -12,7 +12,8 @@ from rich.table import Table
 
 from peercore import Node
 from peercore.cli.node import KeyFile, PeerId, identity_in, run_async
-from peercore.cli.queue_view import console, json_text, printable
+from peercore.cli.queue_view import console, json_text
+from peercore.logs import printable
 from peercore.metrics.asgi import HEALTH
 from peercore.metrics.health import UNHEALTHY
 from peercore.node.errors import RequestFailed

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from peercore.logs import get_logger
 from peercore.metrics.components import COMPONENTS, Component, kinds_of
 from peercore.metrics.health import HEALTHY, STATES, UNHEALTHY, Growth, reasons
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from peercore.metrics.prometheus import Metric as Family
     from peercore.node.handlers import Handler
 
-logger = logging.getLogger("peercore.metrics")
+logger = get_logger("peercore.metrics")
 
 
 class _Watched:

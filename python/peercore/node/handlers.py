@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.eager_task import start_eagerly
+from peercore.logs import get_logger
 from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
 from peercore.node.message import HttpMessage
 from peercore.node.turns import Turns
@@ -19,7 +19,7 @@ from peercore.node.turns import Turns
 if TYPE_CHECKING:
     from peercore.onion.message import AnonymousMessage
 
-logger = logging.getLogger("peercore.node")
+logger = get_logger("peercore.node")
 
 Handler = Callable[[Any], Any]
 """Takes a `_core.Message`, or an HttpMessage, which looks the same."""

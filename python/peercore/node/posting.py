@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import Awaitable, Coroutine
 from typing import Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.node.turns import Turn, Turns
 
-logger = logging.getLogger("peercore.node")
+logger = get_logger("peercore.node")
 
 
 def send_some(

@@ -9,19 +9,19 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import logging
 import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore import cbor
+from peercore.logs import get_logger
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.delivery_send import refused
 from peercore.waiting import wait_for
 
-logger = logging.getLogger("peercore.node")
+logger = get_logger("peercore.node")
 
 _AT_ONCE = 1000
 """Deliveries at a time. Each peer that is away occupies one, so there have to be many."""

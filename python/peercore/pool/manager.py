@@ -17,10 +17,11 @@ from peercore.pool.call import Call, read_call
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
 from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions
-from peercore.pool.peer import Peer, client_tls
+from peercore.pool.peer import Peer
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse
+from peercore.pool.tls import client_tls
 
 _CONFIG = tuple(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
 _TLS = ("verify", "ca_file", "client_cert", "client_key", "spki_pins")

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import time
 import weakref
 from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
+from peercore.logs import get_logger
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 READ_BUFFER_BYTES = 64 * 1024
 NORMAL_CLOSURE = 1000

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.pool.websocket_link import LIVE, QUEUED, Heartbeat, Line, Link, cancel, running_loop
 
 if TYPE_CHECKING:
     from peercore.pool.websocket_pool import WebSocketConnectionPool
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 
 def keep(pool: WebSocketConnectionPool, peer_id: str, message: dict[str, Any]) -> None:

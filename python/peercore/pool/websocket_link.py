@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from bisect import insort
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Any
 
+from peercore.logs import get_logger
 from peercore.waiting import wait_for
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 _PINGS_KEPT = 8
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
+from peercore.logs import get_logger
 from peercore.pool.config import WebSocketState
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.websocket_link import Link, goes_on
@@ -15,7 +15,7 @@ from peercore.pool.websocket_opening import open_websocket
 if TYPE_CHECKING:
     from peercore.pool.websocket_pool import WebSocketConnectionPool
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 LONGEST_DELAY_S = 60.0
 JITTER = 0.2

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import random as random_module
 import time
 from collections.abc import Callable, Sequence
 from ssl import SSLContext
 from typing import Any, Optional
 
+from peercore.logs import get_logger
 from peercore.pool import websocket_flush, websocket_outgoing, websocket_upkeep
 from peercore.pool.config import WebSocketState
 from peercore.pool.websocket_link import FAILED, Heartbeat, Link, cancel, goes_on, running_loop
@@ -19,7 +19,7 @@ from peercore.pool.websocket_rate import RateWindow
 from peercore.pool.websocket_tables import PeerTables
 from peercore.ratelimit.errors import RateLimitExceeded
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 _UNREADABLE_IN_A_ROW = 16
 # How long `stop` lets handlers and closing sockets end by themselves.

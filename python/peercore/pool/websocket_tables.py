@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Optional
 
+from peercore.logs import get_logger
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.pool_metrics import breaker_figures
@@ -18,7 +18,7 @@ from peercore.pool.websocket_offline import OfflineMap, OfflineMessages
 from peercore.pool.websocket_options import WebSocketPoolOptions, peer_config
 from peercore.pool.websocket_rate import RateMap
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 MessageHandler = Callable[[dict[str, Any]], Awaitable[Any]]
 

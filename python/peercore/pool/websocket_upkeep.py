@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING
 
+from peercore.logs import get_logger
 from peercore.pool.websocket_link import Heartbeat, Link
 from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
     from peercore.pool.websocket_pool import WebSocketConnectionPool
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 CLEANUP_INTERVAL_S = 60.0
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from typing import Any
 
+from peercore.logs import get_logger
 from peercore.queue.delivery_changes import Changes, GaveUp
 from peercore.queue.delivery_schedule import Held, Outcome, Phase
 from peercore.queue.delivery_send import Sender, call_hook, is_cancelled, raised, refused
 from peercore.queue.delivery_settings import Counters, LeasingQueue, Settings
 
-logger = logging.getLogger("services.persistent_offline_queue")
+logger = get_logger("services.persistent_offline_queue")
 
 _Hook = tuple[Any, ...]
 """A hook, or None, and its arguments."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import logging
+from peercore.logs import get_logger
 
-logger = logging.getLogger("services.persistent_offline_queue")
+logger = get_logger("services.persistent_offline_queue")
 
 _FIRST_DELAY_S = 0.05
 _LONGEST_DELAY_S = 5.0

@@ -12,10 +12,10 @@ import concurrent.futures
 import contextlib
 import contextvars
 import functools
-import logging
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
+from peercore.logs import get_logger
 from peercore.queue.delivery_attempt import Attempts
 from peercore.queue.delivery_changes import Changes, GaveUp, pause
 from peercore.queue.delivery_outage import retry_delay_s
@@ -26,7 +26,7 @@ from peercore.queue.delivery_settings import Counters, LeasingQueue, Settings
 if TYPE_CHECKING:
     from peercore.queue.handle import Watcher
 
-logger = logging.getLogger("services.persistent_offline_queue")
+logger = get_logger("services.persistent_offline_queue")
 
 
 class DeliverySession:

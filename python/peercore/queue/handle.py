@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import logging
 import os
 import sqlite3
 import threading
@@ -14,12 +13,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.queue import completion, engines
 from peercore.queue.codec import scan, text
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions, keyword_parameters
 
-logger = logging.getLogger("services.persistent_offline_queue")
+logger = get_logger("services.persistent_offline_queue")
 
 _SLICE = 2000
 """Rows deleted, or gone through, in one transaction: a few milliseconds of the writer."""

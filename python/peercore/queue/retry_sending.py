@@ -6,17 +6,18 @@ import asyncio
 import contextvars
 import functools
 import inspect
-import logging
 import os
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+from peercore.logs import get_logger
 
 if TYPE_CHECKING:
     from peercore.queue.retry_messages import QueuedMessage
     from peercore.queue.retry_queue import MessageQueue
     from peercore.queue.retry_schedule import Entry, Lane
 
-logger = logging.getLogger("services.peer_service")
+logger = get_logger("services.peer_service")
 
 SendFunc = Callable[[str, str, dict[str, Any]], Any]
 

@@ -9,7 +9,9 @@ import time
 import weakref
 from collections.abc import Callable
 
-logger = logging.getLogger("services.rate_limiter")
+from peercore.logs import get_logger
+
+logger = get_logger("services.rate_limiter")
 
 _MAX_SHOWN = 200
 

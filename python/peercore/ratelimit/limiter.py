@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.compat import check_compat
+from peercore.logs import get_logger
 from peercore.native import native
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.turns import limiters, wait_in_line
@@ -20,7 +20,7 @@ from peercore.waiting import end_task
 if TYPE_CHECKING:
     from peercore.ratelimit.endpoint import EndpointRateLimiter
 
-logger = logging.getLogger("services.rate_limiter")
+logger = get_logger("services.rate_limiter")
 
 DEFAULT_MAX_BUCKETS = 100_000
 DEFAULT_MAX_WAITERS = 100_000

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from peercore.logs import get_logger
 from peercore.registry.agent_index import AgentIndex
 from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
@@ -17,7 +18,7 @@ from peercore.registry.service_info import ServiceInfo, aware, copied
 if TYPE_CHECKING:
     from pathlib import Path
 
-logger = logging.getLogger("services.registry")
+logger = get_logger("services.registry")
 
 Record = dict[str, Any]
 _TURNS = 3  # times that a save starts again because a process that does not lock has written meanwhile

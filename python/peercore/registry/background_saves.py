@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import logging
 import os
 import threading
 import weakref
@@ -13,13 +12,14 @@ from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
+from peercore.logs import get_logger
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.marked_lock import MarkedLock
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-logger = logging.getLogger("services.registry")
+logger = get_logger("services.registry")
 
 
 class Task(Enum):

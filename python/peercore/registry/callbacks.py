@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from peercore.logs import get_logger
 from peercore.registry.under_way import UnderWay
 
-logger = logging.getLogger("services.distributed_registry")
+logger = get_logger("services.distributed_registry")
 
 GossipCallback = Callable[[str, dict[str, Any]], Any]
 """Takes the destination's node id and a message. What it returns may be awaitable."""

@@ -14,7 +14,6 @@ import errno
 import fcntl
 import glob
 import json
-import logging
 import os
 import stat
 import time
@@ -22,12 +21,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from peercore.logs import get_logger
 from peercore.registry.service_info import ServiceInfo, moment
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-logger = logging.getLogger("services.registry")
+logger = get_logger("services.registry")
 
 MAX_FILE_BYTES = 64 * 2**20
 """A longer file is not read: some 200,000 agents, far beyond what a whole file per change can carry."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Optional, Set, TypeVar  # noqa: UP035  # v1.2's annotations
@@ -11,10 +10,11 @@ from typing import Any, Optional, Set, TypeVar  # noqa: UP035  # v1.2's annotati
 from peercore import _core
 from peercore.compat import check_compat
 from peercore.identity import Identity
+from peercore.logs import get_logger
 from peercore.originals import Originals
 from peercore.registry.key_manager import signing_identity, text_of
 
-logger = logging.getLogger("services.entry_validator")
+logger = get_logger("services.entry_validator")
 
 SCHEMES = ("v1", "v2")
 MAX_CACHE_BYTES = 16 << 20

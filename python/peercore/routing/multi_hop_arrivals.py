@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.queue.errors import QueueFull
 from peercore.routing.multi_hop_learning import ADVERTISEMENT
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from peercore.routing.multi_hop_backlog import Backlog
     from peercore.routing.multi_hop_router import MultiHopRouter
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 CONFIRMATION = "multi_hop_confirmation"
 """`payload["type"]` of a confirmation: the destination's, or the last native node's if that one is a v1.2 node."""

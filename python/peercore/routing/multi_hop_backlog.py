@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import sqlite3
 from itertools import islice
 from typing import Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.queue.errors import MessageIdConflict
 from peercore.routing.multi_hop_dispatch import HopDispatcher
 from peercore.routing.multi_hop_stored import restore
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 MESSAGE_TYPE = "multi_hop"
 _BATCH = 500

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from peercore import _core
 from peercore.eager_task import start_eagerly
+from peercore.logs import get_logger
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 Serve = Callable[[str], Coroutine[Any, Any, None]]
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import inspect
-import logging
 
+from peercore.logs import get_logger
 from peercore.routing.multi_hop_options import HopOptions, Resolver
 from peercore.routing.stack import find_peer_service, find_registry
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 
 class Endpoints:

@@ -9,16 +9,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import logging
 import os
 from pathlib import Path
 from typing import Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.registry.registry_file import RegistryFile
 from peercore.routing.multi_hop_stored import restore
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 MAX_FILE_BYTES = 2**30
 """A longer file is not read."""

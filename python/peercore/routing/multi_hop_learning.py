@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Iterable
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
     from peercore.routing.multi_hop_router import MultiHopRouter
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 ADVERTISEMENT = "route_advertisement"
 """`type` of the message."""

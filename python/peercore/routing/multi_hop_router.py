@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.native import native
 from peercore.originals import Originals
 from peercore.queue.errors import QueueFull
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from peercore.routing.multi_hop_file import HopFile
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 Handler = Callable[[Dict[str, Any]], "Awaitable[Any] | Any"]  # noqa: UP006
 

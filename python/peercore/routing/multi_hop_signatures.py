@@ -13,13 +13,13 @@ import base64
 import hashlib
 import inspect
 import json
-import logging
 from typing import Any
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.routing.multi_hop_options import Signer, Verifier
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 
 class Signatures:

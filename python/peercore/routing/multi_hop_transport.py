@@ -7,17 +7,17 @@ for it travel together, as `{"bundle": [message, …]}`.
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from peercore.asgi import PATH
+from peercore.logs import get_logger
 from peercore.routing.multi_hop_endpoints import Endpoints
 
 if TYPE_CHECKING:
     from peercore.pool.manager import PooledConnectionManager
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 MOST_TOGETHER = 64
 """Messages that a native node takes in one request."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import sys
 from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 from typing import Any, Optional
 
 from peercore import _core
+from peercore.logs import get_logger
 from peercore.native import native
 from peercore.routing import delivery, fan_out, stack
 from peercore.routing.delivery import Delivery
@@ -17,7 +17,7 @@ from peercore.routing.options import RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.waiting import wait_for
 
-logger = logging.getLogger("services.message_router")
+logger = get_logger("services.message_router")
 
 
 class MessageRouter(_core.MessageRouter):

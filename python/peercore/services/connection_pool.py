@@ -5,11 +5,11 @@ Importing it needs neither aiohttp nor FastAPI, configures no logging, opens no 
 
 from __future__ import annotations
 
-import logging
 import threading
 from importlib.util import find_spec
 from typing import Any
 
+from peercore.logs import get_logger
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import (
     CircuitState,
@@ -46,7 +46,7 @@ __all__ = [
     "shutdown_websocket_pool",
 ]
 
-logger = logging.getLogger("services.connection_pool")
+logger = get_logger("services.connection_pool")
 
 
 def _fastapi_there() -> bool:

@@ -5,9 +5,9 @@ Importing it configures no logging, opens no file and starts no thread.
 
 from __future__ import annotations
 
-import logging
 from typing import Any, Optional
 
+from peercore.logs import get_logger
 from peercore.routing.multi_hop_router import MultiHopRouter
 from peercore.routing.multi_hop_types import (
     DeliveryConfirmation,
@@ -29,7 +29,7 @@ __all__ = [
     "logger",
 ]
 
-logger = logging.getLogger("services.multi_hop_router")
+logger = get_logger("services.multi_hop_router")
 
 _multi_hop_router: Optional[MultiHopRouter] = None  # noqa: UP045
 

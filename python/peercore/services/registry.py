@@ -5,17 +5,17 @@ Importing it configures no logging, opens no file and starts no thread.
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from typing import Optional
 
+from peercore.logs import get_logger
 from peercore.registry.service_info import ServiceInfo
 from peercore.registry.service_registry import ServiceRegistry
 
 __all__ = ["ServiceInfo", "ServiceRegistry", "get_registry", "logger", "reset_global_registry"]
 
-logger = logging.getLogger("services.registry")
+logger = get_logger("services.registry")
 
 _global_registry: Optional[ServiceRegistry] = None  # noqa: UP045
 _making = threading.Lock()
