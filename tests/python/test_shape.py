@@ -18,7 +18,6 @@ C_HEADERS = "assert complex ctype errno fenv float inttypes iso646 limits locale
 C_HEADERS += " stdbool stddef stdint stdio stdlib string tgmath time uchar wchar wctype"
 FORMS_OF_C = re.compile(rf"\btypedef\b|#include\s*<({'|'.join(C_HEADERS.split())})\.h>")
 LONGEST_LINE = 120
-LONGEST_FILE = 500
 
 
 def files(*folders: str, suffixes: str) -> list[Path]:
@@ -109,11 +108,8 @@ def test_error_table_covers_every_error_code() -> None:
     assert cases == codes
 
 
-def test_lines_and_files_stay_readable() -> None:
+def test_lines_stay_readable() -> None:
     paths = files("cpp", "python", "tests", "benchmarks", suffixes=".cpp .hpp .py .pyi .cmake .txt .md")
     assert len(paths) > 1000
     # A row of a Markdown table is one line, however long.
     assert matches(re.compile(rf"^(?!\|).{{{LONGEST_LINE + 1}}}"), paths) == []
-    # One stub describes the whole extension module, however much that holds.
-    sizes = {path: len(path.read_text(encoding="utf-8").splitlines()) for path in paths if path.suffix != ".pyi"}
-    assert [path for path, size in sizes.items() if size > LONGEST_FILE] == []

@@ -1,0 +1,55 @@
+"""Nodes built from the released commit and nodes of today form one mesh. `make test-all` builds the former."""
+
+import ast
+import asyncio
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.python.release import mesh_member
+
+pytestmark = pytest.mark.slow
+
+RELEASED = Path(__file__).parents[3] / "build" / "released" / "site"
+WAYS = ["request", "large", "send", "onion", "circuit", "multi-hop"]
+
+
+@contextmanager
+def released_member():
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    command, environment = [sys.executable, mesh_member.__file__], {**os.environ, "PYTHONPATH": str(RELEASED)}
+    with subprocess.Popen(command, env=environment, **pipes) as process:
+        package, introduction = ast.literal_eval(process.stdout.readline())
+        assert Path(package).is_relative_to(RELEASED), "`make released` builds it"
+        yield introduction
+
+
+async def test_released_nodes_and_ours_reach_and_relay_for_each_other():
+    with released_member() as old, released_member() as other_old:
+        async with mesh_member.member() as own, mesh_member.member() as other_own:
+            new, other_new = mesh_member.introduction(own.node), mesh_member.introduction(other_own.node)
+            members = [old, other_old, new, other_new]
+            await mesh_member.every_way(own.node, own.router, members, None, None)
+            await mesh_member.every_way(other_own.node, other_own.router, members, None, None)
+
+            async def ask(source, target=None, via=None):
+                route = {"target": target and target["peer_id"], "via": via and via["peer_id"]}
+                return await own.node.request(source["peer_id"], "try", {"members": members, **route})
+
+            await ask(old)
+            await ask(other_old)
+            for route in ((old, new, other_old), (old, other_old, new), (other_new, old, other_old)):
+                assert sorted(await ask(*route)) == sorted(WAYS)
+
+            everyone = sorted(each["peer_id"] for each in members)
+
+            async def converged():
+                for each in (old, other_new):
+                    while await own.node.request(each["peer_id"], "members") != everyone:
+                        await asyncio.sleep(0.05)
+
+            await asyncio.wait_for(converged(), 20)
