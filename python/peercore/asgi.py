@@ -106,7 +106,8 @@ class MessageApplication(Application):
 def _path(scope: MutableMapping[str, Any]) -> str:
     """Return the path below the one that the application is mounted at."""
     path: str = scope["path"]
-    return path.removeprefix(scope.get("root_path", ""))
+    below = path.removeprefix(scope.get("root_path", "").rstrip("/"))
+    return below if below.startswith("/") else path
 
 
 def _again(body: bytes, receive: Receive) -> Receive:

@@ -17,7 +17,7 @@ from peercore.node.http_peers import HttpPeers
 
 
 class OldService(MessageApplication):
-    """What a v1.2 peer service answers: 200 for what it knows, and nothing of links."""
+    """An endpoint of the user's own, written for the keys that nodes have always posted. It knows nothing of links."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -28,7 +28,7 @@ class OldService(MessageApplication):
         return (200, {"status": "received"}) if data["type"] in ("note", "ask") else (404, {"detail": "unknown"})
 
 
-async def test_a_v1_2_service_is_sent_its_messages_by_http():
+async def test_a_plain_endpoint_is_sent_its_messages_by_http():
     old = OldService()
     async with serving(old) as url, Node(identity(1), None) as node:
         node.add_peer("old", url)
@@ -46,8 +46,9 @@ async def test_a_v1_2_service_is_sent_its_messages_by_http():
         assert kinds == ["capability_query", "note", "ask", "strange", *["note"] * 3, "strange", "note"], (
             "it is asked once"
         )
-        assert old.got[1].keys() == {"type", "sender", "timestamp", "payload"}
+        assert old.got[1].keys() >= {"type", "sender", "timestamp", "payload"}
         assert (old.got[1]["sender"], old.got[1]["payload"]) == (node.peer_id, {"n": 1})
+        assert old.got[2]["payload"] == 2
         assert node.get_stats()["http_sent"] == 6
     async with Node(identity(1), None) as node:
         node.add_peer("old", url)

@@ -1,27 +1,28 @@
 """Peers that are reached by HTTP: v1.2 services, and nodes until a link with them is up.
 
-A message is posted to `<url>/message` as the object `type`, `sender`, `timestamp`, `payload`. Before the first one the
-peer is asked, with a message of type `capability_query`, what it speaks. A native node answers with the addresses of
-its listeners, and from then on a link carries what is sent to it. When that is lost and not back at once, the peer is
-asked again: it may listen elsewhere now, or have given its place to a v1.2 service.
+Messages are posted to `<url>/message`. Before the first one the peer is asked, with a message of type
+`capability_query`, what it speaks. A native node answers with the addresses of its listeners, and from then on a link
+carries what is sent to it. When that is lost and not back at once, the peer is asked again: it may listen elsewhere
+now, or have given its place to a v1.2 service.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
 from typing import Any
 from urllib.parse import urlsplit
 
 from peercore import _core
-from peercore.asgi import PATH
-from peercore.node.errors import LinkLost, NodeError, RequestFailed
+from peercore.logs import get_logger
+from peercore.node.errors import LinkLost, NodeClosed, NodeError
+from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool.manager import PooledConnectionManager
 from peercore.waiting import wait_for
+
+logger = get_logger("peercore.node")
 
 QUERY, RESPONSE = "capability_query", "capability_response"
 LINKS = "peercore link 1"
@@ -30,7 +31,8 @@ LINKS = "peercore link 1"
 EVERYWHERE = ("//0.0.0.0:", "//[::]:")
 """In the address of a node that listens on all addresses of its machine; from others nothing leads there."""
 
-_OK = 200
+_RETRY_DELAYS_S = (1.0, 2.0)
+"""Before the retries after a temporary refusal. v1.2's servers admit one message a second after the first ten."""
 _ASK_AGAIN_S = 60.0
 """After which a peer that spoke HTTP only may have been replaced by one that speaks more."""
 _AT_ONCE_S = 1.0
@@ -45,15 +47,20 @@ class _Peer:
     ask_at: float = 0.0
     searches: int = 0
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    retrying: asyncio.Lock = field(default_factory=asyncio.Lock)
+    is_node: bool = False
+    needs_objects: bool = False  # as payloads; others get a payload as it is
 
 
 class HttpPeers:
     """The peers of one node that have an HTTP address. Belongs to its event loop.
 
-    timeout: seconds to connect in. patience: seconds for which a peer that had a link is looked for.
+    timeout: seconds to connect in. patience: seconds for which a peer that had a link is looked for, and for
+    which a message may wait for a retry. has_queue: the node keeps on disk what it cannot send, and retries from there.
     """
 
-    def __init__(self, own_id: str, timeout: float, patience: float) -> None:
+    def __init__(self, own_id: str, timeout: float, patience: float, has_queue: bool = False) -> None:
+        self._has_queue = has_queue
         self._own_id = own_id
         self._timeout = timeout
         self._patience = patience
@@ -107,7 +114,7 @@ class HttpPeers:
             known = core.knows(peer_id)
             if known and await self._comes_back(core, peer_id):
                 return True
-            addresses = await self._ask(peer_id)
+            addresses = await self._ask(peer_id, peer)
             if addresses is not None or not known:
                 linked = await self._dial(core, peer_id, [_from_here(each, peer.url) for each in addresses or ()])
                 peer.ask_at = 0.0 if linked else time.monotonic() + _ASK_AGAIN_S
@@ -127,18 +134,21 @@ class HttpPeers:
             failed = _failed(attempt)
         return not failed
 
-    async def _ask(self, peer_id: str) -> list[str] | None:
+    async def _ask(self, peer_id: str, peer: _Peer) -> list[str] | None:
         """Return the addresses at which the peer takes links; None when it does not answer."""
+        peer.is_node = peer.needs_objects = False
         try:
-            answer = await self._post(peer_id, QUERY, {})
-        except RequestFailed:
-            return []
+            answer = await self._post(peer_id, peer, QUERY, {})
+        except MessageRefused as refusal:
+            peer.needs_objects = refusal.status in (400, 500)  # how v1.2's two servers fail at this question
+            return None if refusal.status == 503 else []
         except NodeError:
             return None
         capabilities = answer.get("payload") if isinstance(answer, dict) and answer.get("type") == RESPONSE else None
-        if not isinstance(capabilities, dict) or capabilities.get("peer_id") != peer_id:
+        if not isinstance(capabilities, dict) or not isinstance(capabilities.get(LINKS), list):
             return []
-        return [str(address) for address in capabilities.get(LINKS) or ()]
+        peer.is_node = True
+        return [str(address) for address in capabilities[LINKS]] if capabilities.get("peer_id") == peer_id else []
 
     async def _dial(self, core: _core.Node, peer_id: str, addresses: Iterable[str]) -> bool:
         for address in addresses:
@@ -151,42 +161,67 @@ class HttpPeers:
         return False
 
     async def send(self, peer_id: str, message_type: str, payload: Any) -> bool:
-        """Post a message; True when the peer answers with 200. Raises LinkLost when it does not answer."""
+        """Post a message; True when the peer answers with 200. A refusal is logged.
+
+        Raises LinkLost when the peer does not answer, and for a temporary refusal if the node has a queue.
+        """
         try:
-            await self._post(peer_id, message_type, payload)
-        except RequestFailed:
+            await self._deliver(peer_id, message_type, payload, 0.0 if self._has_queue else self._patience)
+        except MessageRefused as refusal:
+            logger.warning("Not delivered: %s", refusal, extra={"peer_id": peer_id, "message_type": message_type})
+            if refusal.temporary and self._has_queue:
+                raise LinkLost(str(refusal)) from refusal
             return False
         return True
 
     async def request(self, peer_id: str, message_type: str, payload: Any, timeout: float) -> Any:
         """Post a message and return the JSON of the answer, its `reply` if it has one. Raises RequestFailed."""
-        answer = await wait_for(self._post(peer_id, message_type, payload), timeout)
+        answer = await wait_for(self._deliver(peer_id, message_type, payload, min(timeout, self._patience)), timeout)
         return answer["reply"] if isinstance(answer, dict) and "reply" in answer else answer
 
-    async def _post(self, peer_id: str, message_type: str, payload: Any) -> Any:
-        """Return the JSON of the answer, {} for an answer without. Raises LinkLost, and RequestFailed for a refusal."""
-        envelope = {
-            "type": message_type,
-            "sender": self._own_id,
-            "timestamp": datetime.now(timezone.utc).isoformat(),
-            "payload": payload,
-        }
-        body = _core.json_body(envelope)
+    async def _deliver(self, peer_id: str, message_type: str, payload: Any, retry_for: float) -> Any:
+        """As `_post`, with retries after a temporary refusal, as long as they begin within `retry_for` seconds."""
+        peer, give_up_at = self.peers[peer_id], time.monotonic() + retry_for
         try:
-            answer = await self._connections().request_full(
-                peer_id, "POST", PATH, data=body, headers={"Content-Type": "application/json"}
-            )
-        except Exception as error:  # of the network, of HTTP, or of the circuit breaker: the pool has many
+            return await self._post(peer_id, peer, message_type, payload)
+        except MessageRefused as error:
+            refusal = error
+        if not refusal.temporary:
+            raise refusal
+        async with peer.retrying:  # one at a time, or the retries would exceed the peer's rate again
+            for delay in _RETRY_DELAYS_S:
+                if not refusal.temporary or time.monotonic() + delay >= give_up_at:
+                    break
+                await asyncio.sleep(delay)
+                if self._pool is None:
+                    raise NodeClosed("the node was stopped before the peer accepted the message") from refusal
+                try:
+                    return await self._post(peer_id, peer, message_type, payload)
+                except MessageRefused as error:
+                    refusal = error
+        raise refusal
+
+    async def _post(self, peer_id: str, peer: _Peer, message_type: str, payload: Any) -> Any:
+        """Return the JSON of the answer, {} for an answer without. Raises LinkLost and MessageRefused."""
+        wrap = peer.needs_objects
+        message = envelope(self._own_id, peer_id, message_type, payload, wrap)
+        message |= {"type": message_type, "sender": self._own_id}  # endpoints written for earlier nodes read these
+        try:
+            answer = await post(self._connections(), peer_id, message)
+        except LinkLost:
             self.counts["http_failed"] += 1
-            raise LinkLost(f"the peer {peer_id} does not answer: {error or type(error).__name__}") from error
-        if answer.status != _OK:
+            peer.needs_objects = False  # a node may come back in its place
+            raise
+        except MessageRefused as refusal:
             self.counts["http_failed"] += 1
-            raise RequestFailed(f"the peer {peer_id} refused a message of type {message_type!r}")
+            if refusal.status == 422 and not wrap and not isinstance(payload, dict):
+                peer.needs_objects = True
+                return await self._post(peer_id, peer, message_type, payload)
+            if peer.is_node and refusal.status == 500:  # its handler has run
+                refusal.temporary = False
+            raise
         self.counts["http_sent"] += 1
-        try:
-            return json.loads(answer.content) if answer.content else {}
-        except (ValueError, RecursionError):
-            return {}
+        return answer
 
     def _connections(self) -> PooledConnectionManager:
         if self._pool is None:

@@ -11,7 +11,19 @@ from peercore import _core
 Message = _core.Message
 """What a handler is given for a message that came over a link."""
 
+WRAPPED, VALUE = "payload_wrapped", "value"
+"""A message with the key WRAPPED has its payload under VALUE in an object, since v1.2's API server takes no other."""
+
+_ENCRYPTED = frozenset({"_encrypted_payload", "_e2e_encrypted", "encrypted_payload"})
 _ids = itertools.count(1)
+
+
+class InvalidMessage(Exception):
+    """A message is refused with this text and HTTP status."""
+
+    def __init__(self, text: str, status: int = 400) -> None:
+        super().__init__(text)
+        self.status = status
 
 
 @dataclass(frozen=True)
@@ -29,6 +41,22 @@ class HttpMessage:
     @classmethod
     def read(cls, data: dict[str, Any]) -> HttpMessage:
         """Return the message in the JSON of a v1.2 peer; without an envelope the whole of it is the payload."""
-        kind = data.get("type") or data.get("msg_type") or "message"
-        sender = data.get("sender") or data.get("sender_id") or ""
-        return cls(str(sender), str(kind), data.get("payload", data))
+        kind = data.get("msg_type") or data.get("type") or "message"
+        sender = data.get("sender_id") or data.get("sender") or data.get("from") or ""
+        payload = data.get("payload", data)
+        if data.get(WRAPPED) is True and isinstance(payload, dict):
+            payload = payload.get(VALUE)
+        return cls(str(sender), str(kind), payload)
+
+
+def is_from_v12(data: dict[str, Any]) -> bool:
+    """Whether a v1.2 service sent this. Nodes add `sender`, and their types and payloads mean nothing special."""
+    return "sender" not in data and ("sender_id" in data or "from" in data)
+
+
+def check_unencrypted(value: Any) -> None:
+    """Raise InvalidMessage for a message or payload in one of v1.2's encrypted forms."""
+    if isinstance(value, dict) and (
+        any(map(value.get, _ENCRYPTED)) or (value.get("encrypted") is True and value.keys() >= {"data", "nonce"})
+    ):
+        raise InvalidMessage("Decryption failed: v1.2's encryption is not supported; send it unencrypted over https")

@@ -28,7 +28,7 @@ class Inboxes(dict):
 
     async def post(self, peer_id, path, json):
         self[peer_id].append(json["payload"])
-        return {"taken": True}
+        return {"status": "received"}
 
 
 async def route_three():

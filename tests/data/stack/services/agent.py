@@ -14,12 +14,12 @@ from persistent_offline_queue import PersistentOfflineQueue
 
 
 class Agent:
-    def __init__(self, entity_id, data_dir="data"):
+    def __init__(self, entity_id, data_dir="data", burst=10):
         self.entity_id = entity_id
         self.inbox = []
         self.pool = PooledConnectionManager(default_max_connections=4)
         self.sockets = WebSocketConnectionPool()
-        self.peers = PeerService(entity_id, self.pool)
+        self.peers = PeerService(entity_id, self.pool, burst=burst)
         self.discovery = PeerDiscovery(self.peers)
         self.router = MessageRouter(self.peers)
         self.dispatcher = Dispatcher(self.peers)
@@ -69,7 +69,8 @@ class Agent:
         signed = {"entry": entry.to_dict(), "public_key": entry.public_key}
         return await self.peers.broadcast_message("registry_sync", signed)
 
-    async def _merge(self, sender, payload):
+    async def _merge(self, message):
+        payload = message["payload"]
         entry = RegistryEntry.from_dict(payload["entry"])
         entry.public_key = payload["public_key"]
         if self.validator.validate_entry(entry).valid:
@@ -77,8 +78,8 @@ class Agent:
         else:
             self.refused.append(entry.entity_id)
 
-    async def _keep(self, sender, payload):
-        self.inbox.append({"from": sender, **payload})
+    async def _keep(self, message):
+        self.inbox.append({"from": message["sender_id"], **message["payload"]})
 
     async def _keep_from_afar(self, payload):
         self.inbox.append({"from": "afar", **payload})

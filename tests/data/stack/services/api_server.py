@@ -9,14 +9,16 @@ sys.path.append(os.path.dirname(os.path.abspath(__file__)))  # the services impo
 
 from agent import Agent
 from fastapi import Depends, FastAPI, HTTPException, Request, WebSocket
+from message_servers import add_api_route
 from peer_discovery import get_registry
+from peer_service import Rate
 
 from services import rate_limiter
 from services.rate_limiter import EndpointRateLimiter, RateLimitMiddleware, check_rate_limit
 
 
-def create_app(entity_id, data_dir="data"):
-    agent = Agent(entity_id, data_dir)
+def create_app(entity_id, data_dir="data", message_burst=10):
+    agent = Agent(entity_id, data_dir, message_burst)
     limits = EndpointRateLimiter(default_rpm=60_000, default_burst=5000)
     limits.set_limit("/auth", requests_per_minute=10, burst_size=5)
 
@@ -39,7 +41,7 @@ def create_app(entity_id, data_dir="data"):
 
     @app.get("/health")
     async def health():
-        return {"agent": entity_id, "limiter": rate_limiter.__file__, "worker": os.getpid()}
+        return {"status": "healthy", "agent": entity_id, "limiter": rate_limiter.__file__, "worker": os.getpid()}
 
     @app.post("/auth")
     async def auth(request: Request):
@@ -48,9 +50,7 @@ def create_app(entity_id, data_dir="data"):
             raise HTTPException(429, "too many attempts", headers={"Retry-After": str(math.ceil(info["retry_after"]))})
         return {"remaining": info["remaining"]}
 
-    @app.post("/message")
-    async def message(envelope: dict):
-        return {"taken": await agent.peers.handle_message(envelope)}
+    add_api_route(app, agent.peers, Rate(message_burst))
 
     @app.get("/inbox")
     async def inbox():

@@ -18,8 +18,8 @@ class PeerDiscovery:
         self._telling = set()
         peer_service.register_handler("gossip", self._hear)
 
-    async def _hear(self, sender, message):
-        self.cluster.on_gossip(sender, message)
+    async def _hear(self, message):
+        self.cluster.on_gossip(message["sender_id"], message["payload"])
 
     def _tell(self, node_id, message):
         peers = self.peer_service.peers

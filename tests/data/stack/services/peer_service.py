@@ -1,8 +1,13 @@
-"""Sends messages to peers through a connection pool, and takes theirs; what can wait does so in a queue in memory."""
+"""Sends messages to peers through a connection pool, and takes theirs; what can wait does so in a queue in memory.
+
+It takes and refuses what v1.2's does. Unlike that one it can send.
+"""
 
 import asyncio
 import contextlib
 import logging
+import secrets
+import time
 from collections import deque
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
@@ -85,8 +90,24 @@ class MessageQueue:
         return min((m.next_retry_at.timestamp() for m in self._queue if m.next_retry_at), default=None)
 
 
+class Rate:
+    """For each key a burst, then one a second."""
+
+    def __init__(self, burst=10):
+        self._burst = burst
+        self._buckets = {}
+
+    def admits(self, key):
+        now = time.monotonic()
+        tokens, then = self._buckets.get(key, (self._burst, now))
+        tokens = min(self._burst, tokens + now - then)
+        self._buckets[key] = (tokens - (tokens >= 1), now)
+        return tokens >= 1
+
+
 class PeerService:
-    def __init__(self, entity_id, connection_pool=None, enable_queue=True):
+    def __init__(self, entity_id, connection_pool=None, enable_queue=True, burst=10):
+        self._senders = Rate(burst)
         self.entity_id = entity_id
         self.peers = {}  # id -> URL, in the order of registration
         self._connection_pool = connection_pool
@@ -106,20 +127,28 @@ class PeerService:
         self._connection_pool.register_peer(peer_id, url, max_retries=1)
 
     def register_handler(self, message_type, handler):
-        """`handler(sender_id, payload)` is awaited for each message of that type."""
+        """`handler(message)` is awaited for each message of that type."""
         self._handlers[message_type] = handler
 
     async def send_message(self, target_id, message_type, payload):
         """Return whether the peer has taken it."""
         if target_id not in self.peers:
             return False
-        envelope = {"sender_id": self.entity_id, "message_type": message_type, "payload": payload}
+        envelope = {
+            "version": "0.3",
+            "msg_type": message_type,
+            "sender_id": self.entity_id,
+            "recipient_id": target_id,
+            "payload": payload,
+            "timestamp": datetime.now(timezone.utc).isoformat(),
+            "nonce": secrets.token_hex(16),
+        }
         try:
             answer = await self._connection_pool.post(target_id, "/message", json=envelope)
         except Exception as error:
             logger.warning("%s does not answer: %s", target_id, error)
             return False
-        return answer == {"taken": True}
+        return answer.get("status") == "received"
 
     async def broadcast_message(self, message_type, payload, exclude_peers=()):
         """Return peer id -> whether it has taken it."""
@@ -129,12 +158,27 @@ class PeerService:
     async def send_later(self, target_id, payload):
         await self._queue.enqueue(target_id=target_id, message_type="task", payload=payload)
 
-    async def handle_message(self, envelope):
-        """Return whether there is somebody for messages of that type."""
-        handler = self._handlers.get(envelope["message_type"])
-        if handler is not None:
-            await handler(envelope["sender_id"], envelope["payload"])
-        return handler is not None
+    async def handle_message(self, message):
+        """A message without a handler is a success too."""
+        if reason := self._refusal(message):
+            return {"status": "error", "reason": reason}
+        try:
+            if handler := self._handlers.get(message.get("msg_type")):
+                await handler(message)
+        except Exception as error:
+            return {"status": "error", "reason": f"Handler error: {error}"}
+        return {"status": "success"}
+
+    def _refusal(self, message):
+        if not self._senders.admits(message["sender_id"]):
+            return "rate_limited"
+        if message["version"] == "1.0":
+            return "Missing required field: session_id"
+        if message["version"] != "0.3":
+            return f"Unsupported version: {message['version']}"
+        if isinstance(message.get("payload"), dict) and "_encrypted_payload" in message["payload"]:
+            return "Decryption failed"
+        return "Handler error: no capabilities" if message.get("msg_type") == "capability_query" else None
 
     def get_queue_status(self):
         return {"size": self._queue.get_queue_size(), "stats": self._queue.get_stats()} if self._queue else None

@@ -62,7 +62,7 @@ def agents(tmp_path_factory):
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
-    running = [Running(create_app(name), loop) for name in ("alice", "bob", "carol")]
+    running = [Running(create_app(name, message_burst=1000), loop) for name in ("alice", "bob", "carol")]
     yield running
     for each in running:
         each.stop()

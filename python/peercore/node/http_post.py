@@ -1,0 +1,88 @@
+"""One `POST /message` in the form that both of v1.2's servers accept, and what its response means."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from datetime import datetime, timezone
+from typing import Any
+
+from peercore import _core
+from peercore.asgi import PATH
+from peercore.logs import printable
+from peercore.node.errors import LinkLost, RequestFailed
+from peercore.node.message import VALUE, WRAPPED
+from peercore.pool.config import CircuitState
+from peercore.pool.error_import import import_errors
+from peercore.pool.manager import PooledConnectionManager
+
+HANDLING_FAILED = "Message handling failed: "
+"""What v1.2's API server puts before the reason of a refusal, which it sends with status 500."""
+
+_HEADERS = {"Content-Type": "application/json"}
+_GATEWAY_ERRORS = (502, 504)
+_MAX_REASON_CHARS = 500
+
+
+class MessageRefused(RequestFailed):
+    """The peer responded with another `status` than 200; `reason` is what the body says.
+
+    `temporary` tells whether the same message may be accepted later.
+    """
+
+    def __init__(self, text: str, status: int = 0, reason: str = "", temporary: bool = False) -> None:
+        super().__init__(text)
+        self.status = status
+        self.reason = reason
+        self.temporary = temporary
+
+
+def envelope(sender_id: str, recipient_id: str, message_type: str, payload: Any, wrap: bool = True) -> dict[str, Any]:
+    """Return a message for one attempt: servers refuse a nonce that they have seen, and a time that is a minute old.
+
+    With `wrap`, a payload that is no object is put into one.
+    """
+    message = {
+        "version": "0.3",  # the only one that needs no session
+        "msg_type": message_type,
+        "sender_id": sender_id,
+        "recipient_id": recipient_id,
+        "payload": payload,
+        "timestamp": datetime.now(timezone.utc).isoformat(),
+        "nonce": secrets.token_hex(16),
+    }
+    if wrap and not isinstance(payload, dict):
+        message |= {"payload": {} if payload is None else {VALUE: payload}, WRAPPED: True}
+    return message
+
+
+async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, Any]) -> Any:
+    """Post `message` once; return the JSON of the response, {} if it has none.
+
+    Raises MessageRefused, LinkLost if the peer does not respond, TypeError or ValueError if `message` is not JSON.
+    """
+    body = _core.json_body(message)
+    try:
+        # A redirect may turn the POST into a GET, whose 200 would pass for a delivery.
+        response = await pool.request_full(peer_id, "POST", PATH, data=body, headers=_HEADERS, allow_redirects=False)
+        status, content = response.status, response.content
+    except Exception as error:  # of the network, of HTTP, or of the circuit breaker: the pool has many
+        failure: Any = error
+        if not isinstance(error, (await import_errors()).ServerError) or failure.status in _GATEWAY_ERRORS:
+            raise LinkLost(f"the peer {peer_id} does not answer: {str(error) or type(error).__name__}") from error
+        status, content = failure.status, failure.body
+        if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
+            breaker.state, breaker.failure_count = CircuitState.CLOSED, 0
+    try:
+        value, is_json = json.loads(content), True
+    except (ValueError, RecursionError):
+        value, is_json = {}, False
+    if status == 200:
+        return value
+    detail = value.get("detail") if isinstance(value, dict) else None
+    text = detail if isinstance(detail, str) else content[: 4 * _MAX_REASON_CHARS].decode(errors="replace")
+    reason = printable(text[:_MAX_REASON_CHARS].strip()) or "no reason given"
+    what = f"the peer {peer_id} refused a message of type {message['msg_type']!r} with status {status}: {reason}"
+    # The API server refuses an address that is over its rate with a plain-text 500.
+    limited = reason.removeprefix(HANDLING_FAILED) == "rate_limited" or (status == 500 and not is_json)
+    raise MessageRefused(what, status, reason, temporary=limited or status in (429, 503))
