@@ -7,7 +7,7 @@ class Originals:
     """Some methods of a class as they are when this is made, which is right after the class.
 
     What would skip a method may do so only while nobody has put another one in its place: in a subclass, in the object,
-    or in the class itself, as `unittest.mock.patch.object` does (contract general, G5).
+    or in the class itself, as `unittest.mock.patch.object` does.
     """
 
     def __init__(self, cls: type, *names: str) -> None:

@@ -1,21 +1,34 @@
 """The example stack passes its own tests on v1.2's services and on ours; nothing in it knows of peercore."""
 
+import asyncio
 import json
 import shutil
+import socket
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
+import httpx
 import pytest
+from node_pairs import identity, serving
 from stack_process import BASELINE, STACK, copy_stack, python
 
+from peercore import Node
 from peercore.cli import usage
 from peercore.cli.differences import RETRY_AFTER
 from peercore.overlay import catalog
 
 HERE = Path(__file__).parent
 SWITCH = ("-m", "peercore", "run", "--module", "all", "--module", "message_queue")
-SERVICES = (*catalog.SERVICES, *catalog.GRAFTS)
+SERVICES = (*catalog.SERVICES, "message_queue")
+V12_SENDING = """
+
+async def send_message(self, *arguments, **options):
+    raise TypeError("as in v1.2")
+
+PeerService.send_message = send_message
+"""
 
 
 class Run(NamedTuple):
@@ -75,12 +88,49 @@ def test_both_spellings_are_used(runs: list[Run]) -> None:
     assert {"rate_limiter", "services.rate_limiter"} <= runs[0].modules.keys()
 
 
+async def test_an_unchanged_stack_registers_limits_and_exchanges_messages_with_a_node(tmp_path: Path) -> None:
+    stack = copy_stack(tmp_path)
+    with (stack / "services/peer_service.py").open("a") as source:
+        source.write(V12_SENDING)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url, fd = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
+        program = ("-m", "uvicorn", "services.api_server:app", "--fd", str(fd), "--log-level", "error")
+        server = await asyncio.create_subprocess_exec(
+            sys.executable, *SWITCH, "--module", "peer_messaging", *program, cwd=stack, pass_fds=[fd]
+        )
+    try:
+        async with (
+            httpx.AsyncClient(base_url=url, timeout=60, trust_env=False) as client,
+            Node(identity(1), None) as node,
+            serving(node.asgi_app()) as node_url,
+        ):
+            assert "peercore" in (await client.get("/health")).json()["limiter"]
+            agent = {"id": node.peer_id, "name": "Adder", "url": node_url, "can": ["add"]}
+            assert (await client.post("/register", json=agent)).json() is True
+            assert list((await client.get("/agents?capability=add")).json()) == [node.peer_id]
+            assert [(await client.post("/auth")).status_code for _ in range(6)] == [200] * 5 + [429]
+
+            got = []
+            node.on("task", got.append)
+            await client.put(f"/peers/{node.peer_id}", json={"url": node_url})
+            order = {"message": {"sum": [1, 2]}, "strategy": "anycast", "capability": "add"}
+            assert (await client.post("/send", json=order)).json()["to"] == [node.peer_id]
+            assert [(each.sender, each.payload["sum"]) for each in got] == [("agent", [1, 2])]
+
+            node.add_peer("agent", url)
+            assert await node.send("agent", "task", {"result": 3})
+            assert (await client.get("/inbox")).json() == [{"from": node.peer_id, "result": 3}]
+    finally:
+        server.terminate()
+        await server.wait()
+
+
 def test_the_doctor_finds_nothing_missing(stack: Path) -> None:
     fits, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
     assert {name: fit.missing for name, fit in fits.items()} == {
         name: [] for name in (*catalog.SERVICES, "message_queue")
     }
-    assert warnings == [f"{RETRY_AFTER} (services/api_server.py:48)"]  # which rounds it, and so is right with both
+    assert warnings == [f"{RETRY_AFTER} (services/api_server.py:50)"]  # which rounds it, and so is right with both
 
 
 def test_the_stack_knows_nothing_of_peercore() -> None:

@@ -320,3 +320,48 @@ def test_the_variable_asks_for_it(stack):
     code = "import os, peercore; print(sorted(peercore.installed()), os.environ['PEERCORE_MODULES'])"
     done = python("-m", "peercore", "run", "-c", code, cwd=stack, environ={"PEERCORE_MODULES": "message_queue"})
     assert done.stdout == "['message_queue'] message_queue\n", done.stderr
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_peer_messaging_comes_and_goes_beside_the_queue(late, both):
+    code = f"""
+        import peercore, sys
+        meta_path = list(sys.meta_path)
+        if {late}:
+            import peer_service, services.peer_service
+        peercore.install("message_queue", force={late})
+        peercore.install("peer_messaging", force={late})
+        import peer_service, services.peer_service
+        from peercore.services import peer_messaging
+        {CHECK}
+        def state():
+            return [
+                (module.PeerService.send_message is peer_messaging.send_message,
+                 module.PeerService.broadcast_message is peer_messaging.broadcast_message, all(native_in(module)))
+                for module in (peer_service, services.peer_service)
+            ]
+        assert state() == [(True, True, True)] * 2
+        assert peercore.installed()["peer_messaging"] == ("services.peer_service", "peer_service")
+        peercore.uninstall("message_queue")
+        assert state() == [(True, True, False)] * 2 and list(peercore.installed()) == ["peer_messaging"]
+        peercore.install("message_queue", force=True)
+        peercore.uninstall("peer_messaging")
+        assert state() == [(False, False, True)] * 2
+        assert peer_service.PeerService.send_message.__module__ == "peer_service"
+        peercore.uninstall()
+        assert sys.meta_path == meta_path
+    """
+    run_code(code, path=both)
+
+
+def test_a_peer_service_without_the_methods_gets_them_until_uninstall(both, stack):
+    (stack / "services" / "peer_service.py").write_text("class PeerService: pass\n")
+    code = """
+        import inspect, peercore
+        peercore.install("all", "peer_messaging")
+        from services.peer_service import PeerService
+        assert inspect.iscoroutinefunction(PeerService().broadcast_message)
+        peercore.uninstall()
+        assert not hasattr(PeerService, "send_message")
+    """
+    run_code(code, path=both)

@@ -32,8 +32,8 @@ to it unchanged.
 Options:
   --module NAME   replace this service only; repeat it for more. Default: what
                   the variable PEERCORE_MODULES names, or "all": every service
-                  that is a module. message_queue, names inside peer_service,
-                  counts only when it is named
+                  that is a module. message_queue and peer_messaging, which
+                  change peer_service, count only when they are named
   --no-bare       leave the bare names alone (rate_limiter without services.)
   --compat v1.2   old behaviour too, where the native services have changed a
                   default. Default: what the variable PEERCORE_COMPAT says
@@ -46,7 +46,7 @@ Exit code: that of the program; 2 for wrong usage.
 Examples:
   python -m peercore run -m uvicorn services.api_server:app --workers 2
   python -m peercore run --module rate_limiter run_agent.py --port 9000
-  python -m peercore run --module all --module message_queue run_agent.py
+  python -m peercore run --module all --module peer_messaging run_agent.py
   python -m peercore run --compat v1.2 run_agent.py
   python -m peercore run -m pytest tests/
 """

@@ -1,7 +1,7 @@
 """The import overlay: v1.2 service names resolve to the native modules, without a change in the importing code.
 
 A replaced service has two spellings, ``services.<name>`` and the bare ``<name>``; both give the one module object
-``peercore.services.<name>``. One whose names stand inside another v1.2 module (``message_queue``, in peer_service) is
+``peercore.services.<name>``. One whose names stand inside another v1.2 module (a graft, in peer_service) is
 put in their place there, on request. Nothing native is loaded before a service is imported. Design and reasons:
 cpp/doc/decisions/0003-overlay.md.
 """
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from peercore.compat import NATIVE, check_compat, choose_for_process
 from peercore.overlay.catalog import ALL, GRAFTS, PACKAGE, SERVICES, Graft, is_services_folder, spellings
 from peercore.overlay.finder import OverlayFinder, Target
-from peercore.overlay.grafts import natives_of, untouched
+from peercore.overlay.grafts import are_native, natives_of
 
 __all__ = ["OverlayError", "install", "installed", "uninstall"]
 
@@ -44,9 +44,10 @@ _lock = threading.RLock()
 def install(*modules: str, bare: bool = True, force: bool = False, compat: str | None = None) -> None:
     """Let the v1.2 names of `modules` (service names; none given, or "all": every replaceable module) import natively.
 
-    "message_queue" is no module in v1.2 but three names inside peer_service; it counts only when it is named, since it
-    changes a module that stays the stack's own: ``install("all", "message_queue")``. The names are replaced when
-    peer_service has been imported; what its own code has made of the old ones by then stays.
+    Two count only when they are named, since they change peer_service, which stays the stack's own:
+    ``install("all", "message_queue", "peer_messaging")``. The first replaces its in-memory queue, the second gives its
+    PeerService a working `send_message` and `broadcast_message`. The names are replaced when peer_service has been
+    imported; what its own code has made of the old ones by then stays.
 
     bare: also answer for ``<name>`` without ``services.``, but only where the ordinary search would find it in a
         folder that holds other v1.2 services, or nowhere. False releases bare names taken by an earlier call.
@@ -58,35 +59,33 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
 
     Repeating a call changes nothing. All of `modules` are replaced or, on an error, none.
     Raises ValueError for an unknown service name or `compat`, OverlayError when a v1.2 module is imported already and
-    `force` is not set, ImportError when a native module is missing. Thread-safe. Source: design section 1.
+    `force` is not set, ImportError when a native module is missing. Thread-safe.
     """
     names = _checked(modules, tuple(SERVICES))
     check_compat(compat)
     with _lock:
-        wanted = [spelling for name in names if name in SERVICES for spelling in spellings(name, bare)]
-        hosts = {spelling: GRAFTS[name] for name in names if name in GRAFTS for spelling in _hosts(name, bare)}
+        wanted = _spellings(names, bare)
+        grafts = _grafts(names, bare)
         targets = {name: _target(SERVICES[name]) for name in names if name in SERVICES}
         new = [spelling for spelling in wanted if spelling not in _before]
         imported = {spelling: old for spelling in new if (old := _v12_module(spelling)) is not None}
-        changed = {
-            spelling: old for spelling, graft in hosts.items() if (old := _v12_host(spelling, graft)) is not None
-        }
+        changed = {each: old for each in grafts if (old := _v12_host(*each)) is not None}
         if (imported or changed) and not force:
-            raise OverlayError(_already_imported({**imported, **changed}))
+            raise OverlayError(_already_imported(imported | {host: old for (host, _), old in changed.items()}))
         natives = {spelling: importlib.import_module(targets[_name(spelling)].module) for spelling in imported}
-        for spelling, graft in hosts.items():
-            natives_of(graft) if spelling in changed else _target(graft.module)
-        _release([spelling for name in names for spelling in _all_spellings(name) if spelling not in (*wanted, *hosts)])
+        for host, graft in grafts:
+            natives_of(graft) if (host, graft) in changed else _target(graft.module)
+        _release([each for each in _spellings(names, True) if each not in wanted], _grafts(names, True) - grafts)
         for spelling in new:
             _before[spelling] = _Before(imported.get(spelling, _ABSENT), _parent_attribute(spelling))
         _finder.targets = {**_finder.targets, **{spelling: targets[_name(spelling)] for spelling in new}}
-        _finder.grafts.wanted = {**_finder.grafts.wanted, **hosts}
+        _finder.grafts.wanted |= grafts
         if _finder not in sys.meta_path:
             sys.meta_path.insert(0, _finder)
         for spelling, native in natives.items():
             _swap(spelling, native)
-        for spelling, host in changed.items():
-            _finder.grafts.apply(spelling, host)
+        for (host, graft), module in changed.items():
+            _finder.grafts.apply(host, graft, module)
         if compat is not None:
             choose_for_process(compat)
 
@@ -101,7 +100,7 @@ def uninstall(*modules: str) -> None:
     """
     names = _checked(modules, (*SERVICES, *GRAFTS))
     with _lock:
-        _release([spelling for name in names for spelling in _all_spellings(name)])
+        _release(_spellings(names, True), _grafts(names, True))
 
 
 def installed() -> dict[str, tuple[str, ...]]:
@@ -116,7 +115,7 @@ def installed() -> dict[str, tuple[str, ...]]:
             if _resolves(spelling, target):
                 active[_name(spelling)] = (*active.get(_name(spelling), ()), spelling)
         for name, graft in GRAFTS.items():
-            found = tuple(spelling for spelling in _hosts(name, True) if _is_grafted(spelling, graft))
+            found = tuple(spelling for spelling in spellings(graft.host, True) if _is_grafted(spelling, graft))
             if found:
                 active[name] = found
         return active
@@ -131,12 +130,13 @@ def _checked(modules: tuple[str, ...], default: tuple[str, ...]) -> tuple[str, .
     return tuple(dict.fromkeys(named)) or default
 
 
-def _hosts(name: str, bare: bool) -> tuple[str, ...]:
-    return spellings(GRAFTS[name].host, bare)
+def _spellings(names: tuple[str, ...], bare: bool) -> list[str]:
+    return [spelling for name in names if name in SERVICES for spelling in spellings(name, bare)]
 
 
-def _all_spellings(name: str) -> tuple[str, ...]:
-    return spellings(name, True) if name in SERVICES else _hosts(name, True)
+def _grafts(names: tuple[str, ...], bare: bool) -> set[tuple[str, Graft]]:
+    """Return the grafts among `names`, each with every spelling of its host."""
+    return {(host, GRAFTS[name]) for name in names if name in GRAFTS for host in spellings(GRAFTS[name].host, bare)}
 
 
 def _name(spelling: str) -> str:
@@ -161,7 +161,7 @@ def _v12_module(spelling: str) -> ModuleType | None:
 def _v12_host(spelling: str, graft: Graft) -> ModuleType | None:
     """Return the imported module that `spelling` stands for, if it is one of v1.2 with v1.2's objects under names."""
     module = sys.modules.get(spelling)
-    return module if module is not None and untouched(spelling, graft) and _is_of_v12(spelling, module) else None
+    return module if module and not all(are_native(module, graft)) and _is_of_v12(spelling, module) else None
 
 
 def _is_of_v12(spelling: str, module: ModuleType) -> bool:
@@ -191,17 +191,15 @@ def _swap(spelling: str, native: ModuleType) -> None:
         setattr(sys.modules[PACKAGE], _name(spelling), native)
 
 
-def _release(released: list[str]) -> None:
-    """Restore what the taken ones among `released` stood for; the last one takes the finder with it."""
+def _release(released: list[str], grafts: set[tuple[str, Graft]]) -> None:
+    """Restore what the taken ones among `released` and `grafts` stood for; the last one takes the finder with it."""
     taken = [spelling for spelling in released if spelling in _before]
     _finder.targets = {spelling: target for spelling, target in _finder.targets.items() if spelling not in taken}
     for spelling in taken:
         _restore(spelling, _before.pop(spelling))
-    wanted = _finder.grafts.wanted
-    for spelling in released:
-        if spelling in wanted:
-            _finder.grafts.restore(spelling)
-    _finder.grafts.wanted = {spelling: graft for spelling, graft in wanted.items() if spelling not in released}
+    _finder.grafts.wanted -= grafts
+    for host, graft in grafts:
+        _finder.grafts.restore(host, graft)
     if not _finder.targets and not _finder.grafts.wanted and _finder in sys.meta_path:
         sys.meta_path.remove(_finder)
         if _finder.made_parent(sys.modules.get(PACKAGE)):
@@ -232,12 +230,13 @@ def _resolves(spelling: str, target: Target) -> bool:
 
 
 def _is_grafted(spelling: str, graft: Graft) -> bool:
-    if spelling not in _finder.grafts.wanted:
+    if (spelling, graft) not in _finder.grafts.wanted:
         return False
     module = sys.modules.get(spelling)
     if module is None:
         return "." in spelling or _finder.finds_host(spelling)
-    return any(name in vars(module) for name in graft.names) and not untouched(spelling, graft)
+    native = are_native(module, graft)
+    return bool(native) and all(native)
 
 
 def _renew_lock() -> None:

@@ -29,12 +29,16 @@ class Graft(NamedTuple):
     module: str  # full name of the module in peercore that has them
     host: str  # v1.2 module that they are replaced in
     names: tuple[str, ...]
+    owner: str = ""  # class of the host whose methods they are; none for names of the module itself
 
 
 GRAFTS: dict[str, Graft] = {
     "message_queue": Graft(
         "peercore.services.message_queue", "peer_service", ("QueuedMessage", "ExponentialBackoff", "MessageQueue")
-    )
+    ),
+    "peer_messaging": Graft(
+        "peercore.services.peer_messaging", "peer_service", ("send_message", "broadcast_message"), "PeerService"
+    ),
 }
 """Service name -> what replaces it where. Only on request by name: it changes a module of the stack's own."""
 

@@ -43,7 +43,7 @@ class OverlayFinder:
                 return None
             loader: Any = OverlayLoader(found)  # not an importlib.abc.Loader: that module takes 8 ms to import
             return ModuleSpec(fullname, loader, origin=found.spec.origin)
-        if fullname in self.grafts.wanted:
+        if self.grafts.wanted_in(fullname):
             host = self._search(fullname, path, target)
             return None if host is None or not _is_host(host) else self.grafts.wrap(host)
         if fullname == PACKAGE and self.targets and self.search_elsewhere(PACKAGE) is None:

@@ -1,0 +1,118 @@
+"""Working `send_message` and `broadcast_message` for v1.2's `PeerService`, whose own fail before they send.
+
+``peercore.install("peer_messaging")`` sets them on the class. They use only its `peers` and `entity_id`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any
+
+from peercore.logs import get_logger
+from peercore.node.errors import LinkLost
+from peercore.node.http_post import HANDLING_FAILED, MessageRefused, envelope, post
+from peercore.pool.manager import PooledConnectionManager
+
+__all__ = ["broadcast_message", "send_message"]
+
+logger = get_logger("peercore.peer_messaging")
+
+_TIMEOUT_S = 10.0
+_FINAL = (400, 401, 403, 404, 422)
+_NEVER = 2**31 - 1
+_pools: dict[str, PooledConnectionManager] = {}
+"""By entity id. A pool works on any event loop and needs neither start nor stop."""
+
+
+async def send_message(
+    self: Any,
+    target_id: str,
+    message_type: str,
+    payload: Any,
+    max_retries: int = 3,
+    base_delay: float = 1.0,
+    auto_chunk: bool = True,
+    encrypt: bool = False,
+) -> bool:
+    """Post a message to ``/message`` at the address that `peers` has for `target_id`.
+
+    Parameters
+    ----------
+    max_retries
+        Attempts in all, each with a timeout of 10 s. A refusal is final unless it is a rate limit or a server error.
+    base_delay
+        Seconds before the second attempt; doubled before each further one.
+    auto_chunk
+        Has no effect: v1.2's servers take a message of any size in one request.
+    encrypt
+        No v1.2 server can decrypt, so with True nothing is sent. Use an ``https://`` address or a `Node`.
+
+    Returns
+    -------
+    bool
+        Whether the peer responded with 200. If not, the cause is logged as a warning.
+
+    Raises
+    ------
+    TypeError, ValueError
+        The payload has no JSON form.
+    """
+    cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
+    for attempt in range(0 if encrypt else max(max_retries, 1)):
+        if attempt:
+            await asyncio.sleep(base_delay * 2 ** (attempt - 1))
+        if target_id not in self.peers:
+            cause = "it is not among the peers; call add_peer first"
+            break
+        try:
+            await post(_pool(self, target_id), target_id, envelope(self.entity_id, target_id, message_type, payload))
+        except LinkLost as error:
+            cause = error
+        except MessageRefused as refusal:
+            cause = refusal
+            if not refusal.temporary and (refusal.status in _FINAL or refusal.reason.startswith(HANDLING_FAILED)):
+                break
+        else:
+            return True
+    logger.warning("A message to %s was not delivered: %s", target_id, cause, extra={"peer_id": target_id})
+    return False
+
+
+async def broadcast_message(
+    self: Any, message_type: str, payload: Any, exclude_peers: Iterable[str] | None = None
+) -> dict[str, bool]:
+    """Call `send_message` for all peers but `exclude_peers`, concurrently.
+
+    Returns
+    -------
+    dict
+        Peer id -> whether it accepted the message. An exception counts as False and is logged.
+    """
+
+    async def send(peer_id: str) -> bool:
+        try:
+            return bool(await self.send_message(peer_id, message_type, payload))
+        except Exception:
+            logger.exception("A broadcast to %s failed", peer_id, extra={"peer_id": peer_id})
+            return False
+
+    excluded = set(exclude_peers or ())
+    targets = [peer_id for peer_id in self.peers if peer_id not in excluded]
+    return dict(zip(targets, await asyncio.gather(*map(send, targets)), strict=True))
+
+
+def _pool(service: Any, peer_id: str) -> PooledConnectionManager:
+    """Return the service's pool, with the peer registered at the address that it has now."""
+    pool = _pools.get(service.entity_id)
+    if pool is None:
+        pool = _pools.setdefault(service.entity_id, PooledConnectionManager(compat="native"))
+    url, known = service.peers[peer_id].rstrip("/"), pool._pools.get(peer_id)
+    if known is None or known.base_url != url:
+        if len(pool._pools) > 2 * len(service.peers):
+            for removed in pool._pools.keys() - service.peers.keys():
+                pool.unregister_peer(removed)
+        # No retries and no circuit breaker here: the caller says how often to try.
+        timeouts = {"connect_timeout": _TIMEOUT_S, "total_timeout": _TIMEOUT_S}
+        pool.register_peer(peer_id, url, max_retries=1, failure_threshold=_NEVER, **timeouts)
+    return pool
