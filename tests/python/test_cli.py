@@ -72,10 +72,23 @@ def test_doctor_says_what_the_overlay_would_replace(inside, capsys, stack):
             "module": "peercore.services.message_queue",
             "spellings": ["services.peer_service", "peer_service"],
             "names": ["QueuedMessage", "ExponentialBackoff", "MessageQueue"],
-        }
+        },
+        {
+            "name": "peer_messaging",
+            "file": str(services / "peer_service.py"),
+            "module": "peercore.services.peer_messaging",
+            "spellings": ["services.peer_service", "peer_service"],
+            "names": ["PeerService.send_message", "PeerService.broadcast_message"],
+        },
     ]
     assert set(overlay["kept"]) == {"api_server", "peer_discovery", "peer_service"}
     assert overlay["installed"] == {}
+
+
+def test_doctor_suggests_peer_messaging_to_a_stack_with_a_peer_service(capsys, stack):
+    assert "--module peer_messaging" in doctor_report(capsys, str(stack))[1]["suggestions"][0]
+    (stack / "services/peer_service.py").unlink()
+    assert doctor_report(capsys, str(stack))[1]["suggestions"] == []
 
 
 def test_doctor_finds_the_stack_from_its_working_directory_without_importing_it(stack):
@@ -92,13 +105,29 @@ def test_doctor_finds_the_stack_on_the_import_path(stack, tmp_path, monkeypatch)
     assert doctor.services_folder(None) == str(stack / "services")
 
 
-def test_doctor_without_a_stack(capsys, tmp_path):
+def test_doctor_fails_on_a_folder_without_a_stack(capsys, tmp_path):
     code, report = doctor_report(capsys, str(tmp_path))
+    assert (code, report["overlay"]["folder"], report["suggestions"]) == (1, None, [])
+    assert call("doctor", str(tmp_path)) == 1
+    printed = capsys.readouterr().out
+    assert "no v1.2 services" in printed
+    assert printed.endswith("Verdict: FAILED: stack found.\n")
+
+
+def test_doctor_without_a_folder_says_that_it_checked_no_stack(capsys):
+    code, report = doctor_report(capsys)
     assert code == 0
-    assert report["overlay"]["folder"] is None
-    assert report["overlay"]["replaced"][0]["spellings"] == ["services.rate_limiter", "rate_limiter"]
-    assert call("doctor", str(tmp_path)) == 0
-    assert "none found here" in capsys.readouterr().out
+    assert "No stack was checked" in report["verdict"]
+
+
+def test_doctor_prints_names_of_files_as_text(capsys, stack):
+    moved = stack.rename(stack.with_name("[red]\x1b[2J\\"))
+    (moved / "a\nVerdict: fine\x1b]0;\udc80[bold].py").write_text("def (")
+    assert call("doctor", str(moved)) == 0
+    printed = capsys.readouterr().out
+    assert "\x1b" not in printed
+    assert r"a\nVerdict: fine\x1b]0;\udc80[bold].py was not looked at" in printed
+    assert printed.splitlines()[-1] == "Verdict: what could be checked fits; 1 of the warnings name what could not."
 
 
 def test_doctor_leaves_a_lone_bare_module_out(capsys, tmp_path):
@@ -118,6 +147,8 @@ def test_doctor_prints_tables(capsys, stack):
         "on request message_queue",
         "keeps peer_discovery",
         "checks",
+        "suggestion",
+        "Verdict: the stack fits",
     ):
         assert expected in printed
 
@@ -139,9 +170,9 @@ def test_doctor_fails_when_a_native_path_is_not_active(capsys, monkeypatch, tmp_
     assert {"name": "native paths", "ok": False, "detail": "not active: slow"} in report["checks"]
 
 
-def test_doctor_fails_when_a_service_does_not_import(capsys, monkeypatch, tmp_path):
+def test_doctor_fails_when_a_service_does_not_import(capsys, monkeypatch):
     monkeypatch.setitem(catalog.SERVICES, "dht", "peercore.services.missing")
-    code, report = doctor_report(capsys, str(tmp_path))
+    code, report = doctor_report(capsys)
     assert code == 1
     assert [check["name"] for check in report["checks"] if not check["ok"]] == ["dht imports"]
 

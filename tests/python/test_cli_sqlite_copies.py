@@ -29,23 +29,23 @@ def test_this_process_has_one_sqlite():
     assert sqlite_copies._address("_sqlite3") == sqlite_copies._address("peercore._core") is not None
 
 
-def test_doctor_shows_the_linked_version(capsys, tmp_path):
-    code, printed = doctor(capsys, str(tmp_path))
+def test_doctor_shows_the_linked_version(capsys):
+    code, printed = doctor(capsys)
     assert code == 0
     assert f"SQLite {sqlite3.sqlite_version}" in printed
 
 
-def test_another_version_is_a_warning_and_no_failure(capsys, monkeypatch, tmp_path):
+def test_another_version_is_a_warning_and_no_failure(capsys, monkeypatch):
     info = _core.build_info() | build("3.99.0")
     monkeypatch.setattr(_core, "build_info", lambda: info)
-    code, printed = doctor(capsys, "--json", str(tmp_path))
+    code, printed = doctor(capsys, "--json")
     report = json.loads(printed)
     assert (code, report["ok"]) == (0, True)
     (warning,) = report["warnings"]
     assert "two copies of SQLite" in warning
     assert "3.99.0" in warning
     assert sqlite3.sqlite_version in warning
-    assert "warning" in doctor(capsys, str(tmp_path))[1]
+    assert "warning" in doctor(capsys)[1]
 
 
 def test_two_libraries_of_one_version_are_two_copies(monkeypatch):

@@ -27,6 +27,12 @@ def fits(stack: Path) -> dict[str, usage.Fit]:
     return usage.examine(stack, catalog.modules_in(str(stack / "services")))[0]
 
 
+def extend_limiter(stack: Path) -> None:
+    """Give v1.2's rate limiter a class and a private attribute that the native one lacks."""
+    own = stack / "services/rate_limiter.py"
+    own.write_text(own.read_text() + "\n\nclass Extended:\n    def __init__(self):\n        self._kept = 1\n")
+
+
 def test_a_stack_that_fits(stack: Path) -> None:
     (stack / "metrics.py").write_text(
         "import services.rate_limiter\n"
@@ -46,7 +52,7 @@ def test_every_service_gets_a_verdict(stack: Path) -> None:
     report = doctor.examine(stack)
     assert report["ok"]
     verdicts = {check["name"]: check["detail"] for check in report["checks"] if check["name"].endswith(" fits")}
-    assert set(verdicts) == {f"{name} fits" for name in (*catalog.SERVICES, *catalog.GRAFTS)}
+    assert set(verdicts) == {f"{name} fits" for name in (*catalog.SERVICES, "message_queue")}
     assert verdicts["entry_validator fits"] == "not used"
     assert "private attributes: _entries" in verdicts["distributed_registry fits"]
     assert "private attributes: _pools" in verdicts["connection_pool fits"]
@@ -89,13 +95,121 @@ def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
     ids=["from", "bare", "renamed", "private", "inherited"],
 )
 def test_what_is_missing_is_named_with_its_place(stack: Path, text: str, missing: str) -> None:
-    own = stack / "services/rate_limiter.py"
-    own.write_text(own.read_text() + "\n\nclass Extended:\n    def __init__(self):\n        self._kept = 1\n")
+    extend_limiter(stack)
     (stack / "more.py").write_text(text)
     assert list(map(str, fits(stack)["rate_limiter"].missing)) == [missing]
     report = doctor.examine(stack)
     assert not report["ok"]
     assert [check["detail"] for check in report["checks"] if not check["ok"]] == [f"the native module has no {missing}"]
+
+
+LOADER = """import importlib
+def load(name, *names):
+    try:
+        module = importlib.import_module(f"services.{name}")
+    except ImportError:
+        module = __import__(name, fromlist=names)
+    return [getattr(module, each) for each in names] if names else module
+def module_of(name, package="services"):
+    return importlib.import_module("." + name, package)
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "m = __import__('rate_limiter', fromlist=['dummy']); m.Gone",
+        "__import__('services.rate_limiter').rate_limiter.Gone",
+        "__import__('services', fromlist=['rate_limiter']).rate_limiter.Gone",
+        "from importlib import import_module as get; getattr(get('services.rate_limiter'), 'Gone')",
+        "import sys; sys.modules['rate_limiter'].Gone",
+        "NAME = 'rate_' + 'limiter'\ndef f(): return __import__(NAME).Gone",
+        "for name, a in [('registry', 'get_registry'), ('rate_limiter', 'Gone')]: getattr(__import__(name), a)",
+        "for name, all in {'rate_limiter': ['Gone']}.items(): [getattr(__import__(name), a) for a in all]",
+        "found = {name: __import__(name) for name in ('registry', 'rate_limiter')}; found['rate_limiter'].Gone",
+        LOADER + "module_of('os'), load('registry', 'get_registry'), load('rate_limiter', 'RateLimitConfig', 'Gone')",
+        LOADER + "load('os')\ndef late(): return module_of('rate_limiter').Gone",
+        "def init():\n global m\n m = __import__('rate_limiter')\ndef f(): m.Gone",
+        "import rate_limiter\nclass A:\n rate_limiter: int\n def f(self): rate_limiter.Gone",
+        "from loader import module_of; module_of(name='rate_limiter').Gone",
+        "class A:\n def _get(self, n): return __import__(n)\n def f(self): self._get('rate_limiter').Gone",
+    ],
+)
+def test_dynamic_imports_are_followed(stack: Path, text: str) -> None:
+    (stack / "loader.py").write_text(LOADER)
+    (stack / "more.py").write_text(text)
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    missing = [(name, str(use)) for name, fit in found.items() for use in fit.missing]
+    assert missing == [("rate_limiter", f"Gone (more.py:{len(text.splitlines())})")]
+    assert not any("more.py" in warning for warning in warnings)
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("import sys; __import__(sys.argv[1])", "cannot tell which module"),
+        ("def load(name): return __import__('services.' + name)", "cannot tell which module"),
+        ("from loader import load; load(input())", "cannot tell which module"),
+        ("name = 'os'\nif input(): name = 'registry'\n__import__(name)", "cannot tell which module"),
+        ("import rate_limiter; getattr(rate_limiter, input())", "cannot tell which module"),
+        ("import runpy; runpy.run_path('services/registry.py')", "imports v1.2's service by a name"),
+        ("import rate_limiter\nclass A:\n def _kept(self): ...\ndef f(x): x._kept", "cannot tell whether"),
+    ],
+)
+def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: str, warning: str) -> None:
+    extend_limiter(stack)
+    (stack / "loader.py").write_text(LOADER)
+    (stack / "more.py").write_text(text)
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    assert found["rate_limiter"].missing == []
+    (told,) = [each for each in warnings if f"more.py:{len(text.splitlines())}" in each]
+    assert told.startswith(warning)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "import rate_limiter\nclass A:\n def __init__(self): self._kept = 1\nclass B:\n def f(self):\n"
+        "  self.a = A()\n def g(self): self.a._kept",
+        "import registry\ndef f(registry): registry.anything",
+        "import registry\nlambda registry: registry.anything\nwith open() as registry: registry.read()",
+        "import registry\nregistry = registry.get_registry()\nregistry.list_all()",
+        "import rate_limiter, registry\nregistry.get_registry()._kept",
+        "try:\n from rate_limiter import NeverThere\nexcept ImportError:\n NeverThere = None",
+        "import rate_limiter\ngetattr(rate_limiter, 'NeverThere', None)",
+        "import importlib\nimportlib.import_module(f'plugins.{input()}').anything",
+        "import entry_validator\nentry_validator.anything",
+    ],
+)
+def test_what_only_looks_like_a_use_raises_no_alarm(stack: Path, text: str) -> None:
+    extend_limiter(stack)
+    (stack / "tools").mkdir()
+    (stack / "tools/entry_validator.py").touch()
+    (stack / "tools/more.py").write_text(text)
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    assert [use for fit in found.values() for use in fit.missing] == []
+    assert not any("more.py" in warning for warning in warnings)
+
+
+def test_a_guarded_import_of_what_only_v1_2_has_is_missing(stack: Path) -> None:
+    extend_limiter(stack)
+    (stack / "more.py").write_text("try:\n from rate_limiter import Extended\nexcept ImportError:\n pass")
+    assert list(map(str, fits(stack)["rate_limiter"].missing)) == ["Extended (more.py:2)"]
+
+
+def test_sources_are_read_as_python_reads_them_or_named(stack: Path) -> None:
+    text = "from rate_limiter import Gone  # é\r\npattern = '\\d'\r\n"
+    (stack / "bom.py").write_bytes(text.encode("utf-8-sig"))
+    (stack / "declared.py").write_bytes(f"# coding: cp1252\n{text}".encode("cp1252"))
+    (stack / "undeclared.py").write_bytes("name = 'é'".encode("cp1252"))
+    (stack / "wide.py").write_bytes(text.encode("utf-16"))
+    (stack / "gone.py").symlink_to("nowhere")
+    (stack / "services/registry.py").write_text("def (")
+    (stack / "pyvenv.cfg").touch()  # after `python -m venv .`
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    assert [use.file for use in found["rate_limiter"].missing] == ["bom.py", "declared.py"]
+    unread = [each.split()[0] for each in warnings if usage.NOT_READ in each]
+    assert unread == ["gone.py", "undeclared.py", "wide.py", "services/registry.py"]
 
 
 def test_relative_imports_count_inside_the_package_only(stack: Path) -> None:
@@ -137,7 +251,7 @@ def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
     assert report["ok"]
     hints = {text.partition(":")[0]: text.rpartition(" (")[2] for text in report["warnings"] if "migration.md" in text}
     assert hints == {
-        "retry_after is a float, in v1.2 whole seconds": "more.py:4, services/api_server.py:48)",
+        "retry_after is a float, in v1.2 whole seconds": "more.py:4, services/api_server.py:50)",
         "patches something that the native services do not use": "more.py:5, more.py:6, test_agent.py:2)",
         "created_at and expires_at of messages are datetimes, in v1.2 text": "times.py:2)",
     }

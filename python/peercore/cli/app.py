@@ -83,7 +83,8 @@ def doctor(
     """Show versions, native paths, links and what is replaced here.
 
     With PATH also whether the native services have all that the stack uses of them, private attributes included, and
-    as warnings where they do something else. Looks at the sources without importing them. Exit code 1 if a check fails.
+    as warnings where they do something else. Looks at the sources without importing them. Ends with a verdict.
+    Exit code 1 if a check fails, or PATH holds no stack.
     """
     with reported("doctor", ImportError):
         from peercore.cli import doctor as report_of

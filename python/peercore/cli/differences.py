@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import importlib
+import os
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from types import ModuleType
@@ -16,6 +17,7 @@ NAME = "imports v1.2's service by a name that is not replaced: see cpp/doc/migra
 PATCH = "patches something that the native services do not use: see cpp/doc/migration.md#what-holds-everywhere"
 
 _PATCHING = frozenset({"patch", "setattr"})  # of unittest.mock, and of pytest's monkeypatch
+_LOADING = frozenset({"spec_from_file_location", "SourceFileLoader", "run_path"})
 _NOT_USED = frozenset({"aiohttp", "time"})  # modules that v1.2's services do their work with
 
 
@@ -37,6 +39,8 @@ def differences(tree: ast.Module, services: Collection[str], file: Path) -> Iter
                 yield TIMES, node.lineno
         elif isinstance(node, ast.Call) and _patches_in_vain(node, services):
             yield PATCH, node.lineno
+        elif isinstance(node, ast.Call) and _loads_by_path(node):
+            yield NAME, node.lineno
 
 
 def _names_services_otherwise(node: ast.Import | ast.ImportFrom, file: Path) -> bool:
@@ -57,7 +61,15 @@ def _names_services_otherwise(node: ast.Import | ast.ImportFrom, file: Path) -> 
 def _is_plain(folder: Path, service: str) -> bool:
     """Whether a service's file is there, and does not itself hand out the native one."""
     found = modules_in(str(folder)).get(service)
-    return found is not None and b"peercore" not in Path(found).read_bytes()
+    return found is not None and os.access(found, os.R_OK) and b"peercore" not in Path(found).read_bytes()
+
+
+def _loads_by_path(call: ast.Call) -> bool:
+    """Whether a call loads a service from its file, which the overlay does not see."""
+    if getattr(call.func, "attr", getattr(call.func, "id", "")) not in _LOADING:
+        return False
+    texts = (each.value for each in ast.walk(call) if isinstance(each, ast.Constant) and isinstance(each.value, str))
+    return any(text.endswith(".py") and Path(text).stem in SERVICES for text in texts)
 
 
 def _patches_in_vain(call: ast.Call, services: Collection[str]) -> bool:

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
+from rich.text import Text
 
 import peercore
 from peercore import services
@@ -29,6 +29,10 @@ from peercore.logs import printable
 from peercore.overlay import catalog
 
 _OPTIONAL = ("starlette", "fastapi", "uvicorn", "typer", "rich")
+_SUGGESTION = (
+    "v1.2's PeerService.send_message and broadcast_message fail before they send; unless you have mended them, add "
+    'peer_messaging: run --module all --module peer_messaging, or install("all", "peer_messaging")'
+)
 
 
 def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path | None = None) -> dict[str, Any]:
@@ -36,7 +40,8 @@ def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path 
 
     Keys: ``python`` and ``packages`` (versions), ``build`` (from the compiled core), ``native_paths`` (name -> bool),
     ``overlay`` (see `_overlay`), ``links`` (address -> what `link_check.visit` finds of that node's), ``checks`` (list
-    of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no failures) and ``ok`` (bool, all checks).
+    of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no failures), ``suggestions`` (list of str),
+    ``ok`` (bool, all checks) and ``verdict`` (one sentence).
     """
     # All that are there, and what the overlay counts on.
     modules = {found.name: f"{services.__name__}.{found.name}" for found in pkgutil.iter_modules(services.__path__)}
@@ -65,7 +70,9 @@ def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path 
         "links": links,
         "checks": checks,
         "warnings": sqlite_copies.warnings(build) + warnings,
+        "suggestions": [_SUGGESTION] if "peer_service" in overlay["kept"] else [],
         "ok": all(check["ok"] for check in checks),
+        "verdict": _verdict(path, checks, warnings),
     }
 
 
@@ -75,19 +82,21 @@ def as_json(report: dict[str, Any]) -> str:
 
 
 def show(report: dict[str, Any], console: Console | None = None) -> None:
-    """Print the report as tables."""
-    console = console or stdout_console(markup=True)
+    """Print the report as tables, and the verdict."""
+    console = console or stdout_console()
     console.print(_table("peercore", _version_rows(report)))
     console.print(_table("overlay", _overlay_rows(report["overlay"])))
     for address, links in report["links"].items():
         console.print(_table(f"links of {address}", _link_rows(links)))
     rows = [(check["name"], f"{'ok' if check['ok'] else 'FAILED'}: {check['detail']}") for check in report["checks"]]
     rows += [("warning", text) for text in report["warnings"]]
+    rows += [("suggestion", text) for text in report["suggestions"]]
     console.print(_table("checks", rows))
+    console.print(Text(f"Verdict: {printable(report['verdict'])}"), soft_wrap=True)
 
 
 def services_folder(path: Path | None) -> str | None:
-    """Return the services folder of a v1.2 stack: ``path/services`` or `path`, else None.
+    """Return the services folder of a v1.2 stack: ``path/services``, `path` or one further down, else None.
 
     Without a path, the first one that is reached from here or through the import path.
     """
@@ -96,7 +105,18 @@ def services_folder(path: Path | None) -> str | None:
         for folder in (os.path.join(root, catalog.PACKAGE), root):
             if _holds_services(folder):
                 return os.path.abspath(folder)
-    return None
+    below = () if path is None else usage.folders(path)
+    return next((os.path.abspath(folder) for folder, _ in below if _holds_services(folder)), None)
+
+
+def _verdict(path: Path | None, checks: list[dict[str, Any]], warnings: list[str]) -> str:
+    if failed := [check["name"] for check in checks if not check["ok"]]:
+        return f"FAILED: {', '.join(failed)}."
+    if path is None:
+        return "peercore works here. No stack was checked; name its folder to check one."
+    if unchecked := sum(usage.NOT_READ in text or text.startswith(usage.CANNOT_TELL) for text in warnings):
+        return f"what could be checked fits; {unchecked} of the warnings name what could not."
+    return "the stack fits" + ("; read the warnings before you switch." if warnings else ".")
 
 
 def _holds_services(folder: str) -> bool:
@@ -122,7 +142,7 @@ def _overlay(path: Path | None) -> dict[str, Any]:
             "file": found.get(graft.host),
             "module": graft.module,
             "spellings": _spellings(folder, graft.host),
-            "names": list(graft.names),
+            "names": [f"{graft.owner}.{each}".lstrip(".") for each in graft.names],
         }
         for name, graft in catalog.GRAFTS.items()
     ]
@@ -137,10 +157,13 @@ def _fits(path: Path | None, folder: str | None) -> tuple[list[dict[str, Any]], 
     Returns the checks, and warnings: those of `usage.examine`, and what would not fit if it were asked for."""
     if path is None:
         return [], []
-    own = catalog.modules_in(folder) if folder else {}
+    if folder is None:
+        names = ", ".join(f"{name}.py" for name in ("api_server", "peer_service", "rate_limiter"))
+        return [_check("stack found", False, f"no v1.2 services ({names}, …) in or below {path}")], []
+    own = catalog.modules_in(folder)
     found, warnings = usage.examine(Path(os.path.abspath(path)), own)  # without .., as in `own`
     checks = []
-    for name, fit in found.items() if folder else ():
+    for name, fit in found.items():
         detail = f"uses: {fit.places}, all there" if fit.places else "not used"
         if fit.private:
             detail += f"; private attributes: {', '.join(fit.private)}"
@@ -215,34 +238,29 @@ def _version(name: str) -> str | None:
         return None
 
 
-def _version_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:
     python, build = report["python"], report["build"]
-    rows = [
+    rows: list[tuple[str, ...]] = [
         ("peercore", report["peercore"] or "not available"),
         ("Python", f"{python['implementation']} {python['version']}, {python['executable']}"),
         ("platform", python["platform"]),
     ]
     labels = {"compiler": "compiler", "build_type": "build", "cxx_standard": "C++", "pybind11": "pybind11"}
     rows += [(label, str(build[key])) for key, label in labels.items() if key in build]
-    rows.append(("linked libraries", "\n".join(map(str, build.get("libraries", ()))) or "none"))
-    rows.append(("native paths", "\n".join(f"{name}: {_yes(on)}" for name, on in report["native_paths"].items())))
+    rows.append(("linked libraries", *map(str, build.get("libraries") or ["none"])))
+    rows.append(("native paths", *(f"{name}: {_yes(on)}" for name, on in report["native_paths"].items())))
     rows += [(name, version or "not installed") for name, version in report["packages"].items()]
     return rows
 
 
-def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, str]]:
-    if overlay["folder"] is None:
-        rows = [("services folder", "none found here; the names import natively after install() all the same")]
-    else:
-        rows = [("services folder", overlay["folder"])]
-    for service in overlay["replaced"]:
-        names = " and ".join(service["spellings"])
-        rows.append((f"replaces {service['name']}", f"{names}\n{service['file'] or 'no file'} -> {service['module']}"))
-    for service in overlay["on_request"]:
-        where = f"{', '.join(service['names'])} in {' and '.join(service['spellings'])}"
-        rows.append(
-            (f"on request {service['name']}", f"{where}\n{service['file'] or 'no file'} -> {service['module']}")
-        )
+def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, ...]]:
+    folder = overlay["folder"] or "none found here; the names import natively after install() all the same"
+    rows: list[tuple[str, ...]] = [("services folder", folder)]
+    for service in (*overlay["replaced"], *overlay["on_request"]):
+        title, names = "replaces", " and ".join(service["spellings"])
+        if "names" in service:
+            title, names = "on request", f"{', '.join(service['names'])} in {names}"
+        rows.append((f"{title} {service['name']}", names, f"{service['file'] or 'no file'} -> {service['module']}"))
     rows += [(f"keeps {name}", file) for name, file in overlay["kept"].items()]
     return rows
 
@@ -250,16 +268,17 @@ def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, str]]:
 def _link_rows(links: dict[str, float | None] | None) -> list[tuple[str, str]]:
     if links is None:
         return [("not told", "a node tells its status to those it was told to: give --identity")]
-    rows = [("not measured" if took is None else f"{1e3 * took:.2f} ms", printable(to)) for to, took in links.items()]
+    rows = [("not measured" if took is None else f"{1e3 * took:.2f} ms", to) for to, took in links.items()]
     return rows or [("none", "but the one of this visit")]
 
 
-def _table(title: str, rows: Iterable[tuple[str, str]]) -> Table:
-    table = Table(title=escape(title), show_header=False, title_justify="left")
+def _table(title: str, rows: Iterable[tuple[str, ...]]) -> Table:
+    """A row is a name and the lines of its value. File names and errors are others' text: no markup, no controls."""
+    table = Table(title=Text(printable(title), "italic"), show_header=False, title_justify="left")
     table.add_column(style="bold", no_wrap=True)
     table.add_column(overflow="fold")
-    for name, value in rows:
-        table.add_row(escape(name), escape(value))
+    for name, *lines in rows:
+        table.add_row(Text(printable(name)), Text("\n".join(map(printable, lines))))
     return table
 
 

@@ -1,7 +1,7 @@
 """What a stack uses of the services that are replaced, and whether the native ones have it.
 
-Read from its sources: nothing of the stack is imported. What is computed (`getattr` with a variable, star imports) is
-not seen, nor is a private attribute in a file that does not name the service.
+Read from its sources: nothing of the stack is imported. Star imports are not followed, and a private attribute is seen
+only in a file that imports the service.
 """
 
 from __future__ import annotations
@@ -10,202 +10,159 @@ import ast
 import dis
 import importlib
 import os
-from collections.abc import Container, Iterator
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import NamedTuple
 
 from peercore.cli.differences import differences, has
-from peercore.overlay.catalog import GRAFTS, PACKAGE, SERVICES
+from peercore.cli.source_reader import NAMED_GRAFTS, Function, SourceReader, Use, importing_functions, is_private
+from peercore.overlay.catalog import PACKAGE, SERVICES, modules_in
+
+NOT_READ = "was not looked at"
+CANNOT_TELL = "cannot tell"
+"""In the warnings about what could not be checked."""
 
 _NOT_ITS_OWN = frozenset({"__pycache__", "node_modules", "site-packages", "build", "dist"})
-_MODULES = {name: name for name in SERVICES} | {graft.host: name for name, graft in GRAFTS.items()}
-"""v1.2 module -> the service that replaces it, or something in it."""
-
-
-class Use(NamedTuple):
-    """name: of what a module of the stack takes out of a service, or looks at in its objects. file: relative to the
-    folder that was read."""
-
-    name: str
-    file: str
-    line: int
-
-    def __str__(self) -> str:
-        return f"{self.name} ({self.file}:{self.line})"
 
 
 class Fit(NamedTuple):
     """places: in the stack's sources that name something of the service. private: attributes of its objects that they
     touch and that the native ones have. missing: what the native module does not have, of the things that are named
-    and, where v1.2's own file says what is private to its classes, of those attributes."""
+    and, where v1.2's own file says what is private to its classes, of those attributes. doubtful: missing attributes
+    of objects that may as well be of another class of the stack."""
 
     places: int
     private: list[str]
     missing: list[Use]
-
-
-class _Reader(ast.NodeVisitor):
-    """Collects from one file what it takes out of which service, and the private attributes that it touches.
-
-    host_of: service whose v1.2 classes stand in this file itself."""
-
-    def __init__(self, file: str, in_package: bool, host_of: str | None) -> None:
-        self.uses: dict[str, list[Use]] = {host_of: []} if host_of else {}
-        self.private: list[Use] = []
-        self._file = file
-        self._in_package = in_package
-        self._host_of = host_of
-        self._modules: dict[str, str] = {}  # as the file writes it -> service
-        self._classes: set[str] = set()  # names that come out of a service
-        self._inherits = [False]
-
-    def visit_Import(self, node: ast.Import) -> None:
-        for each in node.names:
-            if service := _service(each.name):
-                self._modules[each.asname or each.name] = service
-                self.uses.setdefault(service, [])
-
-    def visit_ImportFrom(self, node: ast.ImportFrom) -> None:
-        if node.level > int(self._in_package):
-            return
-        module = node.module or ""
-        if module == PACKAGE or (node.level and not module):
-            for each in node.names:
-                if service := _service(each.name):
-                    self._modules[each.asname or each.name] = service
-                    self.uses.setdefault(service, [])
-        elif service := _service(module):
-            for each in node.names:
-                if _is_of(service, each.name):
-                    self._classes.add(each.asname or each.name)
-                self._note(service, each.name, node.lineno)
-
-    def visit_ClassDef(self, node: ast.ClassDef) -> None:
-        if self._host_of and _is_of(self._host_of, node.name):
-            return  # it is what gets replaced
-        self._inherits.append(any(self._is_theirs(_dotted(base)) for base in node.bases))
-        self.generic_visit(node)
-        self._inherits.pop()
-
-    def visit_Name(self, node: ast.Name) -> None:
-        if self._host_of:
-            self._note(self._host_of, node.id, node.lineno)
-
-    def visit_Attribute(self, node: ast.Attribute) -> None:
-        owner = _dotted(node.value)
-        if owner in self._modules:
-            self._note(self._modules[owner], node.attr, node.lineno)
-        elif _is_private(node.attr) and (owner not in ("self", "cls") or self._inherits[-1]):
-            self.private.append(Use(node.attr, self._file, node.lineno))
-        self.generic_visit(node)
-
-    def _is_theirs(self, base: str) -> bool:
-        module, _, name = base.rpartition(".")
-        return base in self._classes or (module in self._modules and _is_of(self._modules[module], name))
-
-    def _note(self, service: str, name: str, line: int) -> None:
-        found = self.uses.setdefault(service, [])
-        if name != "*" and _is_of(service, name):
-            found.append(Use(name, self._file, line))
+    doubtful: list[Use]
 
 
 def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], list[str]]:
     """Read every Python file below `folder`; return a Fit for each service, and warnings.
 
-    These name the files that could not be read, and places where the native services do something else.
+    These name what could not be read or resolved, and places where the native services do something else.
 
     services: v1.2's own modules, name -> file, which are replaced and say what is private to their classes.
     """
-    readers, warnings = [], []
+    trees, notes = _parse_all(folder)
+    replaced = {name: trees.pop(Path(services.get(name, "")), None) for name in SERVICES}
+    hosts = {services.get(graft.host): name for name, graft in NAMED_GRAFTS.items()}
+    helpers = {path: importing_functions(tree) for path, tree in trees.items()}
+    by_module = {path.stem: found for path, found in helpers.items() if found}
+    grafted = {name for graft in NAMED_GRAFTS.values() for name in graft.names}
+    classes = [each for tree in trees.values() for each in _classes(tree) if each.name not in grafted]
+    class_names = {each.name for each in classes}
+    homes = {Path(file).parent for file in services.values()}
+    readers = []
     different: dict[str, list[str]] = {}  # hint -> where
-    hosts = {services.get(graft.host): name for name, graft in GRAFTS.items()}
-    for path in _sources(folder):
-        if str(path) in services.values() and path.stem in SERVICES:
-            continue
-        name = str(path.relative_to(folder))
+    for path, tree in trees.items():
+        name, package = str(path.relative_to(folder)), PACKAGE if path.parent in homes else ""
+        is_other = partial(_is_other_module, {path.parent} - homes)
+        reader = SourceReader(
+            name, package, hosts.get(str(path)), by_module | {"": helpers[path]}, class_names, is_other
+        )
         try:
-            in_package = str(path.parent) in {os.path.dirname(file) for file in services.values()}
-            reader = _Reader(name, in_package, hosts.get(str(path)))
-            tree = ast.parse(path.read_bytes())
             reader.visit(tree)
-        except (OSError, SyntaxError, ValueError, RecursionError) as error:
-            warnings.append(f"{name} was not looked at: {error}")
-        else:
-            readers.append(reader)
-            for hint, line in differences(tree, reader.uses, path):
-                different.setdefault(hint, []).append(f"{name}:{line}")
-    fits = {name: _fit(name, module, services.get(name), readers) for name, module in SERVICES.items()}
-    for name, graft in GRAFTS.items():
-        fits[name] = _fit(name, graft.module, services.get(graft.host), readers, graft.names)
-    return fits, warnings + [f"{hint} ({', '.join(dict.fromkeys(places))})" for hint, places in different.items()]
+        except RecursionError:
+            notes.append(f"{name} {NOT_READ}: it is nested too deeply")
+            continue
+        readers.append(reader)
+        if reader.unknown:
+            places = ", ".join(f"{name}:{line}" for line in sorted(set(reader.unknown)))
+            notes.append(f"{CANNOT_TELL} which module is imported, or what is used of it ({places})")
+        for hint, line in differences(tree, reader.uses, path):
+            different.setdefault(hint, []).append(f"{name}:{line}")
+    elsewhere = _private_names(classes)
+    fits = {name: _fit(name, module, replaced[name], readers, elsewhere) for name, module in SERVICES.items()}
+    for name, graft in NAMED_GRAFTS.items():
+        host = trees.get(Path(services.get(graft.host, "")), ast.Module([], []))
+        last = {each.name: each for each in _classes(host) if each.name in graft.names}  # of two, the later one counts
+        fits[name] = _fit(name, graft.module, ast.Module([*last.values()], []), readers, elsewhere)
+    for name, fit in fits.items():
+        if fit.doubtful:
+            places = ", ".join(map(str, fit.doubtful))
+            notes.append(f"{CANNOT_TELL} whether these are attributes of {name}, which the native one lacks: {places}")
+    return fits, notes + [f"{hint} ({', '.join(dict.fromkeys(places))})" for hint, places in different.items()]
 
 
-def _fit(
-    service: str, module_name: str, file: str | None, readers: list[_Reader], names: Container[str] | None = None
-) -> Fit:
+def folders(root: Path, on_error: Callable[[OSError], object] | None = None) -> Iterator[tuple[str, list[str]]]:
+    """Yield `root` and the stack's own folders below it, each once, with the names of their files."""
+    seen: set[str] = set()
+    for parent, below, files in os.walk(root, onerror=on_error, followlinks=True):
+        real = os.path.realpath(parent)
+        if real in seen or (seen and "pyvenv.cfg" in files):
+            below.clear()
+            continue
+        seen.add(real)
+        below[:] = sorted(each for each in below if each not in _NOT_ITS_OWN and not each.startswith("."))
+        # Of the links only the services' own is followed: another may lead anywhere.
+        below[:] = [each for each in below if each == PACKAGE or not os.path.islink(os.path.join(parent, each))]
+        yield parent, sorted(files)
+
+
+def _parse_all(folder: Path) -> tuple[dict[Path, ast.Module], list[str]]:
+    trees, notes = {}, []
+
+    def note(path: str | Path, error: Exception) -> None:
+        notes.append(f"{os.path.relpath(path, folder)} {NOT_READ}: {error}")
+
+    for parent, files in folders(folder, lambda error: note(error.filename, error)):
+        for path in (Path(parent, each) for each in files if each.endswith(".py")):
+            try:
+                trees[path] = _parse(path)
+            except (OSError, SyntaxError, ValueError, RecursionError, MemoryError) as error:
+                note(path, error)
+    return trees, notes
+
+
+def _parse(path: Path) -> ast.Module:
+    if not path.is_file():
+        raise ValueError("it is not a regular file")
+    source = path.read_bytes()  # the parser handles a UTF-8 BOM and a coding line, as an import does
+    if source.startswith((b"\xff\xfe", b"\xfe\xff")):
+        raise ValueError("it is UTF-16, which Python cannot import; save it as UTF-8")
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # about the stack's escape sequences, for example
+        return ast.parse(source, path.name)
+
+
+def _is_other_module(beside: Iterable[Path], name: str) -> bool:
+    """Whether a folder that is not the services' has a module of a service's name, and no other service."""
+    return any(modules_in(str(folder)).keys() == {name} for folder in beside)
+
+
+def _fit(service: str, module_name: str, own: ast.Module | None, readers: list[SourceReader], others: set[str]) -> Fit:
+    """own: v1.2's code of the service. others: private names that other classes of the stack have."""
+    own = own or ast.Module([], [])
     those = [reader for reader in readers if service in reader.uses]
-    uses = [use for reader in those for use in reader.uses[service]]
-    private = [use for reader in those for use in reader.private]
+    uses = list(dict.fromkeys(use for reader in those for use in reader.uses[service]))
+    private = list(dict.fromkeys(use for reader in those for use in reader.private if use.service in ("", service)))
     module = importlib.import_module(module_name)
     there = _attributes_of(module)
-    lacking = _attributes_in(file, names) - there
-    missing = [use for use in uses if not has(module, use.name)]
-    missing += [use for use in private if use.name in lacking]
-    return Fit(len(uses), sorted({use.name for use in private} & there), missing)
+    lacking = _private_names(_classes(own)) - there
+    # Code that expects a name to be missing loses nothing if v1.2 does not have it either.
+    in_v12 = {getattr(node, field, None) for node in ast.walk(own) for field in ("id", "name", "asname")}
+    missing = [use for use in uses if not has(module, use.name) and (not use.guarded or use.name in in_v12)]
+    doubtful = [use for use in private if use.name in lacking & others and not use.service]
+    missing += [use for use in private if use.name in lacking and use not in doubtful]
+    return Fit(len(uses), sorted({use.name for use in private} & there), missing, doubtful)
 
 
-def _sources(folder: Path) -> Iterator[Path]:
-    for parent, folders, files in os.walk(folder):
-        if "pyvenv.cfg" in files:
-            folders.clear()
-            continue
-        folders[:] = sorted(each for each in folders if each not in _NOT_ITS_OWN and not each.startswith("."))
-        yield from (Path(parent, each) for each in sorted(files) if each.endswith(".py"))
+def _classes(tree: ast.Module) -> list[ast.ClassDef]:
+    return [node for node in ast.walk(tree) if isinstance(node, ast.ClassDef)]
 
 
-def _service(module: str) -> str | None:
-    return _MODULES.get(module.removeprefix(f"{PACKAGE}."))
-
-
-def _is_of(service: str, name: str) -> bool:
-    """Whether a name in a service's v1.2 module is the service's; of a module that stays, few are."""
-    return service not in GRAFTS or name in GRAFTS[service].names
-
-
-def _dotted(node: ast.expr) -> str:
-    """Return a name with dots as it stands there, "" for any other expression."""
-    if isinstance(node, ast.Name):
-        return node.id
-    if isinstance(node, ast.Attribute) and (owner := _dotted(node.value)):
-        return f"{owner}.{node.attr}"
-    return ""
-
-
-def _is_private(name: str) -> bool:
-    return name.startswith("_") and not name.startswith("__")
-
-
-def _attributes_in(file: str | None, names: Container[str] | None = None) -> set[str]:
-    """Return the private names of the classes in a file: methods, and whatever is assigned to `self`.
-
-    names: of the classes that count; None: all."""
-    if file is None:
-        return set()
-    try:
-        tree = ast.parse(Path(file).read_bytes())
-    except (OSError, SyntaxError, ValueError, RecursionError):
-        return set()
+def _private_names(classes: Iterable[ast.ClassDef]) -> set[str]:
+    """Return the private names of classes: methods, and whatever is assigned to `self`."""
     found = set()
-    for owner in ast.walk(tree):
-        if isinstance(owner, ast.ClassDef) and (names is None or owner.name in names):
-            found |= {each.name for each in owner.body if isinstance(each, (ast.FunctionDef, ast.AsyncFunctionDef))}
-            found |= {
-                each.attr
-                for each in ast.walk(owner)
-                if isinstance(each, ast.Attribute) and isinstance(each.ctx, ast.Store) and _dotted(each.value) == "self"
-            }
-    return set(filter(_is_private, found))
+    for owner in classes:
+        found |= {each.name for each in owner.body if isinstance(each, Function)}
+        stored = (each for each in ast.walk(owner) if isinstance(each, ast.Attribute) and type(each.ctx) is ast.Store)
+        found |= {each.attr for each in stored if getattr(each.value, "id", "") == "self"}
+    return set(filter(is_private, found))
 
 
 def _attributes_of(module: ModuleType) -> set[str]:
@@ -213,4 +170,4 @@ def _attributes_of(module: ModuleType) -> set[str]:
     kinds = {each for value in vars(module).values() if isinstance(value, type) for each in value.__mro__}
     methods = [each for kind in kinds for each in vars(kind).values() if isinstance(each, FunctionType)]
     assigned = {step.argval for each in methods for step in dis.get_instructions(each) if step.opname == "STORE_ATTR"}
-    return set(filter(_is_private, assigned.union(*map(vars, kinds))))
+    return set(filter(is_private, assigned.union(*map(vars, kinds))))
