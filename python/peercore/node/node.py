@@ -110,7 +110,7 @@ class Node(_core.NodeCalls):
         self._spin = spin_us / 1e6
         self._handlers = Handlers(max_handlers)
         self._turns = Turns(queue_policy == BLOCK, max_queue_bytes)
-        self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after)
+        self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after, has_queue=queue is not None)
         self._http_peers, self._lines = self._http.peers, self._turns.lines  # the native calls look there
         self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
         self._is_onion_relay = onion_relay
