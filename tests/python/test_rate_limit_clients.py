@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import pytest
 from asgi_client import http_scope
-from hypothesis import given
-from hypothesis import strategies as st
-from starlette.requests import Request
 
-from peercore.ratelimit.clients import MAX_KEY_LENGTH, TrustedProxies, bounded_key, client_host, url_path
+from peercore.ratelimit.clients import MAX_KEY_LENGTH, TrustedProxies, bounded_key, client_host, client_id
+from peercore.ratelimit.paths import request_paths
 
 
 def forwarded(*fields: str, peer: str = "10.0.0.1") -> dict:
@@ -123,41 +121,36 @@ def test_f10_long_keys_are_bounded_and_stay_different():
     assert len(bounded_key("\udcff" * 65536)) <= MAX_KEY_LENGTH
 
 
-def starlette_path(scope: dict) -> str:
-    return Request(scope).url.path
+@pytest.mark.parametrize(
+    ("host", "client"),
+    [
+        ("2001:DB8:0:1:2:3:4:5", "2001:db8:0:1::/64"),
+        ("[2001:db8::1]:443", "2001:db8::/64"),
+        ("fe80::1%eth0", "fe80::/64"),
+        ("::1", "::1"),
+        ("::ffff:203.0.113.5", "203.0.113.5"),
+        ("64:ff9b::203.0.113.5", "203.0.113.5"),
+        ("203.0.113.5:8080", "203.0.113.5"),
+        ("did:key:abc", "did:key:abc"),
+    ],
+)
+def test_what_stands_for_a_host_in_a_key(host, client):
+    assert client_id(host) == client
+
+
+@pytest.mark.parametrize("proxies", ["192.0.2.7, 10.0.0.1", ["192.0.2.7,10.0.0.0/8\n"], "::ffff:10.0.0.0/104", " * "])
+def test_proxies_as_they_are_typed(proxies):
+    assert TrustedProxies(proxies).client(forwarded("203.0.113.5")) == "203.0.113.5"
 
 
 @pytest.mark.parametrize(
-    "path",
+    ("scope", "paths"),
     [
-        "/",
-        "/a/b",
-        "/a//b",
-        "//a",
-        "/a?b",
-        "/a#b",
-        "/a\\b",
-        "/a\tb\r\nc",
-        "/\xfc\u2028\x00",
-        "/a;b",
-        "/%41",
-        "*",
-        "/\udcff",
+        (http_scope("/a?b"), ("/a?b",)),
+        (http_scope("/api/a", root_path="/api"), ("/api/a", "/a", "/a")),
+        (http_scope("/apiary", root_path="/api"), ("/api/apiary", "/apiary", "/apiary")),
+        (http_scope("/api/v1/a", root_path="/api/v1", app_root_path="/api"), ("/api/v1/a", "/v1/a", "/a")),
     ],
 )
-@pytest.mark.parametrize("root_path", ["", "/root"])
-def test_path_is_that_of_a_starlette_request(path, root_path):
-    scope = http_scope(path, root_path=root_path)
-    assert url_path(scope) == starlette_path(scope)
-
-
-@given(st.text(st.characters(blacklist_categories=["Cs"]), max_size=20), st.sampled_from(["", "/r", "/r/s"]))
-def test_any_path_is_that_of_a_starlette_request(text, root_path):
-    scope = http_scope(f"/{text}", root_path=root_path)
-    assert url_path(scope) == starlette_path(scope)
-
-
-def test_host_header_does_not_reach_the_path():
-    assert url_path(http_scope("/a", root_path="/r", headers=[(b"host", b"evil/x?y")])) == url_path(
-        http_scope("/a", root_path="/r")
-    )
+def test_paths_of_a_request(scope, paths):
+    assert request_paths(scope) == paths

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 import sys
 
 import pytest
@@ -166,7 +167,9 @@ def test_metadata_is_preserved():
 
     assert (endpoint.__name__, endpoint.__doc__) == ("endpoint", "Text.")
     assert inspect.iscoroutinefunction(endpoint)
-    assert str(inspect.signature(endpoint)) == "(a: int, *, b: str = 'x') -> str"
+    assert re.fullmatch(
+        r"\(a: int, \*, b: str = 'x', rate_limit_connection=.*\) -> str", str(inspect.signature(endpoint))
+    )
     assert list(inspect.signature(rate_limit).parameters)[:2] == ["requests_per_minute", "burst_size"]
 
 

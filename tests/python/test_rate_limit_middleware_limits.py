@@ -8,11 +8,11 @@ import pytest
 from asgi_client import ManualClock, ask, hello, http_scope
 from fastapi import APIRouter, FastAPI
 from starlette.applications import Starlette
+from starlette.datastructures import URL
 from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse
 from starlette.routing import Mount, Route
 
-from peercore.ratelimit.clients import url_path
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.endpoint import EndpointRateLimiter
 from peercore.ratelimit.limiter import TokenBucketRateLimiter
@@ -181,7 +181,7 @@ async def test_f10_by_route_varied_paths_share_a_bucket(framework, root_path, cl
     app.add_middleware(RateLimitMiddleware, rate_limiter=endpoint, key_by="route")
 
     # Newer Starlette expects the whole path, as the ASGI specification has it; older ones without the root.
-    prefix = "" if url_path(http_scope("/", root_path=root_path)) == f"{root_path}/" else root_path
+    prefix = "" if URL(scope=http_scope("/", root_path=root_path)).path == f"{root_path}/" else root_path
 
     async def refused(paths) -> int:
         return [(await ask(app, prefix + path, root_path=root_path)).status for path in paths].count(429)

@@ -1,4 +1,4 @@
-"""Who sent a request, and the bucket it belongs to (contract sections 5 and 6, faults F7, F10, F25).
+"""Who sent a request, and the bucket it belongs to.
 
 Everything here is computed from the ASGI scope. Header values and paths are a stranger's text: they are never trusted,
 and a key made from them is never longer than `MAX_KEY_LENGTH`.
@@ -9,9 +9,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import ipaddress
-import sys
 from collections.abc import Iterable, MutableMapping
-from types import ModuleType
 from typing import Any
 
 Scope = MutableMapping[str, Any]
@@ -28,6 +26,10 @@ _KEPT = 256
 _MAX_HOPS = 32
 """Elements of X-Forwarded-For that are looked at: no chain of real proxies is longer, and a hostile one can be."""
 _MAX_ADDRESS_LENGTH = 64
+_NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
+
+IPV6_PREFIX = 64
+"""Leading bits of an IPv6 address that identify a client, who chooses the others freely (RFC 8981)."""
 
 
 def bounded_key(key: str) -> str:
@@ -47,45 +49,42 @@ def client_host(scope: Scope) -> str:
     return str(client[0]) if client else UNKNOWN_CLIENT
 
 
-def url_path(scope: Scope) -> str:
-    """Return what `request.url.path` is in the installed Starlette, without building a request or a URL.
-
-    Usually that is the scope's own path. Two cases are left to Starlette, when the program uses it: a root_path, which
-    versions before 0.35 prepend and later ones find in the path already (as the ASGI specification has it), and
-    characters that have a meaning in URLs. The Host header, which old versions mix into the path, is left out.
-    """
-    path: str = scope["path"]
-    plain = path[:1] == "/" and path.isprintable() and "?" not in path and "#" not in path and "\\" not in path
-    if plain and not scope.get("root_path"):
-        return path
-    datastructures = sys.modules.get("starlette.datastructures")
-    if datastructures is None or (plain and not _prepends_root_path(datastructures)):
-        return path
-    return _starlette_path(datastructures, scope)
+def client_id(host: str, ipv6_prefix: int = IPV6_PREFIX) -> str:
+    """Return what stands for `host` in a key: an IPv4 address however it is written, or an IPv6 network."""
+    return _client_id(host, ipv6_prefix) if ":" in host and len(host) <= _MAX_ADDRESS_LENGTH else host
 
 
-@functools.lru_cache(maxsize=1)
-def _prepends_root_path(datastructures: ModuleType) -> bool:
-    return _starlette_path(datastructures, {"type": "http", "path": "/path", "root_path": "/root"}) != "/path"
+@functools.lru_cache(maxsize=4096)
+def _client_id(host: str, ipv6_prefix: int) -> str:
+    address = _address(_without_port(host))
+    if address is None:
+        return host
+    if address.version == 4 or address.is_loopback or ipv6_prefix == 128:
+        return str(address)
+    if address in _NAT64:  # all IPv4 clients of a translator are in this one network
+        return str(ipaddress.IPv4Address(address.packed[-4:]))
+    return str(ipaddress.IPv6Network((int(address), ipv6_prefix), strict=False))
 
 
-def _starlette_path(datastructures: ModuleType, scope: Scope) -> str:
-    without_host = {**scope, "headers": (), "query_string": b"", "scheme": "http", "server": ("localhost", 80)}
-    return str(datastructures.URL(scope=without_host).path)
+def checked_prefix(ipv6_prefix: int, v1_2: bool) -> int:
+    """Return the prefix length to use; v1.2 counted each address. Raises ValueError for what is none."""
+    if type(ipv6_prefix) is not int or not 1 <= ipv6_prefix <= 128:
+        raise ValueError(f"ipv6_prefix must be an int from 1 to 128, got {ipv6_prefix!r}")
+    return 128 if v1_2 else ipv6_prefix
 
 
 class TrustedProxies:
     """The peers whose X-Forwarded-For is believed.
 
-    proxies: IP addresses and CIDR networks as text, one or an iterable of them; "*" believes everybody and takes the
-    first element, as v1.2 did, which lets any client choose its own identity (fault F7).
+    proxies: IP addresses and CIDR networks as text, separated by commas or in an iterable; "*" believes everybody
+    and takes the first element, as v1.2 did, which lets any client choose its own identity.
     Immutable. Raises ValueError for text that is no address or network, TypeError for what is not text.
     """
 
     __slots__ = ("_networks", "everybody")
 
     def __init__(self, proxies: str | Iterable[str] = ()) -> None:
-        texts = [proxies] if isinstance(proxies, str) else _texts(proxies)
+        texts = [part.strip() for text in _texts(proxies) for part in text.split(",")]
         self.everybody = "*" in texts
         self._networks = tuple(_network(text) for text in texts if text != "*")
 
@@ -104,7 +103,7 @@ class TrustedProxies:
             return _first_forwarded(scope) or peer
         if not self._networks:
             return peer
-        address = _address(peer)
+        address = _address(_without_port(peer))
         if address is None or not self._trusts(address):
             return peer
         return str(self._walk(address, scope))
@@ -126,7 +125,7 @@ class TrustedProxies:
 
 def _texts(proxies: Any) -> list[str]:
     try:
-        texts = list(proxies)
+        texts: list[Any] = [proxies] if isinstance(proxies, (str, bytes)) else list(proxies)
     except TypeError:
         raise TypeError(f"trusted_proxies must be text or an iterable of text, got {proxies!r}") from None
     for text in texts:
@@ -137,9 +136,11 @@ def _texts(proxies: Any) -> list[str]:
 
 def _network(text: str) -> Network:
     try:
-        return ipaddress.ip_network(text.strip(), strict=False)
+        network = ipaddress.ip_network(text, strict=False)
     except ValueError:
         raise ValueError(f"trusted_proxies: {text!r} is neither an IP address nor a network, nor '*'") from None
+    mapped = getattr(network.network_address, "ipv4_mapped", None)
+    return ipaddress.IPv4Network((mapped, network.prefixlen - 96)) if mapped else network
 
 
 @functools.lru_cache(maxsize=1024)

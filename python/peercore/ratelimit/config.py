@@ -9,6 +9,7 @@ from dataclasses import InitVar, dataclass, field
 from typing import Any
 
 from peercore import _core
+from peercore.ratelimit.settings import flag
 
 _NUMBERS = ("requests_per_minute", "burst_size", "window_seconds")
 _STORED_NATIVELY = {*_NUMBERS, "refill_rate", "_validated"}
@@ -18,13 +19,16 @@ class _NativeField:
     """Dataclass field kept in the native half: the default on the class, the native value on an instance."""
 
     def __init__(self, name: str, default: int) -> None:
-        self._native = getattr(_core.RateLimitConfigBase, name)
+        self._name = name
+        self._native = getattr(_core.RateLimitConfigBase, f"_{name}")
         self._default = default
 
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
         return self._default if instance is None else self._native.__get__(instance)
 
     def __set__(self, instance: Any, value: Any) -> None:
+        if isinstance(value, (str, bool)):
+            raise TypeError(f"{self._name} must be a number, not {type(value).__name__}: {value!r}")
         self._native.__set__(instance, value)
 
 
@@ -44,14 +48,14 @@ class RateLimitConfig(_core.RateLimitConfigBase):
     number; both also on assignment. Source: contract section 2, faults F14, F15, F20, F22.
     """
 
-    requests_per_minute: int = _NativeField("_requests_per_minute", 60)  # type: ignore[assignment]
-    burst_size: int = _NativeField("_burst_size", 10)  # type: ignore[assignment]
-    window_seconds: int = _NativeField("_window_seconds", 60)  # type: ignore[assignment]
+    requests_per_minute: int = _NativeField("requests_per_minute", 60)  # type: ignore[assignment]
+    burst_size: int = _NativeField("burst_size", 10)  # type: ignore[assignment]
+    window_seconds: int = _NativeField("window_seconds", 60)  # type: ignore[assignment]
     key_prefix: str = "rl"
     validate: InitVar[bool] = field(default=True, kw_only=True)
 
     def __post_init__(self, validate: bool) -> None:
-        self._validated = validate
+        self._validated = flag("validate", validate)
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         # Python's own way for protocols 0 and 1 refuses every class with a native base.

@@ -1,21 +1,26 @@
-"""Decorators that limit a function per client (contract section 6)."""
+"""Decorators that limit a function per client."""
 
 from __future__ import annotations
 
-import contextlib
-import functools
-import inspect
-import sys
+import weakref
 from collections.abc import Callable, Iterable
 from typing import Any
 
 from peercore.compat import check_compat
-from peercore.ratelimit.clients import UNKNOWN_CLIENT, TrustedProxies, bounded_key
+from peercore.ratelimit.clients import (
+    IPV6_PREFIX,
+    UNKNOWN_CLIENT,
+    TrustedProxies,
+    bounded_key,
+    checked_prefix,
+    client_id,
+)
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.endpoint import default_burst
 from peercore.ratelimit.errors import RateLimitExceeded
 from peercore.ratelimit.limiter import TokenBucketRateLimiter
 from peercore.ratelimit.refusal import refusal
+from peercore.ratelimit.wrappers import checked
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -25,32 +30,51 @@ def rate_limit(
     burst_size: int | None = None,
     *,
     trusted_proxies: str | Iterable[str] = (),
+    ipv6_prefix: int = IPV6_PREFIX,
     integer_retry_after: bool = False,
     limiter: TokenBucketRateLimiter | None = None,
     compat: str | None = None,
 ) -> Decorator:
     """Return a decorator that limits how often each client may call a function.
 
-    requests_per_minute: sustained rate. burst_size: calls at once; None: a sixth of the rate, at least 1 (fault F3).
-    trusted_proxies: peers (IP addresses, networks) whose X-Forwarded-For is believed; "*": everybody's, and its first
-    element, as v1.2.
-    integer_retry_after: report whole seconds by v1.2's formula.
-    limiter: where the buckets are kept; None: one limiter per decorated function (faults F2, F4), which the wrapper
-    shows as its attribute `rate_limiter`.
-    compat: "v1.2" selects v1.2's side of these decisions; a burst of 0 then means none given.
+    The function stays what it is to FastAPI and Starlette: an endpoint, a WebSocket endpoint, a stream or a dependency.
+    Generator functions stay generator functions. Any other becomes a coroutine function, which runs a plain `def` in
+    the thread pool when it serves a request, and in place otherwise.
 
-    The wrapper is a coroutine function with the name and signature of the function. A function that is no coroutine
-    function is called in place, on the event loop (fault F5). The client is that of the first Starlette Request found
-    in the argument `request` or in any other (fault F6); without one, all calls share the client "unknown". The
-    bucket's key is "<client>:<function name>"; admitted requests carry the limiter's info as
-    `request.state.rate_limit_info`.
-    A refused call raises HTTPException(429), or RateLimitExceeded where neither FastAPI nor Starlette is installed.
-    Raises ValueError and TypeError for arguments out of range.
+    The client is that of the Request or WebSocket among the arguments. Where the function takes none, or is a
+    generator, its signature gains a keyword that FastAPI fills in. Calls outside a request share the client "unknown".
+    Admitted requests carry the limiter's info as `request.state.rate_limit_info`.
+
+    A refused call raises HTTPException(429), or RateLimitExceeded without FastAPI and Starlette. A refused WebSocket
+    gets a 429 too, or is closed with code 1008 where it cannot.
+
+    Parameters
+    ----------
+    requests_per_minute
+        Sustained rate.
+    burst_size
+        Calls at once; None: a sixth of the rate, at least 1.
+    trusted_proxies
+        Addresses and networks whose X-Forwarded-For is believed; "*": everybody's, and its first element, as v1.2.
+    ipv6_prefix
+        IPv6 addresses that agree in so many leading bits are one client; 128 counts each address.
+    integer_retry_after
+        Report whole seconds by v1.2's formula.
+    limiter
+        Where the buckets are kept, under "<client>:<function name>"; a second function of that name gets "#2" after
+        it. None: one limiter for each function. The wrapper shows it as its attribute `rate_limiter`.
+    compat
+        "v1.2" selects v1.2's side of these decisions; a burst of 0 then means none given.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For arguments out of range.
     """
     v1_2 = check_compat(compat)
     proxies = TrustedProxies("*" if v1_2 else trusted_proxies)
+    prefix = checked_prefix(ipv6_prefix, v1_2)
     if burst_size is None or (v1_2 and not burst_size):
-        RateLimitConfig(requests_per_minute, 1, validate=not v1_2)  # a bad rate is named before it is divided
         burst_size = default_burst(requests_per_minute)
     config = RateLimitConfig(requests_per_minute, burst_size, validate=not v1_2)
 
@@ -60,7 +84,10 @@ def rate_limit(
         own = limiter
         if own is None:
             own = TokenBucketRateLimiter(config, integer_retry_after=integer_retry_after, compat=compat)
-        return _limited(func, own, config, proxies)
+        name = getattr(func, "__name__", type(func).__name__)
+        wrapper = checked(func, _Limit(name, own, config, proxies, prefix))
+        wrapper.rate_limiter = own  # type: ignore[attr-defined]
+        return wrapper
 
     return decorator
 
@@ -84,53 +111,42 @@ def _bare_or_called(decorator: Decorator, func: Callable[..., Any] | None) -> Ca
     return decorator if func is None else decorator(func)
 
 
-def _limited(
-    func: Callable[..., Any], limiter: TokenBucketRateLimiter, config: RateLimitConfig, proxies: TrustedProxies
-) -> Callable[..., Any]:
-    name = getattr(func, "__name__", type(func).__name__)
+class _Limit:
+    """The limit of one decorated function."""
 
-    @functools.wraps(func)
-    async def wrapper(*args: Any, **kwargs: Any) -> Any:
-        request = _request_in(args, kwargs)
-        client = UNKNOWN_CLIENT if request is None else proxies.client(request.scope)
-        allowed, info = await limiter.check_rate_limit(bounded_key(f"{client}:{name}"), config)
-        if not allowed:
-            raise _refused(info)
-        if request is not None:
-            request.state.rate_limit_info = info
-        result = func(*args, **kwargs)
-        return await result if inspect.isawaitable(result) else result
+    def __init__(
+        self, name: str, limiter: TokenBucketRateLimiter, config: RateLimitConfig, proxies: TrustedProxies, prefix: int
+    ) -> None:
+        self._limiter, self._config, self._proxies, self._prefix = limiter, config, proxies, prefix
+        self._name, number = name, 1
+        while _limits.setdefault((id(limiter), self._name), self) is not self:
+            number += 1
+            self._name = f"{name}#{number}"
 
-    wrapper.rate_limiter = limiter  # type: ignore[attr-defined]
-    _resolve_annotations(wrapper, func)
-    return wrapper
+    async def admit(self, connection: Any) -> None:
+        _conclude(connection, *await self._limiter.check_rate_limit(self._key(connection), self._config))
 
+    def admit_now(self, connection: Any) -> None:
+        _conclude(connection, *self._limiter.check_now(self._key(connection), self._config))
 
-def _request_in(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """Return the Starlette Request among the arguments, that named `request` first; None if there is none."""
-    requests = sys.modules.get("starlette.requests")
-    if requests is None:
-        return None
-    for value in (kwargs.get("request"), *args, *kwargs.values()):
-        if isinstance(value, requests.Request):
-            return value
-    return None
+    def _key(self, connection: Any) -> str:
+        host = UNKNOWN_CLIENT if connection is None else self._proxies.client(connection.scope)
+        return bounded_key(f"{client_id(host, self._prefix)}:{self._name}")
 
 
-def _refused(info: dict[str, Any]) -> Exception:
+_limits: weakref.WeakValueDictionary[tuple[int, str], _Limit] = weakref.WeakValueDictionary()
+"""By limiter and name. A function that is gone frees its name, so one that is defined anew keeps its buckets."""
+
+
+def _conclude(connection: Any, allowed: bool, info: dict[str, Any]) -> None:
+    if not allowed:
+        raise _refused(info, connection)
+    if connection is not None:
+        connection.state.rate_limit_info = info
+
+
+def _refused(info: dict[str, Any], connection: Any) -> Exception:
     try:
-        return refusal(info, every_header=True)
+        return refusal(info, connection, every_header=True)
     except ImportError:
         return RateLimitExceeded(f"Rate limit exceeded, retry after {info['retry_after']} s")
-
-
-def _resolve_annotations(wrapper: Any, func: Callable[..., Any]) -> None:
-    """Give `wrapper` the signature of `func` with annotations as objects, where they are written as text.
-
-    Frameworks look such text up in the globals of the function they are given, older FastAPI in those of the wrapper,
-    which is at home in this module. Names that are not there yet are left as text.
-    """
-    with contextlib.suppress(Exception):
-        signature = inspect.signature(func)
-        if any(isinstance(parameter.annotation, str) for parameter in signature.parameters.values()):
-            wrapper.__signature__ = inspect.signature(func, eval_str=True)

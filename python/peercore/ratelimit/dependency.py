@@ -1,10 +1,12 @@
-"""check_rate_limit: the limiter as a FastAPI dependency (contract section 6). Importing this module needs FastAPI."""
+"""check_rate_limit: the limiter as a FastAPI dependency. Importing this module needs FastAPI."""
 
 from __future__ import annotations
 
-from fastapi import Depends, Request
+from fastapi import Depends
+from starlette.requests import HTTPConnection
 
-from peercore.ratelimit.clients import bounded_key, client_host, url_path
+from peercore.compat import check_compat
+from peercore.ratelimit.clients import IPV6_PREFIX, bounded_key, checked_prefix, client_host, client_id
 from peercore.ratelimit.endpoint import EndpointRateLimiter
 from peercore.ratelimit.limiter import TokenBucketRateLimiter
 from peercore.ratelimit.refusal import refusal
@@ -15,18 +17,29 @@ Limiter = TokenBucketRateLimiter | EndpointRateLimiter
 
 
 async def check_rate_limit(
-    request: Request,
+    request: HTTPConnection,
     limiter: Limiter = Depends(get_rate_limiter),  # noqa: B008  # FastAPI's form
 ) -> None:
-    """Let the request through or raise HTTPException(429) with the one header Retry-After.
+    """Limit a request, or the handshake of a WebSocket, by client and path.
 
-    The bucket's key is "<client host or 'unknown'>:<url path>", its configuration the limiter's own for that key. An
-    EndpointRateLimiter, or the inner limiter of one, judges by its limits by path (fault F9):
-    ``Depends(get_endpoint_rate_limiter)`` in a dependency of one's own that awaits this one.
-    Raises TypeError for a limiter that cannot check.
+    Parameters
+    ----------
+    request
+        The Request or WebSocket. The bucket's key is "<client>:<path>".
+    limiter
+        For limits by path, pass an EndpointRateLimiter from a dependency of your own that awaits this one. A request
+        that a middleware has counted against the same limit is not counted again.
+
+    Raises
+    ------
+    HTTPException
+        429 with the one header Retry-After.
+    TypeError
+        For a limiter that cannot check.
     """
-    path = url_path(request.scope)
-    key = bounded_key(f"{client_host(request.scope)}:{path}")
-    allowed, info = await Target(limiter).check(key, path)
+    scope, target = request.scope, Target(limiter)
+    path, rule = target.locate(scope)
+    client = client_id(client_host(scope), checked_prefix(IPV6_PREFIX, check_compat(None)))
+    allowed, info = await target.check(scope, bounded_key(f"{client}:{path}"), target.config(rule))
     if not allowed:
-        raise refusal(info, every_header=False)
+        raise refusal(info, request, every_header=False)

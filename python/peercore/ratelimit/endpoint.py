@@ -1,7 +1,9 @@
-"""EndpointRateLimiter: limits by path in front of one TokenBucketRateLimiter (contract section 4)."""
+"""EndpointRateLimiter: limits by path in front of one TokenBucketRateLimiter."""
 
 from __future__ import annotations
 
+import math
+import re
 import weakref
 from typing import Any
 
@@ -9,12 +11,21 @@ from peercore import _core
 from peercore.compat import check_compat
 from peercore.native import native
 from peercore.ratelimit.config import RateLimitConfig
-from peercore.ratelimit.limiter import TokenBucketRateLimiter
+from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
+from peercore.ratelimit.paths import is_template, matching_template
+
+_FOREIGN_SYNTAX = re.compile(r"/[:<]|\?|\{[^}]*$|[^/]\*|\*.")
+"""Parameters as Express and Flask write them, queries, globs and regular expressions."""
 
 
 def default_burst(requests_per_minute: int) -> int:
-    """Burst size where none is given: a sixth of a minute's requests, at least 1 (fault F3)."""
-    return max(1, int(requests_per_minute // 6))
+    """Burst size where none is given: a sixth of a minute's requests, at least 1. Errors as RateLimitConfig."""
+    RateLimitConfig(requests_per_minute, validate=False)  # names a rate that is no number
+    return max(1, int(requests_per_minute // 6)) if math.isfinite(requests_per_minute) else 1
+
+
+class _WithTemplates(dict[str, RateLimitConfig]):
+    """Limits by path with a template among them. The native `check` takes only a plain dict, and matches exactly."""
 
 
 class EndpointRateLimiter(_core.EndpointLimiter):
@@ -22,7 +33,7 @@ class EndpointRateLimiter(_core.EndpointLimiter):
 
     default_rpm, default_burst: configuration of paths without a limit of their own.
     options: keyword arguments of TokenBucketRateLimiter, passed on (`max_buckets`, `clock`, `compat`, …).
-    The inner limiter knows its owner, so a middleware given `_rate_limiter` applies these paths too (fault F8).
+    The inner limiter knows its owner, so a middleware given `_rate_limiter` applies these paths too.
     """
 
     def __init__(self, default_rpm: int = 60, default_burst: int = 10, **options: Any) -> None:
@@ -42,19 +53,38 @@ class EndpointRateLimiter(_core.EndpointLimiter):
         await self._rate_limiter.stop()
 
     def set_limit(self, path: str, requests_per_minute: int, burst_size: int | None = None) -> None:
-        """Limit `path` (exact match). burst_size None: a sixth of the rate, at least 1.
+        """Give a path, or all paths that match a template, a limit of their own.
 
-        Raises ValueError for values out of range.
+        Parameters
+        ----------
+        path
+            As the route has it, without the root path. The paths that match "/users/{id}" or "/files/*" share one
+            bucket for each client. A limit on the path itself goes first, then the most specific template.
+        requests_per_minute
+            Sustained rate.
+        burst_size
+            Requests at once; None: a sixth of the rate, at least 1.
+
+        Raises
+        ------
+        TypeError, ValueError
+            For a path that is not one str, and for numbers out of range.
         """
+        if not isinstance(path, str):
+            raise TypeError(f"path must be a str, got {path!r}: call set_limit once for each path")
+        if _FOREIGN_SYNTAX.search(path):
+            logger.warning('The limit on %r matches only that very path; write "/users/{id}" or "/files/*"', path)
         self._endpoint_configs[path] = RateLimitConfig(
             requests_per_minute=requests_per_minute,
             burst_size=default_burst(requests_per_minute) if burst_size is None else burst_size,
             key_prefix=f"rl:{path}",
             validate=self._validate,
         )
+        if self._validate and is_template(path) and type(self._endpoint_configs) is dict:
+            self._endpoint_configs = self._rate_limiter._path_limits = _WithTemplates(self._endpoint_configs)
 
     def get_limit(self, path: str) -> RateLimitConfig:
-        """The path's own configuration, or the `default_config` object itself."""
+        """The configuration set for exactly this path or template, or the `default_config` object itself."""
         config: RateLimitConfig = self._endpoint_configs.get(path, self.default_config)
         return config
 
@@ -62,8 +92,10 @@ class EndpointRateLimiter(_core.EndpointLimiter):
     async def check(self, client_id: str, path: str) -> tuple[bool, dict[str, Any]]:
         """Judge one request of a client for a path: (allowed, info) as TokenBucketRateLimiter.check_rate_limit.
 
-        The key is "<client_id>:<path>", the configuration that of the path.
+        The key is "<client_id>:<path>", the configuration that of the path; a template that matches takes its place.
         """
+        if isinstance(self._endpoint_configs, _WithTemplates) and path not in self._endpoint_configs:
+            path = matching_template(self._endpoint_configs, str(path)) or path
         limiter: TokenBucketRateLimiter = self._rate_limiter
         answer: tuple[bool, dict[str, Any]] = await limiter.check_rate_limit(
             f"{client_id}:{path}", self.get_limit(path)

@@ -13,6 +13,7 @@ from peercore.compat import check_compat
 from peercore.logs import get_logger
 from peercore.native import native
 from peercore.ratelimit.config import RateLimitConfig
+from peercore.ratelimit.settings import flag, seconds
 from peercore.ratelimit.turns import limiters, wait_in_line
 from peercore.ratelimit.views import BucketsView, StatsView, replace_contents
 from peercore.waiting import end_task
@@ -73,20 +74,20 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     ) -> None:
         v1_2 = check_compat(compat)
         if not isinstance(max_waiters, int):
-            raise TypeError(f"max_waiters must be an int, not {type(max_waiters).__name__}")
+            raise TypeError(f"max_waiters must be an int, not {type(max_waiters).__name__}: {max_waiters!r}")
         if max_waiters < 0:
             raise ValueError(f"max_waiters must be at least 0, got {max_waiters}")
         super().__init__(
             max_buckets=None if v1_2 else max_buckets,
             clock=clock,
-            integer_retry_after=v1_2 or integer_retry_after,
-            enforce_window=enforce_window,
+            integer_retry_after=v1_2 or flag("integer_retry_after", integer_retry_after),
+            enforce_window=flag("enforce_window", enforce_window),
             exact=v1_2,
         )
         self.default_config = _checked(default_config or RateLimitConfig())
         self.max_waiters = max_waiters
         self._v1_2 = v1_2
-        self._cleanup_interval = cleanup_interval
+        self._cleanup_interval = seconds("cleanup_interval", cleanup_interval)
         self._cleanup_task: asyncio.Task[None] | None = None
         self._owner: weakref.ref[EndpointRateLimiter] | None = None
         # The mapping of the EndpointRateLimiter that made this one, for the middleware once that object is gone.

@@ -1,4 +1,4 @@
-"""RateLimitMiddleware: limits every HTTP request of an ASGI application (contract section 5)."""
+"""RateLimitMiddleware: limits every HTTP request of an ASGI application."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.compat import check_compat
 from peercore.ratelimit import headers as wire
-from peercore.ratelimit.clients import MAX_KEY_LENGTH, UNKNOWN_CLIENT, bounded_key, client_host, url_path
-from peercore.ratelimit.denial_log import DenialLog
+from peercore.ratelimit.clients import IPV6_PREFIX, MAX_KEY_LENGTH, bounded_key, checked_prefix, client_host, client_id
+from peercore.ratelimit.cors import cors_middleware, is_preflight, send_readable
+from peercore.ratelimit.denial_log import DenialLog, logger
+from peercore.ratelimit.paths import is_template, matching_template, request_paths, shape
 from peercore.ratelimit.refusal import http_exception
-from peercore.ratelimit.routes import RouteTemplates
-from peercore.ratelimit.target import Target
+from peercore.ratelimit.routes import all_templates, router_of
+from peercore.ratelimit.settings import flag
+from peercore.ratelimit.target import COUNTED, Target
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -35,31 +38,50 @@ class RateLimitMiddleware:
     (``app.add_middleware(RateLimitMiddleware, rate_limiter=...)``). Only HTTP is limited; websocket and lifespan scopes
     pass untouched.
 
-    app: the application. rate_limiter: a TokenBucketRateLimiter, or an EndpointRateLimiter, whose limits by path then
-    apply; they also do when its inner `_rate_limiter` is given (fault F8).
-    key_func: Starlette Request -> key of the bucket, or an awaitable of it; it sees no request body. Default:
-    "<client host or 'unknown'>:<url path>". Keys beyond 512 characters are shortened with a digest.
-    exclude_paths: paths never limited, compared exactly; None: /health, /docs, /openapi.json; empty: none (fault F21).
-    include_headers: tell the limit in answers that were admitted too; refusals always do.
-
-    Options, beside v1.2's:
-    raise_on_limit: raise HTTPException(429) as v1.2 did, which servers turn into a 500 (fault F1); needs Starlette.
-    integer_retry_after: whole seconds, rounded up, in the body; None: as the limiter reports it. The header is always
-    whole.
-    apply_endpoint_limits: False ignores the paths' own limits.
-    key_by: "route" puts the route's template into the key instead of the path ("/items/{id}"), and one "*" for
-    everything the application has no route for, so that a client gains nothing by varying paths (fault F10).
-    headers: "x-ratelimit" (v1.2), "ratelimit" (draft-ietf-httpapi-ratelimit-headers-10) or "both".
-    problem_json: answer refusals as application/problem+json.
-    compat: "v1.2" selects v1.2's side of these decisions.
-
     A subclass may override `dispatch(request, call_next)`, as of Starlette's BaseHTTPMiddleware, which v1.2's class is;
     that costs what Starlette's way costs, and needs Starlette.
 
-    Stacked middlewares all judge a request; the header fields are those of the stricter one.
-    Clients without an address share the client "unknown" (fault F25). X-Forwarded-For is not looked at.
-    Errors of key_func, limiter and application propagate. Raises ValueError and TypeError for arguments out of range,
-    ImportError when an option needs Starlette and it is missing.
+    Stacked middlewares all judge a request; the header fields are those of the stricter one. Clients without an address
+    share the client "unknown". X-Forwarded-For is left to the server. CORS works in either order of the middlewares:
+    a preflight takes no token from the request that follows it, and a browser can read the 429.
+
+    Parameters
+    ----------
+    app
+        The application. Its errors propagate, as do those of `key_func` and the limiter.
+    rate_limiter
+        A TokenBucketRateLimiter, or an EndpointRateLimiter (or its inner `_rate_limiter`) with limits by path.
+    key_func
+        Starlette Request, without its body -> key of the bucket, or an awaitable of it. A path with a limit of its own
+        is appended to the key. Default: "<client>:<path>". Keys beyond 512 characters are shortened with a digest.
+    exclude_paths
+        Paths and templates that are never limited, with or without the root path; None: /health, /docs, /openapi.json.
+    include_headers
+        Tell the limit in admitted responses too; refusals always do.
+    raise_on_limit
+        Raise HTTPException(429) as v1.2 did, which servers turn into a 500; needs Starlette.
+    integer_retry_after
+        Whole seconds, rounded up, in the body; None: as the limiter reports it. The header is always whole.
+    apply_endpoint_limits
+        False ignores the paths' own limits.
+    key_by
+        "route" puts the route's template into every key instead of the path ("/items/{id}"), and one "*" for everything
+        the application has no route for, so that a client gains nothing by varying paths.
+    ipv6_prefix
+        IPv6 addresses that agree in so many leading bits are one client; 128 counts each address.
+    headers
+        "x-ratelimit" (v1.2), "ratelimit" (draft-ietf-httpapi-ratelimit-headers-10) or "both".
+    problem_json
+        Send refusals as application/problem+json.
+    compat
+        "v1.2" selects v1.2's side of these decisions.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For arguments out of range.
+    ImportError
+        When an option needs Starlette and it is missing.
     """
 
     def __init__(
@@ -74,6 +96,7 @@ class RateLimitMiddleware:
         integer_retry_after: bool | None = None,
         apply_endpoint_limits: bool = True,
         key_by: str = "path",
+        ipv6_prefix: int = IPV6_PREFIX,
         headers: str = wire.X_RATELIMIT,
         problem_json: bool = False,
         compat: str | None = None,
@@ -85,26 +108,31 @@ class RateLimitMiddleware:
         self.rate_limiter = rate_limiter
         self.key_func = self._default_key_func if key_func is None else key_func
         self.exclude_paths = _excluded(exclude_paths, v1_2)
-        self.include_headers = include_headers
-        self._raise_on_limit = raise_on_limit or v1_2
-        self._integer_retry_after = True if v1_2 else integer_retry_after
-        self._apply_endpoint_limits = apply_endpoint_limits and not v1_2
-        self._routes = RouteTemplates() if _one_of("key_by", key_by, ("path", "route")) == "route" else None
+        self.include_headers = flag("include_headers", include_headers)
+        self._raise_on_limit = flag("raise_on_limit", raise_on_limit) or v1_2
+        self._integer_retry_after = flag("integer_retry_after", integer_retry_after) or v1_2
+        self._apply_endpoint_limits = flag("apply_endpoint_limits", apply_endpoint_limits) and not v1_2
+        self._by_route = _one_of("key_by", key_by, ("path", "route")) == "route"
+        self._ipv6_prefix = checked_prefix(ipv6_prefix, v1_2)
+        self._excluded_templates = list(filter(is_template, self.exclude_paths))
+        self._inner = app  # `dispatch` replaces `app`
+        self._router = router_of(app)
         self._family = _one_of("headers", headers, wire.FAMILIES)
-        self._problem_json = problem_json
+        self._problem_json = flag("problem_json", problem_json)
         self._denials = DenialLog()
         self._target = Target(rate_limiter, self._apply_endpoint_limits)
         self._request_class = _request_class() if self.key_func is not _DEFAULT_KEY_FUNC else None
         if self._raise_on_limit:
             http_exception()
+        _warn_of_near_misses([*self._target.paths, *self.exclude_paths.difference(DEFAULT_EXCLUDED)], self._router)
 
     @staticmethod
     def _default_key_func(request: Request) -> str:
-        """Key of a request: "<client host or 'unknown'>:<url path>"."""
-        return f"{request.client.host if request.client else UNKNOWN_CLIENT}:{request.url.path}"
+        """Key of a request: "<client or 'unknown'>:<path>"."""
+        return f"{client_id(client_host(request.scope))}:{request_paths(request.scope)[0]}"
 
     def __repr__(self) -> str:
-        by = "route" if self._routes is not None else "path"
+        by = "route" if self._by_route else "path"
         return f"<{type(self).__name__} key_by={by} excludes={sorted(self.exclude_paths)} {self.rate_limiter!r}>"
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -115,26 +143,43 @@ class RateLimitMiddleware:
             from starlette.middleware.base import BaseHTTPMiddleware
 
             return await BaseHTTPMiddleware(self.app, self.dispatch)(scope, receive, send)
-        path = url_path(scope)
-        if path in self.exclude_paths:
+        paths = request_paths(scope)
+        for path in paths:
+            if path in self.exclude_paths or (
+                self._excluded_templates and matching_template(self._excluded_templates, path)
+            ):
+                return await self.app(scope, receive, send)
+        preflight = scope.get("method") == "OPTIONS" and is_preflight(scope)
+        if preflight and cors_middleware(self._inner) is not None:  # which answers it without the application
             return await self.app(scope, receive, send)
         target = self._target
         if target.limiter is not self.rate_limiter:
             target = self._target = Target(self.rate_limiter, self._apply_endpoint_limits)
-        if self._routes is not None and path not in target.paths:
-            path = self._routes.template(scope)
+        path, rule = target.locate(scope, self._router, self._by_route)
+        config = target.config(rule)
         if self.key_func is _DEFAULT_KEY_FUNC:
-            key: Any = f"{client_host(scope)}:{path}"
+            key: Any = f"{client_id(client_host(scope), self._ipv6_prefix)}:{path}"
         else:
             key = await self._own_key(scope)
+            if rule in target.paths:
+                key = _extended(key.removesuffix(f":{paths[0]}") if isinstance(key, str) else key, path)
+            elif not target.is_default(config):  # from an overridden get_limit
+                key = _extended(key, f"{config.requests_per_minute}/{config.burst_size}")
+        if preflight:  # it may reach an endpoint, so it is limited, but not at the cost of the request that follows
+            key = _extended(key, "preflight")
         if type(key) is str and len(key) > MAX_KEY_LENGTH:
             key = bounded_key(key)
-        allowed, info = await target.check(key, path)
+        allowed, info = await target.check(scope, key, config)
         if not allowed:
-            return await self._refuse(key, path, info, send)
-        if not self.include_headers:
+            return await self._refuse(key, rule, info, scope, receive, send)
+        if self.include_headers:
+            send = self._telling(info, key, rule, send)
+        outer = scope.get(COUNTED, ())
+        scope[COUNTED] = (*outer, (target.core, key, config, info))
+        try:
             return await self.app(scope, receive, send)
-        return await self.app(scope, receive, self._telling(info, key, path, send))
+        finally:
+            scope[COUNTED] = outer
 
     async def dispatch(self, request: Request, call_next: Callable[[Request], Awaitable[Response]]) -> Response:
         """Answer a request, by `call_next` or with a refusal. For subclasses that put something around it."""
@@ -183,7 +228,7 @@ class RateLimitMiddleware:
 
         return send_with_limit
 
-    async def _refuse(self, key: Any, path: str, info: wire.Info, send: Send) -> None:
+    async def _refuse(self, key: Any, path: str, info: wire.Info, scope: Scope, receive: Receive, send: Send) -> None:
         """Log the refusal and answer it: 429, the header fields, a JSON body."""
         self._denials.denied(key)
         if self._integer_retry_after:
@@ -200,12 +245,25 @@ class RateLimitMiddleware:
             content_type, body = b"application/json", wire.json_body(detail)
         fields = [(b"content-type", content_type), (b"content-length", b"%d" % len(body))]
         fields += wire.denial_fields(self._family, info, policy)
-        await send({"type": "http.response.start", "status": 429, "headers": fields})
-        await send({"type": "http.response.body", "body": body})
+        await send_readable(self._inner, scope, receive, send, 429, fields, body)
 
 
 _DEFAULT_KEY_FUNC = RateLimitMiddleware._default_key_func
 _DISPATCH = RateLimitMiddleware.dispatch
+
+
+def _extended(key: Any, suffix: str) -> Any:
+    return f"{key}:{suffix}" if isinstance(key, str) else (key, suffix)
+
+
+def _warn_of_near_misses(paths: list[str], router: Any) -> None:
+    """Name the paths that differ from a route by a slash. Others may belong to another application."""
+    routes = {shape(template).strip("/"): template for template in all_templates(router) if template}
+    exact = set(map(shape, all_templates(router)))
+    for path in paths:
+        route = routes.get(shape(path).strip("/"))
+        if route is not None and shape(path) not in exact:
+            logger.warning("The rate limit setting for %r does not apply to the route %r: write it so", path, route)
 
 
 def _request_class() -> Any:

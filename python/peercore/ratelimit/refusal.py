@@ -1,10 +1,19 @@
-"""The exception that refuses a request inside an application (contract sections 5 and 6)."""
+"""The exception that refuses a request inside an application."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from peercore.ratelimit.headers import Info, denial_detail, denial_header_texts, retry_after_seconds
+from peercore.ratelimit.headers import ERROR, Info, denial_detail, denial_header_texts, json_body, retry_after_seconds
+
+_POLICY_VIOLATION = 1008
+
+
+class _Detail(dict[str, Any]):
+    """Starlette's own exception handler, unlike FastAPI's, takes the detail for text and encodes it."""
+
+    def encode(self, charset: str) -> bytes:
+        return json_body(self)
 
 
 def http_exception() -> type[Any]:
@@ -19,12 +28,28 @@ def http_exception() -> type[Any]:
     return HTTPException
 
 
-def refusal(info: Info, *, every_header: bool) -> Exception:
+def refusal(info: Info, connection: Any, *, every_header: bool) -> Exception:
     """Return HTTPException(429) for a denied check: detail {error, retry_after}; Retry-After and, with `every_header`,
-    X-RateLimit-* as well."""
+    X-RateLimit-* as well. For a WebSocket that cannot get an HTTP response: WebSocketException(1008)."""
+    if connection is not None and connection.scope["type"] == "websocket" and not _takes_response(connection):
+        from starlette.exceptions import WebSocketException
+
+        return WebSocketException(_POLICY_VIOLATION, ERROR)
     if every_header:
         headers = denial_header_texts(info)
     else:
         headers = {"Retry-After": str(retry_after_seconds(info["retry_after"]))}
-    exception: Exception = http_exception()(429, detail=denial_detail(info, with_limit=False), headers=headers)
+    detail = _Detail(denial_detail(info, with_limit=False))
+    exception: Exception = http_exception()(429, detail=detail, headers=headers)
     return exception
+
+
+def _takes_response(websocket: Any) -> bool:
+    """Whether the handshake is still open, and both the server and Starlette can answer it with an HTTP response."""
+    from starlette.websockets import WebSocket, WebSocketState
+
+    return (
+        websocket.application_state is WebSocketState.CONNECTING
+        and "websocket.http.response" in (websocket.scope.get("extensions") or ())
+        and hasattr(WebSocket, "send_denial_response")
+    )

@@ -1,31 +1,46 @@
-"""Route templates of an application, so that paths which differ only in a parameter share a bucket (fault F10)."""
+"""Route templates of an application, so that paths which differ only in a parameter share a bucket."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, MutableMapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 UNMATCHED = "*"
 """Stands for every path that the application has no route for."""
 
+_MAX_LAYERS = 64
 
-class RouteTemplates:
-    """Finds the template of the route that will serve a request, as "/items/{id}".
 
-    The routes are those of the Starlette or FastAPI application in ``scope["app"]``, asked anew for each request, so
-    that routes added later count. Without such an application every path is `UNMATCHED`.
+def layers(app: Any) -> Iterator[Any]:
+    """Yield an ASGI application and those that it wraps, the outermost first."""
+    for _ in range(_MAX_LAYERS):
+        if app is None:
+            return
+        yield app
+        app = getattr(app, "middleware_stack", None) or getattr(app, "app", None) or getattr(app, "_app", None)
+
+
+def router_of(app: Any) -> Any:
+    """Return the first layer of `app` that has routes, or None."""
+    return next((layer for layer in layers(app) if hasattr(layer, "routes")), None)
+
+
+def route_template(router: Any, scope: Mapping[str, Any]) -> str:
+    """Return the template of the route that will serve a request, as "/items/{id}", or `UNMATCHED`.
+
+    Mounts and nested routers are joined. A route that knows the path but not the method counts as well.
     """
+    routes = getattr(router, "routes", None)
+    return (routes and _template(routes, dict(scope))) or UNMATCHED
 
-    def template(self, scope: MutableMapping[str, Any]) -> str:
-        """Return the template for an HTTP scope: mounts and nested routers joined, `UNMATCHED` if no route takes it.
 
-        A route that knows the path but not the method counts as well: its refusal is an answer of that route.
-        """
-        routes = getattr(scope.get("app"), "routes", None)
-        if not routes:
-            return UNMATCHED
-        return _template(routes, dict(scope)) or UNMATCHED
+def all_templates(router: Any) -> Iterator[str]:
+    """Yield the templates of all routes of `router`, which may be None."""
+    for route in _flat(getattr(router, "routes", None) or ()):
+        path = getattr(route, "path", None) or ""
+        yield path
+        yield from (path + below for below in all_templates(route))
 
 
 def _template(routes: Iterable[Any], scope: dict[str, Any]) -> str | None:

@@ -1,4 +1,4 @@
-"""What a middleware or dependency limits with: a limiter, or one with limits by path (faults F8 and F9)."""
+"""What a middleware or dependency limits with: a limiter, or one with limits by path."""
 
 from __future__ import annotations
 
@@ -8,6 +8,11 @@ from types import MappingProxyType
 from typing import Any, Protocol
 
 from peercore.ratelimit.headers import Info, Policy
+from peercore.ratelimit.paths import matching_template, request_paths, shape
+from peercore.ratelimit.routes import UNMATCHED, all_templates, route_template
+
+COUNTED = "peercore.rate_limits"
+"""Entry of the ASGI scope: (limiter, key, configuration, info) for each middleware that the request is inside."""
 
 _NO_PATHS: Mapping[str, Any] = MappingProxyType({})
 _MINUTE_S = 60
@@ -37,14 +42,14 @@ class Target:
     answers within the await, without a turn of the event loop. Raises TypeError for an object that cannot check.
     """
 
-    __slots__ = ("_core", "_every_path", "_table", "limiter")
+    __slots__ = ("_every_path", "_table", "core", "limiter")
 
     def __init__(self, limiter: Any, apply_endpoint_limits: bool = True) -> None:
         self.limiter = limiter
         core: Any = limiter if hasattr(limiter, "check_rate_limit") else getattr(limiter, "_rate_limiter", None)
         if not hasattr(core, "check_rate_limit"):
             raise TypeError(f"rate_limiter must be a TokenBucketRateLimiter or an EndpointRateLimiter, got {limiter!r}")
-        self._core: _Checks = core
+        self.core: _Checks = core
         # Held: the table has to outlive the caller's last reference to the limiter that owns it.
         self._table: Any = _owner_of(limiter, core) if apply_endpoint_limits else None
         self._every_path = self._table is limiter
@@ -57,25 +62,71 @@ class Target:
         """path -> configuration, live; empty without a path table."""
         return _NO_PATHS if self._table is None else self._table._endpoint_configs
 
-    def check(self, key: Any, path: str) -> Awaitable[tuple[bool, Info]]:
-        """Return the awaitable (allowed, info) of one request, judged by the limit of its path, else of its key."""
-        table = self._table
-        if table is not None and (self._every_path or path in table._endpoint_configs):
-            return self._core.check_rate_limit(key, table.get_limit(path))
-        return self._core.check_rate_limit(key)
+    def locate(self, scope: Mapping[str, Any], router: Any = None, by_route: bool = False) -> tuple[str, str]:
+        """Return the path for the key of a request's bucket, and the rule: the path that its limit is found under.
 
-    def policy(self, key: Any, path: str, info: Info) -> Policy:
-        """Return the rule that `check` applied: the path's, the key's or the default one."""
-        name, config = path if path in self.paths else "default", None
-        if self._every_path or path in self.paths:
-            config = self._table.get_limit(path)
-        elif hasattr(self._core, "get_config"):
-            config = self._core.get_config(key)
-        # The rate is per minute whatever the reporting window says, unless the window is enforced (fault F17).
-        window_s = info["window"] if getattr(self._core, "_enforce_window", False) else _MINUTE_S
+        A limit on the path itself goes before one on a template. router: has the routes; None: ``scope["app"]``.
+        """
+        paths, limits = request_paths(scope), self.paths
+        for path in paths:
+            if path in limits:
+                return paths[0], path
+        router = router or scope.get("app")
+        if by_route:
+            root = scope.get("root_path", "")
+            rule = route_template(router, scope)
+            otherwise = root.removeprefix(scope.get("app_root_path", root)) + rule, rule
+        else:
+            otherwise = paths[0], paths[1] if len(paths) > 1 else paths[0]
+        if limits and otherwise[1] not in limits:
+            for path in paths:
+                template = matching_template(limits, path)
+                if template is not None and not _names_another_route(template, router, scope):
+                    return paths[0].removesuffix(path) + template, template
+        return otherwise
+
+    def config(self, rule: str) -> Any:
+        """Return the configuration of `rule`; None leaves it to the limiter."""
+        table = self._table
+        if table is not None and (self._every_path or rule in table._endpoint_configs):
+            return table.get_limit(rule)
+        return None
+
+    def is_default(self, config: Any) -> bool:
+        """Whether `config` is that of the paths without a limit of their own."""
+        return config is None or config is getattr(self._table, "default_config", None)
+
+    async def check(self, scope: Mapping[str, Any], key: Any, config: Any) -> tuple[bool, Info]:
+        """Return (allowed, info) of one request, which takes no second token from a bucket that it has passed."""
+        if COUNTED in scope:
+            earlier = [each for each in scope[COUNTED] if each[0] is self.core and each[1] == key]
+            for _, _, its_config, info in earlier:
+                if its_config is config:
+                    return True, info
+            if earlier:  # another limit has this key
+                key = f"{key}#{len(earlier) + 1}"
+        if config is None:
+            return await self.core.check_rate_limit(key)
+        return await self.core.check_rate_limit(key, config)
+
+    def policy(self, key: Any, rule: str, info: Info) -> Policy:
+        """Return the limit that applied: the path's, the key's or the default one."""
+        name, config = rule if rule in self.paths else "default", self.config(rule)
+        if config is None and hasattr(self.core, "get_config"):
+            config = self.core.get_config(key)
+        # The rate is per minute whatever the reporting window says, unless the window is enforced.
+        window_s = info["window"] if getattr(self.core, "_enforce_window", False) else _MINUTE_S
         if config is None:
             return Policy(name, window_s)
         return Policy(name, window_s, config.burst_size, config.refill_rate)
+
+
+def _names_another_route(template: str, router: Any, scope: Mapping[str, Any]) -> bool:
+    """Whether `template` is that of one route and the request goes to another, as /users/me beside /users/{id}."""
+    wanted = shape(template)
+    if template.endswith(("/*", ":path}")) or shape(route_template(router, scope)) in (wanted, UNMATCHED):
+        return False
+    return wanted in map(shape, all_templates(router))
 
 
 def _owner_of(limiter: Any, core: Any) -> Any:

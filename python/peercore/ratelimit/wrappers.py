@@ -1,0 +1,136 @@
+"""Puts a check before a function and keeps what FastAPI sees of it: its kind, its parameters and its thread."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import sys
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
+from typing import Any, Protocol
+
+Function = Callable[..., Any]
+
+
+class Check(Protocol):
+    """Raises to refuse a call. connection: the Request or WebSocket being served, or None."""
+
+    async def admit(self, connection: Any) -> None:
+        """Check a call."""
+
+    def admit_now(self, connection: Any) -> None:
+        """Check a call from code that cannot await."""
+
+
+def checked(func: Function, check: Check) -> Function:
+    """Return a wrapper of `func` that runs `check` first."""
+    layers = list(_layers(func))
+    is_async_generator = any(map(inspect.isasyncgenfunction, layers))
+    is_generator = any(map(inspect.isgeneratorfunction, layers))
+    is_plain = not any(map(inspect.iscoroutinefunction, layers))
+    signature = _signature(func)
+    hidden = "rate_limit_connection"
+    while signature is not None and hidden in signature.parameters:  # decorators are stacked
+        hidden += "_"
+
+    def from_fastapi(kwargs: dict[str, Any]) -> Any:
+        connection = kwargs.pop(hidden, None)
+        return connection if _is_connection(type(connection)) else None
+
+    async def coroutine(*args: Any, **kwargs: Any) -> Any:
+        connection = from_fastapi(kwargs) or _connection_in(args, kwargs)
+        await check.admit(connection)
+        if is_plain and connection is not None:
+            from starlette.concurrency import run_in_threadpool
+
+            result = await run_in_threadpool(functools.partial(func, *args, **kwargs))
+        else:
+            result = func(*args, **kwargs)
+        return await result if inspect.isawaitable(result) else result
+
+    def generator(*args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
+        if from_fastapi(kwargs) is None:
+            check.admit_now(_connection_in(args, kwargs))
+        return (yield from func(*args, **kwargs))
+
+    async def async_generator(*args: Any, **kwargs: Any) -> AsyncGenerator[Any, Any]:
+        if from_fastapi(kwargs) is None:
+            await check.admit(_connection_in(args, kwargs))
+        # `yield from`, spelled out: a dependency with yield must see the endpoint's exception.
+        async with contextlib.aclosing(func(*args, **kwargs)) as items:
+            with contextlib.suppress(StopAsyncIteration):
+                resume, value = items.asend, None
+                while True:
+                    item = await resume(value)
+                    try:
+                        resume, value = items.asend, (yield item)
+                    except GeneratorExit:
+                        raise
+                    except BaseException as error:
+                        resume, value = items.athrow, error
+
+    wrapper: Any = async_generator if is_async_generator else generator if is_generator else coroutine
+    functools.update_wrapper(wrapper, func)
+    if signature is not None:
+        if wrapper is not coroutine:
+            # A generator's body runs after the response has started, too late for a 429: FastAPI runs the check.
+            signature = _with_dependency(signature, hidden, check)
+        elif not any(_is_connection(parameter.annotation) for parameter in signature.parameters.values()):
+            signature = _with_dependency(signature, hidden, None)
+        wrapper.__signature__ = signature
+    return wrapper  # type: ignore[no-any-return]
+
+
+def _layers(func: Any) -> Iterator[Any]:
+    """Yield `func` and what a call of it reaches through decorators, partials and `__call__`."""
+    yield func
+    if inspect.iscoroutinefunction(func) or getattr(func, "__globals__", None) is vars(contextlib):
+        return  # a coroutine or a context manager, whatever it is made from
+    if isinstance(func, functools.partial):
+        yield from _layers(func.func)
+    elif hasattr(func, "__wrapped__"):
+        yield from _layers(func.__wrapped__)
+    elif inspect.isfunction(type(func).__call__):
+        yield from _layers(type(func).__call__)
+
+
+def _signature(func: Function) -> inspect.Signature | None:
+    """Return the signature with string annotations evaluated: older FastAPI would look them up in this module."""
+    with contextlib.suppress(Exception):  # a name that exists only for type checkers, or not yet
+        return inspect.signature(func, eval_str=True)
+    with contextlib.suppress(ValueError):  # a builtin
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format
+
+            return inspect.signature(func, annotation_format=Format.FORWARDREF)
+        return inspect.signature(func)
+    return None
+
+
+def _with_dependency(signature: inspect.Signature, name: str, check: Check | None) -> inspect.Signature:
+    """Add a parameter in which FastAPI passes the connection, after `check`. It does not show in OpenAPI."""
+    try:
+        from fastapi import Depends
+        from starlette.requests import HTTPConnection
+    except ImportError:
+        return signature
+
+    async def dependency(connection: Any) -> Any:
+        if check is not None:
+            await check.admit(connection)
+        return connection
+
+    dependency.__annotations__["connection"] = HTTPConnection
+    added = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=Depends(dependency))
+    return signature.replace(parameters=sorted([*signature.parameters.values(), added], key=lambda each: each.kind))
+
+
+def _is_connection(kind: Any) -> bool:
+    requests = sys.modules.get("starlette.requests")
+    return requests is not None and requests.HTTPConnection in getattr(kind, "__mro__", ())
+
+
+def _connection_in(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Return the Request or WebSocket among the arguments, that named `request` first; None if there is none."""
+    values = (kwargs.get("request"), *args, *kwargs.values())
+    return next((value for value in values if _is_connection(value.__class__)), None)
