@@ -15,6 +15,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import IO, Any
@@ -170,42 +171,72 @@ def test_a_node_ends_in_good_order_while_its_reader_pauses() -> None:
             process.kill()
 
 
-@pytest.mark.parametrize(
-    ("target", "words"),
-    [
-        ("tcp://127.0.0.1:1", "Connection refused"),
-        ("http://127.0.0.1:1", "Connection refused"),
-        ("nonsense", "no address of a node"),
-        ("127.0.0.1:1", "http://"),
-    ],
-)
-def test_status_says_in_one_line_whom_it_cannot_reach(target: str, words: str, run: Any) -> None:
+@pytest.mark.parametrize("target", ["tcp://127.0.0.1:1", "HTTP://operator:secret@127.0.0.1:1/health?token=secret"])
+def test_status_says_in_one_line_whom_it_cannot_reach(target: str, run: Any) -> None:
     code, output, error = run("status", target)
     assert (code, output, len(error.splitlines())) == (1, "", 1)
-    assert words in error
+    assert "Connection refused" in error
+    assert "secret" not in error
 
 
-def test_status_asks_for_the_whole_url(run: Any) -> None:
-    class Answer(BaseHTTPRequestHandler):
+@pytest.mark.parametrize(
+    "target", ["nonsense", "127.0.0.1:1", "htp://127.0.0.1:1", "tcp://127.0.0.1", "http://", "http://127.0.0.1:80a"]
+)
+def test_status_takes_a_mistyped_address_for_wrong_usage(target: str, run: Any) -> None:
+    code, output, error = run("status", target)
+    assert (code, output) == (2, "")
+    assert repr(target) in error
+
+
+@contextmanager
+def answering(respond: Callable[[str], tuple[int, str]]) -> Iterator[str]:
+    """Yield the URL of a server whose status and body, or place to go to, are `respond(path)`."""
+
+    class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            body = json.dumps({"status": "healthy", "reasons": [], "components": {"asked": self.path}}).encode()
-            self.send_response(200)
-            self.send_header("Content-Length", str(len(body)))
+            code, text = respond(self.path)
+            self.send_response(code)
+            if code == 307:
+                self.send_header("Location", text)
+            self.send_header("Content-Length", str(len(text)))
             self.end_headers()
-            self.wfile.write(body)
+            self.wfile.write(text.encode())
 
         def log_message(self, *_: Any) -> None:
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Answer) as server:
-        threading.Thread(target=server.serve_forever).start()
-        url = f"http://127.0.0.1:{server.server_port}"
-        asked = [
-            json.loads(run("status", url + rest, "--json")[1])["components"]["asked"]
-            for rest in ("", "/?token=a%20b", "/own/", "/own?token=secret")
-        ]
-        server.shutdown()
-    assert asked == ["/health", "/health?token=a%20b", "/own", "/own?token=secret"]
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def test_status_asks_for_the_whole_url_and_follows_redirects(run: Any) -> None:
+    def respond(path: str) -> tuple[int, str]:
+        return (307, "/new") if path == "/old" else (200, json.dumps({"status": "healthy", "asked": path}))
+
+    with answering(respond) as url:
+        rests = ("", "/?token=a%20b", "/own/", "/own?token=secret", "/old")
+        asked = [json.loads(run("status", url + rest, "--json")[1])["asked"] for rest in rests]
+    assert asked == ["/health", "/health?token=a%20b", "/own/", "/own?token=secret", "/new"]
+
+
+@pytest.mark.parametrize(
+    ("http_status", "body", "code", "shown"),
+    [
+        (200, '{"status": "healthy", "version": "[red]\\u001b"}', 0, "healthy\nversion: [red]\\x1b\n"),
+        (200, '{"status": "UP", "components": {"db": {}}}', 0, "UP\ncomponents: {'db': {}}\n"),
+        (200, "OK\n", 0, "OK\n"),
+        (200, '{"status": "starting"}', 1, "starting\n"),
+        (503, '{"status": "healthy"}', 1, "healthy\n"),
+        (200, "<html>", 1, ""),
+    ],
+)
+def test_status_of_a_server_without_a_monitor(http_status: int, body: str, code: int, shown: str, run: Any) -> None:
+    with answering(lambda _: (http_status, body)) as url:
+        assert run("status", url)[:2] == (code, shown)
 
 
 def test_the_dashboard_is_printed(run: Any) -> None:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any
-from urllib.parse import urlsplit, urlunsplit
+from urllib.parse import SplitResult, urlsplit, urlunsplit
 
 import typer
 from rich.table import Table
 
-from peercore import Node
+from peercore import Node, _core
 from peercore.cli.node import KeyFile, PeerId, identity_in, run_async
 from peercore.cli.queue_view import console, json_text
 from peercore.logs import printable
 from peercore.metrics.asgi import HEALTH
-from peercore.metrics.health import UNHEALTHY
+from peercore.metrics.health import DEGRADED, HEALTHY, state_named
 from peercore.node.errors import RequestFailed
 from peercore.pool.errors import ServerError
 from peercore.pool.manager import PooledConnectionManager
@@ -32,8 +33,9 @@ def status(
 ) -> None:
     """Show how a running service is: its components, what is wrong with them, and what they count.
 
-    A URL is asked for /health unless it has another path: see `Monitor.asgi_app`. A node knows who asks by the key in
-    --identity, and tells those whom its operator has named: see `Monitor.answer_to`, and `node --status-for`.
+    A URL is asked for /health unless it has another path: any endpoint that tells a `status` will do, and
+    `Monitor.asgi_app` adds the components. A node knows who asks by the key in --identity, and tells those whom its
+    operator has named: see `Monitor.answer_to`, and `node --status-for`.
 
     \b
     Exit codes: 0 it works, 1 it is unhealthy or does not tell, 2 wrong usage.
@@ -43,45 +45,58 @@ def status(
       python -m peercore status tcp://127.0.0.1:7400 --identity operator.pem
       python -m peercore status http://127.0.0.1:8000 --json
     """
+    url = _url_in(target)
 
     async def ask() -> None:
-        if "://" not in target:
-            raise ValueError(f"{target} is no address of a node and no URL: it begins with tcp:// or http://")
-        if target.startswith(("http://", "https://")):
-            health = await _over_http(target, timeout)
+        if url is None:
+            code, health = 200, await _over_link(target, peer_id, identity, timeout)
         else:
-            health = await _over_link(target, peer_id, identity, timeout)
+            code, health = await _over_http(url, timeout)
         if as_json:
             typer.echo(json_text(health, indent=2))
         else:
-            try:
-                _show(health)
-            except (LookupError, TypeError, AttributeError):
-                raise ValueError(f"{target} tells something that is no health; --json shows it") from None
-        if health["status"] == UNHEALTHY:
+            _show(health)
+        if code >= 300 or state_named(health["status"]) not in (HEALTHY, DEGRADED):
             raise typer.Exit(1)
 
     run_async(ask())
 
 
-async def _over_http(url: str, timeout: float) -> dict[str, Any]:
-    parts = urlsplit(url)
-    path = parts.path.rstrip("/") or HEALTH
+def _url_in(target: str) -> SplitResult | None:
+    """Return the parts of an HTTP URL, None for the address of a node. Raises typer.BadParameter for anything else."""
+    if _core.Node.is_address(target):
+        return None
+    with suppress(ValueError):
+        url = urlsplit(target)
+        if url.scheme in ("http", "https") and url.hostname and url.port != 0:
+            return url
+    expected = "write tcp://HOST:PORT or http://HOST:PORT"
+    raise typer.BadParameter(f"{target!r} is no address of a node and no URL: {expected}", param_hint="ADDRESS")
+
+
+async def _over_http(url: SplitResult, timeout: float) -> tuple[int, dict[str, Any]]:
+    """Return the HTTP status and the health."""
+    path = url.path if url.path.strip("/") else HEALTH
+    shown = f"{url.scheme}://{url.netloc.rpartition('@')[2]}{path}"  # without password and query, which may be secret
     pool = PooledConnectionManager()
-    pool.register_peer(url, f"{parts.scheme}://{parts.netloc}", max_retries=1, total_timeout=timeout)
+    pool.register_peer(shown, f"{url.scheme}://{url.netloc}", max_retries=1, total_timeout=timeout)
     try:
-        answer = await pool.request_full(url, "GET", urlunsplit(("", "", path, parts.query, "")))
-        status, text = answer.status, answer.content
+        response = await pool.request_full(shown, "GET", urlunsplit(("", "", path, url.query, "")))
+        code, body = response.status, response.content
     except ServerError as error:  # 503: it is unhealthy, and says why
-        status, text = error.status, error.body
+        code, body = error.status, error.body
     except Exception as error:  # of the network and of HTTP: the pool has many
-        raise ConnectionError(f"{url} does not answer: {error or type(error).__name__}") from None
+        raise ConnectionError(f"{shown} does not answer: {str(error) or type(error).__name__}") from None
     finally:
         await pool.stop()
     try:
-        return _checked(json.loads(text))
+        health = json.loads(body)
+    except (ValueError, RecursionError):
+        health = body.decode(errors="replace").strip()
+    try:
+        return code, _checked(health)
     except ValueError:
-        raise ValueError(f"{url} answers with status {status} and tells no health") from None
+        raise ValueError(f"{shown} answers with status {code} and tells no health: see Monitor.asgi_app") from None
 
 
 async def _over_link(address: str, peer_id: str | None, identity: Any, timeout: float) -> dict[str, Any]:
@@ -94,22 +109,32 @@ async def _over_link(address: str, peer_id: str | None, identity: Any, timeout: 
 
 
 def _checked(health: Any) -> dict[str, Any]:
-    if isinstance(health, dict) and isinstance(health.get("components"), dict) and "status" in health:
+    if isinstance(health, dict) and "status" in health:
         return health
+    if isinstance(health, str) and state_named(health):
+        return {"status": health}
     raise ValueError("no health")
 
 
 def _show(health: Mapping[str, Any]) -> None:
+    try:
+        lines = [_table(health), *map(printable, health["reasons"])]
+    except (LookupError, TypeError, AttributeError):  # not a monitor's
+        lines = [printable(str(health["status"]))]
+        lines += [printable(f"{name}: {value}") for name, value in health.items() if name != "status"]
+    out = console()
+    for line in lines:
+        out.print(line)
+
+
+def _table(health: Mapping[str, Any]) -> Table:
     table = Table(title=printable(health["status"]), title_justify="left")
     for title in ("name", "component", "status", "figures"):
         table.add_column(title, overflow="fold")
     for name, component in health["components"].items():
         row = (name, component["component"], component["status"], _counts(component["figures"]))
         table.add_row(*map(printable, row))
-    out = console()
-    out.print(table)
-    for reason in health["reasons"]:
-        out.print(printable(reason))
+    return table
 
 
 def _counts(figures: Mapping[str, Any], *, within: bool = False) -> str:

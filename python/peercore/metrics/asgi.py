@@ -3,17 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
+import json
+import os
 from collections.abc import MutableMapping
+from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from peercore import _core
 from peercore.asgi import Application, Receive, Send
-from peercore.metrics.health import UNHEALTHY
+from peercore.metrics.health import HEALTHY, UNHEALTHY, state_named
+from peercore.ratelimit.routes import route_template, router_of
 
 if TYPE_CHECKING:
     from peercore.metrics.monitor import Monitor
 
 HEALTH, METRICS = "/health", "/metrics"
+
+Scope = MutableMapping[str, Any]
+Message = MutableMapping[str, Any]
+
+_EXPOSITIONS = ("text/plain", "application/openmetrics-text")
+_OF_THE_BODY = (b"content-length", b"content-type", b"content-encoding", b"transfer-encoding", b"etag", b"allow")
+
+
+@dataclass
+class _Response:
+    status: int = 404
+    headers: list[tuple[bytes, bytes]] = field(default_factory=list)
+    body: bytes = b""
+
+    def replace(self, status: int, body: bytes, content_type: str = "application/json") -> None:
+        """Set another body. The other header fields stay: those of CORS, for one."""
+        self.status, self.body = status, body
+        self.headers = [each for each in self.headers if each[0].lower() not in _OF_THE_BODY]
+        self.headers += [(b"content-type", content_type.encode()), (b"content-length", b"%d" % len(body))]
 
 
 class MonitorApplication(Application):
@@ -25,32 +50,114 @@ class MonitorApplication(Application):
 
     def serves(self, method: str, path: str) -> bool:
         """As Application says."""
-        return method == "GET" and path in (HEALTH, METRICS)
+        return path.removesuffix("/") in (HEALTH, METRICS)
 
-    async def serve(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
+    async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         """As Application says."""
-        if scope["path"].endswith(HEALTH):
-            health = await asyncio.to_thread(self._monitor.health)
-            await self._answer(send, 503 if health["status"] == UNHEALTHY else 200, health)
+        path = HEALTH if scope["path"].removesuffix("/").endswith(HEALTH) else METRICS
+        if scope["method"] == "HEAD":
+            scope, send = {**scope, "method": "GET"}, _without_body(send)
+        response = _Response() if self._app is None else await self._ask_application(path, scope, receive, send)
+        if response is None:
             return
-        accepted = b",".join(value for name, value in scope["headers"] if name == b"accept").decode("latin-1")
-        try:
-            text, content_type = await asyncio.to_thread(_exposition, self._monitor, accepted)
-        except ImportError as error:
-            await self._answer(send, 501, {"detail": str(error)})
+        if scope["method"] != "GET":
+            response.replace(405, _core.json_body({"detail": "Method Not Allowed"}))
+            response.headers.append((b"allow", b"GET, HEAD"))
         else:
-            await self._answer(send, 200, text, content_type)
+            await asyncio.to_thread(_add_health if path == HEALTH else _add_metrics, self._monitor, scope, response)
+        await send({"type": "http.response.start", "status": response.status, "headers": response.headers})
+        await send({"type": "http.response.body", "body": response.body})
+
+    async def _ask_application(self, path: str, scope: Scope, receive: Receive, send: Send) -> _Response | None:
+        """Return the application's response if the monitor adds to it, or with status 404 if it takes its place.
+
+        Any other, such as a refusal or a redirect, is sent as it comes, and None is returned.
+        """
+        is_get = scope["method"] == "GET"
+        catch_all = is_get and "{" in route_template(router_of(self._app), scope)
+        held: _Response | None = None
+
+        async def hold(message: Message) -> None:
+            nonlocal held
+            if message["type"] == "http.response.start":
+                status, headers = message["status"], list(message.get("headers", ()))
+                if status == 404 or (is_get and status == 405) or (catch_all and status in (200, 422)):
+                    held = _Response(404, headers)
+                elif is_get and status == 200 and (path == HEALTH or _is_exposition(headers)):
+                    held = _Response(200, headers)
+            if held is None:
+                await send(message)
+            else:
+                held.body += message.get("body", b"")
+
+        # The body has to come as it is: not compressed, and not as the name of a file.
+        headers = [each for each in scope["headers"] if each[0] != b"accept-encoding"]
+        await self._app({**scope, "headers": headers, "extensions": {}}, receive, hold)
+        return held
 
 
-def _exposition(monitor: Monitor, accepted: str) -> tuple[bytes, str]:
-    """Return all metrics in the format that the `Accept` header asks for, and its content type."""
-    from peercore.metrics.prometheus import REGISTRY, choose_encoder
+def _without_body(send: Send) -> Send:
+    return lambda message: send({**message, "body": b""} if "body" in message else message)
 
-    encode, content_type = choose_encoder(accepted)
-    registry = monitor._registry
-    if registry is None:
-        own = list(monitor.collect())
-        names = {family.name for family in own}  # which another monitor that is registered there has too
-        families = [*own, *(family for family in REGISTRY.collect() if family.name not in names)]
-        registry = SimpleNamespace(collect=lambda: families)
-    return encode(registry), content_type
+
+def _header(headers: Any, name: bytes) -> str:
+    return b",".join(value for each, value in headers if each.lower() == name).decode("latin-1")
+
+
+def _is_exposition(headers: Any) -> bool:
+    return _header(headers, b"content-type").startswith(_EXPOSITIONS) and not _header(headers, b"content-encoding")
+
+
+def _add_health(monitor: Monitor, scope: Scope, response: _Response) -> None:
+    """Add the monitor's keys to the application's JSON object, whose own keys stay unless its `status` is too good."""
+    health = monitor.health()
+    state = health["status"]
+    try:
+        own = json.loads(response.body) if response.status == 200 else {}
+    except ValueError:
+        own = None
+    if isinstance(own, dict):
+        health |= own
+        if state == UNHEALTHY or (state != HEALTHY and state_named(health["status"]) == HEALTHY):
+            health["status"] = state
+    elif state != UNHEALTHY:
+        return
+    response.replace(503 if state == UNHEALTHY else 200, _core.json_body(health))
+
+
+def _add_metrics(monitor: Monitor, scope: Scope, response: _Response) -> None:
+    """Add the monitor's metrics to the application's, or put all that there are in the place of its 404."""
+    try:
+        from peercore.metrics.prometheus import choose_encoder, gzip_accepted
+    except ImportError as error:
+        if response.status != 200:
+            response.replace(501, _core.json_body({"detail": str(error)}))
+        return
+    if response.status == 200:
+        body, content_type = response.body, _header(response.headers, b"content-type")
+        if b"# TYPE peercore_up " not in body:
+            body = body.removesuffix(b"# EOF\n")
+            body += b"\n" if body and not body.endswith(b"\n") else b""
+            body += choose_encoder(content_type)[0](monitor)
+    else:
+        encode, content_type = choose_encoder(_header(scope["headers"], b"accept"))
+        body = encode(_everything(monitor))
+    compress = gzip_accepted(_header(scope["headers"], b"accept-encoding"))
+    response.replace(200, gzip.compress(body) if compress else body, content_type)
+    vary = f"Accept, Accept-Encoding, {_header(response.headers, b'vary')}".removesuffix(", ").encode("latin-1")
+    response.headers = [*(each for each in response.headers if each[0].lower() != b"vary"), (b"vary", vary)]
+    if compress:
+        response.headers.append((b"content-encoding", b"gzip"))
+
+
+def _everything(monitor: Monitor) -> Any:
+    """Return a collector of the monitor's registry. Where workers share their counts, the sums are in it."""
+    from peercore.metrics.prometheus import REGISTRY, MultiProcessCollector
+
+    if monitor._registry not in (None, REGISTRY):
+        return monitor._registry
+    collectors: list[Any] = [REGISTRY] if monitor._registry else [REGISTRY, monitor]
+    if os.environ.get("PROMETHEUS_MULTIPROC_DIR"):
+        collectors.append(MultiProcessCollector(None))  # type: ignore[no-untyped-call]
+    families = {family.name: family for collector in collectors for family in collector.collect()}  # the later wins
+    return SimpleNamespace(collect=families.values)

@@ -24,13 +24,13 @@ def families(readings: Iterable[Reading]) -> Iterator[Family]:
     rows: dict[str, list[tuple[list[str], Mapping[str, Any]]]] = {kind: [] for kind in COMPONENTS}
     up = _family(UP.name, UP, ("component", "name"))
     for kind, name, figures in readings:
-        up.add_metric([kind, name], figures is not None)
+        up.add_metric([kind, _label(name)], figures is not None)
         if figures is None:
             continue
         if COMPONENTS[kind].by_peer:
-            rows[kind] += [([name, peer_id], of_peer) for peer_id, of_peer in figures.items()]
+            rows[kind] += [([_label(name), _label(peer_id)], of_peer) for peer_id, of_peer in figures.items()]
         else:
-            rows[kind].append(([name], figures))
+            rows[kind].append(([_label(name)], figures))
     yield up
     for kind, component in COMPONENTS.items():
         for metric in component.metrics:
@@ -38,6 +38,11 @@ def families(readings: Iterable[Reading]) -> Iterator[Family]:
             for labels, figures in rows[kind]:
                 _add(family, metric, labels, figures)
             yield family
+
+
+def _label(value: object) -> str:
+    """The exposition quotes any text, but one lone surrogate, which JSON can bring, would fail the whole scrape."""
+    return str(value).encode(errors="backslashreplace").decode()
 
 
 def _family(name: str, metric: Metric, labels: tuple[str, ...]) -> Any:
@@ -57,6 +62,6 @@ def _add(family: Any, metric: Metric, labels: list[str], figures: Mapping[str, A
         family.add_metric(labels, [*buckets, ("+Inf", float(figure["count"]))], figure["sum_s"])
     elif metric.label:
         for value, number in figure.items():
-            family.add_metric([*labels, value], number)
+            family.add_metric([*labels, _label(value)], number)
     else:
         family.add_metric(labels, figure)

@@ -248,3 +248,15 @@ def _unreachable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """peers could not be reached for a caller, lately"""
     if unreachable := growth.of("unreachable", figures):
         yield f"{unreachable} callers wanted peers that could not be reached {growth.span}"
+
+
+def state_named(status: object) -> str | None:
+    """Return the state that another service means by its `status`; None for a word that is not known."""
+    return _STATES_BY_NAME.get(str(status).strip().lower())
+
+
+_STATES_BY_NAME = {
+    **dict.fromkeys((HEALTHY, "ok", "up", "pass", "alive", "ready", "running", "true"), HEALTHY),
+    **dict.fromkeys((DEGRADED, "warn"), DEGRADED),
+    **dict.fromkeys((UNHEALTHY, "down", "fail", "error", "false"), UNHEALTHY),
+}

@@ -128,9 +128,15 @@ class Monitor:
     def asgi_app(self, app: Any = None) -> MonitorApplication:
         """Return an ASGI application that answers ``GET /health`` and ``GET /metrics``.
 
-        /health: what `health` returns, with status 200, or 503 when that is "unhealthy". /metrics: the text that
-        Prometheus scrapes, with what else is in the registry. app: application that gets all other requests. Whoever
-        reaches the port may ask.
+        /health is what `health` returns, with status 200, or 503 when that is "unhealthy". /metrics is the text that
+        Prometheus scrapes, with what else is in the registry. Both take HEAD too.
+
+        Parameters
+        ----------
+        app
+            Gets all requests, these two included, so its middleware and authentication apply to them. Where it has a
+            /health or /metrics of its own, the monitor's keys and metrics are added to that response. Without an
+            application, whoever reaches the port may ask.
         """
         from peercore.metrics.asgi import MonitorApplication
 

@@ -7,6 +7,8 @@ try:
     from prometheus_client.core import HistogramMetricFamily as HistogramMetricFamily
     from prometheus_client.core import Metric as Metric
     from prometheus_client.exposition import choose_encoder as choose_encoder
+    from prometheus_client.exposition import gzip_accepted as gzip_accepted
+    from prometheus_client.multiprocess import MultiProcessCollector as MultiProcessCollector
 except ModuleNotFoundError as missing:
     raise ImportError(
         "metrics for Prometheus need the package prometheus-client: pip install 'peercore[metrics]'"
