@@ -24,7 +24,7 @@ TIMEOUT_S = 300
 TIMES = {"ns", "µs", "ms"}
 ABSENT = {"not installed", "not built", "not durable"}
 ROWS = {
-    "rate_limiter": 15,
+    "rate_limiter": 16,
     "persistent_offline_queue": 22,
     "distributed_registry": 20,
     "connection_pool": 34,

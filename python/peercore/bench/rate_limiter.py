@@ -12,6 +12,7 @@ from peercore.bench.google_benchmark import core_rows
 from peercore.bench.rate_limiter_asgi import middleware_row
 from peercore.bench.rate_limiter_checks import Bench, allow_rows, check_many_row, check_rows, keys_curve
 from peercore.bench.rate_limiter_memory import flood_row, memory_rows
+from peercore.bench.rate_limiter_server import server_row
 from peercore.bench.rate_limiter_waiters import cancellation_row, lag_row
 from peercore.bench.report import Result
 from peercore.bench.scale import Scale
@@ -28,6 +29,7 @@ PARTS: dict[str, Part] = {
     "allow and the rivals": lambda bench, _: allow_rows(bench),
     "check_many": lambda bench, _: [check_many_row(bench)],
     "middleware": lambda bench, _: [middleware_row(bench)],
+    "whole server": lambda bench, opponent: [server_row(opponent, bench.scale)],
     "memory per idle key": lambda bench, opponent: memory_rows(bench.scale, opponent.file(COMPONENT), opponent.name),
     "memory under a flood of keys": lambda bench, _: [flood_row(bench.scale)],
     "waiters on one key": lambda bench, _: [lag_row(bench)],
