@@ -7,6 +7,7 @@ import contextlib
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
@@ -65,6 +66,8 @@ class Handlers:
         self._by_type: dict[str, Handler] = {}
         self._together: dict[str, Handler] = {}
         self.max_running = max_running
+        self.context = copy_context()
+        """In which the node was started. Each call of a handler gets a copy of its own."""
         self.counts = {"handlers_failed": 0, "messages_unhandled": 0}
         self._unhandled: set[str] = set()  # types that were logged
         self.core: _core.Node | None = None
@@ -79,6 +82,7 @@ class Handlers:
         """Take the messages of a node that has just started."""
         self.lose_patience()
         self.core = core
+        self.context = copy_context()
         self._patience = asyncio.get_running_loop().call_later(_PATIENCE_S, self.lose_patience)
 
     def assign(self, message_type: str, handler: Handler, together: bool) -> None:
@@ -107,28 +111,29 @@ class Handlers:
         message_type: of all of them; None when they differ, or one of them is a request.
         """
         if message_type is not None and (handler := self._together.get(message_type)) is not None:
-            self._deliver_together(handler, messages)
+            self.context.copy().run(self._deliver_together, handler, messages)
             return
-        rest = iter(messages)
+        rest, copy = iter(messages), self.context.copy
         try:
             for message in rest:
+                context = copy()
                 if together := self._together.get(message.type):
                     if message._request:  # such a handler cannot answer
                         self._refuse(message)
                     else:
-                        self._deliver_together(together, [message])
+                        context.run(self._deliver_together, together, [message])
                     continue
                 handler = self._by_type.get(message.type) or self._by_type.get(OTHERS)
                 if handler is None:
                     self._miss(message)
                     continue
                 try:
-                    result = handler(message)
+                    result = context.run(handler, message)
                 except Exception as error:
-                    self._failed(message, error)
+                    context.run(self._failed, message, error)
                     continue
                 if type(result) not in PLAIN and inspect.isawaitable(result):
-                    self.start(self._finish(message, result))
+                    context.run(self.start, self._finish(message, result))
                 elif message._request:
                     self._answer(message, result)
         except BaseException:  # KeyboardInterrupt: the loop may go on, and then so do the others
@@ -156,11 +161,14 @@ class Handlers:
 
         Raises NoHandler if there is none.
         """
-        result = self.begin(message)
-        return await self.finish(message, result) if inspect.isawaitable(result) else result
+        context = self.context.copy()
+        result = context.run(self.begin, message)
+        if not inspect.isawaitable(result):
+            return result
+        return await context.run(asyncio.create_task, self.finish(message, result))
 
     def begin(self, message: HttpMessage | AnonymousMessage) -> Any:
-        """As `ask`, without waiting: what an async handler returns is for `finish`."""
+        """As `ask`, in the current context and without waiting: what an async handler returns is for `finish`."""
         if together := self._together.get(message.type):
             return together([message])
         handler = self._by_type.get(message.type) or self._by_type.get(OTHERS)

@@ -113,7 +113,7 @@ class Inbox:
         if message_id in self._handled:
             self._repeat(message_id, answer)
         else:
-            self._deliver(message_id, said, answer)
+            self._handlers.context.copy().run(self._deliver, message_id, said, answer)
 
     def take_message(self, message_id: bytes, body: bytes, answer: Answer) -> None:
         """Take a message that came over a circuit."""
@@ -125,7 +125,7 @@ class Inbox:
         except ValueError:
             self.counts["unreadable"] += 1
         else:
-            self._deliver(message_id, said, answer)
+            self._handlers.context.copy().run(self._deliver, message_id, said, answer)
 
     def _repeat(self, message_id: bytes, answer: Answer) -> None:
         """Answer once more: what was sent back has not come through."""
