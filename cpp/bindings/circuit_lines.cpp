@@ -12,18 +12,18 @@ namespace peercore::bindings {
 using onion::CircuitStream;
 using onion::kCellBytes;
 
-Result<void> send_cell(node::Node& node, const std::string& to, std::string_view payload) {
+Result<link::Place> send_cell(node::Node& node, const std::string& to, std::string_view payload) {
   node::Peer* const peer = node.find(to);
   if (peer == nullptr) {
     return Error{Errc::invalid_argument, "the peer " + to + " is not known any more"};
   }
   link::Message message{link::MessageKind::one_way, 0, kCellType, payload};
   message.encrypted = true;
-  if (const auto sent = node.send(*peer, message); !sent) {
-    return sent.error();
+  auto sent = node.send(*peer, message);
+  if (sent) {
+    node.hurry(*peer);
   }
-  node.hurry(*peer);
-  return {};
+  return sent;
 }
 
 // ---- one circuit
@@ -54,12 +54,33 @@ bool CircuitLine::ask(const CircuitStream::Frame& frame, PyObject* answer) {
   }
   questions_[frame.number] = Ref::share(answer);
   asks_ = true;
+  last_asked_ = frame.number;
   return write(frame);
+}
+
+link::Session* CircuitLine::session() const noexcept {
+  const node::Peer* const peer = node_ != nullptr ? node_->find(neighbour_) : nullptr;
+  return peer != nullptr ? peer->session.get() : nullptr;
+}
+
+bool CircuitLine::forget(std::uint64_t number) {
+  if (questions_.erase(number) == 0 || number <= last_acknowledged_) {
+    return true;
+  }
+  const auto last = std::find_if(unacknowledged_.begin(), unacknowledged_.end(),
+                                 [&](const SentCell& cell) { return cell.completes >= number; });
+  const link::Session* const over = session();
+  return last != unacknowledged_.end() && over != nullptr && over->has_left(last->place);
 }
 
 void CircuitLine::close() {
   if (CircuitLines* const home = std::exchange(home_, nullptr)) {
     questions_.clear();
+    if (link::Session* const over = session()) {
+      for (const SentCell& cell : unacknowledged_) {
+        over->withdraw(cell.place);
+      }
+    }
     home->held_ -= held_;
     const onion::CircuitId id = id_;
     home->lines_.erase(id);  // which may have been the last to hold this
@@ -67,6 +88,15 @@ void CircuitLine::close() {
 }
 
 Result<bool> CircuitLine::flush(node::Node& node) {
+  node_ = &node;
+  if (const link::Session* const over = asks_ ? session() : nullptr) {
+    const std::uint64_t taken = over->acknowledged(link::Lane::small).end;
+    auto cell = unacknowledged_.begin();
+    for (; cell != unacknowledged_.end() && cell->place.end <= taken; ++cell) {
+      last_acknowledged_ = std::max(last_acknowledged_, cell->completes);
+    }
+    unacknowledged_.erase(unacknowledged_.begin(), cell);
+  }
   while (!cell_.empty() || stream_.waiting() > 0) {
     if (cell_.empty()) {
       cell_.assign(kCellHead).resize(kCellHead.size() + kCellBytes);
@@ -74,8 +104,12 @@ Result<bool> CircuitLine::flush(node::Node& node) {
         return cut.error();
       }
     }
-    if (const Result<void> sent = send_cell(node, neighbour_, cell_); !sent) {
+    const Result<link::Place> sent = send_cell(node, neighbour_, cell_);
+    if (!sent) {
       return sent.error().code == Errc::link_queue_full ? Result<bool>(false) : sent.error();
+    }
+    if (asks_) {
+      unacknowledged_.push_back({sent.value(), stream_.waiting() == 0 ? last_asked_ : 0});
     }
     cell_.clear();
   }

@@ -23,7 +23,7 @@ static_assert(onion::kCellBytes == 0x400);
 
 /// Sends a cell, or the id of a circuit that is over; it goes at the next `node::Node::flush`. `payload`: as CBOR.
 /// Errors as `node::Node::send`, Errc::invalid_argument for an unknown peer.
-[[nodiscard]] Result<void> send_cell(node::Node& node, const std::string& to, std::string_view payload);
+[[nodiscard]] Result<link::Place> send_cell(node::Node& node, const std::string& to, std::string_view payload);
 
 class CircuitLines;
 
@@ -50,14 +50,22 @@ class CircuitLine {
   [[nodiscard]] bool write(const onion::CircuitStream::Frame& frame);
   /// The same for a question: a frame of its number will complete `answer`, a LoopFuture, with its body.
   [[nodiscard]] bool ask(const onion::CircuitStream::Frame& frame, PyObject* answer);
-  /// Nobody waits for the answer any more.
-  void forget(std::uint64_t number) { questions_.erase(number); }
-  /// Nothing goes or comes any more.
+  /// Nobody waits for the answer any more. False if the question has not left this node: `close` keeps it from leaving.
+  [[nodiscard]] bool forget(std::uint64_t number);
+  /// Nothing goes or comes any more, not even the cells of questions that wait for the link.
   void close();
 
  private:
   friend CircuitLines;
 
+  /// A cell of a line that asks. `completes`: the last question that is wholly in it or in those before; 0: unknown.
+  struct SentCell {
+    link::Place place;
+    std::uint64_t completes;
+  };
+
+  /// Null when the node does not know the neighbour any more.
+  [[nodiscard]] link::Session* session() const noexcept;
   /// False when there is no room for all that waits. Errors as `send_cell`, and those of the ciphers.
   [[nodiscard]] Result<bool> flush(node::Node& node);
 
@@ -67,6 +75,10 @@ class CircuitLine {
   onion::CircuitStream stream_;
   std::string cell_;  ///< that the neighbour has no room for: it cannot be left out
   std::unordered_map<std::uint64_t, Ref> questions_;
+  node::Node* node_ = nullptr;  ///< to which the cells were given
+  std::vector<SentCell> unacknowledged_;
+  std::uint64_t last_asked_ = 0;         ///< questions are asked in the order of their numbers
+  std::uint64_t last_acknowledged_ = 0;  ///< question that the neighbour has taken
   Seconds heard_;
   bool unsent_ = false;   ///< `CircuitLines` will flush it
   bool asks_ = false;     ///< this node does, over it

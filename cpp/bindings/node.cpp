@@ -12,6 +12,7 @@
 #include "errors.hpp"
 #include "node_calls.hpp"
 #include "node_host.hpp"
+#include "peercore/node/peer_id.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -71,6 +72,9 @@ node::Config read_config(const py::kwargs& given) {
   if (given.contains("max_message_rate")) {
     config.max_message_rate = given["max_message_rate"].cast<double>();
   }
+  if (given.contains("shared_memory")) {
+    config.shared_memory = given["shared_memory"].cast<bool>();
+  }
   if (given.contains("tls_certificate")) {
     config.tls_certificate = given["tls_certificate"].cast<std::string>();
   }
@@ -103,6 +107,27 @@ py::object request(NodeHost& host, const std::string& peer_id, std::string_view 
   const py::object future = or_none(
       host.request(peer_of(host, peer_id), type, payload.ptr(), Seconds{timeout}, Seconds{spin}, urgent, number));
   return future.is_none() ? future : py::make_tuple(future, number);
+}
+
+Py_ssize_t tell(const py::object& self, const std::string& peer_id, std::string_view type, const py::list& payloads,
+                const py::object& undo) {
+  auto& host = self.cast<NodeHost&>();
+  Py_ssize_t next = 0;
+  std::vector<link::Place> places;
+  if (!host.tell(peer_of(host, peer_id), type, payloads.ptr(), next, undo.is_none() ? nullptr : &places)) {
+    throw py::error_already_set();
+  }
+  if (!places.empty()) {
+    undo.attr("append")(py::cpp_function([self, peer_id, places] {
+      auto& sender = self.cast<NodeHost&>();
+      if (const node::Peer* const peer = sender.running() ? sender.find(peer_id) : nullptr) {
+        for (const link::Place& place : places) {
+          peer->session->withdraw(place);
+        }
+      }
+    }));
+  }
+  return next;
 }
 
 py::dict peers(NodeHost& host) {
@@ -223,6 +248,9 @@ void register_node(py::module_& module) {
             if (to.relay && peer_id.empty()) {
               throw py::value_error("a relay has to be told which peer is wanted: peer_id is missing");
             }
+            if (!peer_id.empty()) {
+              check(node::check_peer_id(peer_id));
+            }
             return checked(self.dial(to, peer_id));
           },
           py::arg("address"), py::arg("peer_id"), "Return a future of the peer's id.")
@@ -262,17 +290,9 @@ void register_node(py::module_& module) {
           },
           py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"),
           "Send those from `next` on as far as there is room. Return futures for all of them, and the new `next`.")
-      .def(
-          "tell",
-          [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::list& payloads) {
-            Py_ssize_t next = 0;
-            if (!self.tell(peer_of(self, peer_id), type, payloads.ptr(), next)) {
-              throw py::error_already_set();
-            }
-            return next;
-          },
-          py::arg("peer_id"), py::arg("type"), py::arg("payloads"),
-          "Send as many as there is room for, and return how many. Nobody is told whether they arrived.")
+      .def("tell", &tell, py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("undo") = py::none(),
+           "Send as many as there is room for, and return how many. Nobody is told whether they arrived. "
+           "The list `undo` gets a function that withdraws those that have not left.")
       .def("request", &request, py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("timeout"),
            py::arg("spin") = 0.0, py::arg("urgent") = false,
            "Return a future of the answer and the request's number; None when the queue is full.")
@@ -350,6 +370,13 @@ void register_node(py::module_& module) {
           "of them, with lists of (neighbour, id, number, body): frames that answer no question; None for the body of "
           "a "
           "circuit that is of no use any more.")
+      .def_static(
+          "check_peer",
+          [](std::string_view peer_id, std::string_view address) {
+            static_cast<void>(value_or_raise(node::Endpoint::parse(address)));
+            check(node::check_peer_id(peer_id));
+          },
+          py::arg("peer_id"), py::arg("address"), "Raise the ValueError that `add_peer` would.")
       .def_static(
           "is_address", [](std::string_view text) { return static_cast<bool>(node::Endpoint::parse(text)); },
           py::arg("text"), "Whether `add_peer` takes it for one.")

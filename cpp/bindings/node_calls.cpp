@@ -67,6 +67,17 @@ Step send(PyObject* const* arguments, PyObject** result) {
   return await_or_wait_in_line(self.host->send(*peer, ascii_of(arguments[2]), or_none(arguments[3]), false), result);
 }
 
+Step post(PyObject* const* arguments, PyObject** result) {
+  const NodeCallsObject& self = *as_calls(arguments[0]);
+  node::Peer* const peer = self.spill == Py_None ? direct_peer(arguments) : nullptr;
+  if (peer == nullptr) {
+    return Step::delegate;
+  }
+  const Ref core = Ref::share(self.core);
+  const Step step = await_or_wait_in_line(self.host->post(*peer, ascii_of(arguments[2]), arguments[3]), result);
+  return step == Step::await ? Step::returned : step;
+}
+
 std::optional<Seconds> timeout_of(PyObject* given) noexcept {
   if (given == nullptr || given == Py_None) {
     return given == nullptr ? kDefaultTimeout : Seconds{std::numeric_limits<double>::infinity()};
@@ -80,7 +91,8 @@ std::optional<Seconds> timeout_of(PyObject* given) noexcept {
 Step request(PyObject* const* arguments, PyObject** result) {
   const NodeCallsObject& self = *as_calls(arguments[0]);
   const std::optional<Seconds> timeout = timeout_of(arguments[4]);
-  node::Peer* const peer = timeout && arguments[5] == nullptr ? direct_peer(arguments) : nullptr;
+  node::Peer* const peer =
+      timeout && *timeout > Seconds{0} && arguments[5] == nullptr ? direct_peer(arguments) : nullptr;
   if (!timeout || peer == nullptr) {
     return Step::delegate;
   }
@@ -118,6 +130,16 @@ constexpr NativeOperation kSend{
     .parameters = {"peer_id", "message_type", "payload", "priority"},
     .required = 2,
     .positional = 3,
+};
+// For one payload. The third name is no identifier, since `*payloads` cannot be given by keyword.
+constexpr NativeOperation kPost{
+    .name = "node.post",
+    .run = Guarded<post, Step::raised>::call,
+    .self_type = calls_type,
+    .parameters = {"peer_id", "message_type", "*payloads"},
+    .required = 3,
+    .positional = 3,
+    .plain = true,
 };
 constexpr NativeOperation kRequest{
     .name = "node.request",
@@ -203,6 +225,7 @@ PyType_Spec spec = {"peercore._core.NodeCalls", sizeof(NodeCallsObject), 0,
 
 bool register_node_calls(PyObject* module, PyObject* core_type) {
   add_operation(kSend);
+  add_operation(kPost);
   add_operation(kRequest);
   const Ref made = Ref::steal(PyDescr_NewMethod(reinterpret_cast<PyTypeObject*>(core_type), &answer_method));
   return made && PyObject_SetAttrString(core_type, answer_method.ml_name, made.get()) == 0 &&

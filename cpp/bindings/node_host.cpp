@@ -13,6 +13,7 @@
 #include "peercore/crypto/ed25519.hpp"
 #include "peercore/crypto/random.hpp"
 #include "peercore/net/resolver.hpp"
+#include "peercore/node/peer_id.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -62,6 +63,7 @@ void NodeHost::close(const char* reason) {
   }
   node_.reset();
   arrived_ = {};
+  new_requests_.clear();
   // They refer to whoever refers to this, which may be gone with them: they go last.
   const Ref deliver = std::move(deliver_);
   const Ref circuit_taker = std::move(circuit_taker_);
@@ -82,20 +84,35 @@ node::Peer* NodeHost::known(std::string_view peer_id) {
   }
   node::Peer* const peer = find(peer_id);
   if (PyObject* type = peer == nullptr ? errors_class("UnknownPeer") : nullptr) {
-    PyErr_Format(type, "no address of the peer \"%s\" is known, and it has no link to this node",
-                 std::string(peer_id).c_str());
+    const Result<void> valid = node::check_peer_id(peer_id);
+    PyErr_Format(type, "no address of the peer \"%s\" is known, and it has no link to this node%s",
+                 std::string(peer_id).c_str(), valid ? "" : (" (" + valid.error().message() + ")").c_str());
   }
   return peer;
 }
 
 PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent) {
   EncodedPayload encoded(room_);
-  Ref future = encoded.write(payload) ? Ref::steal(driver_->new_future(true)) : Ref();
+  return encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, urgent), 0) : nullptr;
+}
+
+PyObject* NodeHost::post(node::Peer& peer, std::string_view type, PyObject* payload) {
+  EncodedPayload encoded(room_);
+  Ref future = Ref::steal(
+      encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type), kPosted) : nullptr);
+  if (future) {
+    write_ahead(peer, encoded.size());
+  }
+  return future.release();
+}
+
+PyObject* NodeHost::send_one(node::Peer& peer, const link::Message& message, node::Ticket flags) {
+  Ref future = Ref::steal(driver_->new_future(true));
   if (!future) {
     return nullptr;
   }
-  const node::Ticket ticket = ticket_of(future.get());
-  if (const auto sent = node_->send(peer, encoded.message(MessageKind::one_way, 0, type, urgent), ticket); !sent) {
+  const node::Ticket ticket = ticket_of(future.get()) | flags;
+  if (const auto sent = node_->send(peer, message, ticket); !sent) {
     const Ref unused = future_of(ticket);
     return sent.error().code == Errc::link_queue_full ? nullptr : raise(sent.error());
   }
@@ -103,9 +120,9 @@ PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payl
   return future.release();
 }
 
-bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, Ends& ends) {
+bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, Ends& ends,
+                         std::vector<link::Place>* places) {
   bool fine = true;
-  std::size_t unwritten = 0;
   EncodedPayload encoded(room_);
   const link::SessionId session = peer.session->id();  // it is another one when the peer was given up meanwhile
   while (fine && peer.session->id() == session &&
@@ -123,11 +140,10 @@ bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payl
     }
     ends[static_cast<std::size_t>(sent.value().lane)] = sent.value();
     ++next;
-    unwritten += encoded.size();
-    if (unwritten > kWrittenAhead) {
-      unwritten = 0;
-      write_ahead(peer);
+    if (places != nullptr) {
+      places->push_back(sent.value());
     }
+    write_ahead(peer, encoded.size());
   }
   const Ref error = fine ? Ref() : take_exception();  // what follows may call Python
   driver_->want_batch();
@@ -138,16 +154,22 @@ bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payl
 }
 
 // So the peer is at work on the first of many messages while the last ones are still being encoded.
-void NodeHost::write_ahead(node::Peer& peer) {
+void NodeHost::write_ahead(node::Peer& peer, std::size_t bytes) {
+  unwritten_ += bytes;
+  if (unwritten_ <= kWrittenAhead) {
+    return;
+  }
+  unwritten_ = 0;
   peer.in_hand = true;
   node::Node::write_ahead(peer);
   driver_->spin([] { return false; }, Seconds{0});
   peer.in_hand = false;
 }
 
-bool NodeHost::tell(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next) {
+bool NodeHost::tell(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
+                    std::vector<link::Place>* places) {
   Ends ends;
-  if (!send_some(peer, type, payloads, next, ends)) {
+  if (!send_some(peer, type, payloads, next, ends, places)) {
     return false;
   }
   node_->hurry(peer);
@@ -196,6 +218,7 @@ PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* p
     node_->flush(!arrived_);
     driver_->spin([&] { return !is_future_done(future.get()); }, spin);
   } else {
+    new_requests_.emplace_back(number, Ref::share(future.get()));
     driver_->want_batch();
   }
   return future.release();
@@ -326,6 +349,12 @@ bool NodeHost::after_turn() {
 }
 
 void NodeHost::after_batch() noexcept {
+  unwritten_ = 0;
+  for (const auto& [number, future] : std::exchange(new_requests_, {})) {
+    if (is_future_done(future.get())) {
+      forget(number);  // it was cancelled, and its Task learns of that only after the write below
+    }
+  }
   if (node_ != nullptr) {
     if (circuits_ != nullptr) {
       circuits_->lines().flush(*node_);

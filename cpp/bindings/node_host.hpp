@@ -6,6 +6,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "circuit_carrier.hpp"
@@ -46,14 +47,18 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   /// False with NodeClosed set.
   [[nodiscard]] bool require_running() const;
 
-  /// All of these give a LoopFuture, or null with a Python error set; the first two null without one when as much as
+  /// All of these give a LoopFuture, or null with a Python error set; the first three null without one when as much as
   /// may wait for the peer is waiting.
   [[nodiscard]] PyObject* send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent);
+  /// The same for a caller who may send many in a row, and need not look at the future.
+  [[nodiscard]] PyObject* post(node::Peer& peer, std::string_view type, PyObject* payload);
   /// Sends a list's payloads from `next` on as far as there is room, and moves `next` behind them. Gives a list of
   /// futures that are all done when the peer's node has them. An error leaves out what is at `next` and all after it.
   [[nodiscard]] PyObject* send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next);
-  /// The same without futures: nobody is told whether they arrived. False with a Python error set.
-  [[nodiscard]] bool tell(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next);
+  /// The same without futures: nobody is told whether they arrived. False with a Python error set. `places`: null, or
+  /// where to note each message.
+  [[nodiscard]] bool tell(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
+                          std::vector<link::Place>* places);
   /// `spin`: how long to keep looking for the answer here and now, when no other one is awaited.
   [[nodiscard]] PyObject* request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds within,
                                   Seconds spin, bool urgent, std::uint64_t& number);
@@ -89,12 +94,13 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
     std::vector<Ref> room;  ///< futures of `room`
   };
 
-  /// A ticket is a reference to the future that waits.
+  /// A ticket is a reference to the future that waits, plus `kPosted` if its failure may go unnoticed.
+  static constexpr node::Ticket kPosted = 1;
   [[nodiscard]] static node::Ticket ticket_of(PyObject* future) noexcept {
     return reinterpret_cast<node::Ticket>(Py_NewRef(future));
   }
   [[nodiscard]] static Ref future_of(node::Ticket ticket) noexcept {
-    return Ref::steal(reinterpret_cast<PyObject*>(ticket));  // NOLINT(performance-no-int-to-ptr): it was one
+    return Ref::steal(reinterpret_cast<PyObject*>(ticket & ~kPosted));  // NOLINT(performance-no-int-to-ptr): it was one
   }
 
   NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, Seconds linger)
@@ -118,8 +124,9 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
 
   [[nodiscard]] node::Linked outcome_for(const Ref& future);
   [[nodiscard]] bool send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
-                               Ends& ends);
-  void write_ahead(node::Peer& peer);
+                               Ends& ends, std::vector<link::Place>* places = nullptr);
+  [[nodiscard]] PyObject* send_one(node::Peer& peer, const link::Message& message, node::Ticket flags);
+  void write_ahead(node::Peer& peer, std::size_t bytes);
   [[nodiscard]] Notes& notes_of(node::Peer& peer);
   [[nodiscard]] static Ref type_of(Notes& notes, std::string_view type);
   [[nodiscard]] Ref reject(node::Peer& peer);
@@ -138,8 +145,11 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   Ref quiet_;         ///< future of `leave`
   std::unique_ptr<CircuitCarrier> circuits_;
   Ref circuit_taker_;
-  std::string sought_;            ///< so that `find` need not allocate
-  std::string room_;              ///< for `EncodedPayload`
+  std::string sought_;  ///< so that `find` need not allocate
+  std::string room_;    ///< for `EncodedPayload`
+  /// Numbers and futures of the requests that `after_batch` is to write.
+  std::vector<std::pair<std::uint64_t, Ref>> new_requests_;
+  std::size_t unwritten_ = 0;     ///< bytes that `write_ahead` has counted since the last write
   std::uint64_t unreadable_ = 0;  ///< messages whose payload or type does not decode
 };
 

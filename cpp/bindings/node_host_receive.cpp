@@ -154,6 +154,10 @@ void NodeHost::on_failed(node::Ticket ticket, const Error& error) {
   const Ref future = future_of(ticket);
   raise(error);
   set_future_exception(future.get(), take_exception().get());
+  // Asking for the exception keeps the future from reporting that nobody did.
+  if ((ticket & kPosted) != 0 && !Ref::steal(PyObject_CallMethod(future.get(), "exception", nullptr))) {
+    PyErr_Clear();  // it was cancelled
+  }
 }
 
 void NodeHost::on_room(node::Peer& peer) {

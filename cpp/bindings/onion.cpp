@@ -240,7 +240,8 @@ void register_onion(py::module_& module) {
           },
           py::arg("number"), py::arg("body"), py::arg("answer"),
           "The same; the frame of this number that comes back completes the LoopFuture `answer`.")
-      .def("forget", &CircuitLine::forget, py::arg("number"), "Nobody waits for an answer any more.")
+      .def("forget", &CircuitLine::forget, py::arg("number"),
+           "Nobody waits for an answer any more. False if the question has not left: `close` keeps it from leaving.")
       .def("close", &CircuitLine::close, "Let nothing go or come any more.");
   module.attr("ONION_ROOM") = content_room(kPacketSizes.back());
   module.attr("ONION_BLOCK_BYTES") = ReplyBlock::kBytes;

@@ -58,7 +58,7 @@ class SimulatedNode:
         """As `Node.on`."""
         self.handlers.assign(kind, handler, together)
 
-    def _tell(self, peer_id: str, kind: str, *payloads: Any) -> int:
+    def _tell(self, peer_id: str, kind: str, *payloads: Any, undo: object = None) -> int:
         for payload in payloads:
             self.network.carry(self.peer_id, peer_id, kind, payload)
         return len(payloads)

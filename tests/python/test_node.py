@@ -352,7 +352,7 @@ async def test_wrong_use_has_clear_errors():
         with pytest.raises(ValueError, match="64 hexadecimal digits"):
             node.add_peer("bob", "tcp://127.0.0.1:1")
         for timeout in (0, -1, float("nan")):
-            with pytest.raises(ValueError, match="above zero"):
+            with pytest.raises(ValueError, match=f"^timeout must be .* not {timeout}$"):
                 await node.request(identity(2).peer_id, "x", timeout=timeout)
         with pytest.raises(ValueError, match="255"):
             await node.send(identity(2).peer_id, "x" * 256)

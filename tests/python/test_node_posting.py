@@ -6,7 +6,7 @@ import asyncio
 import gc
 
 import pytest
-from node_pairs import identity
+from node_pairs import identity, pair
 from waiting import until
 
 from peercore import Node
@@ -29,3 +29,15 @@ async def test_a_failure_that_nobody_asks_for_is_not_reported(address):
     await asyncio.sleep(0)
     gc.collect()
     assert reported == []
+
+
+async def test_single_posts_arrive_in_order_and_each_has_a_future_of_its_own():
+    async with pair() as (left, right):
+        got = []
+        right.on("note", lambda message: got.append(message.payload))
+        await left.dial(right.addresses[0])
+        payloads = [b"%0200d" % number for number in range(10_000)]  # more than the peer's window
+        first, *others = [left.post(right.peer_id, "note", payload) for payload in payloads]
+        first.cancel()
+        assert all(await asyncio.gather(*others))
+        assert got == payloads

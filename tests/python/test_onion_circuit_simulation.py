@@ -73,8 +73,9 @@ class Line:
         self.questions[number] = answer
         self.write(number, body)
 
-    def forget(self, number: int) -> None:
+    def forget(self, number: int) -> bool:
         self.questions.pop(number, None)
+        return True
 
     def close(self) -> None:
         self.closed = True
@@ -151,7 +152,7 @@ class HostileNode(RelayNode):
 
     done = 0
 
-    def _tell(self, peer_id: str, kind: str, *payloads: Any) -> int:
+    def _tell(self, peer_id: str, kind: str, *payloads: Any, undo: object = None) -> int:
         draw, tell = self.network.draw, super()._tell
         for payload in payloads:
             deed = ""

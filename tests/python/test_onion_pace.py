@@ -85,7 +85,7 @@ async def test_a_node_that_keeps_a_pace_sends_packets_of_one_size():
         sizes = set()
         first = alice._tell
 
-        def told(peer_id, message_type, *payloads):
+        def told(peer_id, message_type, *payloads, undo):
             sizes.update(len(payload) for payload in payloads)
             return first(peer_id, message_type, *payloads)
 

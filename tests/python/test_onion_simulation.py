@@ -22,7 +22,7 @@ NODES, HOSTILE, MESSAGES = 50, 8, 150
 class HostileNode(SimulatedNode):
     """Drops, repeats, changes, holds back or misdirects what it is to pass on."""
 
-    def _tell(self, peer_id: str, kind: str, *payloads: Any) -> int:
+    def _tell(self, peer_id: str, kind: str, *payloads: Any, undo: object = None) -> int:
         draw = self.network.draw
         for payload in payloads:
             deed = draw.randrange(6)

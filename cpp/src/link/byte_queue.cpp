@@ -117,6 +117,17 @@ std::string_view ByteQueue::read_in_place(std::size_t size) noexcept {
   return bytes;
 }
 
+void ByteQueue::overwrite(std::size_t skip, std::string_view bytes) noexcept {
+  Piece* piece = reading_;
+  std::size_t at = read_ + skip;
+  for (const char byte : bytes) {
+    for (; at >= piece->filled; piece = piece->next) {
+      at -= piece->filled;
+    }
+    static_cast<Block*>(piece)->room[at++] = byte;
+  }
+}
+
 std::size_t ByteQueue::peek(char* out, std::size_t most) const noexcept {
   std::size_t done = 0;
   std::size_t skip = dropped_;

@@ -27,6 +27,17 @@ char* MessageHead::write(char* out) const noexcept {
   return unpacked_bytes_ ? put_varint(out, *unpacked_bytes_) : out;
 }
 
+std::optional<std::array<char, 3>> withdrawn_head(std::size_t body_bytes) noexcept {
+  std::array<char, 3> head{static_cast<char>(MessageKind::failure), 0, 0};
+  if (body_bytes < head.size() || body_bytes - head.size() > kMaxPayloadBytes + kMaxTypeBytes) {
+    return std::nullopt;
+  }
+  if (body_bytes - head.size() > kMaxPayloadBytes) {
+    head.back() = static_cast<char>(kMaxTypeBytes);  // what a payload has no room for counts as the type
+  }
+  return head;
+}
+
 Violation read_message(std::string_view body, ReceivedMessage& out) noexcept {
   Reader reader(body);
   const std::uint8_t first = reader.byte();

@@ -54,6 +54,14 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
   return end_;
 }
 
+// It cannot be taken out: both sides count the lane's bytes. One that was sent is noted too, since the next link may
+// find that the peer has not received it.
+void OutgoingLane::withdraw(const Place& place) {
+  if (const auto head = place.end > acknowledged() ? withdrawn_head(place.body_bytes) : std::nullopt) {
+    withdrawn_.emplace(place.end - place.body_bytes, *head);
+  }
+}
+
 // Where more frames follow anyway, one ends with its block: then all that follow are encrypted where they lie.
 std::size_t OutgoingLane::portion(std::size_t most) noexcept {
   if (ready() <= most) {
@@ -65,6 +73,10 @@ std::size_t OutgoingLane::portion(std::size_t most) noexcept {
 
 OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {
   const std::uint64_t before = sent();
+  for (auto next = withdrawn_.lower_bound(before); next != withdrawn_.end() && next->first < before + size;
+       next = withdrawn_.erase(next)) {
+    queue_.overwrite(static_cast<std::size_t>(next->first - before), {next->second.data(), next->second.size()});
+  }
   Taken taken;
   if (size > kMostCopied) {
     taken.bytes = queue_.read_in_place(size);
@@ -103,6 +115,7 @@ Violation OutgoingLane::drop_messages(std::uint64_t bytes) noexcept {
     queue_.drop(static_cast<std::size_t>(size));
     bytes -= size;
   }
+  withdrawn_.erase(withdrawn_.begin(), withdrawn_.lower_bound(acknowledged()));
   return Violation::none;
 }
 

@@ -63,7 +63,18 @@ Result<Place> Session::enqueue(const MessageHead& head, bool urgent, const SendO
     return Error{Errc::invalid_argument, "the lane for small messages takes 64 KB at most"};
   }
   ++commons_.counters_.messages_sent;
-  return Place{lane, outgoing_[static_cast<std::size_t>(lane)].push(head, options.awaited)};
+  return Place{lane, outgoing_[static_cast<std::size_t>(lane)].push(head, options.awaited), head.body_bytes(), id_};
+}
+
+void Session::withdraw(const Place& place) {
+  if (place.session == id_) {
+    outgoing_[static_cast<std::size_t>(place.lane)].withdraw(place);
+  }
+}
+
+bool Session::has_left(const Place& place) const noexcept {
+  const OutgoingLane& lane = outgoing_[static_cast<std::size_t>(place.lane)];
+  return place.session == id_ && place.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
 }
 
 // The peer may accept only urgent messages until its handlers have this answer: then it goes in the urgent lane.

@@ -45,8 +45,9 @@ Result<std::unique_ptr<Listener>> Listener::open(LoopDriver& loop, const Address
 
 Result<std::vector<std::unique_ptr<Listener>>> Listener::open_with_shortcut(LoopDriver& loop, const Address& at,
                                                                             Accepted accepted,
-                                                                            std::shared_ptr<TlsContext> tls) {
-  const bool plain = tls == nullptr;
+                                                                            std::shared_ptr<TlsContext> tls,
+                                                                            bool wanted) {
+  const bool both = wanted && tls == nullptr;
   auto first = open(loop, at, accepted, std::move(tls));
   if (!first) {
     return first.error();
@@ -54,7 +55,7 @@ Result<std::vector<std::unique_ptr<Listener>>> Listener::open_with_shortcut(Loop
   std::vector<std::unique_ptr<Listener>> listeners;
   listeners.push_back(std::move(first).value());
   const Address where = listeners.front()->address();
-  if (const auto shortcut = plain ? where.shortcut() : std::nullopt) {
+  if (const auto shortcut = both ? where.shortcut() : std::nullopt) {
     auto beside = [where, accepted = std::move(accepted)](auto stream, const Address& /*from*/) {
       accepted(std::move(stream), where);
     };

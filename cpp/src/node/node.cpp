@@ -86,7 +86,8 @@ Result<Endpoint> Node::listen(const Endpoint& at) {
   }
   auto opened = net::Listener::open_with_shortcut(
       loop_, address.value(),
-      [this](std::unique_ptr<net::Stream> stream, const net::Address& from) { accept(std::move(stream), from); }, tls);
+      [this](std::unique_ptr<net::Stream> stream, const net::Address& from) { accept(std::move(stream), from); }, tls,
+      config_.shared_memory);
   if (!opened) {
     return opened.error();
   }
@@ -119,26 +120,32 @@ void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
   if (Peer* const peer = find(peer_id)) {
     peer->dial = number;
   }
+  net::DialTarget target = to.target();
+  target.shortcut = target.shortcut && config_.shared_memory;
   attempt.dial = dialer_.dial(
-      to.target(), loop_.now() + config_.connect_timeout,
+      std::move(target), loop_.now() + config_.connect_timeout,
       [this, number](Result<std::unique_ptr<net::Stream>> stream) { connected(number, std::move(stream)); });
 }
 
 Result<Peer*> Node::add_peer(const std::string& peer_id, const Endpoint& endpoint) {
-  if (!is_peer_id(peer_id)) {
-    return Error{Errc::invalid_argument, kNoPeerId};
+  if (auto valid = check_peer_id(peer_id); !valid) {
+    return valid.error();
   }
-  auto peer = remember(peer_id, true);
-  if (peer) {
-    if (peer.value()->endpoint != endpoint) {
-      leave_attempt(*peer.value());
-    }
-    peer.value()->endpoint = endpoint;
-    if (peer.value()->connection == nullptr && peer.value()->needs_link()) {
-      need_link(*peer.value());
-    }
+  auto known = remember(peer_id, true);
+  if (!known) {
+    return known;
   }
-  return peer;
+  Peer& peer = *known.value();
+  const std::optional<Endpoint> before = std::exchange(peer.endpoint, endpoint);
+  if (before != endpoint) {
+    leave_attempt(peer);
+  }
+  if (peer.connection != nullptr && before && before != endpoint) {
+    dial(endpoint, peer_id, nullptr);  // the link may lead to a dead machine, or to a process that is being replaced
+  } else if (peer.connection == nullptr && peer.needs_link()) {
+    need_link(peer);
+  }
+  return known;
 }
 
 Peer* Node::find(const std::string& peer_id) const noexcept {
@@ -203,6 +210,7 @@ Ticket Node::forget(std::uint64_t request) {
   const Request gone = found->second;
   requests_.erase(found);
   --gone.peer->requests;
+  gone.peer->session->withdraw(gone.place);
   if (hold_ != Hold::nobody) {
     update_hold(*gone.peer);
   }

@@ -87,8 +87,11 @@ void Node::leave_attempt(Peer& peer) {
     for (Linked& linked : std::exchange(under_way->second.linked, {})) {
       peer.linked.push_back(std::move(linked));
     }
+    under_way->second.outdated = true;
   }
   loop_.cancel(peer.redial_at);
+  peer.redials = 0;
+  peer.trouble.reset();
 }
 
 link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& remote) {
@@ -126,9 +129,15 @@ void Node::on_open(Connection& connection, bool restarted) {
     fail_requests(peer, {Errc::link_lost, "the peer was restarted before it had answered"}, true);
   }
   if (const auto found = attempts_.find(connection.number()); found != attempts_.end()) {
-    peer.endpoint = found->second.endpoint;
+    const bool moved = found->second.outdated && peer.endpoint && peer.endpoint != found->second.endpoint;
+    if (!moved) {
+      peer.endpoint = found->second.endpoint;
+    }
     peer.wanted = true;
     finish(connection.number(), &peer);
+    if (moved) {
+      dial(*peer.endpoint, peer.id, nullptr);
+    }
   }
   for (const Linked& linked : std::exchange(peer.linked, {})) {
     linked(&peer);

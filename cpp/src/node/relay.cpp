@@ -275,8 +275,8 @@ Result<Endpoint> Relay::listen(const Endpoint& at) {
 }
 
 Result<void> Relay::set_peer(const std::string& peer_id, const Endpoint& at) {
-  if (!is_peer_id(peer_id)) {
-    return Error{Errc::invalid_argument, kNoPeerId};
+  if (auto valid = check_peer_id(peer_id); !valid) {
+    return valid;
   }
   peers_[peer_id] = at;
   return {};

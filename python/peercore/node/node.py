@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
+import os
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from types import TracebackType
@@ -14,7 +14,20 @@ from peercore import _core
 from peercore.identity import Identity
 from peercore.loop_io import io_of, sweep
 from peercore.native import native
-from peercore.node.arguments import BLOCK, NORMAL, check_handler, check_options, check_text, is_urgent
+from peercore.node.arguments import (
+    BLOCK,
+    NORMAL,
+    check_handler,
+    check_options,
+    check_text,
+    is_urgent,
+    read_addresses,
+    read_count,
+    read_flag,
+    read_interval,
+    read_number,
+    read_timeout,
+)
 from peercore.node.asgi import NodeApplication
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull
 from peercore.node.handlers import OTHERS, Handler, Handlers
@@ -36,6 +49,7 @@ _MOST_POSTING = 1000
 """Calls of `post` to a peer that may be under way by HTTP or to a queue."""
 _SHORTEST_S = 0.001
 """Shortest time-out that is passed on when finding the peer has used up the caller's time."""
+_MAX_SPIN_US = 10_000
 _HTTP = ("http://", "https://", "http+unix://")
 
 
@@ -62,6 +76,8 @@ class Node(_core.NodeCalls):
     and the node for the next message after one has come, in place of sleeping: quicker than to wake an idle core. The
     loop's other work waits meanwhile, up to a millisecond. tls_certificate: PEM file with certificate and key that
     ``tls://`` shows; None: one made for the occasion, as links do not rely on it. onion_relay: pass on onion packets.
+    shared_memory: a link to a loopback address goes over a Unix socket and shared memory if both nodes allow it;
+    False makes ``tcp://127.0.0.1`` real TCP, which a packet capture or a firewall sees.
 
     Belongs to the event loop it was started on: use ``async with``, or `start` and `stop`. A node that was started
     lives until it is stopped or its loop is closed. Raises ValueError for an option out of range.
@@ -88,32 +104,37 @@ class Node(_core.NodeCalls):
         spin_us: float = 0.0,
         tls_certificate: str | None = None,
         onion_relay: bool = False,
+        shared_memory: bool = True,
     ) -> None:
-        check_options(identity, queue_policy, queue, spin_us, max_handlers)
+        check_options(identity, queue_policy, queue)
         self._identity = identity
-        self._listen = [listen] if isinstance(listen, str) else list(listen or ())
+        self._listen = read_addresses(listen) if listen or listen == "" else []
+        max_queue_bytes = read_count("max_queue_bytes", max_queue_bytes)
+        connection_timeout = read_interval("connection_timeout", connection_timeout)
+        give_up_after = read_interval("give_up_after", give_up_after)
+        self._spin = read_number("spin_us", spin_us, 0, _MAX_SPIN_US) / 1e6
         self._options: dict[str, float | str] = {
             "max_queue_bytes": max_queue_bytes,
             "connection_timeout": connection_timeout,
             "handshake_timeout": connection_timeout,
-            "keep_alive_interval": keep_alive_interval,
-            "answer_timeout": answer_timeout,
-            "max_idle_time": max_idle_time,
-            "max_connections_per_peer": max_connections_per_peer,
-            "max_peers": max_peers,
-            "max_links_per_source": max_links_per_source,
+            "keep_alive_interval": read_interval("keep_alive_interval", keep_alive_interval),
+            "answer_timeout": read_interval("answer_timeout", answer_timeout),
+            "max_idle_time": read_interval("max_idle_time", max_idle_time),
+            "max_connections_per_peer": read_count("max_connections_per_peer", max_connections_per_peer),
+            "max_peers": read_count("max_peers", max_peers),
+            "max_links_per_source": read_count("max_links_per_source", max_links_per_source),
             "give_up_after": give_up_after,
-            "max_message_rate": max_message_rate,
-            "tls_certificate": tls_certificate or "",
-            "linger": spin_us / 1e6,
+            "max_message_rate": read_number("max_message_rate", max_message_rate, 0),
+            "tls_certificate": os.fspath(tls_certificate or ""),
+            "linger": self._spin,
+            "shared_memory": read_flag("shared_memory", shared_memory),
         }
-        self._spin = spin_us / 1e6
-        self._handlers = Handlers(max_handlers)
+        self._handlers = Handlers(read_count("max_handlers", max_handlers))
         self._turns = Turns(queue_policy == BLOCK, max_queue_bytes)
         self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after)
         self._http_peers, self._lines = self._http.peers, self._turns.lines  # the native calls look there
         self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
-        self._is_onion_relay = onion_relay
+        self._is_onion_relay = read_flag("onion_relay", onion_relay)
         self._onion: OnionRouter | None = None
         self._addresses: list[str] = []
         self._added: dict[str, str] = {}
@@ -154,6 +175,7 @@ class Node(_core.NodeCalls):
 
         timeout: seconds, after which what is left is cut. Does nothing when the node does not run.
         """
+        timeout = read_timeout(timeout)
         if self._has_outlived_its_loop():
             sweep()  # ends the core, and frees its ports
             self._loop, self._stopping, self._posting = asyncio.get_running_loop(), None, Posting()
@@ -222,16 +244,20 @@ class Node(_core.NodeCalls):
         return Peers(self)
 
     def add_peer(self, peer_id: str, address: str) -> None:
-        """Remember where a peer is. It is dialled when something is sent to it. Raises ValueError for a bad address.
+        """Remember where a peer is. It is dialled when something is sent to it. Raises ValueError for a bad address
+        or peer id. A peer that gets another address is dialled there, even while its old link lasts.
 
         address: as the node itself listens on, that of a relay (``relay://…``), or the ``http://`` URL of a v1.2
         service. What is sent to the latter is posted to its ``/message``; a native node there tells where it takes
         links, and gets one. Its own id, which registries list too, a node passes over.
         """
         check_text(peer_id=peer_id, address=address)
-        if address.startswith(_HTTP):
+        address = address.strip()
+        if address.lower().startswith(_HTTP):
             self._http.add(peer_id, address)
+            self._added.pop(peer_id, None)
         elif peer_id != self.peer_id:
+            _core.Node.check_peer(peer_id, address)
             self._http.peers.pop(peer_id, None)
             if self._core is not None:
                 self._core.add_peer(peer_id, address)
@@ -244,7 +270,7 @@ class Node(_core.NodeCalls):
         PeerConnectError if nobody does, ValueError for a bad address.
         """
         check_text(address=address, peer_id=peer_id or "")
-        found: str = await self._running().dial(address, peer_id or "")
+        found: str = await self._running().dial(address.strip(), peer_id or "")
         return found
 
     # -- sending
@@ -282,6 +308,7 @@ class Node(_core.NodeCalls):
             return all([await self.send(peer_id, message_type, payload) for payload in waiting])
         return await send_rest(core, self._turns, peer_id, message_type, waiting, 0, [])
 
+    @native("node.post")
     def post(self, peer_id: str, message_type: str, *payloads: Any) -> Awaitable[bool]:
         """Send messages of one type here and now, from wherever the loop runs: quickest for a few at a time.
 
@@ -300,11 +327,16 @@ class Node(_core.NodeCalls):
             return futures[0]
         return self._posting.begin_rest(core, self._turns, peer_id, message_type, waiting, following, list(futures))
 
-    def _tell(self, peer_id: str, message_type: str, *payloads: Any) -> int:
-        """Send messages over a link, as many as there is room for; return how many. Their arrival goes unnoticed."""
+    def _tell(
+        self, peer_id: str, message_type: str, *payloads: Any, undo: list[Callable[[], object]] | None = None
+    ) -> int:
+        """Send messages over a link, as many as there is room for; return how many. Their arrival goes unnoticed.
+
+        undo: gets a function that withdraws those that have not left this node.
+        """
         if self._core is None:
             raise NodeClosed("the node is not running")
-        return 0 if peer_id in self._turns.lines else self._core.tell(peer_id, message_type, list(payloads))
+        return 0 if peer_id in self._turns.lines else self._core.tell(peer_id, message_type, list(payloads), undo)
 
     def _expect(self, peer_id: str) -> Callable[[], None]:
         """Let a peer bring an answer, as a message, though many handlers run, until what this returns is called."""
@@ -333,10 +365,14 @@ class Node(_core.NodeCalls):
         timeout: seconds, None for no limit. priority: as in `send`, for the answer too. A v1.2 service is posted the
         message; its answer's JSON is returned. Raises TimeoutError (asyncio's before CPython 3.11), RequestFailed with
         the text of the exception that the handler raised, and what `send` raises.
+
+        A request that times out or is cancelled before it has left this node never runs; one that has left may.
         """
         core = self._running(peer_id, message_type)
         urgent = priority != NORMAL and is_urgent(priority)
-        timeout = math.inf if timeout is None else float(timeout)
+        timeout = read_timeout(timeout)
+        if timeout <= 0:
+            raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")
         if peer_id in self._http.peers and not self._http.has_link(core, peer_id):
             end = time.monotonic() + timeout
             linked = await wait_for(self._http.linked(core, peer_id), timeout)
@@ -346,19 +382,19 @@ class Node(_core.NodeCalls):
         sent = None
         if urgent or peer_id not in self._turns.lines:
             sent = core.request(peer_id, message_type, payload, timeout, self._spin, urgent)
-        if sent is None:
-            end = time.monotonic() + timeout
+        end = time.monotonic() + timeout
 
-            def attempt() -> tuple[_core.LoopFuture, int] | None:
-                left = max(end - time.monotonic(), _SHORTEST_S)
-                return core.request(peer_id, message_type, payload, left, 0.0, urgent)
+        def attempt() -> tuple[_core.LoopFuture, int] | None:
+            nonlocal sent  # the caller may be cancelled between this and the return of `take_within`
+            sent = core.request(peer_id, message_type, payload, max(end - time.monotonic(), _SHORTEST_S), 0.0, urgent)
+            return sent
 
-            sent = await self._turns.take_within(core, peer_id, attempt, timeout)
-        future, number = sent
         try:
+            future, _ = sent or await self._turns.take_within(core, peer_id, attempt, timeout)
             return await future
         except BaseException:
-            core.forget(number)
+            if sent is not None:
+                core.forget(sent[1])
             raise
 
     @property
@@ -407,6 +443,7 @@ class Node(_core.NodeCalls):
         It is called with the message, which has `sender` (peer id), `type`, `payload` and `id`. It may be async. What
         it returns is the answer if the sender asked for one. A later handler takes the place of an earlier one. What
         comes in the first five seconds after the start waits for its handler; later on what has none is dropped.
+        Each call runs in a copy of the context (`contextvars`) in which the node was started.
 
         together: it is called with a list of the messages that arrived together, in order, and cannot answer;
         quicker for many small ones. Not for "*".
@@ -437,7 +474,7 @@ class Node(_core.NodeCalls):
     # -- as v1.2's peer service, for MessageRouter
 
     async def send_message(self, target_id: str, message_type: str, payload: Any) -> bool:
-        """As `send`, but False whenever the peer does not get the message. Source: contract message_router, A4."""
+        """As `send`, but False whenever the peer does not get the message."""
         self._running()
         try:
             return await self.send(target_id, message_type, payload)
@@ -451,7 +488,7 @@ class Node(_core.NodeCalls):
 
         Raises TypeError or ValueError for a payload that can be encoded for none of them.
         """
-        excluded = set(exclude_peers or ())
+        excluded = {exclude_peers} if isinstance(exclude_peers, str) else set(exclude_peers or ())
         targets = [peer_id for peer_id in self.peers if peer_id not in excluded]
         sends = (self.send_message(peer_id, message_type, payload) for peer_id in targets)
         outcomes = await asyncio.gather(*sends, return_exceptions=True)

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import TypeVar
 
 from peercore import _core
+from peercore.node.arguments import read_addresses
 
 _Self = TypeVar("_Self", bound="Relay")
 
@@ -40,7 +41,7 @@ class Relay:
         try:
             for peer_id, address in (peers or {}).items():
                 self.add_peer(peer_id, address)
-            self._addresses = [self._core.listen(each) for each in ([listen] if isinstance(listen, str) else listen)]
+            self._addresses = [self._core.listen(each) for each in read_addresses(listen)]
         except BaseException:
             self._core.close()
             raise
@@ -52,7 +53,7 @@ class Relay:
 
     def add_peer(self, peer_id: str, address: str) -> None:
         """Reach a peer at this address from now on."""
-        self._core.set_peer(peer_id, address)
+        self._core.set_peer(peer_id, address.strip())
 
     def remove_peer(self, peer_id: str) -> None:
         """Reach the peer no more. Links that there are go on."""

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from peercore import _core
 from peercore.cbor import encode
 from peercore.loop_io import io_of
+from peercore.node.arguments import read_timeout
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, Unconfirmed
 from peercore.onion.contents import LONGEST_MESSAGE
 from peercore.onion.inbox import ANSWER, RECEIPT, read_answer
@@ -83,7 +84,7 @@ class Circuit:
     async def send(self, message_type: str, payload: Any = None, *, timeout: float = 30.0) -> bool:
         """Send a message; True when the peer has it. Messages arrive in the order of the calls.
 
-        Raises Unconfirmed after `timeout` seconds, when it may still arrive, and after later ones; MessageTooLarge,
+        Raises Unconfirmed after `timeout` seconds, when it may still arrive if it has left this node; MessageTooLarge,
         NodeClosed, and TypeError or ValueError for a payload that cannot be encoded.
         """
         await self._ask({"type": message_type, "payload": payload, RECEIPT: []}, timeout)
@@ -118,7 +119,7 @@ class Circuit:
     # -- sending
 
     async def _ask(self, message: dict[str, Any], timeout: float) -> bytes:
-        body = encode(message)
+        body, timeout = encode(message), read_timeout(timeout)
         if len(body) > LONGEST_MESSAGE:
             raise MessageTooLarge(f"at most {LONGEST_MESSAGE} bytes go this way at once, got {len(body)}")
         now = self._loop.time()
@@ -150,8 +151,8 @@ class Circuit:
             said: bytes = await answer
             return said
         except BaseException:
-            if self._line is not None:
-                self._line.forget(number)
+            if self._line is not None and not self._line.forget(number):
+                self.ended()  # no cell can be left out of a line, so the others' questions take the next one
             raise
         finally:
             del self._pending[number]
@@ -231,7 +232,8 @@ class Circuit:
             return  # too few relays are there, for the moment
         try:
             for number, question in self._pending.items():
-                self._line.ask(number, question.body, question.answer)
+                if not question.answer.done():
+                    self._line.ask(number, question.body, question.answer)
         except NodeError:
             self.ended()
 

@@ -30,7 +30,7 @@ class Pace:
         self.rate = rate
         self._send = send
         self._make_cover = make_cover
-        self._waiting: deque[tuple[str, bytes, asyncio.Future[None] | None]] = deque()
+        self._waiting: deque[tuple[str, bytes, asyncio.Future[None], bool]] = deque()
         self._loop = asyncio.get_running_loop()
         self._timer = self._wait()
 
@@ -40,33 +40,37 @@ class Pace:
         return (len(self._waiting) + 1) / self.rate
 
     def add(self, peer_id: str, packets: Sequence[bytes]) -> asyncio.Future[None]:
-        """Have packets sent when their turn comes; the future is done when the last has left. Raises SendQueueFull."""
+        """Have packets sent when their turn comes; the future is done when the last has left.
+
+        Cancelling it drops those that still wait. Raises SendQueueFull.
+        """
         if len(self._waiting) + len(packets) > MOST_WAITING:
             raise SendQueueFull(f"{len(self._waiting)} packets wait for their turn already, at {self.rate:g} a second")
         gone: asyncio.Future[None] = self._loop.create_future()
-        for packet in packets[:-1]:
-            self._waiting.append((peer_id, packet, None))
-        self._waiting.append((peer_id, packets[-1], gone))
+        self._waiting.extend((peer_id, packet, gone, count == len(packets)) for count, packet in enumerate(packets, 1))
         return gone
 
     def stop(self) -> None:
         """Send what waits at once, and nothing more."""
         self._timer.cancel()
-        while self._waiting:
-            self._send_next()
+        while self._send_next():
+            pass
 
     def _wait(self) -> asyncio.TimerHandle:
         return self._loop.call_later(random.SystemRandom().expovariate(self.rate), self._tick)
 
     def _tick(self) -> None:
         self._timer = self._wait()
-        if self._waiting:
-            self._send_next()
-        elif (cover := self._make_cover()) is not None:
+        if not self._send_next() and (cover := self._make_cover()) is not None:
             self._send(*cover)
 
-    def _send_next(self) -> None:
-        peer_id, packet, gone = self._waiting.popleft()
-        self._send(peer_id, packet)
-        if gone is not None and not gone.done():
-            gone.set_result(None)
+    def _send_next(self) -> bool:
+        """Return False when nothing waits that is still wanted."""
+        while self._waiting:
+            peer_id, packet, gone, is_last = self._waiting.popleft()
+            if not gone.cancelled():
+                self._send(peer_id, packet)
+                if is_last:
+                    gone.set_result(None)
+                return True
+        return False

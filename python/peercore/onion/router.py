@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.cbor import encode
+from peercore.node.arguments import read_timeout
 from peercore.node.errors import NodeClosed, NodeError, SendQueueFull, TooFewRelays, Unconfirmed, UnknownPeer
 from peercore.onion.cards import CARD_LIFETIME_S, PREFIX, RELAY, Card, write_card
 from peercore.onion.circuit import CELL, Circuit
@@ -72,6 +73,8 @@ class OnionRouter:
             node, lambda: handlers.core, self._codec, self._inbox, self._reach, self._losses.soon, is_relay
         )
         self._sendings: dict[bytes, Sending] = {}
+        self._undo: dict[bytes, list[Callable[[], object]]] = {}  # by the mark of a packet whose answer is awaited
+        self._card_addresses: dict[str, str] = {}  # that the node was given from cards
         self._experience = Experience()
         self.favour = 1.0
         """How many times as often quick relays may be drawn as slow ones (float). 1.0, the default: all are alike.
@@ -232,7 +235,7 @@ class OnionRouter:
         MessageTooLarge, Unconfirmed, and TypeError or ValueError for a payload that cannot be encoded.
         """
         way = Way(self._directory.find(destination), hops, path, delay)
-        message = {"type": message_type, "payload": payload}
+        message, timeout = {"type": message_type, "payload": payload}, read_timeout(timeout)
         if confirm:
             await self._ask(way, message, RECEIPT, 1, timeout)
         else:
@@ -265,13 +268,15 @@ class OnionRouter:
     ) -> Any:
         """Ask a peer over relays; return what its handler returns. The handler runs once.
 
+        A request that times out or is cancelled before it has left this node never runs; one that a relay has may.
+
         max_answer: bytes that the answer may have; every 32 KB of it make the question 617 bytes larger. The other
         options and errors are those of `send`, and RequestFailed.
         """
         blocks = -(-max_answer // PIECE_ROOM)
         if not 1 <= blocks <= MOST_PIECES:
             raise ValueError(f"max_answer must be from 1 to {MOST_PIECES * PIECE_ROOM}, not {max_answer}")
-        way = Way(self._directory.find(destination), hops, path, delay)
+        way, timeout = Way(self._directory.find(destination), hops, path, delay), read_timeout(timeout)
         return read_answer(await self._ask(way, {"type": message_type, "payload": payload}, ANSWER, blocks, timeout))
 
     def open_circuit(self, destination: str, *, hops: int = 3, path: Sequence[str] | None = None) -> Circuit:
@@ -316,6 +321,7 @@ class OnionRouter:
         timed = kind == RECEIPT and not way.delay and self._pace is None
         message_id, awaited, ways_back = os.urandom(ID_BYTES), Awaited(), dict[bytes, Sending]()
         expecting: dict[str, Callable[[], None]] = {}
+        marks: list[bytes] = []
         try:
             while (left := end - (sent := loop.time())) > 0:
                 self._node._running()
@@ -330,6 +336,9 @@ class OnionRouter:
                     given.append(block)
                 packets = self._packets(way, relays, message_id, {**message, kind: given})
                 lost = self._losses.expect(relays[0].peer_id, packets)
+                for packet in packets:
+                    marks.append(packet[MARK])
+                    self._undo[packet[MARK]] = awaited.undo
                 self._send_own(relays[0].peer_id, *packets)
                 if relays[0].peer_id not in expecting:
                     with contextlib.suppress(NodeError):  # nobody knows where it is
@@ -350,6 +359,9 @@ class OnionRouter:
                 with contextlib.suppress(UnknownPeer):  # after a restart the peer has another key
                     way = replace(way, destination=self._directory.find(way.destination.peer_id))
         finally:
+            awaited.withdraw()
+            for mark in marks:
+                self._undo.pop(mark, None)
             for block_id in ways_back:
                 self._sendings.pop(block_id, None)
             for no_more in expecting.values():
@@ -462,9 +474,11 @@ class OnionRouter:
             self._forward(peer_id, *packets)
             return
         try:
-            self._pace.add(peer_id, packets)
+            gone = self._pace.add(peer_id, packets)
         except SendQueueFull:
             self._counts["crowded_out"] += len(packets)
+        else:
+            self._undo.get(packets[0][MARK], []).append(gone.cancel)
 
     def _forward(self, peer_id: str, *packets: bytes) -> None:
         """Send packets to a peer. When that fails, those are told who had a part in them before."""
@@ -476,7 +490,7 @@ class OnionRouter:
 
         try:
             self._reach(peer_id)
-            sent = self._node._tell(peer_id, TYPE, *packets)
+            sent = self._node._tell(peer_id, TYPE, *packets, undo=self._undo.get(marks[0]))
             self._node._unless_reached(peer_id, away)
         except NodeError:
             away()
@@ -486,11 +500,13 @@ class OnionRouter:
             self._losses.report(peer_id, marks[sent:])
 
     def _reach(self, peer_id: str) -> None:
-        """Let the node know where a peer is, if its card says so."""
-        if peer_id not in self._node.peers:
+        """Let the node know where a peer is, if its card says so, and follow a peer whose next card says otherwise."""
+        before = self._card_addresses.get(peer_id)
+        if peer_id not in self._node.peers or (before is not None and self.knows(peer_id)):
             address = self._directory.find(peer_id).address
-            if address:
+            if address and address != before:
                 self._node.add_peer(peer_id, address)
+                self._card_addresses[peer_id] = address
 
     # -- looking at it
 

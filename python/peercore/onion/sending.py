@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from peercore import _core
@@ -55,9 +55,17 @@ class Awaited:
     def __init__(self) -> None:
         self.body: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._pieces = Assembly()
+        self.undo: list[Callable[[], object]] = []
+        """Each withdraws packets of the question that have not left this node."""
+
+    def withdraw(self) -> None:
+        """Let nothing of the question leave any more."""
+        while self.undo:
+            self.undo.pop()()
 
     def fail(self, error: NodeError) -> None:
         """Nothing comes any more."""
+        self.withdraw()
         if not self.body.done():
             self.body.set_exception(error)
 

@@ -4,6 +4,7 @@
 
 #include <memory>
 #include <string>
+#include <vector>
 
 #include "link/test_node.hpp"
 
@@ -40,6 +41,54 @@ TEST(SessionTest, TakesAsMuchAsItMayHold) {
   pair.run();
   EXPECT_EQ(session.waiting_bytes(), 0U);
   EXPECT_EQ(pair.right.received, static_cast<std::uint64_t>(taken));
+}
+
+const Message kCharge{MessageKind::request, 7, "charge", "once"};
+
+bool is_withdrawn(const Kept& message) { return message.kind == MessageKind::failure && message.request_id == 0; }
+
+TEST(SessionTest, WithdrawsAMessageWhereverItsHeadLies) {
+  const std::string large(3000, 'x');  // such a one is copied across the end of a block, and of a record
+  for (std::size_t before = Block::kBytes - 24; before < Block::kBytes + 8; ++before) {
+    TestPair pair(small_queue());
+    Session& session = pair.left.session();
+    ASSERT_TRUE(session.send(one_way("t", std::string(before, 'b'))).ok());
+    session.withdraw(session.send(one_way("t", large)).value());
+    ASSERT_TRUE(session.send(kCharge).ok());
+    pair.run();
+    ASSERT_EQ(pair.right.messages.size(), 3U);
+    EXPECT_EQ(pair.right.messages[0].payload, std::string(before, 'b'));
+    EXPECT_TRUE(is_withdrawn(pair.right.messages[1]));
+    EXPECT_EQ(pair.right.messages[2], Kept(kCharge));
+  }
+}
+
+TEST(SessionTest, WhatWasWithdrawnIsNotRepeatedOverTheNextLink) {
+  TestPair pair;
+  pair.run();
+  Session& session = pair.left.session();
+  const Place place = session.send(kCharge).value();
+  EXPECT_FALSE(session.has_left(place));
+  pair.left_link->sent(pair.left_link->output(pair.now).size());  // and lost on the way
+  EXPECT_TRUE(session.has_left(place));
+  session.withdraw(place);
+  pair.disconnect();
+  EXPECT_FALSE(session.has_left(place));
+  pair.connect();
+  pair.run();
+  ASSERT_EQ(pair.right.messages.size(), 1U);
+  EXPECT_TRUE(is_withdrawn(pair.right.messages[0]));
+}
+
+TEST(SessionTest, APlaceFromBeforeARenewalWithdrawsNothing) {
+  TestPair pair;
+  Session& session = pair.left.session();
+  const Place old = session.send(kCharge).value();
+  session.renew({9});
+  ASSERT_TRUE(session.send(kCharge).ok());
+  session.withdraw(old);
+  pair.run();
+  EXPECT_EQ(pair.right.messages, std::vector{Kept(kCharge)});
 }
 
 TEST(SessionTest, KnowsWhenALittleMoreCanWait) {

@@ -109,6 +109,8 @@ class ByteQueue {
   [[nodiscard]] std::string_view read_in_place(std::size_t size) noexcept;
   /// How many of the unread bytes lie in one piece.
   [[nodiscard]] std::size_t contiguous() noexcept;
+  /// Replaces unread bytes, from `skip` bytes after the next one on. Only those that the queue has copied.
+  void overwrite(std::size_t skip, std::string_view bytes) noexcept;
   /// Copies bytes from the front, read or not; returns how many there were.
   std::size_t peek(char* out, std::size_t most) const noexcept;
   /// Takes read bytes off the front.
@@ -133,7 +135,7 @@ class ByteQueue {
   BlockPool* pool_;
   Piece* first_ = nullptr;
   Piece* last_ = nullptr;
-  const Piece* reading_ = nullptr;
+  Piece* reading_ = nullptr;
   std::size_t dropped_ = 0;  ///< bytes of `first_`
   std::size_t read_ = 0;     ///< bytes of `reading_`
   std::size_t size_ = 0;

@@ -63,14 +63,17 @@ inline constexpr std::size_t kLargeMessage = std::size_t{4} << 20U;
 /// Leaves room for the header.
 inline constexpr std::size_t kMostUrgent = 65'000;
 
+/// Names one life of a session. 16 random bytes.
+using SessionId = std::array<std::uint8_t, 16>;
+
 /// Where a message ends in its lane. Grows with every message; a message is acknowledged when its lane is acknowledged
 /// up to there or further: `message.end <= acknowledged.end`.
 struct Place {
   Lane lane = Lane::small;
   std::uint64_t end = 0;
+  /// For `Session::withdraw`: the message's bytes behind its size, and the session that counted them.
+  std::size_t body_bytes = 0;
+  SessionId session{};
 };
-
-/// Names one life of a session. 16 random bytes.
-using SessionId = std::array<std::uint8_t, 16>;
 
 }  // namespace peercore::link

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <optional>
@@ -29,6 +30,8 @@ class MessageHead {
   [[nodiscard]] std::size_t bytes() const noexcept { return varint_bytes(body_) + body_ - message_.payload_bytes(); }
   /// With the payload.
   [[nodiscard]] std::size_t message_bytes() const noexcept { return varint_bytes(body_) + body_; }
+  /// Without the size in front.
+  [[nodiscard]] std::size_t body_bytes() const noexcept { return body_; }
   /// Writes `bytes()` bytes; returns the place after them.
   char* write(char* out) const noexcept;
 
@@ -37,6 +40,10 @@ class MessageHead {
   std::optional<std::size_t> unpacked_bytes_;
   std::size_t body_;
 };
+
+/// Written over the beginning of a body, this makes it the failure of request 0. No request has that id, so the
+/// receiver drops the message unread. Nothing for a body that would be no valid message then.
+[[nodiscard]] std::optional<std::array<char, 3>> withdrawn_head(std::size_t body_bytes) noexcept;
 
 /// A message as it came: `payload` is still compressed if `unpacked_bytes` is there.
 struct ReceivedMessage {

@@ -1,7 +1,9 @@
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <string_view>
 
@@ -25,6 +27,8 @@ class OutgoingLane {
   std::uint64_t push(const MessageHead& head, bool awaited);
   /// Somebody waits for the acknowledgement of all that was pushed.
   void await_all() noexcept { awaited_end_ = end_; }
+  /// As `Session::withdraw`.
+  void withdraw(const Place& place);
   /// The peer has taken everything up to here: the front of what is kept.
   [[nodiscard]] std::uint64_t acknowledged() const noexcept { return end_ - queue_.size(); }
   [[nodiscard]] std::uint64_t end() const noexcept { return end_; }
@@ -32,6 +36,8 @@ class OutgoingLane {
   /// Of that, what no link has carried yet.
   [[nodiscard]] std::size_t unsent() const noexcept { return queue_.unread(); }
 
+  /// Up to where the last link has carried the lane.
+  [[nodiscard]] std::uint64_t sent() const noexcept { return end_ - queue_.unread(); }
   /// Bytes that may go now.
   [[nodiscard]] std::size_t ready() const noexcept {
     const std::uint64_t until = allowed_ < last_ ? allowed_ : last_;
@@ -57,6 +63,7 @@ class OutgoingLane {
   /// Forgets everything; positions begin anew.
   void restart() noexcept {
     queue_.drop_all();
+    withdrawn_.clear();
     end_ = furthest_ = allowed_ = awaited_end_ = 0;
     last_ = kLastPosition;
   }
@@ -72,9 +79,10 @@ class OutgoingLane {
 
  private:
   [[nodiscard]] Violation drop_messages(std::uint64_t bytes) noexcept;
-  [[nodiscard]] std::uint64_t sent() const noexcept { return end_ - queue_.unread(); }
 
   ByteQueue queue_;
+  /// Where a withdrawn message's body begins -> what is written there before a link carries that byte.
+  std::map<std::uint64_t, std::array<char, 3>> withdrawn_;
   std::uint64_t end_ = 0;
   std::uint64_t furthest_ = 0;  ///< sent over any link
   std::uint64_t allowed_ = 0;

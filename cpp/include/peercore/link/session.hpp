@@ -57,6 +57,11 @@ class Session {
   /// again after an acknowledgement. Errc::link_too_large: beyond `kMaxPayloadBytes`. Errc::invalid_argument: the type
   /// is too long, or the lane is not for messages of this size.
   [[nodiscard]] Result<Place> send(const Message& message, const SendOptions& options = {});
+  /// The peer never acts on a message that `send` has taken, unless it has received the message's beginning already, or
+  /// that is on its way over a link that lasts. The message keeps its room in the queue until it is acknowledged.
+  void withdraw(const Place& place);
+  /// Whether the message was acknowledged, or is wholly on its way over the present link.
+  [[nodiscard]] bool has_left(const Place& place) const noexcept;
   /// As `SendOptions::awaited`, for the last message of the lane after it was sent.
   void await_last(Lane lane) noexcept { outgoing_[static_cast<std::size_t>(lane)].await_all(); }
   /// Whether `send` would take a payload of this size now. What waits in `Lane::urgent` counts for that lane alone.

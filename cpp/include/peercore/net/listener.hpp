@@ -40,9 +40,10 @@ class Listener final : private Poller::Handler, private TimerHeap::Handler {
   [[nodiscard]] static Result<std::unique_ptr<Listener>> open(LoopDriver& loop, const Address& at, Accepted accepted,
                                                               std::shared_ptr<TlsContext> tls = nullptr);
   /// The same, and without TLS a second one at the `Address::shortcut` of where it listens, if that has one which is
-  /// free. `from` is the first one's address for the connections of the second.
+  /// free and `wanted`. `from` is the first one's address for the connections of the second.
   [[nodiscard]] static Result<std::vector<std::unique_ptr<Listener>>> open_with_shortcut(
-      LoopDriver& loop, const Address& at, Accepted accepted, std::shared_ptr<TlsContext> tls = nullptr);
+      LoopDriver& loop, const Address& at, Accepted accepted, std::shared_ptr<TlsContext> tls = nullptr,
+      bool wanted = true);
   Listener(const Listener&) = delete;
   Listener& operator=(const Listener&) = delete;
   ~Listener();

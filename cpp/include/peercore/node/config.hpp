@@ -43,6 +43,9 @@ struct Config {
   /// acknowledged before: a process that dies in between has lost nothing that a peer takes for delivered.
   bool acts_later = false;
 
+  /// Links to a loopback address go over a Unix socket and shared memory if the other side allows it too; else TCP.
+  bool shared_memory = true;
+
   /// PEM file with the certificate and key that `tls://` listeners show; empty: one made for the occasion.
   std::string tls_certificate;
 

@@ -78,7 +78,8 @@ class Node final : private Connection::Owner {
   /// Errc::link_wrong_peer, link_handshake or what `net::Dialer` gives when it comes to nothing; at once with
   /// Errc::link_lost after `leave`.
   void dial(const Endpoint& to, const std::string& peer_id, Linked linked);
-  /// Remembers where a peer is; it is dialled when something is sent. Errc::invalid_argument for what is no peer id.
+  /// Remembers where a peer is; it is dialled when something is sent. If it had another address and a link, a link to
+  /// the new one takes that one's place as soon as it is open. Errc::invalid_argument for what is no peer id.
   [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, const Endpoint& endpoint);
   /// Calls `linked` when there is a link to the peer, or with an error once a try to make one has failed: sooner than
   /// what was sent fails, which waits for further tries. At once when either is so already.
@@ -98,7 +99,8 @@ class Node final : private Connection::Owner {
   /// Sends it as a request; `on_answer` or `on_failed` follows, the latter with Errc::request_timeout after `within`.
   /// Returns the request's number.
   [[nodiscard]] Result<std::uint64_t> request(Peer& peer, link::Message message, Seconds within, Ticket ticket);
-  /// Nothing follows for this request any more. Returns its ticket, 0 if it has ended already.
+  /// Nothing follows for this request any more, and it is withdrawn (`link::Session::withdraw`), as after its timeout.
+  /// Returns its ticket, 0 if it has ended already.
   Ticket forget(std::uint64_t request);
   /// For `Observer::on_message` and `on_answer`, as `link::Link::reject`: what the peer has sent does not decode.
   static void reject(Peer& peer) {
@@ -154,6 +156,7 @@ class Node final : private Connection::Owner {
     std::string peer_id;
     std::vector<Linked> linked;
     std::unique_ptr<net::Dial> dial;
+    bool outdated = false;  ///< the peer was given another address meanwhile
   };
   struct Request {
     Peer* peer;
