@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from peercore.bench import node, node_asking, node_rivals
+from peercore.bench import node, node_asking, node_rivals, node_tcp
 from peercore.bench.baseline import find
 from peercore.bench.node_kinds import IROH, NODE, STREAMS
 from peercore.bench.rounds import ResultsDiffer
@@ -40,3 +40,11 @@ def test_what_was_not_measured_says_what_to_install(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(node_rivals, "installed", lambda module: None)
     row = node_rivals.row_beside(node_rivals.rivals(), "work", 6, IROH, {NODE: [1.0]})
     assert (row.verdict, row.note, row.opponent) == ("not installed", "pip install iroh", IROH)
+
+
+def test_without_namespaces_the_rows_over_tcp_say_why(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    rows = node_tcp.tcp_rows(find().folder, QUICK)
+    assert {(row.verdict, row.note) for row in rows} == {
+        ("not measured", "no network namespaces: apt-get install iproute2")
+    }

@@ -1,27 +1,30 @@
-"""The benchmark of nodes: requests, messages one way, relays, large messages, handshakes, idle links."""
+"""The benchmark of nodes: requests, messages one way, relays, large messages, handshakes, idle links.
+
+A row's name says the medium of the link. Beside shared memory the rivals use loopback.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import statistics
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass, field
-from time import perf_counter_ns
+from pathlib import Path
 from types import ModuleType
 
 from peercore.bench.baseline import Opponent
 from peercore.bench.curve import Curve, latency
 from peercore.bench.google_benchmark import core_rows
-from peercore.bench.node_asking import Asker, Talker, on_one_core, time_one_way
+from peercore.bench.node_asking import Asker, Talker, on_one_core, one_way_side, request_samples, request_side
 from peercore.bench.node_kinds import BYTES, IROH, NATS, NODE, SLIM, SPINNING, STREAMS, V1_2, ZENOH
 from peercore.bench.node_large import large_rows
 from peercore.bench.node_memory import idle_row
 from peercore.bench.node_relayed import relay_rows
 from peercore.bench.node_rivals import asking, rivals, row_beside
+from peercore.bench.node_tcp import tcp_rows
 from peercore.bench.report import Goal, Result, Row, always
-from peercore.bench.rounds import ResultsDiffer, Side, interleave, nothing_logged
+from peercore.bench.rounds import Side, interleave, nothing_logged
 from peercore.bench.scale import Scale
 
 COMPONENT = "node"
@@ -71,7 +74,7 @@ def measure(opponent: Opponent, scale: Scale, announce: Announce, done: Callable
 
 def request_rows(bench: NodeBench) -> list[Row]:
     """One question after the other, the median time of each turn."""
-    name = f"request and reply, {BYTES} B, one in flight, p50"
+    name = f"request and reply, {BYTES} B, shared memory, one in flight, p50"
     goals = {STREAMS: 1.25, V1_2: 6, ZENOH: 3, NATS: 6, IROH: 6, SLIM: 6}
     samples = _requests(bench, bench.talkers)
     rows = [row_beside(bench.missing, name, always(goal), kind, samples) for kind, goal in goals.items()]
@@ -88,18 +91,26 @@ def latency_curve(bench: NodeBench) -> Curve:
     """The slowest of those requests."""
     kinds = (NODE, V1_2, STREAMS, ZENOH, NATS)
     sides = [
-        _asking(bench, kind, bench.talkers[kind], bench.scale.latency_calls) for kind in kinds if kind in bench.talkers
+        request_side(bench.loop, kind, bench.talkers[kind], bench.scale.latency_calls)
+        for kind in kinds
+        if kind in bench.talkers
     ]
     absent = {kind: why for kind, why in bench.missing.items() if why and kind in kinds}
-    return latency(f"request and reply, {BYTES} B, one in flight", sides, bench.scale.curve_rounds, absent)
+    return latency(
+        f"request and reply, {BYTES} B, shared memory, one in flight", sides, bench.scale.curve_rounds, absent
+    )
 
 
 def one_way_rows(bench: NodeBench) -> list[Row]:
     """Messages that nobody answers, until the other end has counted them all."""
     rows = []
     for name, burst, goals in (
-        (f"messages one way, {BYTES} B", 0, {ZENOH: always(3), NATS: always(12), V1_2: always(100)}),
-        (f"the same in bursts of {_BURST}", _BURST, {ZENOH: always(1), NATS: None}),
+        (
+            f"messages one way, {BYTES} B, shared memory, one batch",
+            0,
+            {ZENOH: always(3), NATS: always(12), V1_2: always(100)},
+        ),
+        (f"messages one way, {BYTES} B, shared memory, batches of {_BURST}", _BURST, {ZENOH: always(1), NATS: None}),
     ):
         sides = [_telling(bench, kind, burst) for kind in (NODE, *goals) if kind in bench.talkers]
         samples = interleave(sides, bench.scale.node_rounds)
@@ -124,6 +135,7 @@ PARTS: dict[str, Part] = {
     "request and reply": request_rows,
     "latency": lambda bench: [latency_curve(bench)],
     "messages one way": one_way_rows,
+    "over TCP": lambda bench: tcp_rows(Path(str(bench.module.__file__)).parent, bench.scale),
     "over a relay": lambda bench: relay_rows(bench.loop, bench.scale, _telling(bench, V1_2, 0)),
     "64 MB": lambda bench: large_rows(bench.loop, bench.teller(NODE), bench.scale),
     "idle links": lambda bench: [idle_row(bench.scale)],
@@ -132,32 +144,8 @@ PARTS: dict[str, Part] = {
 
 
 def _requests(bench: NodeBench, talkers: dict[str, Asker]) -> dict[str, list[float]]:
-    scale = bench.scale
-    sides = [_asking(bench, name, each, scale.node_requests // scale.node_turns) for name, each in talkers.items()]
-    return interleave(sides, scale.rounds, scale.node_turns)
-
-
-def _asking(bench: NodeBench, name: str, each: Asker, count: int) -> Side:
-    question = b"q" * BYTES
-    calls: list[list[int]] = []
-
-    async def ask() -> float:
-        times = []
-        for _ in range(count):
-            start = perf_counter_ns()
-            answer = await each.ask(question)
-            times.append(perf_counter_ns() - start)
-        if answer != question:
-            raise ResultsDiffer(f"{name} answered something else than it was asked")
-        calls.append(times)
-        return statistics.median(times) / 1000
-
-    return Side(name, lambda: bench.loop.run_until_complete(ask()), calls=calls)
+    return request_samples(bench.loop, bench.scale, talkers)
 
 
 def _telling(bench: NodeBench, name: str, burst: int) -> Side:
-    """Nanoseconds per message."""
-    each = bench.teller(name)
-    count = bench.scale.node_messages // (100 if name == V1_2 else 1)
-
-    return Side(name, lambda: bench.loop.run_until_complete(time_one_way(each, count, burst)))
+    return one_way_side(bench.loop, bench.scale, name, bench.teller(name), burst)

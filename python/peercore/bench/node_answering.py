@@ -1,7 +1,8 @@
-"""The other end of the benchmark of nodes: ``python -m peercore.bench.node_answering KIND [CPU]``, its own process.
+"""The other end of the benchmark of nodes: ``python -m peercore.bench.node_answering KIND HOST [CPU]``.
 
 It answers questions with what they hold and counts what it is told. The first line on its standard output says where it
-is, as JSON. Ends with its standard input. CPU: the only one that it may run on.
+is, as JSON. Ends with its standard input. HOST: where a node, v1.2 or zenoh listens; the others do on
+loopback. CPU: the only one that it may run on.
 """
 
 from __future__ import annotations
@@ -20,7 +21,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from peercore.bench.hop_line import tcp_listener
 from peercore.bench.node_kinds import (
     ASK,
     BYTES,
@@ -29,9 +29,12 @@ from peercore.bench.node_kinds import (
     NATS,
     NODE,
     NOTE,
+    QUERY,
+    SINGLE,
     SLIM,
     SPINNING,
     STREAMS,
+    TOTAL,
     V1_2,
     ZENOH,
     free_port,
@@ -72,16 +75,17 @@ async def the_end() -> None:
     asyncio.get_running_loop().remove_reader(sys.stdin)
 
 
-async def node(**options: Any) -> None:
+async def node(host: str, **options: Any) -> None:
     """A peercore.Node."""
     from peercore import Identity, Node
 
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     counter = Counter()
-    async with Node(Identity.create(), max_links_per_source=most, **options) as running:
+    async with Node(Identity.create(), f"tcp://{host}:0", max_links_per_source=most, **options) as running:
         running.on(ASK, lambda message: message.payload)
         running.on(NOTE, counter.note_all, together=True)
+        running.on(SINGLE, counter.note)
         running.on(COUNT, lambda message: counter.take())
         say(address=running.addresses[0], peer_id=running.peer_id)
         await the_end()
@@ -103,7 +107,7 @@ async def streams() -> None:
     server.close()
 
 
-async def v1_2() -> None:
+async def v1_2(host: str) -> None:
     """A service as v1.2 stacks have them: FastAPI under uvicorn."""
     import uvicorn
     from fastapi import FastAPI
@@ -119,18 +123,21 @@ async def v1_2() -> None:
             return {"status": "received"}
         return {"reply": data["payload"]}
 
-    with tcp_listener() as listener:
+    # The protocol is named, or asyncio would leave Nagle's algorithm on.
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP) as listener:
+        listener.bind((host, 0))
+        listener.listen(511)
         server = uvicorn.Server(uvicorn.Config(app, log_level="error", access_log=False, lifespan="off"))
         serving = asyncio.create_task(server.serve([listener]))
-        say(port=listener.getsockname()[1])
+        say(host=host, port=listener.getsockname()[1])
         await the_end()
         server.should_exit = True
         await serving
 
 
-async def zenoh() -> None:
+async def zenoh(host: str) -> None:
     """A peer of zenoh's, whose callbacks run on its own threads."""
-    session, port = zenoh_session()
+    session, port = zenoh_session(host=host)
     counter, answers = Counter(), session.declare_publisher("answer")
 
     def take(sample: Any) -> None:
@@ -140,11 +147,24 @@ async def zenoh() -> None:
         else:
             answers.put(str(counter.take()) if kind == f"peercore/{COUNT}" else sample.payload)
 
-    # One for all, as with NATS below: or the count could overtake what is to be counted.
-    subscriber = session.declare_subscriber("peercore/*", take)
-    say(port=port)
+    def total(query: Any) -> None:
+        """The subscriber has a thread of its own, and may be behind."""
+        expected, end = int(bytes(query.payload)), time.monotonic() + 30
+        while counter.count < expected and time.monotonic() < end:
+            time.sleep(0.001)
+        query.reply(TOTAL, str(counter.take()))
+
+    declared = [
+        session.declare_queryable(QUERY, lambda query: query.reply(QUERY, query.payload)),
+        session.declare_queryable(TOTAL, total),
+        session.declare_subscriber(SINGLE, counter.note),
+        # One for all, as with NATS below: or the count could overtake what is to be counted.
+        session.declare_subscriber("peercore/*", take),
+    ]
+    say(host=host, port=port)
     await the_end()
-    subscriber.undeclare()
+    for each in declared:
+        each.undeclare()
     session.close()
 
 
@@ -238,18 +258,18 @@ async def slim() -> None:
     await the_end()
 
 
-KINDS: dict[str, Callable[[], Awaitable[None]]] = {
+KINDS: dict[str, Callable[[str], Awaitable[None]]] = {
     NODE: node,
-    SPINNING: lambda: node(spin_us=50),
-    STREAMS: streams,
+    SPINNING: lambda host: node(host, spin_us=50),
+    STREAMS: lambda _: streams(),
     V1_2: v1_2,
     ZENOH: zenoh,
-    NATS: nats,
-    IROH: iroh,
-    SLIM: slim,
+    NATS: lambda _: nats(),
+    IROH: lambda _: iroh(),
+    SLIM: lambda _: slim(),
 }
 
 if __name__ == "__main__":
-    if len(sys.argv) > 2:
-        os.sched_setaffinity(0, {int(sys.argv[2])})
-    asyncio.run(KINDS[sys.argv[1]]())  # type: ignore[arg-type]
+    if len(sys.argv) > 3:
+        os.sched_setaffinity(0, {int(sys.argv[3])})
+    asyncio.run(KINDS[sys.argv[1]](sys.argv[2]))  # type: ignore[arg-type]

@@ -6,18 +6,20 @@ import asyncio
 import json
 import os
 import signal
+import statistics
 import subprocess
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from time import perf_counter_ns
 from types import ModuleType
 from typing import Any
 
 from peercore.bench.child_environment import without_leak_check
-from peercore.bench.node_kinds import ASK, BYTES, COUNT, NOTE
-from peercore.bench.rounds import ResultsDiffer
+from peercore.bench.node_kinds import ASK, BYTES, COUNT, LOOPBACK, NOTE, V1_2
+from peercore.bench.rounds import ResultsDiffer, Side, interleave
+from peercore.bench.scale import Scale
 
 AT_ONCE = 50
 """Messages of v1.2's that are under way at the same time: a request each."""
@@ -101,7 +103,7 @@ class HttpTalker(Talker):
         self._pool = module.PooledConnectionManager()
 
     async def open(self, where: dict[str, Any]) -> None:
-        self._pool.register_peer("peer", f"http://127.0.0.1:{where['port']}", max_connections=AT_ONCE)
+        self._pool.register_peer("peer", f"http://{where['host']}:{where['port']}", max_connections=AT_ONCE)
 
     async def _post(self, message_type: str, payload: Any) -> Any:
         return await self._pool.post("peer", "/message", json={"type": message_type, "payload": payload})
@@ -125,10 +127,14 @@ class HttpTalker(Talker):
 
 
 @contextmanager
-def answering(kind: str, cpu: str = "") -> Iterator[dict[str, Any]]:
-    """Run the other end while the context lasts; gives where it is. cpu: the only one that it may run on."""
+def answering(kind: str, cpu: str = "", namespace: str = "", host: str = LOOPBACK) -> Iterator[dict[str, Any]]:
+    """Run the other end while the context lasts; gives where it is. cpu: the only one that it may run on.
+
+    namespace: a network namespace to run it in. host: its address there.
+    """
+    inside = ["ip", "netns", "exec", namespace] if namespace else []
     process = subprocess.Popen(
-        [sys.executable, "-m", "peercore.bench.node_answering", kind, *filter(None, [cpu])],
+        [*inside, sys.executable, "-m", "peercore.bench.node_answering", kind, host, *filter(None, [cpu])],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         env=without_leak_check(),
@@ -146,6 +152,39 @@ def answering(kind: str, cpu: str = "") -> Iterator[dict[str, Any]]:
         except subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)  # the server that it may have started too
             process.communicate()
+
+
+def request_side(loop: asyncio.AbstractEventLoop, name: str, each: Asker, count: int) -> Side:
+    """Return the side whose sample is the median microseconds of `count` requests, one after the other."""
+    question = b"q" * BYTES
+    calls: list[list[int]] = []
+
+    async def ask() -> float:
+        times = []
+        for _ in range(count):
+            start = perf_counter_ns()
+            answer = await each.ask(question)
+            times.append(perf_counter_ns() - start)
+        if answer != question:
+            raise ResultsDiffer(f"{name} answered something else than it was asked")
+        calls.append(times)
+        return statistics.median(times) / 1000
+
+    return Side(name, lambda: loop.run_until_complete(ask()), calls=calls)
+
+
+def request_samples(
+    loop: asyncio.AbstractEventLoop, scale: Scale, askers: Mapping[str, Asker]
+) -> dict[str, list[float]]:
+    """Let all of them ask in turns; return name -> samples."""
+    sides = [request_side(loop, name, each, scale.node_requests // scale.node_turns) for name, each in askers.items()]
+    return interleave(sides, scale.rounds, scale.node_turns)
+
+
+def one_way_side(loop: asyncio.AbstractEventLoop, scale: Scale, name: str, each: Talker, burst: int) -> Side:
+    """Return the side whose sample is `time_one_way`."""
+    count = scale.node_messages // (100 if name == V1_2 else 1)
+    return Side(name, lambda: loop.run_until_complete(time_one_way(each, count, burst)))
 
 
 async def time_one_way(talker: Talker, count: int, burst: int = 0) -> float:

@@ -11,6 +11,11 @@ NODE, STREAMS, V1_2, ZENOH, NATS = "peercore", "asyncio streams", "v1.2 over HTT
 IROH, SLIM = "iroh", "SLIM"
 SPINNING = f"{NODE}, spin_us=50"
 ASK, NOTE, COUNT = "ask", "note", "count"
+SINGLE = "single"
+"""As NOTE, for a handler that is called for each message."""
+QUERY, TOTAL = "query/echo", "query/total"
+"""What zenoh's `get` asks for."""
+LOOPBACK = "127.0.0.1"
 BYTES = 200
 """Of each payload."""
 ALPN = b"peercore-bench"
@@ -18,26 +23,26 @@ ALPN = b"peercore-bench"
 _SLIM_SECRET = "known to both ends of the benchmark"
 
 
-def free_port() -> int:
-    """Return a port on loopback that nobody listens on, for servers that cannot be given a socket."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
+def free_port(host: str = LOOPBACK) -> int:
+    """Return a port that nobody listens on, for servers that cannot be given a socket."""
+    with socket.create_server((host, 0)) as free:
         port: int = free.getsockname()[1]
     return port
 
 
-def zenoh_session(connect_to: int | None = None) -> tuple[Any, int]:
-    """Return a session of zenoh, peer to peer over TCP on loopback, and the port that it listens on or connects to."""
+def zenoh_session(connect_to: int | None = None, host: str = LOOPBACK) -> tuple[Any, int]:
+    """Return a session of zenoh, peer to peer over TCP, and the port that it listens on or connects to."""
     zenoh: Any = importlib.import_module("zenoh")
     config = zenoh.Config()
     config.insert_json5("mode", '"peer"')
     config.insert_json5("scouting/multicast/enabled", "false")
     if connect_to is None:
-        port = free_port()
-        config.insert_json5("listen/endpoints", json.dumps([f"tcp/127.0.0.1:{port}"]))
+        port = free_port(host)
+        config.insert_json5("listen/endpoints", json.dumps([f"tcp/{host}:{port}"]))
     else:
         port = connect_to
         config.insert_json5("listen/endpoints", "[]")
-        config.insert_json5("connect/endpoints", json.dumps([f"tcp/127.0.0.1:{port}"]))
+        config.insert_json5("connect/endpoints", json.dumps([f"tcp/{host}:{port}"]))
     return zenoh.open(config), port
 
 

@@ -61,8 +61,10 @@ def large_rows(loop: asyncio.AbstractEventLoop, talker: Talker, scale: Scale) ->
     samples[_SLOWER] = list(map(max, samples[_SOCKET], samples.get(_CIPHER, samples[_SOCKET])))
     note = f"in {_MESSAGES} messages"
     return [
-        compared("64 MB between processes", always(0.6), _SLOWER, samples, unit="ms", note=note),
-        compared("64 MB between processes, one message", None, _SLOWER, samples, ours=_WHOLE, unit="ms"),
+        compared(
+            "64 MB between processes, shared memory, one batch", always(0.6), _SLOWER, samples, unit="ms", note=note
+        ),
+        compared("64 MB between processes, shared memory, one message", None, _SLOWER, samples, ours=_WHOLE, unit="ms"),
     ]
 
 

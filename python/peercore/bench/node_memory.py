@@ -54,7 +54,7 @@ def idle_row(scale: Scale) -> Row:
             time.sleep(_WATCH_S)
             busy = processor_s(where["pid"]) - busy
             others.stdin.close()
-    row = Row("memory per idle link", "KB", Goal("value", 8), ours=grown / count / 1024)
+    row = Row("memory per idle link, Unix socket", "KB", Goal("value", 8), ours=grown / count / 1024)
     row.note = f"{count:,} links in one process; {busy / _WATCH_S:.1%} of a processor while they are idle"
     return row
 

@@ -44,7 +44,7 @@ def relay_rows(loop: asyncio.AbstractEventLoop, scale: Scale, http: Side) -> lis
             relay.communicate()
     rate = f"{1e9 / statistics.median(samples[NODE]):,.0f} messages/s"
     return [
-        bounded(f"over a relay, {BYTES} B, three processes", "ns", 500, samples[NODE], rate),
+        bounded(f"over a relay, {BYTES} B, shared memory, one batch, three processes", "ns", 500, samples[NODE], rate),
         compared("the same, beside one hop over HTTP", always(50), http.name, samples),
         bounded("the same, processor time of the relay", "ns", 300, middle[WARM_UP_ROUNDS:]),
     ]

@@ -21,6 +21,7 @@ from peercore.bench.node_kinds import (
     NATS,
     NODE,
     NOTE,
+    SINGLE,
     SLIM,
     SPINNING,
     STREAMS,
@@ -41,12 +42,14 @@ class ZenohTalker(Talker):
 
     async def open(self, where: dict[str, Any]) -> None:
         zenoh: Any = importlib.import_module("zenoh")
-        self._session, _ = zenoh_session(where["port"])
+        self._session, _ = zenoh_session(where["port"], where["host"])
         self._answers = self._session.declare_subscriber("answer")
         patient = zenoh.CongestionControl.BLOCK
         self._publishers = {
-            key: self._session.declare_publisher(f"peercore/{key}", congestion_control=patient)
-            for key in (ASK, NOTE, COUNT)
+            key: self._session.declare_publisher(
+                key if key == SINGLE else f"peercore/{key}", congestion_control=patient
+            )
+            for key in (ASK, NOTE, COUNT, SINGLE)
         }
         while not all(publisher.matching_status.matching for publisher in self._publishers.values()):  # noqa: ASYNC110
             await asyncio.sleep(0.01)

@@ -59,7 +59,7 @@ async def circuit_rows(relays: int, scale: Scale) -> list[Row]:
                 raise ResultsDiffer(f"{told} messages came over the circuit")
     over_circuit, over_link = zip(*asked, strict=True)
     ratio = Spread.of([link / circuit for circuit, link in asked])
-    name = f"request and reply over a circuit of {relays} relays, p50, {relays + 2} processes"
+    name = f"request and reply over a circuit of {relays} relays, shared memory, p50, {relays + 2} processes"
     return [
         Row(
             name,
@@ -70,7 +70,7 @@ async def circuit_rows(relays: int, scale: Scale) -> list[Row]:
             statistics.median(over_link),
             ratio,
         ),
-        Row("a cell over a relay, between processes, its processor time", "ns", Goal("value", 3333), ours=relay),
+        Row("a cell over a relay, shared memory, its processor time", "ns", Goal("value", 3333), ours=relay),
     ]
 
 

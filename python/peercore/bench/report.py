@@ -10,7 +10,9 @@ from typing import Any, Literal
 from peercore.bench.curve import Curve, Kind
 from peercore.bench.rounds import Spread, middle, ratios
 
-Verdict = Literal["reached", "not reached", "informational", "not installed", "not built", "not durable"]
+Verdict = Literal[
+    "reached", "not reached", "informational", "not installed", "not built", "not measured", "not durable"
+]
 NOT_REACHED: Verdict = "not reached"
 
 

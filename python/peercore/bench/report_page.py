@@ -13,7 +13,7 @@ from peercore.bench.report import NOT_REACHED, Report, Row, Section
 from peercore.bench.table import conditions, curve_cells, figure, not_measured, ratio
 
 _OLD = (OURS, YOURS, V1_2)
-_MISSING = ("not installed", "not built")
+_MISSING = ("not installed", "not built", "not measured")
 _CURVES: dict[Kind, tuple[str, str]] = {
     "scaling": ("Scaling", "The time per call as load or data grows"),
     "latency": ("Latency", "The time of single calls: half take longer than p50, one of 1000 longer than p99.9"),
