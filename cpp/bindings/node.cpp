@@ -231,6 +231,8 @@ void register_node(py::module_& module) {
   register_link_handshake(module);
   register_relay(module);
   register_onion(module);
+  py::class_<PendingRequest>(module, "PendingRequest", "A request of a node that waits for its answer.")
+      .def("cancel", &PendingRequest::cancel, "Withdraw it.");
   py::class_<NodeHost>(module, "Node", "The native part of a running peercore.Node.")
       .def(py::init(&make), py::arg("driver"), py::arg("identity"), py::arg("deliver"))
       .def_property_readonly("running", &NodeHost::running, "Whether it was neither closed nor inherited by a child.")

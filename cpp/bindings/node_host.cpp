@@ -6,6 +6,7 @@
 #include <optional>
 #include <utility>
 
+#include "bindings.hpp"
 #include "encoded_payload.hpp"
 #include "errors.hpp"
 #include "loop_future.hpp"
@@ -63,7 +64,6 @@ void NodeHost::close(const char* reason) {
   }
   node_.reset();
   arrived_ = {};
-  new_requests_.clear();
   // They refer to whoever refers to this, which may be gone with them: they go last.
   const Ref deliver = std::move(deliver_);
   const Ref circuit_taker = std::move(circuit_taker_);
@@ -214,11 +214,11 @@ PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* p
     return asked.error().code == Errc::link_queue_full ? nullptr : raise(asked.error());
   }
   number = asked.value();
+  set_future_source(future.get(), pybind11::cast(PendingRequest{self_, number}).ptr());
   if (spin > Seconds{0} && node_->requests() == 1) {
     node_->flush(!arrived_);
     driver_->spin([&] { return !is_future_done(future.get()); }, spin);
   } else {
-    new_requests_.emplace_back(number, Ref::share(future.get()));
     driver_->want_batch();
   }
   return future.release();
@@ -350,11 +350,6 @@ bool NodeHost::after_turn() {
 
 void NodeHost::after_batch() noexcept {
   unwritten_ = 0;
-  for (const auto& [number, future] : std::exchange(new_requests_, {})) {
-    if (is_future_done(future.get())) {
-      forget(number);  // it was cancelled, and its Task learns of that only after the write below
-    }
-  }
   if (node_ != nullptr) {
     if (circuits_ != nullptr) {
       circuits_->lines().flush(*node_);

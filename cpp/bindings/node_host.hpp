@@ -6,7 +6,6 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <utility>
 #include <vector>
 
 #include "circuit_carrier.hpp"
@@ -145,12 +144,23 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   Ref quiet_;         ///< future of `leave`
   std::unique_ptr<CircuitCarrier> circuits_;
   Ref circuit_taker_;
-  std::string sought_;  ///< so that `find` need not allocate
-  std::string room_;    ///< for `EncodedPayload`
-  /// Numbers and futures of the requests that `after_batch` is to write.
-  std::vector<std::pair<std::uint64_t, Ref>> new_requests_;
+  std::string sought_;                                                   ///< so that `find` need not allocate
+  std::string room_;                                                     ///< for `EncodedPayload`
+  std::shared_ptr<NodeHost*> self_ = std::make_shared<NodeHost*>(this);  ///< for `PendingRequest`
   std::size_t unwritten_ = 0;     ///< bytes that `write_ahead` has counted since the last write
   std::uint64_t unreadable_ = 0;  ///< messages whose payload or type does not decode
+};
+
+/// What the future of a request cancels along with itself. Its Task learns of that later, maybe after the next write.
+struct PendingRequest {
+  std::weak_ptr<NodeHost*> host;
+  std::uint64_t number = 0;
+
+  void cancel() const {
+    if (const auto alive = host.lock()) {
+      (*alive)->forget(number);
+    }
+  }
 };
 
 /// The host in a peercore._core.Node; null for any other object.
