@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from contextvars import ContextVar
 
 import aiohttp
@@ -82,9 +83,9 @@ async def test_a_handler_of_batches_has_the_context_of_the_latest_start():
     assert seen == ["second life"] * 2
 
 
-async def test_what_the_loop_logs_has_nothing_of_the_first_caller(caplog):
+async def test_what_the_loop_logs_has_nothing_of_the_first_caller(monkeypatch):
     seen = []
-    caplog.handler.addFilter(lambda _: seen.append(user.get()))
+    monkeypatch.setattr(logging.getLogger("peercore.node"), "filters", [lambda _: seen.append(user.get())])
     user.set("first on this loop")
     async with Node(identity(9)):
         user.set("service")

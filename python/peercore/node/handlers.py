@@ -113,17 +113,17 @@ class Handlers:
         if message_type is not None and (handler := self._together.get(message_type)) is not None:
             self.context.copy().run(self._deliver_together, handler, messages)
             return
-        rest, copy = iter(messages), self.context.copy
+        rest, copy, by_type, batched = iter(messages), self.context.copy, self._by_type, self._together
         try:
             for message in rest:
                 context = copy()
-                if together := self._together.get(message.type):
+                if message.type in batched:
                     if message._request:  # such a handler cannot answer
                         self._refuse(message)
                     else:
-                        context.run(self._deliver_together, together, [message])
+                        context.run(self._deliver_together, batched[message.type], [message])
                     continue
-                handler = self._by_type.get(message.type) or self._by_type.get(OTHERS)
+                handler = by_type.get(message.type) or by_type.get(OTHERS)
                 if handler is None:
                     self._miss(message)
                     continue
@@ -132,7 +132,7 @@ class Handlers:
                 except Exception as error:
                     context.run(self._failed, message, error)
                     continue
-                if type(result) not in PLAIN and inspect.isawaitable(result):
+                if result is not None and type(result) not in PLAIN and inspect.isawaitable(result):
                     context.run(self.start, self._finish(message, result))
                 elif message._request:
                     self._answer(message, result)
