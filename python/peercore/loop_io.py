@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import contextvars
 import os
 import threading
 import weakref
@@ -26,7 +27,8 @@ def io_of(loop: asyncio.AbstractEventLoop) -> _core.LoopIo:
         if driver is None:
             sweep()
             driver = _core.LoopIo(loop)
-            loop.add_reader(driver.fileno(), driver.drain)
+            # In an empty context: the callback serves everybody, and must not keep that of the first caller.
+            contextvars.Context().run(loop.add_reader, driver.fileno(), driver.drain)
             _drivers[weakref.ref(loop)] = driver
             _prepare()
         return driver

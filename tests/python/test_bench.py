@@ -22,7 +22,7 @@ from peercore.cli import main
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 300
 TIMES = {"ns", "µs", "ms"}
-ABSENT = {"not installed", "not built", "not durable"}
+ABSENT = {"not installed", "not built", "not measured", "not durable"}
 ROWS = {
     "rate_limiter": 15,
     "persistent_offline_queue": 22,
@@ -31,7 +31,7 @@ ROWS = {
     "message_router": 12,
     "multi_hop_router": 6,
     "cbor": 4,
-    "node": 22,
+    "node": 26,
     "onion": 8,
 }
 CURVES = {
