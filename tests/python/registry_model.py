@@ -43,7 +43,9 @@ class Item:
         return self.status == "active" and now - self.last_heartbeat > timedelta(seconds=EXPIRE_AFTER_S)
 
     def is_over(self, now):
-        return self.status == "tombstone" and self.hlc[0] / 1000 + TOMBSTONE_TTL_S < (now - EPOCH).total_seconds()
+        stamp = EPOCH + timedelta(milliseconds=self.hlc[0])
+        removed = min(max(self.last_heartbeat, stamp), stamp + timedelta(seconds=EXPIRE_AFTER_S))
+        return self.status == "tombstone" and removed + timedelta(seconds=TOMBSTONE_TTL_S) < now
 
 
 def _text(value):
@@ -111,6 +113,9 @@ class Model:
         is_ahead = known is not None and (known.hlc[0] > latest_ms or known.last_heartbeat > latest)
         outdated = is_ahead and item.entity_id not in self.made_here
         result = item if known is None or outdated else join(known, item)
+        if known is not None and self._needs_new_stamps(known, item, result, now):
+            self.defended[item.entity_id] = item.hlc
+            return True
         if result is item and known is not None:
             if self._is_earlier_life(known, item):
                 self.defended[item.entity_id] = item.hlc
@@ -119,6 +124,20 @@ class Model:
             self.made_here.discard(item.entity_id)
         self.items[item.entity_id] = replace(result, capabilities=list(result.capabilities), clock=dict(result.clock))
         return known is None or result.comparable() != known.comparable()
+
+    def _needs_new_stamps(self, known, item, result, now):
+        """Whether what this node made would lose at v1.2 nodes, or to the tombstone of the instance it replaced."""
+        if item.entity_id not in self.made_here or known.node_id != self.node_id:
+            return False
+        mine, theirs = known.comparable().clock, item.comparable().clock
+        if item.node_id == self.node_id:
+            return result is known and mine != theirs and all(theirs.get(node, 0) >= mine[node] for node in mine)
+        return (
+            result is item
+            and (known.status, item.status) == ("active", "tombstone")
+            and not known.is_expired(now)
+            and (item.registered_at < known.registered_at or theirs.get(self.node_id, 0) < mine.get(self.node_id, 0))
+        )
 
     def _is_earlier_life(self, known, item):
         """What this node made in this life is stamped anew when a copy of an earlier registration would win (F1).

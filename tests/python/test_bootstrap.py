@@ -7,6 +7,7 @@ import pytest
 
 from peercore.registry import bootstrap
 from peercore.registry.bootstrap import BootstrapError, BootstrapPeer, load_bootstrap, parse_peers, read_peers
+from peercore.services.distributed_registry import DistributedRegistry
 
 B, C = BootstrapPeer("node-b", "http://host-b:8000"), BootstrapPeer("node-c", "https://[::1]:8001/peers")
 
@@ -43,6 +44,25 @@ def test_a_line_of_peers():
     assert parse_peers(" node-b@http://host-b:8000 , ,\n node-c@https://[::1]:8001/peers,") == [B, C]
     assert parse_peers("n@http://user@host") == [("n", "http://user@host")]
     assert parse_peers("") == []
+
+
+@pytest.mark.parametrize("line", ["{};{}", "{}; {};", "{} {}", "{}\r\n{}\n", '"{},{}"', "'{}', '{}'"])
+def test_a_line_as_people_type_it(line):
+    assert parse_peers(line.format("@".join(B), " @ ".join(C))) == [B, C]
+
+
+def test_endpoints_with_a_semicolon_or_without_a_host():
+    assert parse_peers("b@http://b/p;v=1;c@unix:///run/c") == [("b", "http://b/p;v=1"), ("c", "unix:///run/c")]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_as_windows_editors_save_it(written, encoding):
+    assert read_peers(written(json.dumps([entry(B)]).encode(encoding))) == [B]
+
+
+def test_a_peer_with_its_url_is_not_taken_for_a_node_id():
+    with pytest.raises(ValueError, match="parse_peers"):
+        DistributedRegistry("a", bootstrap=["b@http://b"])
 
 
 def test_repetitions_are_one_peer(written):
@@ -91,6 +111,9 @@ def test_the_environment_is_the_default(monkeypatch):
         ([entry(B, endpoint="http://b c")], "without blanks"),
         ([entry(B), entry(B, endpoint="http://other")], r"\[1\].endpoint: 'node-b' is at 'http://host-b:8000' already"),
         (b"{", "not JSON"),
+        (b'[\n{"node_id": "b", "endpoint": "http://b"},\n{"node_id": 7}]', r"line 3: \[1\].node_id .* int: 7"),
+        (b'[{"node_id": "b", "endpoint": "http://b", "node_id": "c"}]', "node_id occurs twice"),
+        ([entry(B, endpoint="http://b/,http://c/")], "more than one peer"),
         (b"\xff", "not JSON"),
         (b"[" * 100_000, "not JSON"),
         (b" " * (2**20 + 1), "longer than"),
@@ -117,6 +140,9 @@ def test_a_file_that_cannot_be_read(tmp_path):
     [
         ("node-b", r"peer 1 must be node@url, got 'node-b'"),
         ("b@http://b,@http://c", r"peer 2, node_id must be printable"),
+        ("b@http://b|c@http://c", "peer 1, endpoint holds more than one peer"),
+        ("b@http://b;http://c", "peer 2 must be node@url"),
+        ('["b@http://b"]', "peer 1 must be node@url"),
         ("b@", r"peer 1, endpoint must be"),
         ("b@http://b,c@c:8000", r"peer 2, endpoint must be a URL"),
         ("b@http://b,b@http://c", r"peer 2, endpoint: 'b' is at 'http://b' already, not at 'http://c'"),

@@ -9,7 +9,7 @@ import threading
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from agents import ago, made, record, write
+from agents import ago, made, made, record, write
 from rich.console import Console
 
 from peercore import cli
@@ -134,7 +134,7 @@ def test_entries_that_are_no_agents_are_said_and_left_out(capsys, tmp_path):
     assert len(printed.out.splitlines()) == 2
     said = printed.err.splitlines()
     assert len(said) == 6
-    assert said[0].endswith("entry 1 has no entity_name")
+    assert said[0].endswith("entry 1: entity_name is missing")
     assert said[1].endswith("entry 2: an object is expected, not int")
     assert said[-1].endswith("and 5 more entries that are no agents")
     assert "\x1b" not in printed.err
@@ -252,12 +252,34 @@ def test_what_is_no_registry_is_refused(command, content, said, capsys, tmp_path
     assert path.read_bytes() == content
 
 
-def test_folders_and_long_files_are_refused(capsys, tmp_path, file, monkeypatch):
+def test_folders_and_long_streams_are_refused(capsys, tmp_path, file, monkeypatch):
     assert call("ls", tmp_path) == 1
     assert "neither a regular file nor a pipe" in capsys.readouterr().err
     monkeypatch.setattr(registry_source, "MAX_FILE_BYTES", 100)
-    assert call("ls", file) == 1
+    assert call("ls", file) == 0
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(file.read_bytes())))
+    assert call("ls", "-") == 1
     assert "longer than 100 bytes" in capsys.readouterr().err
+
+
+def test_several_capabilities_are_all_required_and_a_list_in_one_is_explained(capsys, file):
+    assert call("ls", file, "--capability", "code", "--capability", "review", "--json") == 0
+    assert [json.loads(line)["entity_id"] for line in capsys.readouterr().out.splitlines()] == ["alive-1"]
+    assert call("ls", file, "--capability", "Code,review") == 0
+    assert "did you mean --capability 'code' --capability 'review'?" in capsys.readouterr().err
+    assert call("watch", file, "--interval", "nan") == 2
+
+
+def test_ls_alive_agrees_with_the_server(capsys, file):
+    file.write_text(file.read_text("utf-8"), "utf-8-sig")
+    server = made(file.parent)
+    for _ in range(2):
+        assert call("ls", file, "--alive", "--json") == 0
+        listed = [json.loads(line)["entity_id"] for line in capsys.readouterr().out.splitlines()]
+        assert listed == [agent.entity_id for agent in server.list_alive()]
+        server.heartbeat("stale-1")
+    assert listed == ["alive-1", "stale-1"]
+    server.flush()
 
 
 @pytest.mark.parametrize("command", [["ls", "--json"], ["show", "--json"]], ids=" ".join)
@@ -363,7 +385,7 @@ def test_watch_chooses_and_prints_json_lines(tmp_path):
     path = write(tmp_path, record("a", capabilities=["x"], last_heartbeat=NOW.isoformat()), record("b"))
     gone = record("a", capabilities=["x"], last_heartbeat=(NOW - timedelta(hours=1)).isoformat())
     stage = Stage(
-        path, lambda stage: write(tmp_path, gone), lambda _: path.unlink(), wanted=Filter("x", True), as_json=True
+        path, lambda stage: write(tmp_path, gone), lambda _: path.unlink(), wanted=Filter(["x"], True), as_json=True
     )
     shown = [json.loads(text) for text in stage.printed]
     assert [agent["entity_id"] for agent in shown[0]["agents"]] == ["a"]

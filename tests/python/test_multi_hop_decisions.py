@@ -65,13 +65,15 @@ def test_decision_endpoint_by_the_peer_service_and_then_the_registry(monkeypatch
     import sys
     from types import SimpleNamespace
 
-    from peercore.routing.multi_hop_endpoints import known_endpoint
+    from peercore.routing.multi_hop_endpoints import Endpoints
+    from peercore.routing.multi_hop_options import HopOptions
 
     service = SimpleNamespace(peers={"b": "http://b"})
     agents = SimpleNamespace(find_by_id={"c": SimpleNamespace(endpoint="http://c")}.get)
     monkeypatch.setitem(sys.modules, "peer_service", SimpleNamespace(get_service=lambda: service))
     monkeypatch.setitem(sys.modules, "registry", SimpleNamespace(get_registry=lambda: agents))
-    assert [known_endpoint(each) for each in "bcd"] == ["http://b", "http://c", None]
+    endpoints = Endpoints(HopOptions().resolved())
+    assert [asyncio.run(endpoints.url_of(each)) for each in "bcd"] == ["http://b", "http://c", None]
 
 
 def test_decision_statistics_keep_v1_2s_names() -> None:

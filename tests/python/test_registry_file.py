@@ -66,14 +66,43 @@ def test_what_cannot_be_read_is_moved_aside_and_said(tmp_path, content, caplog):
     assert aside(tmp_path) == [content] or entries[1:] == json.loads(content)["services"]
 
 
-def test_a_file_that_is_too_long_is_not_read(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(registry_file, "MAX_FILE_BYTES", 1000)
-    path = write(tmp_path, *(record(f"a{number}") for number in range(10)))
-    content = path.read_bytes()
-    registry = made(tmp_path, "b")
-    assert "longer than 1000 bytes" in caplog.text
-    assert stored_ids(tmp_path) == ids(registry.list_all()) == ["b"]
-    assert aside(tmp_path) == [content]
+def test_a_file_of_any_size_is_read(tmp_path):
+    path = write(tmp_path, record("a"))
+    path.write_bytes(path.read_bytes() + b" " * 2**26)
+    assert ids(made(tmp_path).list_all()) == ["a"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+def test_a_file_as_windows_editors_save_it(tmp_path, encoding):
+    path = write(tmp_path, record("grün"))
+    path.write_text(path.read_text("utf-8"), encoding, newline="\r\n")
+    assert ids(made(tmp_path).list_all()) == ["grün"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "said"),
+    [(b'"B",,', "line 14, column 26: Expecting"), (b'"\xfc",', "line 14: b'\\xfc' is not UTF-8")],
+)
+def test_a_typo_in_one_agent_costs_no_other(tmp_path, caplog, typed, said):
+    path = write(tmp_path, record("a"), record("b"), record("c"))
+    content = path.read_bytes().replace(b'"B",', typed)
+    path.write_bytes(content)
+    made(tmp_path, "d")
+    assert said in caplog.text
+    assert (stored_ids(tmp_path), aside(tmp_path)) == (["a", "c", "d"], [content])
+
+
+def test_a_bad_entry_is_named_once_with_line_value_and_cause(tmp_path, caplog):
+    write(tmp_path, record("a"), record("b", capabilities="sum, chat"), record("a"))
+    registry = made(tmp_path)
+    assert "line 12: services[1] is no agent and is left out: capabilities must be a list" in caplog.text
+    assert "'sum, chat'" in caplog.text
+    assert "line 21: services[2] replaces an earlier entry" in caplog.text
+    other = made(tmp_path, "c")
+    registry.list_all()
+    add(other, "d")
+    caplog.clear()
+    assert (ids(registry.list_all()), caplog.text) == (["a", "c", "d"], "")
 
 
 @pytest.mark.parametrize("kind", ["folder", "pipe"])

@@ -10,7 +10,9 @@ from unittest import mock
 
 import pytest
 from agents import MOMENT, NOW, Clock, add, ago, at, ids, made, names, on_a_loop, record, stored, stored_ids, write
+from waiting import until
 
+from peercore.registry import background_saves
 from peercore.services import registry as module
 from peercore.services.registry import ServiceInfo, ServiceRegistry, get_registry, reset_global_registry
 
@@ -74,6 +76,9 @@ def test_from_dict_needs_five_keys_and_ignores_strange_ones():
         ("registered_at", 1767323045),
         ("registered_at", "yesterday"),
         ("last_heartbeat", ""),
+        ("last_heartbeat", "1701101012345"),
+        ("last_heartbeat", "2026-01-02+01:00"),
+        ("last_heartbeat", "01/02/2026 03:04"),
         ("last_heartbeat", "2026-13-01T00:00:00"),
         ("solana_address", 3),
     ],
@@ -83,7 +88,7 @@ def test_from_dict_names_the_field_that_is_wrong(field, value):
         ServiceInfo.from_dict(record("a", **{field: value}))
 
 
-@pytest.mark.parametrize("written", ["2026-01-02T03:04:05.500000Z", "2026-01-02T03:04:05.500", MOMENT])
+@pytest.mark.parametrize("written", ["2026-01-02T03:04:05.500000Z", "2026-01-02T03:04:05.500", " 2026-01-02 03:04:05.500 UTC", MOMENT])
 def test_times_are_read_with_z_and_without_an_offset(written):
     assert ServiceInfo.from_dict(record("a", last_heartbeat=written)).last_heartbeat == at(0)
 
@@ -314,14 +319,42 @@ def test_a_folder_that_is_moved_away_from_is_still_the_one(tmp_path, monkeypatch
     assert stored_ids(tmp_path / "agents") == ["a"]
 
 
-def test_decision_registry_file_has_no_heartbeats_by_themselves(registry, clock):
+def test_decision_registry_file_gets_heartbeats_with_few_writes(registry, clock, monkeypatch):
+    def saved():
+        return stored(registry.data_dir)["services"][0]["last_heartbeat"]
+
+    monkeypatch.setattr(background_saves, "HEARTBEAT_SAVE_INTERVAL_S", 3600)
     add(registry, "a")
-    clock.now += 5
-    before = registry.data_file.read_bytes()
-    registry.heartbeat("a")
-    assert registry.data_file.read_bytes() == before
-    add(registry, "b")
-    assert stored(registry.data_dir)["services"][0]["last_heartbeat"] == at(5).isoformat()
+    for _ in range(3):
+        clock.now += 5
+        registry.heartbeat("a")
+    assert saved() == at(5).isoformat()
+    assert registry.flush()
+    assert saved() == at(15).isoformat()
+    registry._saves._timer.cancel()
+
+
+async def test_the_last_heartbeat_reaches_the_file_unasked(registry, clock, monkeypatch):
+    monkeypatch.setattr(background_saves, "HEARTBEAT_SAVE_INTERVAL_S", 0.05)
+    await registry.register_async("a", "A", "http://a", [])
+    for seconds in (1, 2):
+        clock.now += 1
+        registry.heartbeat("a")
+        wanted = at(seconds).isoformat()
+        await until(lambda wanted=wanted: stored(registry.data_dir)["services"][0]["last_heartbeat"] == wanted)
+
+
+def test_what_list_all_returned_is_the_callers_and_changes_to_its_agents_count(registry):
+    add(registry, "a", "x")
+    registry.list_all().clear()
+    assert ids(registry.find_by_capability("x")) == ["a"]
+    for capability in "yz":
+        registry.list_all()
+        registry.list_all()[0].capabilities.append(capability)
+        assert ids(registry.find_by_capability(capability)) == ["a"]
+    registry.list_all()
+    registry._services.clear()
+    assert registry.list_all() == []
 
 
 async def test_without_auto_save_only_a_forced_one_writes(tmp_path):

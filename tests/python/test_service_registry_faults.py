@@ -85,7 +85,7 @@ async def test_f32_async_methods_do_not_wait_for_themselves(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "content", ['{"services": [{"entity_id": "a"', "", "[]", "null", '{"services": 5}', "\ufeff{}"]
+    "content", ['{"services": [{"entity_id": "a"', "", "[]", "null", '{"services": 5}', '{"agents": []}']
 )
 def test_f33_a_corrupt_file_is_kept_aside(tmp_path, content, caplog):
     path = tmp_path / "registry.json"
@@ -178,12 +178,15 @@ def test_f34_the_sync_form_logs(tmp_path, monkeypatch, caplog, where):
     assert registry.get_stats()["save_error"] is None
 
 
-def test_f34_values_that_json_does_not_have_show_as_well(tmp_path):
+@pytest.mark.parametrize(("field", "value"), [("endpoint", object()), ("endpoint", None), ("capabilities", "sum")])
+def test_f34_an_assigned_value_that_could_not_be_loaded_shows_and_costs_no_other_agent(tmp_path, field, value):
     registry = made(tmp_path, "a")
-    registry.list_all()[0].endpoint = object()
-    assert registry.force_save_sync() is False
-    assert "not JSON serializable" in registry.get_stats()["save_error"]
-    registry.list_all()[0].endpoint = "http://a"
+    before = registry.find_by_id("a")
+    setattr(registry.list_all()[0], field, value)
+    add(registry, "b")
+    assert f"agent 'a': {field} must be" in registry.get_stats()["save_error"]
+    assert made(tmp_path).list_all() == [before, registry.find_by_id("b")]
+    setattr(registry.list_all()[0], field, getattr(before, field))
     assert registry.force_save_sync() is True
 
 

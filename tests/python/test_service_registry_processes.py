@@ -56,7 +56,7 @@ def test_what_others_add_is_taken_over(two, tmp_path):
     one, other = two
     add(one, "mine")
     add(other, "theirs")
-    assert stored_ids(tmp_path) == ids(other.list_all()) == ["a", "b", "c", "theirs", "mine"]
+    assert stored_ids(tmp_path) == ids(other.list_all()) == ["a", "b", "c", "mine", "theirs"]
     add(one, "more")
     assert set(ids(one.list_all())) == set(stored_ids(tmp_path)) == {"a", "b", "c", "mine", "theirs", "more"}
 
@@ -94,24 +94,61 @@ def test_what_both_change_stays_as_it_is_here(two, tmp_path, caplog):
     assert made(tmp_path).find_by_id("a").solana_address == "mine"
 
 
-def test_one_that_was_heard_here_is_not_removed_by_others(two, clock, tmp_path, caplog):
+def test_any_worker_serves_any_call(two, clock):
+    one, other = two
+    for call in (
+        lambda name: other.heartbeat(name),
+        lambda name: other.find_by_id(name),
+        lambda name: other.update_solana_address(name, "address"),
+        lambda name: name in ids(other.list_all()),
+        lambda name: name in ids(other.list_alive()),
+        lambda name: name in ids(other.find_by_capability("x")),
+        lambda name: other.unregister(name),
+    ):
+        add(one, "new", "x")
+        assert call("new")
+        one.unregister("new")
+        assert not call("new")
+        clock.now += 1
+
+
+def test_an_agent_that_another_worker_hears_is_not_cleaned_up(two, clock, tmp_path):
     one, other = two
     clock.now += 121
     one.heartbeat("a")
-    assert other.cleanup_stale() == 3
-    assert stored_ids(tmp_path) == []
-    add(one, "d")
-    assert stored_ids(tmp_path) == ids(one.list_all()) == ["a", "d"]
-    assert "kept and written again: 'a'" in caplog.text
+    assert other.cleanup_stale() == 2
+    assert stored_ids(tmp_path) == ids(other.list_alive()) == ids(one.list_all()) == ["a"]
 
 
-def test_a_heartbeat_that_others_wrote_keeps_an_agent_from_being_cleaned_up(two, clock, tmp_path):
+@pytest.mark.parametrize(("silent_s", "left"), [(121, ["a"]), (30, [])], ids=["cleaned up", "unregistered"])
+def test_an_unsaved_heartbeat_undoes_a_cleanup_and_no_unregistration(two, clock, tmp_path, silent_s, left):
     one, other = two
-    clock.now += 121
+    one.auto_save = False
+    clock.now += silent_s
     one.heartbeat("a")
+    assert other.cleanup_stale() or all(other.unregister(name) for name in "abc")
     assert one.force_save_sync()
-    assert other.cleanup_stale() == 3
-    assert stored_ids(tmp_path) == ids(other.list_all()) == ["a"]
+    assert stored_ids(tmp_path) == ids(other.list_all()) == left
+
+
+def test_of_two_registrations_at_once_the_later_stays(two, clock):
+    one, other = two
+    one.auto_save = False
+    one.register("a", "A", "http://old", [])
+    clock.now += 1
+    other.register("a", "A", "http://new", [])
+    assert one.force_save_sync()
+    assert one.find_by_id("a").endpoint == other.find_by_id("a").endpoint == "http://new"
+
+
+def test_a_lookup_waits_for_no_writer_and_sees_its_removals_afterwards(two, tmp_path):
+    one, _ = two
+    file = registry_file.RegistryFile(tmp_path / "registry.json")
+    with file.locked():
+        write(tmp_path, record("a"), record("d"))
+        assert ids(one.list_all()) == ["a", "b", "c", "d"]
+        file._note_written(file.stamp())
+    assert ids(one.list_all()) == ["a", "d"]
 
 
 def test_an_agent_removed_here_comes_back_only_with_a_new_life(two, clock, tmp_path):

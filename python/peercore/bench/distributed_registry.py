@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from peercore.bench.baseline import Opponent
 from peercore.bench.registry_exchange import gossip_rows, merge_row, text_rows
+from peercore.bench.registry_file import service_registry_rows
 from peercore.bench.registry_memory import memory_rows
 from peercore.bench.registry_queries import cleanup_row, digest_rows, entries_curve, find_rows
 from peercore.bench.registry_reconcile import reconcile_rows
@@ -31,6 +32,7 @@ PARTS: dict[str, Part] = {
     "signatures": lambda bench, _: signature_rows(bench),
     "memory per entry": lambda bench, opponent: memory_rows(bench.scale, opponent.file(COMPONENT), opponent.name),
     "bytes to reconcile": lambda bench, _: reconcile_rows(bench),
+    "service registry": service_registry_rows,
 }
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 import sys
 from pathlib import Path
 from typing import Annotated, Any, Optional
@@ -24,6 +26,7 @@ from peercore.cli.registry_source import (
 _EPILOG = f"""\b
 FILE is a registry.json, a node's export ({{"entries": [...]}}) or a gossip_entries message,
 - for standard input; where it may be left out, {DEFAULT_FILE}.
+A server saves heartbeats about once a second; v1.2 and peercore 0.5 only with the next change.
 Exit codes: 0 done, 1 not possible with this file, 2 wrong usage, 130 interrupted.
 
 \b
@@ -45,8 +48,8 @@ _SAID = 5  # entries that are complained of one by one
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 File = Annotated[Path, typer.Argument(metavar="FILE", help="Registry file or export.", show_default=False)]
-Capability = Annotated[Optional[str], typer.Option(help="Only agents that can do this.")]  # noqa: UP045
-Alive = Annotated[bool, typer.Option("--alive", help="Only agents heard of in the last minute.")]
+Capability = Annotated[Optional[list[str]], typer.Option(help="Only agents that can do this; repeat for several.")]  # noqa: UP045
+Alive = Annotated[bool, typer.Option("--alive", help="Only agents with a heartbeat in the last minute.")]
 AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each agent.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
@@ -69,7 +72,8 @@ def ls(
     """
     with reported("registry ls", SourceError):
         found, moment, out = _read("ls", file), now(), console()
-        shown = [agent for agent in found.agents if Filter(capability, alive).admits(agent, moment)]
+        shown = [agent for agent in found.agents if Filter(capability or (), alive).admits(agent, moment)]
+        _explain_capabilities(capability or [], found)
         if as_json:
             lines: Any = map(json_text, view.as_json(shown, moment))
         else:
@@ -91,7 +95,7 @@ def show(
         agents = [agent for agent in _read("show", file).agents if agent.entity_id == entity_id]
         if not agents:
             raise SourceError(f"no agent {entity_id!r} in {file}")
-        agent, moment = agents[-1], now()  # the last one is what readers of the file have, too
+        agent, moment = agents[0], now()
         if as_json:
             sys.stdout.write(json_text(view.as_json([agent], moment)[0], indent=2) + "\n")
         else:
@@ -107,8 +111,20 @@ def watch(
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON, one line for each change.")] = False,
 ) -> None:
     """Print the agents again whenever the file, or the state of one, changes; until Ctrl-C."""
+    if math.isnan(interval):
+        raise typer.BadParameter("nan is not a number of seconds", param_hint="--interval")
     with reported("registry watch", SourceError):
-        registry_watch.run(file, Filter(capability, alive), console(), as_json=as_json, interval_s=interval)
+        registry_watch.run(file, Filter(capability or (), alive), console(), as_json=as_json, interval_s=interval)
+
+
+def _explain_capabilities(wanted: list[str], found: Snapshot) -> None:
+    """Say on stderr why nothing is listed for what is probably a list, or a capability in another spelling."""
+    known = {capability for agent in found.agents for capability in agent.capabilities}
+    for capability in (each for each in wanted if each not in known):
+        words = {capability.casefold(), *re.split(r"[\s,;]+", capability.casefold())}
+        if meant := sorted(each for each in known if each.casefold() in words):
+            options = " ".join(f"--capability {each!r}" for each in meant)
+            complain("registry ls", f"no agent has the capability {capability!r}; did you mean {options}?")
 
 
 def _read(command: str, file: Path) -> Snapshot:

@@ -10,15 +10,18 @@ import json
 import os
 import stat
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, moment, text, texts
+from peercore.registry import json_text
+from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, entry_problem, moment, text, texts
 
 DEFAULT_FILE = Path("data/agents/registry.json")
 MAX_FILE_BYTES = 256 * 2**20
+"""Of a pipe, which may never end. A regular file is read whole, as the server reads it."""
 ALIVE_S = 60
 """Age in seconds from which on an agent counts as stale, as in v1.2's queries."""
 
@@ -68,14 +71,14 @@ class Snapshot:
 
 
 class Filter(NamedTuple):
-    """Which agents: None and False leave it open."""
+    """Which agents: those with all of `capabilities`, and with `alive` only the living."""
 
-    capability: str | None = None
+    capabilities: Sequence[str] = ()
     alive: bool = False
 
     def admits(self, agent: Agent, now: datetime) -> bool:
         """Whether the agent is wanted, at the aware time `now`."""
-        if self.capability is not None and self.capability not in agent.capabilities:
+        if any(capability not in agent.capabilities for capability in self.capabilities):
             return False
         return not self.alive or agent.state(now) == "alive"
 
@@ -97,15 +100,17 @@ def is_stream(path: Path) -> bool:
 def read(path: Path) -> Snapshot:
     """Return the agents in a file. Raises SourceError if it holds none of the three kinds, OSError."""
     try:
-        document = json.loads(_content(path).decode("utf-8"))
+        content = json_text.decode(_content(path))
+        document = json.loads(content)
     except (ValueError, RecursionError) as error:
-        raise SourceError(f"{path}: not JSON: {error}") from None
+        raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None
     if isinstance(document, dict) and isinstance(document.get("services"), list):
-        return _snapshot("registry file", document["services"], _service)
+        return _snapshot("registry file", content, "services", document["services"])
     if isinstance(document, dict) and isinstance(document.get("entries"), list):
         kind = document.get("type", "export")
         if kind in ("export", "gossip_entries"):
-            return _snapshot("export" if kind == "export" else "gossip_entries message", document["entries"], _entry)
+            kind = "export" if kind == "export" else "gossip_entries message"
+            return _snapshot(kind, content, "entries", document["entries"])
         raise SourceError(f"{path}: a message of type {kind!r}, not gossip_entries")
     raise SourceError(
         f"{path}: neither a registry file (an object with a list `services`) nor a node's export or a gossip_entries "
@@ -115,7 +120,7 @@ def read(path: Path) -> Snapshot:
 
 def _content(path: Path) -> bytes:
     data = sys.stdin.buffer.read(MAX_FILE_BYTES + 1) if str(path) == "-" else _start_of(path)
-    if len(data) > MAX_FILE_BYTES:
+    if len(data) > MAX_FILE_BYTES and is_stream(path):
         raise SourceError(f"{path}: longer than {MAX_FILE_BYTES} bytes")
     return data
 
@@ -127,23 +132,28 @@ def _start_of(path: Path) -> bytes:
         if not (at_once == 0 or stat.S_ISREG(os.fstat(fd).st_mode)):
             raise SourceError(f"{path}: neither a regular file nor a pipe")
         with open(fd, "rb", closefd=False) as file:
-            return file.read(MAX_FILE_BYTES + 1)
+            return file.read(-1 if at_once else MAX_FILE_BYTES + 1)
     finally:
         os.close(fd)
 
 
-def _snapshot(kind: str, entries: list[Any], parse: Any) -> Snapshot:
-    found = Snapshot(kind, [])
+def _snapshot(kind: str, content: str, key: str, entries: list[Any]) -> Snapshot:
+    agents: dict[str, Agent] = {}
+    problems = {}
     for place, entry in enumerate(entries):
         try:
             if not isinstance(entry, dict):
                 raise TypeError(f"an object is expected, not {type(entry).__name__}")
-            found.agents.append(parse(entry))
-        except KeyError as error:
-            found.skipped.append(f"entry {place} has no {error.args[0]}")
-        except (TypeError, ValueError) as error:
-            found.skipped.append(f"entry {place}: {error}")
-    return found
+            agent = _service(entry) if key == "services" else _entry(entry)
+        except (KeyError, TypeError, ValueError) as error:
+            problems[place] = entry_problem(error)
+            continue
+        if agent.entity_id in agents:  # the server keeps the last one, too
+            problems[place] = f"replaces an earlier entry with the same entity_id, {agent.entity_id!r}"
+        agents[agent.entity_id] = agent
+    lines = json_text.entry_lines(content, key, entries) if problems else []
+    skipped = [f"line {lines[place]}: entry {place}: {problem}" for place, problem in problems.items()]
+    return Snapshot(kind, list(agents.values()), skipped)
 
 
 def _service(entry: dict[str, Any]) -> Agent:
@@ -162,9 +172,9 @@ def _service(entry: dict[str, Any]) -> Agent:
 def _entry(entry: dict[str, Any]) -> Agent:
     version, status = entry.get("version", 1), entry.get("status", "active")
     if not isinstance(version, int):
-        raise TypeError(f"version must be an int, not {type(version).__name__}")
+        raise TypeError(f"version must be an int, not {type(version).__name__}: {version!r:.80}")
     if status not in ("active", "tombstone"):
-        raise ValueError(f"status is {status!r}")
+        raise ValueError(f"status is {status!r}, not 'active' or 'tombstone'")
     return Agent(
         entry,
         text(entry["entity_id"], "entity_id"),

@@ -17,7 +17,8 @@ MODULES = "PEERCORE_MODULES"
 """Services to replace, separated by commas; ``all`` for every module that can be; unset or empty for none."""
 
 BARE = "PEERCORE_BARE"
-"""``0`` leaves the bare spellings alone."""
+"""``0``, ``false``, ``no`` or ``off`` leaves the bare spellings alone."""
+_NO = ("0", "false", "no", "off")
 
 COMPAT = "PEERCORE_COMPAT"
 """``v1.2`` gives all objects of the services v1.2's side of each changed default; unset or empty for the native one."""
@@ -31,8 +32,10 @@ def choice(environ: MutableMapping[str, str] = os.environ) -> tuple[tuple[str, .
     names = [name.strip() for name in environ.get(MODULES, "").split(",") if name.strip()]
     if not names:
         return None
-    bare = environ.get(BARE, "1").strip() != "0"
-    return (() if set(names) == {ALL} else tuple(names)), bare
+    bare = environ.get(BARE, "").strip().lower()
+    if bare not in (*_NO, "", "1", "true", "yes", "on"):
+        raise ValueError(f"{BARE} must be 1, true, yes or on, or 0, false, no or off, got {environ[BARE]!r}")
+    return (() if set(names) == {ALL} else tuple(names)), bare not in _NO
 
 
 def export(

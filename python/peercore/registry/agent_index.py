@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -20,6 +21,7 @@ class AgentIndex:
     def __init__(self, agents: Mapping[str, ServiceInfo]) -> None:
         self._agents = agents
         self._exposed = False
+        self._all_doubtful = False
         self.reset()
 
     # -- what happens to the agents
@@ -28,22 +30,33 @@ class AgentIndex:
         """Any of them may have changed."""
         self._groups: dict[Any, dict[str, int]] = {}  # capability -> ids, with their places in the order of arrival
         self._known: dict[str, tuple[Any, ...]] = {}  # id -> the capabilities that it stands under
-        self._places = {entity_id: place for place, entity_id in enumerate(self._agents)}
+        self._places = dict(zip(self._agents, itertools.count()))
         self._next = len(self._places)
         self._doubtful = dict.fromkeys(self._places)
+        self.listed: list[ServiceInfo] | None = None
+        """What `all` returned, as long as it is still true. A copy of it may be given out without the lock."""
 
     def put(self, entity_id: str) -> None:
         """An agent has come, or taken the place of the one with its id."""
         if entity_id not in self._places:
             self._places[entity_id] = self._next
             self._next += 1
-        self._doubtful[entity_id] = None
+        self._doubtful[entity_id] = self.listed = None
 
     def removed(self, entity_id: str) -> None:
         """An agent has gone."""
         self._stand_under(entity_id, ())
         self._places.pop(entity_id, None)
         self._doubtful.pop(entity_id, None)
+        self.listed = None
+
+    def all(self) -> list[ServiceInfo]:
+        """Return a new list of all agents, for a caller who gets them themselves."""
+        agents = list(self._agents.values())
+        self._all_doubtful = True
+        if not self._exposed:
+            self.listed = agents.copy()
+        return agents
 
     def given_out(self, agents: Iterable[ServiceInfo]) -> None:
         """A caller gets these agents themselves."""
@@ -52,7 +65,7 @@ class AgentIndex:
 
     def exposed(self) -> None:
         """A caller gets the dict of agents."""
-        self._exposed = True
+        self._exposed, self.listed = True, None
 
     # -- finding
 
@@ -63,6 +76,9 @@ class AgentIndex:
                 return self._looked_through(capability)
             self._exposed = False
             self.reset()
+        if self._all_doubtful:
+            self._all_doubtful, self.listed = False, None  # its references would count as a caller's
+            self._doubtful = dict.fromkeys(self._agents)
         try:
             if self._doubtful:
                 doubtful, self._doubtful = self._doubtful, {}

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
+import operator
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from peercore.logs import get_logger
 from peercore.registry.agent_index import AgentIndex
 from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
-from peercore.registry.service_info import ServiceInfo, aware, copied
+from peercore.registry.service_info import ServiceInfo, aware, copied, texts
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -22,6 +24,8 @@ logger = get_logger("services.registry")
 
 Record = dict[str, Any]
 _TURNS = 3  # times that a save starts again because a process that does not lock has written meanwhile
+_FIELDS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at", "solana_address")
+_ALIVE = timedelta(seconds=60)
 
 
 @dataclass
@@ -29,6 +33,8 @@ class Changes:
     """What the file of another process changes here: agents to take over by id, agents to drop, agents to keep."""
 
     adopted: dict[str, ServiceInfo] = field(default_factory=dict)
+    heard: dict[str, datetime] = field(default_factory=dict)
+    """Agents that stay as they are here, with a later heartbeat."""
     dropped: list[str] = field(default_factory=list)
     kept: list[str] = field(default_factory=list)
     """Not in the file, though they were: its writer may never have known them."""
@@ -44,38 +50,44 @@ def merge(
 ) -> Changes:
     """Decide agent by agent, from what stood in the file before (`base`), what is here and what is in the file now.
 
-    Whatever only one side has changed stands. Changed by both: ours, except that a mere heartbeat here takes their
-    change and the later heartbeat. removed: agents removed here, by id, with the time up to which a heartbeat in the
-    file is no sign that the agent has come back since. Agents missing there are dropped only if their writer knew of
-    them (`theirs.merged`) and nothing was heard of them here since. No clock, no file; nothing passed in is changed.
+    Whatever only one side has changed stands, and so does the later heartbeat. Changed by both: the later registration,
+    else ours. removed: agents removed here, by id, with the time up to which a heartbeat in the file is no sign that
+    the agent has come back since. Agents missing there are dropped only if their writer knew of them (`theirs.merged`)
+    and did not wrongly take them for stale. No clock, no file; nothing passed in is changed.
     """
     changes = Changes()
     for entity_id, info in theirs.services.items():
-        before, mine = base.get(entity_id), ours.get(entity_id)
-        if info.to_dict() in (before, mine and mine.to_dict()):
+        entry, mine = base.get(entity_id), ours.get(entity_id)
+        if entry is not None and entry == theirs.entries.get(entity_id):
+            continue
+        before = None if entry is None else ServiceInfo.from_dict(entry)
+        if info in (before, mine):
             continue
         if mine is None:
             until = removed.get(entity_id)
             if until is None or aware(info.last_heartbeat) > until:
                 changes.adopted[entity_id] = info
-            else:
+            elif not _same_but_heartbeat(info, before):
                 changes.overruled.append(entity_id)
-        elif before is not None and _same_but_heartbeat(mine.to_dict(), before):
+        elif _same_but_heartbeat(info, before):
+            if info.last_heartbeat > aware(mine.last_heartbeat):
+                changes.heard[entity_id] = info.last_heartbeat
+        elif _same_but_heartbeat(mine, before) or info.registered_at > aware(mine.registered_at):
             changes.adopted[entity_id] = _with_heartbeat(info, mine)
         else:
             changes.overruled.append(entity_id)
-    for entity_id, before in base.items():
-        if entity_id not in ours or entity_id in theirs.services:
+    for entity_id, entry in base.items():
+        if entity_id not in ours or entity_id in theirs.services or theirs.merged is None:
             continue
-        if theirs.merged and ours[entity_id].to_dict() == before:
-            changes.dropped.append(entity_id)
-        else:
-            changes.kept.append(entity_id)
+        before, mine = ServiceInfo.from_dict(entry), ours[entity_id]
+        # One that the file showed alive was unregistered, not cleaned up: its last heartbeat must not bring it back.
+        unchanged = _same_but_heartbeat(mine, before) and aware(mine.last_heartbeat) - before.last_heartbeat < _ALIVE
+        (changes.dropped if theirs.merged and unchanged else changes.kept).append(entity_id)
     return changes
 
 
-def _same_but_heartbeat(one: Record, other: Record) -> bool:
-    return {**one, "last_heartbeat": None} == {**other, "last_heartbeat": None}
+def _same_but_heartbeat(one: ServiceInfo, other: ServiceInfo | None) -> bool:
+    return other is not None and _FIELDS(one) == _FIELDS(other)
 
 
 def _with_heartbeat(info: ServiceInfo, mine: ServiceInfo) -> ServiceInfo:
@@ -89,7 +101,7 @@ class AgentTable:
     """The agents by id, in order of arrival, and their file.
 
     `services` may be read by any thread under `lock`, and changed if `index` is told. `lock` is never held while the
-    disk is used. `load` and `save` are for one thread at a time.
+    disk is used. `load` and `save` are for one thread at a time; `refresh` may run beside them.
     """
 
     def __init__(self, path: Path, now: Callable[[], datetime], *, reject_naive: bool = False) -> None:
@@ -106,6 +118,7 @@ class AgentTable:
         self._seen: Stamp | None = None
         self._unreadable: list[Any] = []
         self._damage: str | None = None
+        self._writing = False
 
     @property
     def path(self) -> Path:
@@ -147,6 +160,14 @@ class AgentTable:
             self._know(found)
             self.unsaved = False
 
+    def refresh(self) -> None:
+        """Take over what other processes have saved since our last look. Waits for no writer, and raises nothing."""
+        seen = self._seen
+        if not self._file.has_changed(seen) or self._writing or self.lock.mine():
+            return
+        with contextlib.suppress(OSError):  # the next save reports it
+            self._merge(self._file.read(), seen)
+
     def save(self) -> None:
         """Write all agents, with what others have written since our last look. `save_error` says if it failed.
 
@@ -154,43 +175,77 @@ class AgentTable:
         """
         self.unsaved = True
         try:
-            self._save()
+            with self._file.locked():
+                try:
+                    self._save()
+                finally:
+                    self._writing = False
         except Exception as error:  # not only OSError: callers can give agents values that JSON does not have
             self.save_error = f"{type(error).__name__}: {error}"
-            logger.error("%d agents could not be saved to %s: %s", len(self.services), self.path, self.save_error)
+            logger.error("Saving %d agents to %s failed: %s", len(self.services), self.path, self.save_error)
         else:
             self.unsaved, self.save_error = False, None
 
     def _save(self) -> None:
-        with self._file.locked():
-            for _ in range(_TURNS):
-                if self._file.stamp() != self._seen:
-                    self._merge(self._file.read())
-                with self.lock:
-                    services, removed = dict(self.services), dict(self._removed)
-                base = {entity_id: info.to_dict() for entity_id, info in services.items()}
-                known = [*base.values(), *(entry for entry in self._unreadable if not _is_of(entry, base))]
-                written = self._file.replace(_as_json(known, self._now()), self._seen, self._damage)
-                if written is not None:
-                    break
-            else:
-                raise OSError(f"{self.path} is written by another process all the time")
+        for _ in range(_TURNS):
+            self._writing = False
+            while self._file.stamp() != (seen := self._seen) and not self._merge(self._file.read(), seen):
+                pass  # `refresh` merged another version meanwhile
+            with self.lock:
+                self._writing = True
+                services, removed = dict(self.services), dict(self._removed)
+            base, refused = self._records(services)
+            known = [*base.values(), *(entry for entry in self._unreadable if not _is_of(entry, base))]
+            written = self._file.replace(_as_json(known, self._now()), self._seen, self._damage)
+            if written is not None:
+                break
+        else:
+            raise OSError(f"{self.path} is written by another process all the time")
         with self.lock:
             self._base, self._seen, self._damage = base, written, None
             self._unreadable = known[len(base) :]
             for entity_id, until in removed.items():
                 if self._removed.get(entity_id) == until:
                     del self._removed[entity_id]
+        if refused:
+            raise ValueError(f"all changes were saved but those of {'; '.join(refused)}")
 
-    def _merge(self, theirs: Document) -> None:
+    def _records(self, services: dict[str, ServiceInfo]) -> tuple[dict[str, Record], list[str]]:
+        """Return the entries to write, and the agents with assigned values that could not be read again.
+
+        These keep the entry that they had.
+        """
+        records, refused = {}, []
+        for entity_id, info in services.items():
+            try:
+                texts(info.capabilities, "capabilities")
+                record = info.to_dict()
+                ServiceInfo.from_dict(record)
+            except (AttributeError, KeyError, TypeError, ValueError) as error:
+                refused.append(f"agent {entity_id!r}: {error}")
+                record = self._base.get(entity_id, {})
+            if record:
+                records[entity_id] = record
+        return records, refused
+
+    def _merge(self, theirs: Document, seen: Stamp | None) -> bool:
+        """Take in a version of the file, unless another thread has taken in one since `seen`; whether it did."""
         with self.lock:
+            if self._seen != seen or self._writing:
+                return False
             changes = merge(self._base, self.services, theirs, self._removed)
             for entity_id in changes.dropped:
                 del self.services[entity_id]
-            self.services.update(changes.adopted)
-            if changes.dropped or changes.adopted:
-                self.index.reset()
-            self._know(theirs)
+                self.index.removed(entity_id)
+            for entity_id, info in changes.adopted.items():
+                self.services[entity_id] = info
+                self.index.put(entity_id)
+            for entity_id, heard in changes.heard.items():
+                self.services[entity_id].last_heartbeat = heard
+            if theirs.merged is None:  # the next look decides about those that are missing
+                self._base = {**self._base, **theirs.entries}
+            else:
+                self._know(theirs)
         for level, what, names in (
             (logging.INFO, "taken over from another process", changes.adopted),
             (logging.INFO, "removed by another process", changes.dropped),
@@ -199,14 +254,15 @@ class AgentTable:
         ):
             if names:
                 logger.log(level, "%s: %d agents %s: %.500s", self.path, len(names), what, ", ".join(map(repr, names)))
+        return True
 
     def after_fork(self) -> None:
         """Be usable in a forked child, whatever the parent's threads were doing."""
-        self.lock = MarkedLock()
+        self.lock, self._writing = MarkedLock(), False
         self._file.after_fork()
 
     def _know(self, found: Document) -> None:
-        self._base = {entity_id: info.to_dict() for entity_id, info in found.services.items()}
+        self._base = found.entries
         self._seen, self._unreadable, self._damage = found.stamp, found.unreadable, found.damage
 
 

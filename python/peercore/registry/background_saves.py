@@ -7,6 +7,7 @@ import atexit
 import contextlib
 import os
 import threading
+import time
 import weakref
 from collections.abc import Callable
 from enum import Enum
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 logger = get_logger("services.registry")
+
+HEARTBEAT_SAVE_INTERVAL_S = 1.0
+"""Heartbeats cause at most one save in this time."""
+_SAVE_TIMES = 20  # nor more than one in this many times a save's CPU time, for large registries
 
 
 class Task(Enum):
@@ -53,11 +58,45 @@ class BackgroundSaves:
         self._turn = MarkedLock()
         self._waiting: list[_Request] = []
         self._thread: threading.Thread | None = None
+        self._heartbeats_unsaved = False
+        self._heartbeats_due = 0.0  # monotonic
+        self._save_cpu_s = 0.0
+        self._timer: threading.Timer | None = None
 
     @property
     def path(self) -> Path:
         """The file that is written."""
         return self._table.path
+
+    # -- heartbeats
+
+    def note_heartbeat(self) -> bool:
+        """Return whether the caller should save now. If not, a timer will. Needs the table's lock."""
+        self._heartbeats_unsaved = True
+        if self._timer is not None:
+            return False
+        now = time.monotonic()
+        due = max(now, self._heartbeats_due)
+        self._heartbeats_due = due + max(HEARTBEAT_SAVE_INTERVAL_S, _SAVE_TIMES * self._save_cpu_s)
+        if due == now:
+            return True
+        self._timer = threading.Timer(due - now, self._save_heartbeats)
+        self._timer.name, self._timer.daemon = "peercore registry heartbeats", True  # the exit hook saves them
+        try:
+            self._timer.start()
+        except RuntimeError:  # the interpreter is ending, or there are too many threads
+            self._timer, self._heartbeats_due = None, due
+        return False
+
+    def _save_heartbeats(self) -> None:
+        with self._table.lock:
+            self._timer = None
+        if self._has_heartbeats():
+            self.ask(Task.SAVE)
+
+    def _has_heartbeats(self) -> bool:
+        """Whether heartbeats wait to be saved. Those of a folder that was deleted are of no use to anybody."""
+        return self._heartbeats_unsaved and os.path.isdir(self.path.parent)
 
     # -- asking the background
 
@@ -113,7 +152,9 @@ class BackgroundSaves:
         """Do what is among `tasks`; whether the file has everything then, whatever others begin afterwards."""
         with self._turn:
             if Task.SAVE in tasks:
+                self._heartbeats_unsaved, began = False, time.thread_time()
                 self._table.save()
+                self._save_cpu_s = time.thread_time() - began
             if Task.RELOAD in tasks:
                 self._table.load()
             return not self._table.unsaved
@@ -137,9 +178,9 @@ class BackgroundSaves:
         gate.acquire()
 
     def flush(self) -> bool:
-        """Wait for the background, and try again what failed; whether the file has everything."""
+        """Wait for the background, then save heartbeats and what failed; whether the file has everything."""
         self.wait()
-        return not self._table.unsaved or self.save_now()
+        return not (self._table.unsaved or self._has_heartbeats()) or self.save_now()
 
     def _inside(self) -> bool:
         return self._turn.mine() or self._table.lock.mine()

@@ -3,16 +3,20 @@
 `PEERCORE_BOOTSTRAP_FILE`: path of a JSON file, a list of peers or an object with such a list under `peers`, where a
 peer is ``{"node_id": "node-b", "endpoint": "http://host-b:8000"}`` (other keys are ignored).
 `PEERCORE_BOOTSTRAP_PEERS`: the same in one line, ``node-b@http://host-b:8000,node-c@http://host-c:8000``.
+Semicolons, blanks and line ends separate peers as commas do.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
+
+from peercore.registry import json_text
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
 PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"
@@ -22,6 +26,8 @@ MAX_PEERS = 10_000
 """Of one source. A list that somebody writes is far shorter; gossip finds the rest."""
 MAX_NODE_ID_CHARS = 256
 MAX_ENDPOINT_CHARS = 2048
+
+_SEPARATOR = re.compile(r"[,\s]|(?<![^,\s;]);|;(?=[,\s;]|$|[^;,\s]*(?:@|://))")  # a URL's path may have semicolons
 
 
 class BootstrapPeer(NamedTuple):
@@ -42,7 +48,7 @@ def load_bootstrap(environ: Mapping[str, str] = os.environ) -> list[BootstrapPee
     a run. Raises BootstrapError for anything that is not as described above, and if the file cannot be read.
     """
     peers = parse_peers(environ.get(PEERS_VARIABLE, ""))
-    path = environ.get(FILE_VARIABLE, "")
+    path = os.path.expanduser(_unquoted(environ.get(FILE_VARIABLE, "")))
     named = {peer.node_id for peer in peers}
     return [*peers, *(peer for peer in (read_peers(path) if path else []) if peer.node_id not in named)]
 
@@ -58,29 +64,50 @@ def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
     if len(data) > MAX_FILE_BYTES:
         raise BootstrapError(f"{source}: longer than {MAX_FILE_BYTES} bytes")
     try:
-        document = json.loads(data.decode("utf-8"))
+        text = json_text.decode(data)
+        document = json.loads(text, object_pairs_hook=_without_repeated_keys)
     except (ValueError, RecursionError) as error:
-        raise BootstrapError(f"{source}: not JSON: {error}") from None
+        raise BootstrapError(f"{source}: not JSON: {json_text.syntax_error(error)}") from None
     entries, where = (document.get("peers"), "peers") if isinstance(document, dict) else (document, "")
     if not isinstance(entries, list):
         raise BootstrapError(f"{source}: a list of peers, or an object with a list `peers`, is expected")
     found = []
-    for place, entry in enumerate(entries):
+    for index, (entry, line) in enumerate(zip(entries, json_text.entry_lines(text, where, entries), strict=True)):
+        place = f"line {line}: {where}[{index}]"
         if not isinstance(entry, dict):
-            raise BootstrapError(f"{source}: {where}[{place}] must be an object, not {type(entry).__name__}")
-        found.append((f"{where}[{place}].", entry.get("node_id"), entry.get("endpoint")))
+            raise BootstrapError(
+                f"{source}: {place} must be an object, not {type(entry).__name__}: {entry!r:.80}; "
+                'write {"node_id": "b", "endpoint": "http://host:8000"}'
+            )
+        found.append((f"{place}.", entry.get("node_id"), entry.get("endpoint")))
     return _merged(source, found)
 
 
 def parse_peers(text: str) -> list[BootstrapPeer]:
     """Return the peers of a line ``node@http://host:port,…``, each node once, in order. Raises BootstrapError."""
     found: list[tuple[str, Any, Any]] = []
-    for place, entry in enumerate(filter(None, map(str.strip, text.split(","))), 1):
+    entries = _SEPARATOR.split("@".join(map(str.strip, _unquoted(text).split("@"))))
+    for place, entry in enumerate(map(_unquoted, filter(None, entries)), 1):
         node_id, at, endpoint = entry.partition("@")
-        if not at:
+        if not at or "://" in node_id or any(mark in entry for mark in "\"'") or node_id.startswith(("[", "{", "#")):
             raise BootstrapError(f"{PEERS_VARIABLE}: peer {place} must be node@url, got {entry!r}")
-        found.append((f"peer {place}, ", node_id.strip(), endpoint.strip()))
+        found.append((f"peer {place}, ", node_id, endpoint))
     return _merged(PEERS_VARIABLE, found)
+
+
+def _unquoted(text: str) -> str:
+    """Docker's --env-file and cmd.exe leave quotes in a variable's value."""
+    text = text.strip()
+    return text[1:-1] if re.fullmatch(r""""[^"]*"|'[^']*'""", text) else text
+
+
+def _without_repeated_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for key, value in pairs:
+        if key in ("peers", "node_id", "endpoint") and found.get(key, value) != value:
+            raise ValueError(f"{key} occurs twice in one object: {found[key]!r:.80} and {value!r:.80}")
+        found[key] = value
+    return found
 
 
 def _merged(source: str, found: list[tuple[str, Any, Any]]) -> list[BootstrapPeer]:
@@ -107,6 +134,10 @@ def _node_id(value: Any) -> str:
 
 def _endpoint(value: Any) -> str:
     endpoint = _text(value, "endpoint", MAX_ENDPOINT_CHARS)
+    if re.search(r"[@,;|][\w+]+://", endpoint):
+        raise ValueError(f"endpoint holds more than one peer: {endpoint!r}; list them one by one, with commas between")
+    if endpoint.startswith("unix:///"):
+        return endpoint
     try:
         parts = urlsplit(endpoint)
         complete = bool(parts.scheme and parts.hostname) and parts.port != 0  # the port is checked when it is asked for
@@ -121,7 +152,7 @@ def _text(value: Any, name: str, longest: int) -> str:
     if value is None:
         raise ValueError(f"{name} is missing")
     if not isinstance(value, str):
-        raise ValueError(f"{name} must be a text, not {type(value).__name__}")
+        raise ValueError(f"{name} must be a text, not {type(value).__name__}: {value!r:.80}")
     if not value or not value.isprintable() or any(map(str.isspace, value)):
         raise ValueError(f"{name} must be printable and without blanks, got {value[:longest]!r}")
     if len(value) > longest:

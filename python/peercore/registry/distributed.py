@@ -156,7 +156,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         """
         given: Any = capabilities
         if isinstance(given, str):  # it would be a capability for each letter
-            raise TypeError("capabilities must be a list of str, not str")
+            raise TypeError(f'capabilities must be a list of str, not str: {given!r:.80}; write ["a", "b"]')
         fields = (entity_id, entity_name, endpoint, list(given))
         self._signatures.check(fields)
         entry: RegistryEntry = self._table.register(fields, self._clock())
@@ -173,7 +173,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         What stays is a tombstone, hidden from queries, which keeps older copies from coming back; it goes after
         `tombstone_ttl` seconds. `identity` signs it. Where the application signs instead, it has to sign the entry that
         `register_local` returned once more: a v2 signature covers the removal, and nodes that check it would keep the
-        agent until it expires.
+        agent until it expires. A newer registration of the agent at another node is not removed.
         """
         gone = self._table.unregister(entity_id, self._clock())
         if gone:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.registry import moves
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -33,6 +34,7 @@ class LinkGossip:
         self._node = node
         self._sending: set[asyncio.Task[Any] | None] = set()
         self._waiting: Counter[str] = Counter()
+        self._addresses: dict[str, str] = {}
         registry.add_gossip_callback(self._send)
         node.on(TYPE, self._receive)
         for peer in bootstrap:
@@ -41,10 +43,34 @@ class LinkGossip:
                 node.add_peer(peer.node_id, endpoint)
 
     def note_peers(self) -> None:
-        """Let the registry know who there is to gossip with."""
-        table = self._registry._table
-        for peer in set(self._node.peers).difference(table.nodes()):
+        """Let the registry know who there is to gossip with, and the node where its peers are now."""
+        table, peers = self._registry._table, set(self._node.peers)
+        for peer in peers.difference(table.nodes()):
             table.note_node(peer, 0.0)  # it has not been heard yet: rounds go mostly to those that have
+        self._addresses = self._listed_addresses()
+        for peer in peers & self._addresses.keys():
+            moves.follow(self._node, peer, self._addresses[peer])
+
+    def _listed_addresses(self) -> dict[str, str]:
+        """Return where other nodes are: by the entry under their own id, else by a link address of an agent."""
+        addresses, nodes = {}, self._registry._table.nodes()
+        for node_id in nodes:
+            entry = self._registry.get_entry(node_id)
+            if entry is not None and entry.node_id == node_id:
+                addresses[node_id] = entry.endpoint
+        if len(addresses) < len(nodes) and self._lacks_links():  # only then is a look at all entries worth its time
+            agents = [each for each in self._registry.get_all_entries() if each.endpoint.startswith(moves.LINK_SCHEMES)]
+            for entry in sorted(agents, key=lambda each: each.hlc, reverse=True):
+                addresses.setdefault(entry.node_id, entry.endpoint)
+        return addresses
+
+    def _lacks_links(self) -> bool:
+        """Whether a peer, such as the seed, may be gone.
+
+        Until then the node gets no further peers: it keeps them for good, and its broadcasts go to all of them.
+        """
+        links = self._node.links
+        return not links or any(peer not in links for peer in self._node.peers)
 
     def stop(self) -> None:
         """Wait no longer for nodes that are away. What a link can carry has gone."""
@@ -59,7 +85,15 @@ class LinkGossip:
         self._sending.add(task)
         self._waiting[node_id] += 1
         try:
-            await self._node.send_message(node_id, TYPE, message)
+            address = self._addresses.get(node_id)
+            if address is not None and node_id not in self._node.links and self._lacks_links():
+                moves.follow(self._node, node_id, address)
+
+            async def send(_: object = None) -> list[bool]:
+                return [await self._node.send_message(node_id, TYPE, message)]
+
+            if await send() == [False] and address is not None and not address.startswith(moves.LINK_SCHEMES):
+                await moves.resend(self._node, {node_id: address}, send)
         finally:
             self._sending.discard(task)
             self._waiting[node_id] -= 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple, Protocol
 
@@ -94,7 +95,11 @@ def _peers(bootstrap: Iterable[Any]) -> tuple[Any, ...]:
     """Return them as a tuple. Raises TypeError for a single one: a text would be a node for each of its letters."""
     if isinstance(bootstrap, (str, bytes)) or hasattr(bootstrap, "node_id"):
         raise TypeError(f"bootstrap must be a list of node ids or BootstrapPeers, got {bootstrap!r}")
-    return tuple(bootstrap)
+    peers = tuple(bootstrap)
+    for peer in peers:
+        if isinstance(peer, str) and re.search(r"@[\w+]+://", peer):  # it would be taken for a node id
+            raise ValueError(f"bootstrap: {peer!r} is no node id; use peercore.registry.bootstrap.parse_peers for it")
+    return peers
 
 
 def _choice(value: bool | None, default: bool) -> bool:

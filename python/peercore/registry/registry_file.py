@@ -15,28 +15,31 @@ import fcntl
 import glob
 import json
 import os
+import re
 import stat
+import threading
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from peercore import _core
 from peercore.logs import get_logger
-from peercore.registry.service_info import ServiceInfo, moment
+from peercore.registry import json_text
+from peercore.registry.service_info import ServiceInfo, entry_problem, moment
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 logger = get_logger("services.registry")
 
-MAX_FILE_BYTES = 64 * 2**20
-"""A longer file is not read: some 200,000 agents, far beyond what a whole file per change can carry."""
 LOCK_TIMEOUT_S = 10.0
 """How long a save waits for another process's save."""
 _LOCK_POLL_S = 0.01
 _ABANDONED_S = 60.0  # a temporary file as old as this is nobody's
 _NO_LOCKS = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
 _CLOSED = -1
+_INNERMOST_OBJECT = re.compile(rb"\{[^{}]*\}")
 
 
 class Stamp(NamedTuple):
@@ -51,29 +54,34 @@ class Stamp(NamedTuple):
 class Document:
     """What a look at the file found.
 
-    services: the agents, by id, in the file's order. unreadable: entries that are none, as parsed. damage: why nothing
-    could be read of a file that is there, or None. stamp: None if there is no file. merged: whether its writer looked
-    for the agents of others before it wrote, so that who is not in it was removed.
+    services: the agents, by id, in the file's order. entries: the same as the file has them. unreadable: entries that
+    are none, as parsed. damage: why the file could not be read as a whole, or None. stamp: None if there is no file.
+    merged: whether its writer looked for the agents of others before it wrote, so that who is not in it was removed;
+    None if that is not known yet, because the writer may still be at work.
     """
 
     services: dict[str, ServiceInfo] = field(default_factory=dict)
+    entries: dict[str, dict[str, Any]] = field(default_factory=dict)
     unreadable: list[Any] = field(default_factory=list)
     damage: str | None = None
     stamp: Stamp | None = None
-    merged: bool = False
+    merged: bool | None = False
 
 
 class RegistryFile:
-    """One `registry.json`. Not thread-safe, except `stamp` and `read`."""
+    """One `registry.json`. Not thread-safe, except `stamp`, `has_changed` and `read`."""
 
     def __init__(self, path: Path, *, reject_naive: bool = False) -> None:
         self.path = path
+        self._encoded_path = os.fsencode(path)
         self._folder = path.parent
         self._name = glob.escape(path.name)
         self._lock_path = path.with_suffix(".lock")
         self._reject_naive = reject_naive
         self._lock_fd = _CLOSED
+        self._locked_by: int | None = None  # a thread
         self._swept = False
+        self._reported: list[str] = []
 
     # -- reading
 
@@ -84,43 +92,73 @@ class RegistryFile:
         except FileNotFoundError:
             return None
 
+    def has_changed(self, seen: Stamp | None) -> bool:
+        """Whether there is a file, in another version than `seen`. Cheap enough for every query."""
+        try:
+            found = os.stat(self._encoded_path)
+        except OSError:
+            return False
+        return (found.st_mtime_ns, found.st_size, found.st_ino) != seen
+
     def read(self) -> Document:
         """Return what the file holds; damage and unreadable entries are logged. Raises OSError if the disk fails."""
         try:
-            data, found = _content(self.path)
+            data, stamp = _content(self.path)
         except FileNotFoundError:
             return Document()
         except PermissionError as error:
-            return self._damaged(str(error), self.stamp())
-        if len(data) > MAX_FILE_BYTES:
-            return self._damaged(f"longer than {MAX_FILE_BYTES} bytes", found)
+            return self._damaged(str(error), self.stamp(), b"")
+        merged = self._was_merged(stamp)
         try:
-            services, unreadable = self._parsed(data)
-        except (ValueError, RecursionError) as error:  # ValueError: not UTF-8, not JSON, not a registry
-            return self._damaged(str(error), found)
-        return Document(services, unreadable, None, found, merged=self._last_written() == found)
+            found = self._parsed(data)
+        except (ValueError, RecursionError) as error:  # ValueError: not Unicode, not JSON, not a registry
+            return self._damaged(json_text.syntax_error(error), stamp, data)
+        found.stamp, found.merged = stamp, merged
+        return found
 
-    def _damaged(self, why: str, found: Stamp | None) -> Document:
-        logger.error("%s cannot be read: %s. It will be moved aside before the next save", self.path, why)
-        return Document(damage=why, stamp=found)
+    def _damaged(self, why: str, stamp: Stamp | None, data: bytes) -> Document:
+        """Return the agents that are intact: a comma too many in one must not cost the others."""
+        found = Document(damage=why, stamp=stamp)
+        if json.detect_encoding(data).startswith(("utf-16", "utf-32")):
+            data = data.decode(json.detect_encoding(data), "replace").encode()
+        for match in _INNERMOST_OBJECT.finditer(data):
+            with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
+                entry = json.loads(match[0])
+                info = self._agent(entry)
+                found.services[info.entity_id], found.entries[info.entity_id] = info, entry
+        logger.error(
+            "%s cannot be read: %s. %d intact agents were recovered; the file will be moved aside before the next save",
+            *(self.path, why, len(found.services)),
+        )
+        return found
 
-    def _parsed(self, data: bytes) -> tuple[dict[str, ServiceInfo], list[Any]]:
-        document = json.loads(data.decode("utf-8"))
-        entries = document.get("services", []) if isinstance(document, dict) else None
+    def _parsed(self, data: bytes) -> Document:
+        text = json_text.decode(data)
+        document = _core.read_json(text)
+        entries = document.get("services", None if document else []) if isinstance(document, dict) else None
         if not isinstance(entries, list):
             raise ValueError("not a registry: an object with a list `services` is expected")
-        services: dict[str, ServiceInfo] = {}
-        unreadable = []
+        found, problems = Document(), {}
         for place, entry in enumerate(entries):
             try:
                 info = self._agent(entry)
             except (KeyError, TypeError, ValueError) as error:
-                logger.error("%s: services[%d] is no agent and is left out: %r", self.path, place, error)
+                problems[place] = f"is no agent and is left out: {entry_problem(error)}"
                 json.dumps(entry, indent=2)  # raises RecursionError if it is too deep to be written again
-                unreadable.append(entry)
-            else:
-                services[info.entity_id] = info
-        return services, unreadable
+                found.unreadable.append(entry)
+                continue
+            entity_id = info.entity_id
+            if entity_id in found.services:
+                problems[place] = f"replaces an earlier entry with the same entity_id, {entity_id!r}"
+            found.services[entity_id] = info
+            found.entries[entity_id] = entry
+        # Every save keeps unreadable entries, so other workers would report them again each time.
+        if problems and list(problems.values()) != self._reported:
+            lines = json_text.entry_lines(text, "services", entries)
+            for place, problem in problems.items():
+                logger.error("%s, line %d: services[%d] %s", self.path, lines[place], place, problem)
+        self._reported = list(problems.values())
+        return found
 
     def _agent(self, entry: Any) -> ServiceInfo:
         if not isinstance(entry, dict):
@@ -138,8 +176,10 @@ class RegistryFile:
         self._lock_fd = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
             _wait_for_lock(self._lock_fd, self._lock_path)
+            self._locked_by = threading.get_ident()
             yield
         finally:
+            self._locked_by = None
             with contextlib.suppress(OSError):
                 # Said, not left to the close: a child forked meanwhile has the file open as well.
                 fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
@@ -224,25 +264,34 @@ class RegistryFile:
             os.ftruncate(self._lock_fd, 0)
             os.pwrite(self._lock_fd, _as_text(written), 0)
 
-    def _last_written(self) -> Stamp | None:
-        """The version that a process wrote which had looked for the agents of others; known under the lock only."""
-        if self._lock_fd == _CLOSED:
-            return None
+    def _was_merged(self, stamp: Stamp) -> bool | None:
+        """See `Document.merged`. Waits for no lock."""
         try:
-            return Stamp(*map(int, os.pread(self._lock_fd, 200, 0).split()))
-        except (TypeError, ValueError):
+            with open(self._lock_path, "rb", buffering=0) as lock:
+                if lock.read(200) == _as_text(stamp):
+                    return True
+                if self._locked_by == threading.get_ident():
+                    return False
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                try:
+                    return os.pread(lock.fileno(), 200, 0) == _as_text(stamp) if self.stamp() == stamp else None
+                finally:
+                    fcntl.flock(lock, fcntl.LOCK_UN)
+        except BlockingIOError:
             return None
+        except OSError:
+            return False
 
 
 def _content(path: Path) -> tuple[bytes, Stamp]:
-    """Return what a file holds, up to one byte more than it may, and its stamp. Raises OSError; waits for no pipe."""
+    """Return what a file holds, and its stamp. Raises OSError; waits for no pipe."""
     fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode):
             raise OSError(f"{path} is not a regular file")
         with open(fd, "rb", closefd=False) as file:
-            return file.read(MAX_FILE_BYTES + 1), _stamp(found)
+            return file.read(), _stamp(found)
     finally:
         os.close(fd)
 

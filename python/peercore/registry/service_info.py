@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
@@ -12,6 +13,9 @@ from peercore.compat import check_compat
 
 MAX_CLOCK_SKEW_S = 60.0
 """How far ahead the clock of an agent's host may be: a heartbeat further in the future is no sign of life (F31)."""
+
+_ISO_START = re.compile(r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([Tt _]|$)")
+"""`fromisoformat` takes any character after the date, so it would read epoch milliseconds as a day in 1701."""
 
 _Info = TypeVar("_Info", bound="ServiceInfo")
 
@@ -66,11 +70,15 @@ class ServiceInfo:
         Raises KeyError for a missing key, TypeError for a value of a wrong type, ValueError for text that is no time.
         Keys of others are ignored; a time without an offset is taken as UTC.
         """
+        entity_id, name, endpoint = data["entity_id"], data["entity_name"], data["endpoint"]
+        if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent of a file
+            for key in ("entity_id", "entity_name", "endpoint"):
+                text(data[key], key)
         address = data.get("solana_address")
         return cls(
-            entity_id=text(data["entity_id"], "entity_id"),
-            entity_name=text(data["entity_name"], "entity_name"),
-            endpoint=text(data["endpoint"], "endpoint"),
+            entity_id=entity_id,
+            entity_name=name,
+            endpoint=endpoint,
             capabilities=texts(data.get("capabilities", []), "capabilities"),
             registered_at=moment(data["registered_at"], "registered_at"),
             last_heartbeat=moment(data["last_heartbeat"], "last_heartbeat"),
@@ -101,10 +109,18 @@ def aware(when: datetime) -> datetime:
 def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
     """Return the time that the ISO-8601 text `value` says. Raises TypeError and ValueError that name the field."""
     try:
-        # Python 3.10 knows no "Z".
-        when = datetime.fromisoformat(f"{value[:-1]}+00:00" if text(value, name).endswith(("Z", "z")) else value)
+        when = datetime.fromisoformat(value)
+        if when.tzinfo is not None and value[10] == "T":  # as we and v1.2 write it
+            return when
+    except (TypeError, ValueError):
+        pass
+    written = text(value, name).strip()
+    try:
+        if not _ISO_START.match(written):
+            raise ValueError("it does not start with a date, year first")
+        when = datetime.fromisoformat(re.sub(r" ?(Z|z|UTC)$", "+00:00", written))  # Python 3.10 knows no "Z"
     except ValueError as error:
-        raise ValueError(f"{name}: {error}") from None
+        raise ValueError(f"{name} must be a time like 2026-01-02T03:04:05Z, got {value!r:.80}: {error}") from None
     if reject_naive and when.utcoffset() is None:
         raise ValueError(f"{name} has no offset from UTC: {value}")
     return aware(when)
@@ -113,12 +129,21 @@ def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
 def text(value: Any, name: str) -> str:
     """Return `value`, a str. Raises TypeError that names the field."""
     if not isinstance(value, str):
-        raise TypeError(f"{name} must be a str, not {type(value).__name__}")
+        raise TypeError(f"{name} must be a str, not {type(value).__name__}: {value!r:.80}")
     return value
 
 
 def texts(value: Any, name: str) -> list[str]:
     """Return a new list of the strings in `value`. Raises TypeError that names the field; one string is no list."""
-    if isinstance(value, (str, bytes, Mapping)) or not isinstance(value, Iterable):
-        raise TypeError(f"{name} must be a list of str, not {type(value).__name__}")
-    return [text(each, f"{name}[{place}]") for place, each in enumerate(value)]
+    if type(value) is not list and (isinstance(value, (str, bytes, Mapping)) or not isinstance(value, Iterable)):
+        raise TypeError(f'{name} must be a list of str, not {type(value).__name__}: {value!r:.80}; write ["a", "b"]')
+    items = list(value)
+    for each in items:
+        if not isinstance(each, str):
+            text(each, f"{name}[{items.index(each)}]")
+    return items
+
+
+def entry_problem(error: Exception) -> str:
+    """Return what is wrong with an entry for which `ServiceInfo.from_dict` raised `error`."""
+    return f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)

@@ -23,7 +23,8 @@ class ServiceRegistry:
     """The agents of a node by id, in order of arrival, kept in ``<data_dir>/registry.json``.
 
     data_dir: folder (str), made if it is not there; None: ``data/agents`` below the working folder. auto_save: write
-    the file after each change, except heartbeats. max_clock_skew: seconds that a heartbeat may lie in the future.
+    the file after each change, for heartbeats about once a second, and follow what other processes write to it.
+    max_clock_skew: seconds that a heartbeat may lie in the future.
     reject_naive: leave out agents of the file whose times have no offset, instead of taking them as UTC. copy_on_read:
     hand out copies; otherwise changing an agent from a query changes the registry. clock: callable returning epoch
     seconds. compat: "v1.2" judges by v1.2's `is_alive`.
@@ -34,8 +35,8 @@ class ServiceRegistry:
     fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
     interpreter's end try again (fault F34).
 
-    Other processes may write the same file: each save takes over what they have added, changed and removed since. An
-    agent that both have changed stays as it is here. A v1.2 process takes over nothing: what it overwrites, this one
+    Worker processes may share the folder: every call first takes over what the others have saved. Of an agent that two
+    have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this one
     writes again with its next save, and what it removes comes back with it.
 
     Raises OSError if the folder cannot be made, ValueError or TypeError for an option out of range. Source: contract
@@ -105,6 +106,7 @@ class ServiceRegistry:
 
     def unregister(self, entity_id: str) -> bool:
         """Take an agent out; False if there is none of this id."""
+        self._refresh()
         removed = self._table.remove(entity_id, self._now())
         if removed:
             self._changed()
@@ -112,19 +114,24 @@ class ServiceRegistry:
 
     async def unregister_async(self, entity_id: str) -> bool:
         """`unregister`, and wait until the file is written."""
+        self._refresh()
         removed = self._table.remove(entity_id, self._now())
         if removed:
             await self._saved()
         return removed
 
     def heartbeat(self, entity_id: str) -> bool:
-        """Note that an agent is alive now; False if there is none of this id. In memory: the next save has it too."""
+        """Note that an agent is alive now; False if there is none of this id. In the file about a second later."""
+        self._refresh()
         with self._table.lock:
             info = self._table.services.get(entity_id)
             if info is None:
                 return False
             info.last_heartbeat = self._now()
-            return True
+            save_now = self.auto_save and self._saves.note_heartbeat()
+        if save_now:
+            self._changed()
+        return True
 
     async def heartbeat_async(self, entity_id: str) -> bool:
         """`heartbeat`; does not wait."""
@@ -146,6 +153,7 @@ class ServiceRegistry:
 
     def cleanup_stale(self, timeout_sec: int = 120) -> int:
         """Take out the agents without a heartbeat in the last `timeout_sec` seconds; how many those were."""
+        self._refresh()
         with self._table.lock:
             now = self._now()
             stale = [info for info in self._table.services.values() if not self._is_alive(info, now, timeout_sec)]
@@ -168,9 +176,11 @@ class ServiceRegistry:
             now,
             None if solana_address is None else text(solana_address, "solana_address"),
         )
+        self._refresh()
         self._table.put(info)
 
     def _set_address(self, entity_id: str, solana_address: str) -> bool:
+        self._refresh()
         with self._table.lock:
             info = self._table.services.get(entity_id)
             if info is None:
@@ -182,28 +192,36 @@ class ServiceRegistry:
 
     def find_by_id(self, entity_id: str) -> Optional[ServiceInfo]:  # noqa: UP045
         """Return a copy of an agent, alive or not; None if there is none of this id."""
+        self._refresh()
         with self._table.lock:
             info = self._table.services.get(entity_id)
             return None if info is None else copied(info)
 
     def find_by_capability(self, capability: str) -> list[ServiceInfo]:
         """Return the agents that can do `capability` and have been heard in the last 60 s, in order of arrival."""
+        self._refresh()
         with self._table.lock:
             return self._given_out(self._alive_of(self._table.index.find(capability)))
 
     def find_endpoints(self, capability: str) -> dict[str, str]:
         """Return id -> endpoint of those that `find_by_capability` returns: quicker, as nobody gets the agents."""
+        self._refresh()
         with self._table.lock:
             found = self._alive_of(self._table.index.find(capability))
             return {info.entity_id: info.endpoint for info in found}
 
     def list_all(self) -> list[ServiceInfo]:
         """Return all agents, alive or not, in order of arrival."""
+        self._refresh()
+        listed = self._table.index.listed
+        if listed is not None and not self.copy_on_read:
+            return listed.copy()
         with self._table.lock:
-            return self._given_out(list(self._table.services.values()))
+            return list(map(copied, self._table.services.values())) if self.copy_on_read else self._table.index.all()
 
     def list_alive(self, timeout_sec: int = 60) -> list[ServiceInfo]:
         """Return the agents heard in the last `timeout_sec` seconds, in order of arrival."""
+        self._refresh()
         with self._table.lock:
             return self._given_out(self._alive_of(list(self._table.services.values()), timeout_sec))
 
@@ -212,6 +230,7 @@ class ServiceRegistry:
 
         And `save_error`: why the last save failed (str), None when it did not.
         """
+        self._refresh()
         with self._table.lock:
             agents = len(self._table.services)
             alive = len(self._alive_of(list(self._table.services.values())))
@@ -266,11 +285,15 @@ class ServiceRegistry:
         return True
 
     def flush(self) -> bool:
-        """Wait for the saves that are under way, and try a failed one again; whether the file has every change.
+        """Wait for the saves that are under way, save heartbeats and what failed; whether the file has every change.
 
         Under `auto_save` False there are none. The interpreter does the same when it ends.
         """
         return self._saves.flush()
+
+    def _refresh(self) -> None:
+        if self.auto_save:
+            self._table.refresh()
 
     def _changed(self) -> None:
         if not self.auto_save:

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from peercore.registry import moves
 from peercore.routing.fan_out import send_to_each
 from peercore.routing.options import FIRST
 from peercore.routing.stack import agents_with
@@ -38,7 +39,10 @@ async def direct(router: MessageRouter, message: Message, target: str | None, en
         return Delivery(errors=["Target required for direct routing"])
     if not router.peer_service and target not in router._agents:
         return Delivery(failed=[target], errors=[NO_SERVICE])
-    reason = await router._send(target, message, endpoint)
+    if endpoint:
+        (reason,) = await send_to_each(router, message, [target], {target: endpoint})
+    else:
+        reason = await router._send(target, message, None)
     if reason is None:
         return Delivery([target])
     return Delivery(failed=[target], errors=["Send failed", *([reason] if reason else [])])
@@ -103,7 +107,7 @@ async def anycast(router: MessageRouter, message: Message, target: str | None, c
         return Delivery(failed=[next(iter(candidates))], errors=[NO_SERVICE, *notes])
     delivery = Delivery(errors=notes)
     for peer in router._ranked(list(candidates), _reachable_peers(router))[:ANYCAST_TRIES]:
-        reason = await router._send(peer, message, candidates[peer])
+        (reason,) = await send_to_each(router, message, [peer], candidates)
         if reason is None:
             delivery.recipients.append(peer)
             return delivery
@@ -202,8 +206,12 @@ def _introduced(service: Any, peer: str, endpoint: str | None) -> Iterator[None]
     peers, own = service.peers, None
     if endpoint and isinstance(peers, MutableMapping):
         own = peers.setdefault(peer, _Endpoint(endpoint))
+        if isinstance(own, _Endpoint) and own != endpoint:  # it has moved while earlier sends are still under way
+            own = peers[peer] = _Endpoint(endpoint)
     elif endpoint and peer not in peers and hasattr(service, "add_peer"):
         service.add_peer(peer, endpoint)
+        if hasattr(type(service), "speaks_links"):
+            moves.follow(service, peer, endpoint)
     if not isinstance(own, _Endpoint):
         yield
         return

@@ -6,6 +6,8 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Any
 
+from peercore.registry import moves
+
 if TYPE_CHECKING:
     from peercore.routing.router import MessageRouter
 
@@ -20,8 +22,29 @@ async def send_to_each(
 
     They are sent one after the other in the caller's own task for as long as none waits. Once one does, tasks go on
     with the others. An exception cancels them all and is raised, if need be after the one that waited first has ended.
-    endpoints: peer -> where it is, if known.
+    endpoints: peer -> where the registry says it is. A peer that has moved there is followed.
     """
+    service = router._peer_service
+    following = bool(endpoints) and not router._options.v1_2
+    if following and hasattr(type(service), "speaks_links"):  # a Node, which keeps the addresses that it was given
+        for peer in peers:
+            if isinstance(endpoints.get(peer), str) and peer in service.peers:
+                moves.follow(service, peer, endpoints[peer])
+    reasons = await _send_all(router, message, peers, endpoints)
+    if reasons.count(None) == len(peers) or not following:
+        return reasons
+
+    async def send(moved: list[str]) -> list[bool]:
+        return [reason is None for reason in await _send_all(router, message, moved, endpoints)]
+
+    failed = [peer for peer, reason in zip(peers, reasons, strict=True) if reason is not None]
+    reached = await moves.resend(service, {peer: endpoints[peer] for peer in failed if peer not in router._agents}, send)
+    return [None if peer in reached else reason for peer, reason in zip(peers, reasons, strict=True)]
+
+
+async def _send_all(
+    router: MessageRouter, message: dict[str, Any], peers: list[str], endpoints: dict[str, Any]
+) -> list[str | None]:
     reasons: list[str | None] = await router._send_some(message, peers, endpoints, Rest)
     while len(reasons) < len(peers):
         await asyncio.sleep(0)

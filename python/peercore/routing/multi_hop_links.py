@@ -41,7 +41,10 @@ class HopLinks:
         """Do what `HopTransport.send` does."""
         if not self._node.speaks_links(hop):
             return await self._http.send(hop, messages)
-        return await _ask(self._node.request, hop, TYPE, messages, self._refusing)
+        answers = await _ask(self._node.request, hop, TYPE, messages, self._refusing)
+        if "unreachable" in answers:
+            self._http.endpoints.note_unreachable(hop)
+        return answers
 
     async def close(self) -> None:
         """Close the HTTP connections. The node keeps running."""

@@ -41,7 +41,7 @@ class HopTransport:
     """Sends to next hops and reads their answers. What is sent again, and when, is for the decider to say."""
 
     def __init__(self, endpoints: Endpoints) -> None:
-        self._endpoints = endpoints
+        self.endpoints = endpoints
         self._pool: PooledConnectionManager | None = None
         self._urls: dict[str, str] = {}
         self._together: dict[str, int] = {}
@@ -52,7 +52,7 @@ class HopTransport:
 
     def _peer(self, hop: str) -> str:
         """Return what the pool knows a hop as. With one URL for all they are one: strangers can invent hops."""
-        return self._endpoints.fixed or hop
+        return self.endpoints.fixed or hop
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         """Send messages (JSON texts); the hop's answer to each, as `HopForwarding.settle` takes it.
@@ -67,6 +67,7 @@ class HopTransport:
             answer = None
         if answer is None:
             self._together.pop(self._peer(hop), None)  # whatever node answers there next may take fewer
+            self.endpoints.note_unreachable(hop)
             return ["unreachable"] * len(messages)
         return self._read(hop, answer, len(messages)) or await self._send_one_by_one(hop, messages)
 
@@ -77,7 +78,7 @@ class HopTransport:
         return answers + ["unreachable"] * (len(messages) - len(answers))
 
     async def _post(self, hop: str, body: bytes) -> Any:
-        url = await self._endpoints.url_of(hop)
+        url = await self.endpoints.url_of(hop)
         if url is None:
             logger.warning("No URL is known for next hop %s", hop, extra={"peer_id": hop})
             return None

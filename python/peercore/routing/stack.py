@@ -29,12 +29,17 @@ def agents_with(registry: Any, capability: str) -> dict[str, Any]:
     return {agent.entity_id: getattr(agent, "endpoint", None) for agent in find(capability)}
 
 
-def find_registry() -> Any:
-    """Return the process's service registry: the stack's own where it has one, else this package's."""
-    for spelling in ("registry", "services.registry"):
-        get_registry = getattr(sys.modules.get(spelling), "get_registry", None)
-        if callable(get_registry):
-            return get_registry()
+def find_registry(*, create: bool = True) -> Any:
+    """Return the process's service registry: the stack's own where it has one, else this package's.
+
+    Without `create`, None where there is none yet: making one makes its folder.
+    """
+    for spelling in ("registry", "services.registry", "peercore.services.registry"):
+        module: Any = sys.modules.get(spelling)
+        if callable(getattr(module, "get_registry", None)):
+            return module.get_registry() if create or getattr(module, "_global_registry", True) else None
+    if not create:
+        return None
     from peercore.services import registry as own_registry
 
     return own_registry.get_registry()

@@ -1,0 +1,43 @@
+"""JSON files that people edit: their encodings, and the line on which an entry starts."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from typing import Any
+
+_BETWEEN_ENTRIES = re.compile(r"[\s,]*")
+
+
+def decode(data: bytes) -> str:
+    """Return the text of UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Raises ValueError."""
+    encoding = json.detect_encoding(data)
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
+        found = error.object[error.start : error.end]
+        raise ValueError(f"line {line}: {found!r} is not {error.encoding.upper()}; save the file as UTF-8") from None
+
+
+def syntax_error(error: Exception) -> str:
+    """Return the text of an error from reading JSON, with the text that it points at."""
+    if not isinstance(error, json.JSONDecodeError):
+        return str(error)
+    near = " ".join(error.doc[max(0, error.pos - 30) : error.pos + 30].split())
+    return f"line {error.lineno}, column {error.colno}: {error.msg}, near {near!r}"
+
+
+def entry_lines(text: str, key: str, entries: list[Any]) -> list[int]:
+    """Return the line of each of `entries`, which are the list under `key` in `text`, or all of it for ""."""
+    start = re.search(rf'"{key}"\s*:\s*\[' if key else r"\[", text)
+    position, counted, line = start.end() if start else 0, 0, 1
+    lines, decoder = [], json.JSONDecoder()
+    for _ in entries:
+        position = _BETWEEN_ENTRIES.match(text, position).end()  # type: ignore[union-attr]  # it always matches
+        line, counted = line + text.count("\n", counted, position), position
+        lines.append(line)
+        with contextlib.suppress(ValueError, RecursionError):  # the key also occurs earlier, in another object
+            position = decoder.raw_decode(text, position)[1]
+    return lines

@@ -1,0 +1,77 @@
+"""Keeps a peer service's addresses in step with a registry when agents move."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import weakref
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+LINK_SCHEMES = ("tcp://", "tls://", "unix://", "relay://")
+
+_listed: weakref.WeakKeyDictionary[Node, dict[str, str]] = weakref.WeakKeyDictionary()
+"""For each node: peer id -> the address that a registry listed last."""
+
+
+def follow(node: Node, peer_id: str, address: str) -> None:
+    """Give `node` the address that a registry lists for a peer.
+
+    It replaces an address that the registry listed before. Any other one may be a relay or a proxy that the user
+    chose, so it stays unless a handshake at `address` proves that the peer is there.
+    """
+    listed = _listed.setdefault(node, {})
+    before = listed.get(peer_id)
+    if before == address:
+        return
+    known = node.peers.get(peer_id)
+    if not known or known == before:
+        try:
+            node.add_peer(peer_id, address)
+        except ValueError:  # anybody can put anything into a registry
+            return
+    elif known != address and address.startswith(LINK_SCHEMES) and peer_id not in node.links:
+        attempt = asyncio.ensure_future(node.dial(address, peer_id))
+        attempt.add_done_callback(lambda _: attempt.cancelled() or attempt.exception())
+    listed[peer_id] = address
+
+
+async def resend(
+    service: Any, listed: Mapping[str, Any], send: Callable[[list[str]], Awaitable[list[bool]]]
+) -> set[str]:
+    """After failed sends, try the peers for which a registry lists another address; return those that were reached.
+
+    These keep the new address, the others get theirs back. `send` says for each peer whether the message arrived.
+    """
+    previous = {}
+    for peer_id, address in listed.items():
+        known = service.peers.get(peer_id) if _can_set_addresses(service) else None
+        if isinstance(known, str) and isinstance(address, str) and "" != known.rstrip("/") != address.rstrip("/"):
+            with contextlib.suppress(ValueError):
+                _set_address(service, peer_id, address)
+                previous[peer_id] = known
+    reached: set[str] = set()
+    try:
+        if previous:
+            arrived = await send(list(previous))
+            reached = {peer_id for peer_id, ok in zip(previous, arrived, strict=True) if ok}
+    finally:
+        for peer_id in previous.keys() - reached:
+            if service.peers.get(peer_id) == listed[peer_id]:
+                _set_address(service, peer_id, previous[peer_id])
+    return reached
+
+
+def _can_set_addresses(service: Any) -> bool:
+    peers = getattr(service, "peers", None)
+    return isinstance(peers, MutableMapping) or (isinstance(peers, Mapping) and hasattr(service, "add_peer"))
+
+
+def _set_address(service: Any, peer_id: str, address: str) -> None:
+    if isinstance(service.peers, MutableMapping):
+        service.peers[peer_id] = address
+    else:
+        service.add_peer(peer_id, address)
