@@ -109,6 +109,14 @@ async def _two_processes(side: Side) -> Any:
     return sorted(service["entity_id"] for service in json.loads(text)["services"])
 
 
+async def _heartbeat_in_the_file(side: Side) -> Any:
+    registry = side.service_registry()
+    await registry.register_async("x", "X", "http://x", [])
+    registry.heartbeat("x")
+    agent = side.service_registry().find_by_id("x")
+    return agent.last_heartbeat > agent.registered_at
+
+
 async def _lists_of_the_caller(side: Side) -> Any:
     registry, capabilities = side.service_registry(auto_save=False), ["cap"]
     registry.register("x", "X", "http://x", capabilities)
@@ -138,6 +146,7 @@ DIFFERENCES = (
         "naive times", "F36", "UTC is meant", _naive_times_in_the_file, ("TypeError", False), ([], True), ([], True)
     ),
     Difference("two on one file", "F35", "nobody's agents are lost", _two_processes, ["y"], ["x", "y"], ["x", "y"]),
+    Difference("heartbeats", "section 8", "other workers need them", _heartbeat_in_the_file, False, True, True),
     Difference(
         "lists of the caller",
         "F28",

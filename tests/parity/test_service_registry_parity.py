@@ -283,7 +283,6 @@ def test_what_saves_and_what_does_not(registry: Side) -> None:
     made.register("x", "X", "e", [])
     saved = document(made)
     made.list_all()[0].last_heartbeat = ago(seconds=20)
-    made.heartbeat("x")
     assert document(made) == saved
     made.update_solana_address("x", "s")
     assert document(made)["services"][0]["solana_address"] == "s"

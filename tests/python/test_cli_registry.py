@@ -9,7 +9,7 @@ import threading
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from agents import ago, made, made, record, write
+from agents import ago, made, record, write
 from rich.console import Console
 
 from peercore import cli

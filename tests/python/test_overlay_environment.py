@@ -5,7 +5,9 @@ import pytest
 from peercore.overlay.children import choice
 
 
-@pytest.mark.parametrize(("typed", "bare"), [("0", False), ("False", False), (" off", False), ("yes", True), ("", True)])
+@pytest.mark.parametrize(
+    ("typed", "bare"), [("0", False), ("False", False), (" off", False), ("yes", True), ("", True)]
+)
 def test_the_usual_words_for_yes_and_no_are_understood(typed, bare):
     assert choice({"PEERCORE_MODULES": "all", "PEERCORE_BARE": typed}) == ((), bare)
 

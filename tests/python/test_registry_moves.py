@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import sys
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -166,3 +167,33 @@ async def test_a_next_hop_is_followed_over_links(monkeypatch):
         assert await router._transport.send(hop.peer_id, [b"{}"]) == ["unreachable"]
         await until(lambda: node.peers[hop.peer_id] == hop.addresses[0])
         await router.stop()
+
+
+@pytest.mark.parametrize("signed", [False, True])
+@pytest.mark.parametrize("order", ["new first", "old first"])
+@pytest.mark.parametrize("new_is_behind_s", [0, 30])
+async def test_an_agent_is_replaced_before_either_node_hears_of_the_other(order, new_is_behind_s, signed):
+    now = [time.time()]
+    options = {"identity": identity(1), "bootstrap": ["old", "new"]} if signed else {"bootstrap": ["old", "new"]}
+    nodes = {
+        name: DistributedRegistry(name, clock=lambda behind=behind: now[0] - behind, **options)
+        for name, behind in (("old", 0), ("new", new_is_behind_s), ("caller", 0))
+    }
+    for name, node in nodes.items():
+        node.add_gossip_callback(lambda to, message, name=name: nodes[to].on_gossip(name, message))
+
+    async def gossip():
+        for node in [*nodes.values()] * 3:
+            await node._do_gossip_round()
+
+    await nodes["old"].register_local("billing", "B", "http://old", [])
+    await gossip()
+    now[0] += 1
+    if order == "old first":
+        nodes["old"].unregister_local("billing")
+    await nodes["new"].register_local("billing", "B", "http://new", [])
+    now[0] += 1
+    nodes["old"].unregister_local("billing")
+    await gossip()
+    assert nodes["new"].update_heartbeat("billing")
+    assert [node.get_entry("billing").endpoint for node in nodes.values()] == ["http://new"] * 3

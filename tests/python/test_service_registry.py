@@ -88,7 +88,9 @@ def test_from_dict_names_the_field_that_is_wrong(field, value):
         ServiceInfo.from_dict(record("a", **{field: value}))
 
 
-@pytest.mark.parametrize("written", ["2026-01-02T03:04:05.500000Z", "2026-01-02T03:04:05.500", " 2026-01-02 03:04:05.500 UTC", MOMENT])
+@pytest.mark.parametrize(
+    "written", ["2026-01-02T03:04:05.500000Z", "2026-01-02T03:04:05.500", " 2026-01-02 03:04:05.500 UTC", MOMENT]
+)
 def test_times_are_read_with_z_and_without_an_offset(written):
     assert ServiceInfo.from_dict(record("a", last_heartbeat=written)).last_heartbeat == at(0)
 

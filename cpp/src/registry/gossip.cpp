@@ -32,7 +32,8 @@ std::vector<Slot> with_fingerprints(Registry& registry, std::int64_t now_us, std
   }
   std::sort(fingerprints.begin(), fingerprints.end());
   return collect(registry, now_us, [&](Slot slot) {
-    return std::binary_search(fingerprints.begin(), fingerprints.end(), registry.fingerprint(slot));
+    return registry.take_restamped(slot) ||
+           std::binary_search(fingerprints.begin(), fingerprints.end(), registry.fingerprint(slot));
   });
 }
 

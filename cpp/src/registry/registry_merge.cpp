@@ -49,6 +49,11 @@ Registry::Merged Registry::merge(Slot slot, const KeyView& id, const crdt::Entry
     table_.value(slot).taken_back = false;
     return {.change = Change::changed, .slot = slot};
   }
+  if (needs_new_stamps(slot, entry, winner, now_us)) {
+    restamp(slot, this->entry(slot).view(), now_us);
+    table_.value(slot).restamped = !this->entry(slot).view().is_signed_v2;  // that signature has to be renewed first
+    return {.change = Change::changed, .slot = slot};
+  }
   if (winner == crdt::Winner::theirs) {
     overwrite(slot, entry);
     table_.value(slot).made_here = false;
@@ -96,10 +101,19 @@ bool Registry::unregister_local(const KeyView& id, std::int64_t now_us) {
     return false;
   }
   follow_clock_back(now_us);
+  crdt::HybridClock removed;
+  removed.set(entry(slot).hlc());
   crdt::EntryView tombstone = entry(slot).view();
   tombstone.status = crdt::Status::tombstone;
   tombstone.last_heartbeat = {now_us, 0};
   restamp(slot, tombstone, now_us);
+  if (config_.merge_policy == MergePolicy::join) {
+    // Backdated, so that it loses to a registration elsewhere that gossip has not brought here yet: the agent's
+    // replacement in a rolling deployment. The clock keeps the later stamp.
+    tombstone = entry(slot).view();
+    tombstone.hlc = removed.tick(saturating_add(now_us, -backdating_us()) / kMicrosecondsPerMillisecond);
+    replace(slot, tombstone);
+  }
   table_.value(slot).made_here = true;
   return true;
 }
@@ -184,6 +198,25 @@ bool Registry::is_earlier_life(Slot slot, const crdt::EntryView& entry) const no
   }
   const std::int64_t drift_us = record.defended ? -1 : config_.max_drift_us.value_or(0);
   return record.taken_back || entry.registered_at.us <= saturating_add(record.entry.view().registered_at.us, drift_us);
+}
+
+// Whether what this node said in this life would lose somewhere to `entry`, although it should hold.
+bool Registry::needs_new_stamps(Slot slot, const crdt::EntryView& entry, crdt::Winner winner,
+                                std::int64_t now_us) const {
+  const Record& record = table_.value(slot);
+  if (!record.made_here || !record.own || config_.merge_policy != MergePolicy::join || !config_.restart_safe) {
+    return false;
+  }
+  const crdt::EntryView mine = record.entry.view();
+  if (entry.node_id == config_.node_id) {
+    // v1.2 nodes go by the vector clock, which started again when this node restarted.
+    return winner == crdt::Winner::mine && crdt::compare(mine.clock, entry.clock) == crdt::Causality::before;
+  }
+  // Another node removed its own registration of the agent, not knowing that the agent lives here now.
+  return winner == crdt::Winner::theirs && entry.status == crdt::Status::tombstone &&
+         mine.status == crdt::Status::active && !is_expired(slot, now_us) &&
+         (entry.registered_at.us < mine.registered_at.us ||
+          entry.clock.count_of(config_.node_id) < mine.clock.count_of(config_.node_id));
 }
 
 // After a step back by more than others accept they would refuse what this node says until its clock is there again. So

@@ -206,6 +206,8 @@ class RegistryFile:
             try:
                 self._keep_mode(fd)
                 _write(fd, data)
+                with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once
+                    os.utime(fd, ns=(time.time_ns(),) * 2)
                 os.fsync(fd)
                 written = _stamp(os.fstat(fd))
             finally:
@@ -215,13 +217,13 @@ class RegistryFile:
                 return None
             if damage is not None:
                 self._keep_aside(damage)
+            self._note_written(written)  # right beside the rename: readers take no lock, and compare the two
             os.replace(temporary, self.path)
         except BaseException:
             with contextlib.suppress(OSError):
                 os.unlink(temporary)
             raise
         _sync_folder(self._folder)
-        self._note_written(written)
         return written
 
     def _keep_mode(self, fd: int) -> None:
@@ -261,8 +263,7 @@ class RegistryFile:
 
     def _note_written(self, written: Stamp) -> None:
         with contextlib.suppress(OSError):  # unknown, the writer counts as one that knew no others: nothing is lost
-            os.ftruncate(self._lock_fd, 0)
-            os.pwrite(self._lock_fd, _as_text(written), 0)
+            os.ftruncate(self._lock_fd, os.pwrite(self._lock_fd, _as_text(written), 0))
 
     def _was_merged(self, stamp: Stamp) -> bool | None:
         """See `Document.merged`. Waits for no lock."""

@@ -17,6 +17,8 @@ MAX_CLOCK_SKEW_S = 60.0
 _ISO_START = re.compile(r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([Tt _]|$)")
 """`fromisoformat` takes any character after the date, so it would read epoch milliseconds as a day in 1701."""
 
+_from_iso = datetime.fromisoformat
+
 _Info = TypeVar("_Info", bound="ServiceInfo")
 
 
@@ -75,14 +77,14 @@ class ServiceInfo:
             for key in ("entity_id", "entity_name", "endpoint"):
                 text(data[key], key)
         address = data.get("solana_address")
-        return cls(
-            entity_id=entity_id,
-            entity_name=name,
-            endpoint=endpoint,
-            capabilities=texts(data.get("capabilities", []), "capabilities"),
-            registered_at=moment(data["registered_at"], "registered_at"),
-            last_heartbeat=moment(data["last_heartbeat"], "last_heartbeat"),
-            solana_address=None if address is None else text(address, "solana_address"),
+        return cls(  # keywords would add a third to the time
+            entity_id,
+            name,
+            endpoint,
+            texts(data.get("capabilities", []), "capabilities"),
+            moment(data["registered_at"], "registered_at"),
+            moment(data["last_heartbeat"], "last_heartbeat"),
+            None if address is None else text(address, "solana_address"),
         )
 
 
@@ -109,7 +111,7 @@ def aware(when: datetime) -> datetime:
 def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
     """Return the time that the ISO-8601 text `value` says. Raises TypeError and ValueError that name the field."""
     try:
-        when = datetime.fromisoformat(value)
+        when = _from_iso(value)
         if when.tzinfo is not None and value[10] == "T":  # as we and v1.2 write it
             return when
     except (TypeError, ValueError):
@@ -118,7 +120,7 @@ def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
     try:
         if not _ISO_START.match(written):
             raise ValueError("it does not start with a date, year first")
-        when = datetime.fromisoformat(re.sub(r" ?(Z|z|UTC)$", "+00:00", written))  # Python 3.10 knows no "Z"
+        when = _from_iso(re.sub(r" ?(Z|z|UTC)$", "+00:00", written))  # Python 3.10 knows no "Z"
     except ValueError as error:
         raise ValueError(f"{name} must be a time like 2026-01-02T03:04:05Z, got {value!r:.80}: {error}") from None
     if reject_naive and when.utcoffset() is None:

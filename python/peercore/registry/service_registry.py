@@ -24,10 +24,9 @@ class ServiceRegistry:
 
     data_dir: folder (str), made if it is not there; None: ``data/agents`` below the working folder. auto_save: write
     the file after each change, for heartbeats about once a second, and follow what other processes write to it.
-    max_clock_skew: seconds that a heartbeat may lie in the future.
-    reject_naive: leave out agents of the file whose times have no offset, instead of taking them as UTC. copy_on_read:
-    hand out copies; otherwise changing an agent from a query changes the registry. clock: callable returning epoch
-    seconds. compat: "v1.2" judges by v1.2's `is_alive`.
+    max_clock_skew: seconds that a heartbeat may lie in the future. reject_naive: leave out agents of the file whose
+    times have no offset, instead of taking them as UTC. copy_on_read: hand out copies; otherwise changing an agent from
+    a query changes the registry. clock: callable returning epoch seconds. compat: "v1.2" judges by v1.2's `is_alive`.
 
     Thread-safe; bound to no event loop. Changes are in memory at once. The ``_async`` methods return when the file has
     them; the others too, except on an event loop's thread, which they do not hold up: there the file follows some

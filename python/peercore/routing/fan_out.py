@@ -38,7 +38,9 @@ async def send_to_each(
         return [reason is None for reason in await _send_all(router, message, moved, endpoints)]
 
     failed = [peer for peer, reason in zip(peers, reasons, strict=True) if reason is not None]
-    reached = await moves.resend(service, {peer: endpoints[peer] for peer in failed if peer not in router._agents}, send)
+    reached = await moves.resend(
+        service, {peer: endpoints[peer] for peer in failed if peer not in router._agents}, send
+    )
     return [None if peer in reached else reason for peer, reason in zip(peers, reasons, strict=True)]
 
 

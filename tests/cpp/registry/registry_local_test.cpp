@@ -330,5 +330,51 @@ TEST(RegistryLocal, F13ATombstoneReplacesAnOwnEntryAndStays) {
   EXPECT_THAT(ids_with(there, "code"), ::testing::ElementsAre("x"));
 }
 
+TEST(RegistryLocal, ARemovalLosesEverywhereToAReplacementThatItHasNotHeardOf) {
+  Registry old(config_of("node-a"));
+  Registry fresh(config_of("node-b"));
+  Registry caller(config_of("node-c"));
+  register_local(old, "x", kNow - 60 * kMinute);
+  register_local(fresh, "x", kNow - kMinute);
+  gossip(fresh, caller);
+  ASSERT_TRUE(old.unregister_local(key_of("x"), kNow));
+  const Registry::Slot slot = old.find(key_of("x"));
+  EXPECT_FALSE(old.is_over(slot, kNow + old.config().tombstone_ttl_us)) << "its time counts from the removal";
+  EXPECT_TRUE(old.is_over(slot, kNow + old.config().tombstone_ttl_us + kSecond));
+  gossip(old, caller);
+  gossip(caller, old);
+  EXPECT_EQ(held(caller, "x"), held(fresh, "x"));
+  EXPECT_EQ(held(old, "x"), held(fresh, "x"));
+}
+
+TEST(RegistryLocal, ALivingAgentOutlivesTheLaterTombstoneOfTheOneThatItReplaced) {
+  Values tombstone = arriving("x", "node-b");
+  tombstone.status = Status::tombstone;
+  tombstone.registered_at.us = kNow - kMinute;
+  tombstone.hlc.ms = kNowMs + 1000;
+  Registry registry(config_of("node-a"));
+  register_local(registry, "x");
+  EXPECT_FALSE(merge(registry, tombstone).replaced);
+  EXPECT_EQ(held(registry, "x").status, Status::active);
+  EXPECT_GT(held(registry, "x").hlc, tombstone.hlc);
+
+  tombstone.registered_at.us = kNow + kSecond;
+  tombstone.clock = {{"node-a", 9}, {"node-b", 2}};
+  tombstone.hlc.ms += 1000;
+  EXPECT_TRUE(merge(registry, tombstone).replaced) << "that node had taken the agent over";
+}
+
+TEST(RegistryLocal, ARegistrationAfterARestartComesToWinAtV12NodesToo) {
+  Values former = arriving("x", "node-a", kNow - kMinute);
+  former.clock = {{"node-a", 5}};
+  former.version = 9;
+  Registry registry(config_of("node-a"));
+  register_local(registry, "x");
+  merge(registry, former);
+  EXPECT_EQ(crdt::v1_2_winner(former.entry().view(), held(registry, "x").entry().view()), crdt::Winner::theirs);
+  EXPECT_GT(held(registry, "x").version, former.version);
+  EXPECT_EQ(merge(registry, former).change, Change::none);
+}
+
 }  // namespace
 }  // namespace peercore::registry

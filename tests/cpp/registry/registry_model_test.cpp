@@ -12,6 +12,7 @@
 #include "gmock/gmock.h"
 #include "gtest/gtest.h"
 #include "peercore/crdt/join.hpp"
+#include "peercore/crdt/vector_clock.hpp"
 #include "registry/small_registry.hpp"
 
 namespace peercore::registry {
@@ -41,7 +42,12 @@ class Model {
     return values.status == Status::active && now - values.last_heartbeat.us > config_.expire_after_us;
   }
   [[nodiscard]] bool over(const Values& values, std::int64_t now) const {
-    return values.status == Status::tombstone && now - values.hlc.ms * 1000 > config_.tombstone_ttl_us;
+    const std::int64_t stamp = values.hlc.ms * 1000;
+    const std::int64_t removed = std::clamp(values.last_heartbeat.us, stamp, stamp + backdating());
+    return values.status == Status::tombstone && now - removed > config_.tombstone_ttl_us;
+  }
+  [[nodiscard]] std::int64_t backdating() const {
+    return std::min(config_.expire_after_us, config_.tombstone_ttl_us / 4);
   }
 
   [[nodiscard]] Item* item(const std::string& id) {
@@ -109,8 +115,24 @@ class Model {
       known->taken_back = false;
       return;
     }
+    if (known->made_here && known->values.node_id == config_.node_id &&
+        (displaced ? removes_replaced(known->values, values, now)
+                   : joined.winner == crdt::Winner::mine && values.node_id == config_.node_id &&
+                         crdt::compare(mine.view().clock, theirs.view().clock) == crdt::Causality::before)) {
+      Values state = known->values;
+      stamp(state, now, !state.signature.has_value());
+      known->values = state;
+      return;
+    }
     known->values = values_of(joined.view);
     known->made_here = known->made_here && !displaced;
+  }
+
+  [[nodiscard]] bool removes_replaced(Values mine, Values theirs, std::int64_t now) const {
+    return theirs.node_id != config_.node_id && theirs.status == Status::tombstone && mine.status == Status::active &&
+           !expired(mine, now) &&
+           (theirs.registered_at.us < mine.registered_at.us ||
+            theirs.clock[config_.node_id] < mine.clock[config_.node_id]);
   }
 
   [[nodiscard]] bool is_earlier_life(const Item& known, const Values& values) const {
@@ -153,6 +175,7 @@ class Model {
     values.status = Status::tombstone;
     values.last_heartbeat = {now, 0};
     stamp(values, now, !values.signature.has_value());
+    values.hlc = std::max(Hlc{known->hlc.ms, known->hlc.counter + 1}, Hlc{(now - backdating()) / 1000, 0});
     put(id, values, true);
     return true;
   }

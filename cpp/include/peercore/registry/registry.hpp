@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <cstdint>
 #include <functional>
@@ -108,6 +109,8 @@ class Registry {
   /// its own, which may have the larger stamp after a restart without memory (F1): the node's state is stamped anew,
   /// after the copy, as if it had just been made. `changed`, not `replaced`. With `restart_safe` off the copy wins.
   /// Once that holds for a copy of a later registration too: the clock of the former life may have been ahead.
+  /// A living agent of this node is stamped anew in the same way when another node's tombstone is of a registration
+  /// that it has replaced.
   Merged merge(const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us) {
     return merge(find(id), id, entry, now_us);
   }
@@ -121,7 +124,8 @@ class Registry {
   /// apply.
   Merged register_local(const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us);
   /// Puts a tombstone in the place of an own entry (F13). False: unknown, not this node's, or one already. A signed
-  /// entry's version and signature stay, as with `heartbeat`.
+  /// entry's version and signature stay, as with `heartbeat`. The stamp is later than the entry's, but up to
+  /// `expire_after_us` in the past; `last_heartbeat` is the time of the removal.
   bool unregister_local(const KeyView& id, std::int64_t now_us);
   /// False: unknown, a tombstone, or another node's (F20). An unsigned entry's version grows by one; a signed one's
   /// does not, because it is signed (F21). The heartbeat does not go back, unless the old one is further ahead than
@@ -156,6 +160,13 @@ class Registry {
 
   /// The fingerprint of an entry's state; computed when it is first asked for after a change.
   [[nodiscard]] std::uint64_t fingerprint(Slot slot);
+  /// Whether `merge` has stamped this own entry anew since the last call. A peer that asks for it in the same exchange
+  /// still has the old fingerprint.
+  [[nodiscard]] bool take_restamped(Slot slot) noexcept {
+    const bool restamped = table_.value(slot).restamped;
+    table_.value(slot).restamped = false;
+    return restamped;
+  }
   /// The sketch of all entries that are shared, kept up to date from call to call. `level` is below Sketch::kLevels.
   [[nodiscard]] const Sketch& sketch(std::size_t level, std::int64_t now_us);
 
@@ -202,14 +213,24 @@ class Registry {
     bool own = false;             ///< with this node's id
     bool made_here : 1 = false;   ///< registered or unregistered in this life of the node
     bool defended : 1 = false;    ///< against a copy of what seemed to be an earlier life
+    bool restamped : 1 = false;   ///< see take_restamped
     bool taken_back : 1 = false;  ///< its stamp, when the clock was set back; no copy with the old one has come since
   };
 
   // When it expires, or its time as a tombstone is over: the last moment at which neither has happened.
   [[nodiscard]] std::int64_t due_us(const crdt::Entry& entry) const noexcept {
-    return entry.status() == crdt::Status::active
-               ? saturating_add(entry.last_heartbeat_us(), config_.expire_after_us)
-               : saturating_add(saturating_multiply(entry.hlc().ms, 1000), config_.tombstone_ttl_us);
+    if (entry.status() == crdt::Status::active) {
+      return saturating_add(entry.last_heartbeat_us(), config_.expire_after_us);
+    }
+    const std::int64_t stamp_us = saturating_multiply(entry.hlc().ms, 1000);
+    const std::int64_t removed_us =
+        std::clamp(entry.last_heartbeat_us(), stamp_us, saturating_add(stamp_us, backdating_us()));
+    return saturating_add(removed_us, config_.tombstone_ttl_us);
+  }
+  // How far a tombstone's stamp may lie before the removal. Releases up to 0.5.9 count its lifetime from the stamp, so
+  // most of that has to remain.
+  [[nodiscard]] std::int64_t backdating_us() const noexcept {
+    return std::min(config_.expire_after_us, config_.tombstone_ttl_us / 4);
   }
   [[nodiscard]] bool indexed(crdt::Status status) const noexcept {
     return config_.show_tombstones || status == crdt::Status::active;
@@ -234,6 +255,8 @@ class Registry {
   bool take_survivors(Slot slot, const crdt::EntryView& theirs);
   void take_in_stamps(const crdt::EntryView& entry, std::int64_t now_us);
   [[nodiscard]] bool is_earlier_life(Slot slot, const crdt::EntryView& entry) const noexcept;
+  [[nodiscard]] bool needs_new_stamps(Slot slot, const crdt::EntryView& entry, crdt::Winner winner,
+                                      std::int64_t now_us) const;
   void follow_clock_back(std::int64_t now_us);
   void restamp(Slot slot, crdt::EntryView state, std::int64_t now_us);
   [[nodiscard]] std::int64_t next_version(Slot slot);
