@@ -48,7 +48,10 @@ _SAID = 5  # entries that are complained of one by one
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 File = Annotated[Path, typer.Argument(metavar="FILE", help="Registry file or export.", show_default=False)]
-Capability = Annotated[Optional[list[str]], typer.Option(help="Only agents that can do this; repeat for several.")]  # noqa: UP045
+Capability = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option(help="Only agents that can do this; repeat it to require several."),
+]
 Alive = Annotated[bool, typer.Option("--alive", help="Only agents with a heartbeat in the last minute.")]
 AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each agent.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
