@@ -120,7 +120,7 @@ bool LoopIo::tell_residents() {
   PyErr_Fetch(&type, &value, &traceback);
   end_batch();
   PyErr_Restore(type, value, traceback);
-  return fine && end_turn(wakeups_.get(), loop_, idle_wait_);
+  return fine && end_turn(wakeups_.get(), loop_);
 }
 
 bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
@@ -154,13 +154,7 @@ void LoopIo::wake(Wakeup wakeup) noexcept {
 bool LoopIo::drain() {
   const net::LoopDriver::Awake awake(*driver_);
   std::size_t done = 0;
-  return take_turn(done, most_events()) && (linger_ > Seconds{0} ? linger() : stay());
-}
-
-// Each may wake a Task, and the loop's timers wait for all of them.
-std::size_t LoopIo::most_events() const noexcept {
-  constexpr std::size_t kMostBeforeOthers = 16;
-  return idle_wait_.works() && idle_wait_.has_callbacks(loop_) ? kMostBeforeOthers : kMostEvents;
+  return take_turn(done, kMostEvents) && (linger_ <= Seconds{0} || linger());
 }
 
 // Keeps the core awake for the next message.
@@ -170,36 +164,9 @@ bool LoopIo::linger() {
   bool fine = true;
   std::size_t done = 0;
   for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kLongest);) {
-    fine = take_turn(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : most_events());
+    fine = take_turn(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : kMostEvents);
     last = done > 0 ? now() : last;
   }
-  return fine;
-}
-
-// Where one message follows another, as questions and answers do, the loop would have nothing to do but to call this
-// again. So it is not left meanwhile: that spares half of the time that a message takes at a relay.
-bool LoopIo::stay() {
-  const Seconds begun = now();
-  const Seconds end = begun + IdleWait::kLongest;
-  std::size_t done = begun < worked_at_ + IdleWait::kSoon ? 1 : 0;
-  worked_at_ = begun;
-  bool fine = true;
-  Seconds until = Seconds::max();
-  net::Timer alarm;  // in place of a limit to each wait
-  while (fine && done > 0 && worked_at_ < end && !idle_wait_.has_callbacks(loop_)) {
-    const Seconds due = std::min(IdleWait::next_timer(loop_), end);
-    if (due < until) {
-      driver_->cancel(alarm);
-      alarm = driver_->schedule(due, *this);
-      until = due;
-    }
-    if (due <= worked_at_ || (driver_->rest() && !idle_wait_.wait())) {
-      break;
-    }
-    fine = take_turn(done, kMostEvents);
-    worked_at_ = done > 0 ? now() : worked_at_;
-  }
-  driver_->cancel(alarm);
   return fine;
 }
 
@@ -208,7 +175,7 @@ bool LoopIo::take_turn(std::size_t& done, std::size_t most) {
   turning_ = true;  // the residents are told below: no batch has to be scheduled for them
   done = driver_->turn(most);
   turning_ = false;
-  const bool fine = end_turn(wakeups_.get(), loop_, idle_wait_);
+  const bool fine = end_turn(wakeups_.get(), loop_);
   if (fine && !residents_.empty()) {
     return tell_residents();
   }

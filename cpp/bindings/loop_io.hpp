@@ -6,7 +6,6 @@
 #include <unordered_map>
 #include <vector>
 
-#include "idle_wait.hpp"
 #include "large_bytes.hpp"
 #include "peercore/net/http_origin.hpp"
 #include "peercore/net/loop_driver.hpp"
@@ -99,17 +98,14 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   void wake(Wakeup wakeup) noexcept;
 
  private:
-  explicit LoopIo(PyObject* loop) : loop_(loop), idle_wait_(loop) {}
+  explicit LoopIo(PyObject* loop) : loop_(loop) {}
   [[nodiscard]] bool alive() const noexcept;
   /// While Tasks that this driver woke are stepped their loop is the running one, and their requests are sent together.
   void begin_batch() noexcept override;
   void end_batch() noexcept override;
   /// One turn of the I/O, and all that waits for it. `done`: how much there was.
   [[nodiscard]] bool take_turn(std::size_t& done, std::size_t most);
-  [[nodiscard]] std::size_t most_events() const noexcept;
   [[nodiscard]] bool linger();
-  /// Waits for the next message in the loop's place, if that is likely to come soon.
-  [[nodiscard]] bool stay();
   [[nodiscard]] bool tell_residents();
   /// Has nothing to do: it is there to make the loop take a turn.
   void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {}
@@ -117,8 +113,6 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   PyObject* loop_;  ///< compared and used only while `alive`
   Ref weak_loop_;
   Ref wakeups_;
-  IdleWait idle_wait_;
-  Seconds worked_at_{0};  ///< when it last had something to do
   unsigned long thread_ = 0;
   std::uint64_t serial_ = 0;
   SystemClock clock_;

@@ -222,17 +222,13 @@ void wake_directly(PyObject* wakeups, PyObject* loop, Wakeup wakeup) noexcept {
 
 void begin_turn(PyObject* wakeups) noexcept { batches_of(wakeups).in_turn = true; }
 
-bool end_turn(PyObject* wakeups, PyObject* loop, const IdleWait& idle) {
+bool end_turn(PyObject* wakeups, PyObject* loop) {
   Batches& self = batches_of(wakeups);
   self.in_turn = false;
   const bool fine = self.direct.empty() || run(wakeups, self.direct);
-  if (!std::exchange(self.unscheduled, false)) {
-    return fine;
+  if (std::exchange(self.unscheduled, false)) {
+    call_soon(wakeups, loop);
   }
-  if (fine && !idle.has_callbacks(loop)) {
-    return run(wakeups, self.waiting);
-  }
-  call_soon(wakeups, loop);
   return fine;
 }
 

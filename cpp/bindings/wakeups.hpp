@@ -1,6 +1,5 @@
 #pragma once
 
-#include "idle_wait.hpp"
 #include "python_api.hpp"
 
 namespace peercore::bindings {
@@ -45,8 +44,8 @@ void run_batch_soon(PyObject* wakeups, PyObject* loop) noexcept;
 
 /// For the loop's own reader callback, where no Task runs. Until `end_turn` nothing is run, and nothing scheduled.
 void begin_turn(PyObject* wakeups) noexcept;
-/// Runs what was woken directly; and the others too if they would be the loop's next callbacks anyway, else the loop
-/// runs them. False with a Python error set, KeyboardInterrupt or SystemExit.
-[[nodiscard]] bool end_turn(PyObject* wakeups, PyObject* loop, const IdleWait& idle);
+/// Runs what was woken directly and schedules the others. False with a Python error set, KeyboardInterrupt or
+/// SystemExit.
+[[nodiscard]] bool end_turn(PyObject* wakeups, PyObject* loop);
 
 }  // namespace peercore::bindings

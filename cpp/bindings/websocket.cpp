@@ -70,7 +70,7 @@ PyObject* buffer_updated(PyObject* object, PyObject* size) {
     }
     return nullptr;
   }
-  return none_or_null(stream->feed_from_transport(stream->received(static_cast<std::size_t>(received))));
+  return none_or_null(stream->feed(stream->received(static_cast<std::size_t>(received))));
 }
 
 PyObject* feed(PyObject* object, PyObject* data) {

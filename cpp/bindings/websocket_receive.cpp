@@ -45,12 +45,6 @@ PyObject* value_of(Receive* self, PyObject* message) {
 }
 
 PySendResult take_or_wait(Receive* self, WebSocketStream& stream, PyObject** result) {
-  for (bool came = true; came && !stream.has_message();) {
-    if (!stream.stay(came)) {
-      finish(self);
-      return PYGEN_ERROR;
-    }
-  }
   if (stream.has_message()) {
     finish(self);
     *result = value_of(self, stream.take());

@@ -1,6 +1,5 @@
 #include "websocket_stream.hpp"
 
-#include <poll.h>
 #include <sys/socket.h>
 
 #include <array>
@@ -20,8 +19,6 @@ using Event = WebSocketCodec::Event;
 // What may wait for somebody to receive it before the transport is told to stop reading.
 constexpr std::size_t kQueuedMessages = 256;
 constexpr std::size_t kQueuedBytes = std::size_t{1} << 20U;
-// Read at once while the loop is not left.
-constexpr std::size_t kStayBytes = std::size_t{64} << 10U;
 // Memory kept for the next frame; a larger one gives its memory back.
 constexpr std::size_t kKeptBytes = std::size_t{64} << 10U;
 
@@ -59,7 +56,6 @@ WebSocketStream::WebSocketStream(PyObject* owner, PyObject* loop, PyObject* buff
     : owner_(owner),
       codec_(options.role, {options.message_bytes}, take_mask),
       loop_(Ref::share(loop)),
-      idle_wait_(loop),
       buffer_(Ref::share(buffer)) {
   if (PyObject_GetBuffer(buffer, &view_, PyBUF_WRITABLE) != 0) {
     view_.obj = nullptr;
@@ -85,46 +81,12 @@ bool WebSocketStream::feed(std::string_view bytes) {
     return false;
   }
   feeding_ = true;
-  received_at_ = SystemClock().monotonic();
   bool good = true;
   for (Event event = codec_.next(bytes); good && event != Event::need_more; event = codec_.next(bytes)) {
     good = handle(event);
   }
   feeding_ = false;
   return good;
-}
-
-bool WebSocketStream::feed_from_transport(std::string_view bytes) {
-  stayed_since_ = Seconds{0};
-  bool good = feed(bytes);
-  for (bool came = true; good && came && callback_;) {
-    good = stay(came);
-  }
-  return good;
-}
-
-bool WebSocketStream::stay(bool& came) {
-  came = false;
-  const Seconds now = SystemClock().monotonic();
-  if (fd_ < 0 || feeding_ || reading_paused_ || now > received_at_ + IdleWait::kSoon) {
-    return true;
-  }
-  stayed_since_ = stayed_since_ == Seconds{0} ? now : stayed_since_;
-  const Seconds most = std::min(IdleWait::next_timer(loop_.get()) - now, IdleWait::kSoon);
-  if (now > stayed_since_ + IdleWait::kLongest || idle_wait_.has_callbacks(loop_.get()) || most <= Seconds{0} ||
-      !idle_wait_.wait(most)) {
-    return true;
-  }
-  // The end of the connection, and its errors, are the transport's to find.
-  pollfd socket{fd_, POLLIN | POLLRDHUP, 0};
-  if (::poll(&socket, 1, 0) != 1 || socket.revents != POLLIN) {
-    return true;
-  }
-  // Not the loop's buffer: this may run within a call back from another connection, whose bytes are in there.
-  std::array<char, kStayBytes> bytes;  // NOLINT(cppcoreguidelines-pro-type-member-init): it is written to first
-  const ssize_t size = ::recv(fd_, bytes.data(), bytes.size(), MSG_DONTWAIT);
-  came = size > 0;
-  return !came || feed({bytes.data(), static_cast<std::size_t>(size)});
 }
 
 bool WebSocketStream::handle(Event event) {

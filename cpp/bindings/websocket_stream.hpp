@@ -6,7 +6,6 @@
 #include <string_view>
 #include <vector>
 
-#include "idle_wait.hpp"
 #include "peercore/wire/websocket/codec.hpp"
 #include "python_api.hpp"
 
@@ -17,8 +16,7 @@ namespace peercore::bindings {
 ///
 /// Reading: bytes arrive in a buffer that all connections of a loop share; whole messages become Python objects and go
 /// to the callback, or into a queue, which stops the transport when it is full. Writing: frames go straight to the
-/// socket while the transport holds nothing back, else through the transport. Where one message follows another, the
-/// next is waited for and read in the loop's place (IdleWait).
+/// socket while the transport holds nothing back, else through the transport.
 class WebSocketStream {
  public:
   struct Options {
@@ -39,7 +37,7 @@ class WebSocketStream {
     return {static_cast<const char*>(view_.buf), size};
   }
 
-  /// `fd`: of a plain socket, to be written to and read from directly; -1 to leave that to the transport.
+  /// `fd`: of a plain socket, to be written to directly; -1 to leave that to the transport.
   void attach(PyObject* transport, int fd) noexcept;
   /// Nothing goes to the socket any more. Before the transport is closed: its descriptor may then be another's.
   void detach() noexcept { fd_ = -1; }
@@ -49,11 +47,6 @@ class WebSocketStream {
 
   /// Takes in what was received. False with a Python error set: memory ran out, or a call back from within.
   [[nodiscard]] bool feed(std::string_view bytes);
-  /// The same for the transport's callback, which then reads on for a callback of its own.
-  [[nodiscard]] bool feed_from_transport(std::string_view bytes);
-  /// Waits for more and takes it in, if it is likely to come soon and the loop has nothing else to do. `came`: whether
-  /// anything did. False with a Python error set.
-  [[nodiscard]] bool stay(bool& came);
 
   /// Sends one frame. False with a Python error set.
   [[nodiscard]] bool send(wire::websocket::Opcode opcode, std::string_view payload);
@@ -90,9 +83,6 @@ class WebSocketStream {
   PyObject* const owner_;
   wire::websocket::WebSocketCodec codec_;
   Ref loop_;
-  IdleWait idle_wait_;
-  Seconds received_at_{0};   // when something last came
-  Seconds stayed_since_{0};  // 0: the loop had its turn, and nothing was waited for since
   Ref buffer_;
   Py_buffer view_{};
   Ref transport_;

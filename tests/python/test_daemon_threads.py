@@ -44,7 +44,7 @@ def work(begun):
     {loop}.run_until_complete(main())
 """
 
-# Between two messages native code waits in the loop's place.
+# Native code calls the handler, and steps the task that waits for its answer.
 MESSAGES = """
 def work(begun):
     async def main():
