@@ -13,6 +13,9 @@ namespace peercore::bindings {
 namespace {
 
 constexpr std::size_t kMostEvents = 64;
+// How long a nested run of the loop may wait for what the batch around it holds back. A busy loop pays one empty turn
+// in this time.
+constexpr Seconds kNestingDelay{5e-3};
 
 // Python functions that are fetched when they are first needed, and kept for good.
 PyObject* get_running_loop_ = nullptr;
@@ -21,9 +24,32 @@ PyObject* io_of_ = nullptr;
 // The driver used last: nearly always that of the running loop. A weak reference, or a loop's sockets would outlive it.
 std::weak_ptr<LoopIo> last_;
 
-// The driver whose batch of wake-ups this thread runs. Asking asyncio for the running loop costs a system call up to
-// CPython 3.11.
-thread_local std::shared_ptr<LoopIo> stepping_;
+/// Puts a copy in the place of the current context, while it lives. The loop enters the reader callback's context for
+/// every call, and cannot while a call further up the stack is in it.
+class ContextCopy {
+ public:
+  ContextCopy() noexcept : own_(Ref::share(PyThreadState_Get()->context)), copy_(Ref::steal(PyContext_CopyCurrent())) {
+    if (!own_ || !copy_ || !replace(own_, copy_)) {  // called by hand, in the thread's own context
+      PyErr_Clear();
+      own_ = Ref();
+    }
+  }
+  ContextCopy(const ContextCopy&) = delete;
+  ContextCopy& operator=(const ContextCopy&) = delete;
+  ~ContextCopy() {
+    if (own_) {
+      replace(copy_, own_);
+    }
+  }
+
+ private:
+  static bool replace(const Ref& current, const Ref& other) noexcept {
+    return PyContext_Exit(current.get()) == 0 && PyContext_Enter(other.get()) == 0;
+  }
+
+  Ref own_;
+  Ref copy_;
+};
 
 /// What a weak reference refers to, borrowed: only its address may be used, while the GIL is held.
 PyObject* referent(PyObject* weak) noexcept {
@@ -84,14 +110,24 @@ LoopIo::~LoopIo() {
   }
 }
 
+// Code in the batch may run the loop from inside (nest_asyncio), which nothing tells us. The timer has `drain` called
+// there. It is not cancelled, so that batches in a row share one.
 void LoopIo::begin_batch() noexcept {
+  if (!driver_->timers().is_scheduled(nesting_guard_)) {
+    nesting_guard_ = driver_->schedule(now() + kNestingDelay, *this);
+  }
+  hold_back();
+}
+
+void LoopIo::hold_back() noexcept {
   batch_wanted_ = false;
-  stepping_ = shared_from_this();
+  in_batch_ = true;
   http_->cork();
 }
 
 void LoopIo::end_batch() noexcept {
-  const std::shared_ptr<LoopIo> self = std::move(stepping_);
+  const std::shared_ptr<LoopIo> self = shared_from_this();
+  in_batch_ = false;
   http_->uncork();
   for (std::size_t i = 0; i < residents_.size(); ++i) {  // one may move out meanwhile
     residents_[i]->after_batch();
@@ -99,7 +135,7 @@ void LoopIo::end_batch() noexcept {
 }
 
 void LoopIo::want_batch() noexcept {
-  if (!turning_ && stepping_.get() != this && alive() && !std::exchange(batch_wanted_, true)) {
+  if (!in_batch_ && alive() && !std::exchange(batch_wanted_, true) && !turning_) {
     run_batch_soon(wakeups_.get(), loop_);
   }
 }
@@ -107,7 +143,11 @@ void LoopIo::want_batch() noexcept {
 // Their handlers' answers go out together, as what woken Tasks send. Tasks that wait for what the handlers do are
 // stepped in this turn as well.
 bool LoopIo::tell_residents() {
-  begin_batch();
+  if (batch_wanted_ || residents_have_news()) {
+    begin_batch();
+  } else {
+    hold_back();  // without the timer, whose own turn would set it again
+  }
   begin_turn(wakeups_.get());
   bool fine = true;
   for (std::size_t i = 0; fine && i < residents_.size(); ++i) {
@@ -123,10 +163,14 @@ bool LoopIo::tell_residents() {
   return fine && end_turn(wakeups_.get(), loop_);
 }
 
+bool LoopIo::residents_have_news() const noexcept {
+  return std::any_of(residents_.begin(), residents_.end(), [](const auto* each) { return each->has_news(); });
+}
+
 bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
 
 bool LoopIo::is_running() const noexcept {
-  if (stepping_.get() == this) [[likely]] {
+  if (in_batch_ && on_own_thread()) [[likely]] {  // asking asyncio costs a system call up to CPython 3.11
     return true;
   }
   const Ref loop = running_loop();
@@ -152,9 +196,15 @@ void LoopIo::wake(Wakeup wakeup) noexcept {
 }
 
 bool LoopIo::drain() {
-  const net::LoopDriver::Awake awake(*driver_);
+  if (in_batch_) [[unlikely]] {  // it runs the loop from inside
+    end_batch();
+  }
+  const ContextCopy context;
+  awake_.emplace(*driver_);
   std::size_t done = 0;
-  return take_turn(done, kMostEvents) && (linger_ <= Seconds{0} || linger());
+  const bool fine = take_turn(done, kMostEvents) && (linger_ <= Seconds{0} || linger());
+  awake_.reset();
+  return fine;
 }
 
 // Keeps the core awake for the next message.
@@ -208,7 +258,7 @@ void LoopIo::spin(const std::function<bool()>& pending, Seconds most) {
     driver_->turn(driver_->look_out() ? net::LoopDriver::kMemoryOnly : net::Poller::kMostEvents);
   }
   http_->corked = corked;
-  if (std::any_of(residents_.begin(), residents_.end(), [](const auto* each) { return each->has_news(); })) {
+  if (residents_have_news()) {
     want_turn();
   }
 }
@@ -246,9 +296,6 @@ void LoopIo::close_origin(std::uint64_t peer, const Error& error) {
 }
 
 std::shared_ptr<LoopIo> running_io() {
-  if (stepping_ != nullptr && !stepping_->closed()) [[likely]] {
-    return stepping_;
-  }
   const Ref loop = running_loop();
   if (!loop) {
     return nullptr;

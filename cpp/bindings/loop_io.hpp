@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <unordered_map>
 #include <vector>
 
@@ -100,12 +101,14 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
  private:
   explicit LoopIo(PyObject* loop) : loop_(loop) {}
   [[nodiscard]] bool alive() const noexcept;
-  /// While Tasks that this driver woke are stepped their loop is the running one, and their requests are sent together.
+  /// What the Tasks that this driver woke send is held back, and sent together when all have been stepped.
   void begin_batch() noexcept override;
   void end_batch() noexcept override;
+  void hold_back() noexcept;
   /// One turn of the I/O, and all that waits for it. `done`: how much there was.
   [[nodiscard]] bool take_turn(std::size_t& done, std::size_t most);
   [[nodiscard]] bool linger();
+  [[nodiscard]] bool residents_have_news() const noexcept;
   [[nodiscard]] bool tell_residents();
   /// Has nothing to do: it is there to make the loop take a turn.
   void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {}
@@ -117,11 +120,14 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   std::uint64_t serial_ = 0;
   SystemClock clock_;
   std::unique_ptr<net::LoopDriver> driver_;
+  std::optional<net::LoopDriver::Awake> awake_;  ///< during `drain`; a nested one ends that of the one around it
   std::unique_ptr<net::HttpLoop> http_;
   std::unique_ptr<LargeBytes> large_bytes_;
   std::unordered_map<std::uint64_t, std::unique_ptr<net::HttpOrigin>> origins_;
   std::vector<LoopResident*> residents_;
   Seconds linger_{0};  ///< the longest of theirs
+  net::Timer nesting_guard_;
+  bool in_batch_ = false;
   bool batch_wanted_ = false;
   bool turning_ = false;
   int under_way_ = 0;  ///< exchanges

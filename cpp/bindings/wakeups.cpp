@@ -18,7 +18,9 @@ using Batch = std::vector<Wakeup>;
 struct Batches {
   Batch waiting;  // for the `call_soon` that is under way
   Batch direct;   // for `end_turn`
-  Batch spare;    // the memory of one that has run
+  // Shared by runs within runs: a callback may run the loop, and wait there for what a later callback does.
+  Batch running;
+  std::size_t next = 0;  // of `running`
   WakeupObserver* observer = nullptr;
   bool in_turn = false;
   bool unscheduled = false;  // `waiting` has some, and no `call_soon` is under way
@@ -74,17 +76,6 @@ void report(const Wakeup& wakeup) {
   }
 }
 
-// Puts those that have not run before what was added meanwhile.
-void put_back(PyObject* object, Batch& batch, std::size_t first) {
-  Batch& waiting = batches_of(object).waiting;
-  const bool scheduled = !waiting.empty();
-  const auto rest = batch.begin() + static_cast<std::ptrdiff_t>(first);
-  waiting.insert(waiting.begin(), std::make_move_iterator(rest), std::make_move_iterator(batch.end()));
-  if (!scheduled && !waiting.empty()) {
-    call_soon(object, loop_of(waiting.front().future.get()));
-  }
-}
-
 class BatchScope {
  public:
   explicit BatchScope(Batches& batches) noexcept : batches_(batches) {
@@ -104,23 +95,25 @@ class BatchScope {
   Batches& batches_;
 };
 
+// Runs `from`, after what is left of a run that was interrupted or is further up the stack.
 bool run(PyObject* object, Batch& from) {
   Batches& self = batches_of(object);
   const BatchScope scope(self);
-  Batch batch = std::exchange(from, std::move(self.spare));
-  self.spare.clear();
-  for (std::size_t i = 0; i < batch.size(); ++i) {
-    if (call(batch[i])) [[likely]] {
+  self.running.insert(self.running.end(), std::make_move_iterator(from.begin()), std::make_move_iterator(from.end()));
+  from.clear();
+  while (self.next < self.running.size()) {
+    const Wakeup wakeup = std::move(self.running[self.next++]);
+    if (call(wakeup)) [[likely]] {
       continue;
     }
     if (PyErr_ExceptionMatches(PyExc_KeyboardInterrupt) != 0 || PyErr_ExceptionMatches(PyExc_SystemExit) != 0) {
-      put_back(object, batch, i + 1);
+      call_soon(object, loop_of(wakeup.future.get()));
       return false;
     }
-    report(batch[i]);
+    report(wakeup);
   }
-  batch.clear();
-  self.spare = std::move(batch);
+  self.running.clear();
+  self.next = 0;
   return true;
 }
 
@@ -136,7 +129,7 @@ PyObject* wakeups_repr(PyObject* object) {
 // ---- life
 
 int wakeups_traverse(PyObject* object, visitproc visit, void* arg) {
-  for (const Batch* batch : {&batches_of(object).waiting, &batches_of(object).direct}) {
+  for (const Batch* batch : {&batches_of(object).waiting, &batches_of(object).direct, &batches_of(object).running}) {
     for (const Wakeup& each : *batch) {
       Py_VISIT(each.callback.get());
       Py_VISIT(each.context.get());
@@ -150,6 +143,7 @@ int wakeups_traverse(PyObject* object, visitproc visit, void* arg) {
 int wakeups_clear(PyObject* object) {
   const Batch waiting = std::move(batches_of(object).waiting);
   const Batch direct = std::move(batches_of(object).direct);
+  const Batch running = std::move(batches_of(object).running);
   return 0;
 }
 
@@ -225,11 +219,10 @@ void begin_turn(PyObject* wakeups) noexcept { batches_of(wakeups).in_turn = true
 bool end_turn(PyObject* wakeups, PyObject* loop) {
   Batches& self = batches_of(wakeups);
   self.in_turn = false;
-  const bool fine = self.direct.empty() || run(wakeups, self.direct);
   if (std::exchange(self.unscheduled, false)) {
     call_soon(wakeups, loop);
   }
-  return fine;
+  return (self.direct.empty() && self.running.empty()) || run(wakeups, self.direct);
 }
 
 bool register_wakeups(PyObject* module) {

@@ -44,8 +44,8 @@ void run_batch_soon(PyObject* wakeups, PyObject* loop) noexcept;
 
 /// For the loop's own reader callback, where no Task runs. Until `end_turn` nothing is run, and nothing scheduled.
 void begin_turn(PyObject* wakeups) noexcept;
-/// Runs what was woken directly and schedules the others. False with a Python error set, KeyboardInterrupt or
-/// SystemExit.
+/// Runs what was woken directly, and the rest of a batch that runs the loop from inside; schedules the others. False
+/// with a Python error set, KeyboardInterrupt or SystemExit.
 [[nodiscard]] bool end_turn(PyObject* wakeups, PyObject* loop);
 
 }  // namespace peercore::bindings
