@@ -280,7 +280,12 @@ PyObject* coroutine_await(PyObject* object) {
   return Py_NewRef(object);
 }
 
-PyObject* method_await(PyObject* object, PyObject* /*unused*/) { return coroutine_await(object); }
+// For `yield from coroutine.__await__()`, which needs an iterable. The coroutine itself is none, or a loop over a call
+// whose `await` was forgotten would run it.
+PyObject* method_await(PyObject* object, PyObject* /*unused*/) {
+  const Ref module = Ref::steal(PyImport_ImportModule("peercore.native"));
+  return module ? PyObject_CallMethod(module.get(), "steps_of", "O", object) : nullptr;
+}
 
 // ---- life
 
@@ -384,7 +389,7 @@ PyMethodDef methods[] = {
     {"send", method_send, METH_O, "send(value): resume, or start with None. Raises StopIteration with the result."},
     {"throw", method(method_throw), METH_FASTCALL, "throw(type[, value[, traceback]]): raise inside the coroutine."},
     {"close", method_close, METH_NOARGS, "close(): end the coroutine without running it further."},
-    {"__await__", method_await, METH_NOARGS, "Return the iterator that runs the coroutine: itself."},
+    {"__await__", method_await, METH_NOARGS | METH_COEXIST, "Return an iterator that runs the coroutine."},
     {nullptr, nullptr, 0, nullptr}};
 
 PyMemberDef members[] = {{"__weaklistoffset__", T_PYSSIZET, offsetof(Coroutine, weak_references), READONLY, nullptr},

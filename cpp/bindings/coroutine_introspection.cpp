@@ -19,12 +19,22 @@ PyObject* get_suspended(PyObject* object, void* /*unused*/) {
   return PyBool_FromLong(as_coroutine(object)->state == State::suspended);
 }
 
+PyObject* get_state(PyObject* object, void* /*unused*/) {
+  static constexpr std::array kNames{"CORO_CREATED", "CORO_RUNNING", "CORO_SUSPENDED", "CORO_CLOSED"};
+  return PyUnicode_FromString(kNames.at(static_cast<std::size_t>(as_coroutine(object)->state)));
+}
+
+// Whether a Python coroutine does the rest of the work, and so has the frame to show.
+bool delegates(const Coroutine* self) noexcept {
+  return self->inner != nullptr && !self->resumes && PyCoro_CheckExact(self->inner);
+}
+
 PyObject* get_awaited(PyObject* object, void* /*unused*/) {
   const Coroutine* self = as_coroutine(object);
   if (self->inner == nullptr) {
     return Py_NewRef(Py_None);
   }
-  return self->resumes ? Py_NewRef(self->inner) : PyObject_GetAttrString(self->inner, "cr_await");
+  return delegates(self) ? PyObject_GetAttrString(self->inner, "cr_await") : Py_NewRef(self->inner);
 }
 
 PyObject* get_origin(PyObject* object, void* /*unused*/) {
@@ -34,13 +44,20 @@ PyObject* get_origin(PyObject* object, void* /*unused*/) {
 
 PyObject* get_frame(PyObject* object, void* /*unused*/) {
   const Coroutine* self = as_coroutine(object);
-  if (self->inner != nullptr && !self->resumes) {
+  if (delegates(self)) {
     return PyObject_GetAttrString(self->inner, "cr_frame");
   }
   if (self->state == State::done) {
     return Py_NewRef(Py_None);
   }
-  return reinterpret_cast<PyObject*>(new_frame(self));
+  PyFrameObject* frame = new_frame(self);
+#if PY_VERSION_HEX < 0x030B0000
+  if (frame != nullptr) {
+    Py_CLEAR(frame->f_back);                                  // it would be whoever asks
+    frame->f_lasti = self->state == State::created ? -1 : 0;  // how inspect tells created from suspended
+  }
+#endif
+  return reinterpret_cast<PyObject*>(frame);
 }
 
 // inspect.iscoroutine, and so every framework that uses it, asks isinstance(x, types.CoroutineType).
@@ -105,6 +122,7 @@ PyGetSetDef coroutine_getters[] = {
     {"cr_code", function_attribute, nullptr, "Code object of the coroutine function.", kCode},
     {"cr_running", get_running, nullptr, "True while a step is being taken.", nullptr},
     {"cr_suspended", get_suspended, nullptr, "True while waiting for an awaited object.", nullptr},
+    {"cr_state", get_state, nullptr, "What inspect.getcoroutinestate returns.", nullptr},
     {"cr_await", get_awaited, nullptr, "The object being awaited, or None.", nullptr},
     {"cr_origin", get_origin, nullptr, "Where it was created, when origin tracking is on, or None.", nullptr},
     {"cr_frame", get_frame, nullptr, "A frame of the coroutine function, or None once finished.", nullptr},

@@ -245,6 +245,8 @@ PyObject* get_cancel_message(PyObject* object, void* /*unused*/) {
   return Py_NewRef(self->state == State::cancelled ? self->value : Py_None);
 }
 
+PyObject* get_none(PyObject* /*object*/, void* /*unused*/) { Py_RETURN_NONE; }
+
 // ---- awaiting: a future is its own iterator, since it has nothing to remember for whoever steps it
 
 PySendResult future_send(PyObject* object, PyObject* /*value*/, PyObject** result) {
@@ -343,9 +345,11 @@ PyMethodDef methods[] = {
     {nullptr, nullptr, 0, nullptr}};
 
 PyGetSetDef getters[] = {{"_cancel_message", get_cancel_message, nullptr, "For asyncio.gather.", nullptr},
+                         {"_source_traceback", get_none, nullptr, "For asyncio.shield.", nullptr},
                          {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
 PyMemberDef members[] = {{"_asyncio_future_blocking", T_BOOL, offsetof(LoopFuture, blocking), 0, "For asyncio.Task."},
+                         {"_loop", T_OBJECT, offsetof(LoopFuture, loop), READONLY, "What get_loop() returns."},
                          {"__weaklistoffset__", T_PYSSIZET, offsetof(LoopFuture, weak_references), READONLY, nullptr},
                          {nullptr, 0, 0, 0, nullptr}};
 
@@ -354,6 +358,7 @@ PyType_Slot slots[] = {{Py_tp_dealloc, slot(future_dealloc)},
                        {Py_tp_traverse, slot(future_traverse)},
                        {Py_tp_clear, slot(future_clear)},
                        {Py_tp_repr, slot(future_repr)},
+                       {Py_tp_iter, slot(future_await)},
                        {Py_tp_iternext, slot(future_next)},
                        {Py_am_await, slot(future_await)},
                        {Py_am_send, slot(future_send)},

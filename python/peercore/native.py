@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeVar, cast
 
 from peercore import _core
@@ -17,3 +17,12 @@ def native(operation: str) -> Callable[[_Method], _Method]:
     Its own body is the definition, and runs where the native operation does not apply.
     """
     return cast("Callable[[_Method], _Method]", functools.partial(_core.NativeMethod, operation))
+
+
+def steps_of(coroutine: Awaitable[Any]) -> Generator[Any, None, Any]:
+    """Return what `__await__()` of a native coroutine returns. The `await` statement does not come here."""
+
+    async def run() -> Any:
+        return await coroutine
+
+    return (yield from run().__await__())

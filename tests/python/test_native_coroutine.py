@@ -131,9 +131,7 @@ def test_send_next_and_await_give_the_same(limiter):
     with pytest.raises(StopIteration) as stop:
         next(limiter.allow("k"))
     assert stop.value.value is True
-    coroutine = limiter.allow("k")
-    assert coroutine.__await__() is coroutine
-    assert finish(coroutine) is True
+    assert finish(limiter.allow("k").__await__()) is True
     assert limiter._stats["allowed"] == 3
 
 
