@@ -184,19 +184,16 @@ PyObject* set_callback(PyObject* object, PyObject* callback) {
 
 PyObject* set_write_paused(PyObject* object, PyObject* paused) {
   WebSocketStream* stream = ready(object);
-  if (stream == nullptr) {
-    return nullptr;
-  }
-  stream->set_write_paused(paused == Py_True);
-  Py_RETURN_NONE;
+  return none_or_null(stream != nullptr && stream->set_write_paused(paused == Py_True));
 }
 
-PyObject* end(PyObject* object, PyObject* exception) {
+template <auto Method>
+PyObject* with_exception(PyObject* object, PyObject* exception) {
   WebSocketStream* stream = ready(object);
   if (stream == nullptr || !PyExceptionInstance_Check(exception)) {
-    return stream == nullptr ? nullptr : PyErr_Format(PyExc_TypeError, "_end takes an exception");
+    return stream == nullptr ? nullptr : PyErr_Format(PyExc_TypeError, "expected an exception");
   }
-  stream->end(exception);
+  (stream->*Method)(exception);
   Py_RETURN_NONE;
 }
 
@@ -244,8 +241,9 @@ PyMethodDef methods[] = {
     {"_attach", method(attach), METH_FASTCALL, nullptr},
     {"_detach", method(detach), METH_NOARGS, nullptr},
     {"_set_callback", method(set_callback), METH_O, nullptr},
-    {"_set_write_paused", method(set_write_paused), METH_O, nullptr},
-    {"_end", method(Guarded<end>::call), METH_O, nullptr},
+    {"_set_write_paused", method(Guarded<set_write_paused>::call), METH_O, nullptr},
+    {"_begin_closing", method(with_exception<&WebSocketStream::begin_closing>), METH_O, nullptr},
+    {"_end", method(Guarded<with_exception<&WebSocketStream::end>>::call), METH_O, nullptr},
     {nullptr, nullptr, 0, nullptr},
 };
 

@@ -31,6 +31,7 @@ class Handshake {
 
   [[nodiscard]] const websocket::Endpoint& endpoint() const noexcept { return endpoint_; }
   [[nodiscard]] const std::string& subprotocol() const noexcept { return client_.subprotocol(); }
+  [[nodiscard]] py::bytes location() const { return client_.location(); }
 
   py::bytes request(const std::vector<std::pair<std::string, std::string>>& headers,
                     const std::vector<std::string>& subprotocols) {
@@ -63,6 +64,7 @@ void register_websocket_handshake(py::module_& module) {
       .def_property_readonly("port", [](const Handshake& self) { return self.endpoint().url.port; })
       .def_property_readonly("secure", [](const Handshake& self) { return self.endpoint().url.secure(); })
       .def_property_readonly("subprotocol", &Handshake::subprotocol)
+      .def_property_readonly("location", &Handshake::location)
       .def("request", &Handshake::request, py::arg("headers"), py::arg("subprotocols"),
            "Return the bytes to send. Raises ValueError for a header that may not be sent.")
       .def(

@@ -19,6 +19,8 @@ using Event = WebSocketCodec::Event;
 // What may wait for somebody to receive it before the transport is told to stop reading.
 constexpr std::size_t kQueuedMessages = 256;
 constexpr std::size_t kQueuedBytes = std::size_t{1} << 20U;
+// While closing, reading goes on to reach the server's close frame. Beyond so many times as much, messages are dropped.
+constexpr std::size_t kClosingFactor = 8;
 // Memory kept for the next frame; a larger one gives its memory back.
 constexpr std::size_t kKeptBytes = std::size_t{64} << 10U;
 
@@ -96,11 +98,9 @@ bool WebSocketStream::handle(Event event) {
       Ref message = Ref::steal(message_of(event, codec_.payload()));
       return message && deliver(std::move(message));
     }
-    case Event::ping: {
-      const std::string payload(codec_.payload());  // which is the codec's own, and may not outlast sending
-      // A peer that sends pings and reads nothing gets no pongs: they would be kept for it without end.
-      return write_paused_ || codec_.close_sent() || send(Opcode::pong, payload);
-    }
+    case Event::ping:
+      unanswered_ping_ = codec_.payload();
+      return answer_ping();
     case Event::pong:
       return tell_owner(names_.on_pong, 0, codec_.payload());
     case Event::close:
@@ -110,16 +110,37 @@ bool WebSocketStream::handle(Event event) {
   }
 }
 
+// Under backpressure only the latest ping is kept (RFC 6455 §5.5.3): pongs for a peer that reads nothing would pile up.
+bool WebSocketStream::answer_ping() {
+  if (write_paused_ || !unanswered_ping_ || ended_ || codec_.close_sent()) {
+    return true;
+  }
+  const std::string payload = std::move(*unanswered_ping_);
+  unanswered_ping_.reset();
+  return send(Opcode::pong, payload);
+}
+
+bool WebSocketStream::set_write_paused(bool paused) {
+  write_paused_ = paused;
+  return answer_ping();
+}
+
 bool WebSocketStream::deliver(Ref message) {
   if (callback_) {
     const Ref callback = Ref::share(callback_.get());
     const Ref result = Ref::steal(PyObject_CallOneArg(callback.get(), message.get()));
     return result || report_callback();
   }
+  const auto is_full = [this](std::size_t factor) {
+    return messages_.size() >= factor * kQueuedMessages || queued_bytes_ >= factor * kQueuedBytes;
+  };
+  discarding_ = discarding_ || (closing_ && is_full(kClosingFactor));
+  if (discarding_) {
+    return true;
+  }
   queued_bytes_ += size_of(message.get());
   messages_.push_back(std::move(message));
-  if (!wake_next() && !reading_paused_ && transport_ &&
-      (messages_.size() >= kQueuedMessages || queued_bytes_ >= kQueuedBytes)) {
+  if (!wake_next() && !reading_paused_ && !closing_ && transport_ && is_full(1)) {
     reading_paused_ = true;
     return static_cast<bool>(Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.pause_reading)));
   }
@@ -206,8 +227,8 @@ void WebSocketStream::end(PyObject* exception) {
 // ---- writing
 
 bool WebSocketStream::send(Opcode opcode, std::string_view payload) {
-  if (ended_) {
-    raise_again(ended_.get());
+  if (ended_ || closing_) {
+    raise_again(ended_ ? ended_.get() : closing_.get());
     return false;
   }
   const Result<void> framed = codec_.append(out_, opcode, payload);
@@ -281,7 +302,7 @@ int WebSocketStream::traverse(visitproc visit, void* arg) const {
   for (const Ref& each : waiters_) {
     Py_VISIT(each.get());
   }
-  for (const Ref* held : {&loop_, &buffer_, &transport_, &callback_, &ended_}) {
+  for (const Ref* held : {&loop_, &buffer_, &transport_, &callback_, &closing_, &ended_}) {
     Py_VISIT(held->get());
   }
   return 0;
@@ -289,7 +310,7 @@ int WebSocketStream::traverse(visitproc visit, void* arg) const {
 
 void WebSocketStream::clear() noexcept {
   const std::vector<Ref> waiters = std::exchange(waiters_, {});
-  const std::array<Ref, 3> dropped{std::move(transport_), std::move(callback_), std::move(ended_)};
+  const std::array<Ref, 4> dropped{std::move(transport_), std::move(callback_), std::move(closing_), std::move(ended_)};
   detach();
 }
 

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 #include <deque>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -42,7 +43,8 @@ class WebSocketStream {
   /// Nothing goes to the socket any more. Before the transport is closed: its descriptor may then be another's.
   void detach() noexcept { fd_ = -1; }
   void set_callback(PyObject* callback) noexcept { callback_ = Ref::share(callback == Py_None ? nullptr : callback); }
-  void set_write_paused(bool paused) noexcept { write_paused_ = paused; }
+  /// When the pause ends, the latest ping that came during it is answered. False with a Python error set.
+  [[nodiscard]] bool set_write_paused(bool paused);
   [[nodiscard]] bool write_paused() const noexcept { return write_paused_; }
 
   /// Takes in what was received. False with a Python error set: memory ran out, or a call back from within.
@@ -64,6 +66,8 @@ class WebSocketStream {
   [[nodiscard]] PyObject* wait();
   /// Nobody waits on this future any more: a message that it told of is told to the next one.
   void forget(PyObject* future) noexcept;
+  /// Our close frame is sent: sending raises this exception, and messages that cross the frame are still queued.
+  void begin_closing(PyObject* exception) noexcept { closing_ = Ref::share(exception); }
   /// No more messages come: whoever waits, or asks once the queue is empty, gets this exception.
   void end(PyObject* exception);
 
@@ -72,6 +76,7 @@ class WebSocketStream {
 
  private:
   [[nodiscard]] bool handle(wire::websocket::WebSocketCodec::Event event);
+  [[nodiscard]] bool answer_ping();
   [[nodiscard]] bool deliver(Ref message);
   /// Tells the one who waits longest that a message has come; false if nobody waits.
   bool wake_next() noexcept;
@@ -88,15 +93,18 @@ class WebSocketStream {
   Ref transport_;
   Ref callback_;
   std::vector<Ref> waiters_;  // futures, the one that waits longest first
+  Ref closing_;
   Ref ended_;
   std::deque<Ref> messages_;
   std::size_t queued_bytes_ = 0;
+  std::optional<std::string> unanswered_ping_;
   std::string out_;
   std::string json_;
   int fd_ = -1;
   bool spilled_ = false;  // the transport was given bytes that the socket did not take
   bool write_paused_ = false;
   bool reading_paused_ = false;
+  bool discarding_ = false;  // the queue ran full while closing
   bool feeding_ = false;
 };
 

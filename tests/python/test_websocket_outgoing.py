@@ -11,7 +11,7 @@ from waiting import until
 from websocket_fakes import Raw, connected, make_pool
 from websockets.asyncio.server import serve
 
-from peercore.pool import websocket_pool, websocket_upkeep
+from peercore.pool import websocket_outgoing, websocket_pool, websocket_upkeep
 from peercore.pool.errors import PeerDisconnected
 from peercore.services.connection_pool import WebSocketConnectionPool, WebSocketState
 
@@ -313,3 +313,79 @@ async def test_a_connection_that_is_no_longer_wanted_is_not_kept(how):
             await connecting
         assert pool.get_connection_state("p") is WebSocketState.DISCONNECTED
         await pool.stop()
+
+
+@pytest.mark.parametrize(("code", "messages"), [(1008, 0), (4001, 1), (1000, 0), (1011, 1)])
+async def test_a_server_that_accepts_and_then_closes_opens_the_breaker_and_is_given_up(code, messages):
+    visits = []
+
+    async def turn_away(connection):
+        visits.append(connection)
+        await send_numbers(connection, range(messages))
+        await connection.close(code)
+
+    async with pool_of(turn_away, interval=0.001, max_reconnect_attempts=5, failure_threshold=3) as pool:
+        await pool.connect("p")
+        await until(lambda: pool.get_connection_state("p") is WebSocketState.ERROR)
+        assert len(visits) == (4 if code == 1000 else 3)  # one orderly close is no failure
+        assert await pool.get_circuit_states() == {"p": "open"}
+
+
+async def test_short_connections_that_bring_messages_back_off_but_go_on():
+    async with pool_of(lambda each: send_numbers(each, [1]), interval=0.001, max_reconnect_attempts=2) as pool:
+        await pool.connect("p")
+        await until(lambda: pool._metrics["p"].reconnections >= 5)
+        assert pool._reopen["p"].delays >= 5
+        assert await pool.get_circuit_states() == {"p": "closed"}
+
+
+async def test_a_connection_that_lasts_ends_the_back_off_and_is_a_success(monkeypatch):
+    visits = []
+
+    async def admit_the_third(connection):
+        visits.append(connection)
+        if len(visits) == 3:
+            monkeypatch.setattr(websocket_outgoing, "STABLE_AFTER_S", 0.01)
+        await (connection.close(1013) if len(visits) < 3 else connection.wait_closed())
+
+    async with pool_of(admit_the_third, interval=0.001) as pool:
+        await pool.connect("p")
+        await until(lambda: len(visits) == 3 and pool._circuit_breakers["p"].failure_count == 0)
+        assert (pool._reopen["p"].delays, pool._reopen["p"].attempts) == (0, 0)
+
+
+async def test_a_server_that_still_reads_a_backlog_is_not_lost_for_a_late_pong():
+    async def read_slowly(answer, reader, writer):
+        writer.write(answer)
+        while await reader.read(1 << 17):
+            await asyncio.sleep(0.004)
+
+    async with Raw(read_slowly) as url:
+        pool = WebSocketConnectionPool(60.0)
+        pool.register_peer("p", url, heartbeat_interval=0.05, connection_timeout=0.4)
+        await pool.connect("p")
+        assert await pool.send_message("p", {"text": "x" * 20_000_000})
+        assert pool.is_connected("p")
+        pool._connections["p"].abort()
+        await pool.stop()
+
+
+async def test_a_server_that_closes_and_reads_no_more_is_cut_off(monkeypatch):
+    monkeypatch.setattr("peercore.pool.websocket_connection.CLOSE_TIMEOUT_S", 0.01)
+    over = asyncio.Event()
+
+    async def close_unread(answer, reader, writer):
+        writer.write(answer)
+        await reader.readexactly(1)
+        writer.write(b"\x88\x02\x03\xf0")
+        await over.wait()
+
+    async with Raw(close_unread) as url:
+        pool = WebSocketConnectionPool(60.0)
+        pool.register_peer("p", url)
+        await pool.connect("p")
+        try:
+            assert await asyncio.wait_for(pool.send_message("p", {"text": "x" * 20_000_000}), 10) is False
+        finally:
+            over.set()
+            await pool.stop()

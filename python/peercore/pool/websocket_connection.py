@@ -17,7 +17,8 @@ logger = get_logger("services.connection_pool")
 READ_BUFFER_BYTES = 64 * 1024
 NORMAL_CLOSURE = 1000
 _ABNORMAL_CLOSURE = 1006
-_PING, _PONG = 9, 10
+_PING = 9
+CLOSE_TIMEOUT_S = 5.0
 
 # One for all connections of a loop: a transport fills it and has it read before it turns to the next connection.
 _buffers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview] = weakref.WeakKeyDictionary()
@@ -60,9 +61,10 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         self._may_write.set()
         self._pings: dict[bytes, tuple[float, asyncio.Future[float]]] = {}
         self._pings_sent = 0
+        self._drains = 0
+        self._cut_off: asyncio.TimerHandle | None = None
         self._error: Exception | None = None
         self.subprotocol = ""
-        self._hands_on = on_message is not None
         if on_message is not None:
             self._set_callback(on_message)
 
@@ -85,6 +87,14 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         transport = self._transport
         return transport is not None and not transport.is_closing() and not transport.is_reading()
 
+    def watch_sending(self) -> Callable[[], bool]:
+        """Return a function that tells whether the server has, since now, read any of what waits to be sent."""
+        drains, unsent = self._drains, self._unsent()
+        return lambda: not self.closed and (self._drains != drains or self._unsent() < unsent)
+
+    def _unsent(self) -> int:
+        return 0 if self._transport is None or self.closed else self._transport.get_write_buffer_size()
+
     # -- what users call
 
     async def ping(self) -> float:
@@ -99,29 +109,28 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         finally:
             self._pings.pop(payload, None)
 
-    async def close(self, code: int = NORMAL_CLOSURE, reason: str = "", timeout: float = 5.0) -> None:
+    async def close(
+        self, code: int = NORMAL_CLOSURE, reason: str = "", timeout: float = CLOSE_TIMEOUT_S, *, receive_on: bool = True
+    ) -> None:
         """Close: send a close frame, wait for the server's. After `timeout` seconds the connection is cut.
 
-        Can be repeated. Raises ValueError for a code that may not be sent, a reason above 123 bytes.
+        Messages that the server sent before it saw ours can be received, up to 2,048 or 8 MB. Tasks that wait for one
+        go on waiting meanwhile, unless `receive_on` is False. Can be repeated. Raises ValueError for a code that may
+        not be sent, a reason above 123 bytes.
         """
         if not self.closed:
             self._send_close(code, reason.encode())
-            self._finish(_closed(code, reason), cut=False)
-            self._hear_on()
+            self._error = _closed(code, reason)
+            self._begin_closing(self._error)
+            if self._transport is not None and self.holds_back:  # the server's close frame is behind unread messages
+                self._transport.resume_reading()
+        if not receive_on:
+            self._finish(self.error, cut=False)
         try:
             if not self._over.done():
                 await asyncio.wait([self._over], timeout=timeout)
         finally:  # who gives up waiting wants it closed all the more
             self.abort()
-
-    def _hear_on(self) -> None:
-        """Pass over messages that nobody will receive: the server's close frame comes behind them."""
-        transport = self._transport
-        if transport is None or transport.is_closing() or self._hands_on:
-            return
-        self._set_callback(_pass_over)
-        if not transport.is_reading():
-            transport.resume_reading()
 
     def abort(self) -> None:
         """Cut the connection, without a close frame."""
@@ -148,6 +157,8 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         """The transport's part: nothing comes or goes any more."""
         self._finish(_closed(_ABNORMAL_CLOSURE, "" if exc is None else f"{type(exc).__name__}: {exc}"), cut=False)
         self._transport = None
+        if self._cut_off is not None:
+            self._cut_off.cancel()
         if not self._over.done():
             self._over.set_result(None)
         self._may_write.set()
@@ -166,8 +177,9 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         """The transport's part: it does again."""
-        self._set_write_paused(False)
+        self._drains += 1
         self._may_write.set()
+        self._set_write_paused(False)
 
     # -- what the native half calls
 
@@ -181,12 +193,13 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         return json.dumps(message, separators=(",", ":"))
 
     def _on_pong(self, _code: int, payload: bytes) -> None:
-        sent, answered = self._pings.get(payload, (0.0, None))
-        if answered is not None and not answered.done():
-            answered.set_result(time.monotonic() - sent)
+        if payload in self._pings:  # it answers the earlier ones too (RFC 6455, section 5.5.3)
+            for number, (sent, answered) in self._pings.items():
+                if number <= payload and not answered.done():
+                    answered.set_result(time.monotonic() - sent)
 
     def _on_close(self, code: int, reason: bytes) -> None:
-        self._send_close(code, b"")
+        self._send_close(code, reason)
         self._finish(_closed(code, reason.decode()), cut=True)
 
     def _on_error(self, code: int, text: bytes) -> None:
@@ -201,19 +214,16 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def _finish(self, error: Exception, *, cut: bool) -> None:
         """Nothing is sent any more, and whoever waits is told. cut: close the transport, once all has gone out."""
-        if self._error is None:
-            self._error = error
-            self._end(error)
-            for _, answered in self._pings.values():
-                if not answered.done():
-                    answered.set_exception(error)
+        error = self._error = self._error or error
+        self._end(error)
+        for _, answered in self._pings.values():
+            if not answered.done():
+                answered.set_exception(error)
         if cut and self._transport is not None:
             self._detach()
             self._transport.close()
-
-
-def _pass_over(_: object) -> None:
-    """What is done with a message that comes after the close frame."""
+            if self._cut_off is None:  # a server that reads no more would keep it open for ever
+                self._cut_off = self._loop.call_later(CLOSE_TIMEOUT_S, self.abort)
 
 
 def _closed(code: int, reason: str = "") -> Exception:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from bisect import insort
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any
 
@@ -63,6 +64,20 @@ class Line(list[tuple[int, asyncio.Event]]):
             self[0][1].set()
 
 
+@dataclass
+class Reopen:
+    """How this side opens a peer's connection, and how that has gone since one last proved stable.
+
+    options: keywords for `open_websocket`. delays: waited so far, each twice the one before. attempts: those that count
+    towards `max_reconnect_attempts`. turned_away: the last connection was accepted and then closed at once.
+    """
+
+    options: dict[str, Any] = field(default_factory=dict, repr=False)
+    delays: int = 0
+    attempts: int = 0
+    turned_away: bool = False
+
+
 class Link:
     """A socket that was accepted or opened, until it is closed or another takes its place.
 
@@ -71,6 +86,7 @@ class Link:
     last_traffic: monotonic seconds. flushing: the task that sends what was queued.
     received: what the metrics counted when last looked at; callers that read the socket themselves count only there.
     reopen: how this side opened it, and opens it again; None for one that was accepted.
+    probation: the timer after which one that this side opened counts as stable; None from then on.
     given_up: the pool itself disconnects the peer, as it is not heard any more: a `connect` that is under way goes on.
     """
 
@@ -81,18 +97,20 @@ class Link:
         "given_up",
         "last_traffic",
         "loop",
+        "probation",
         "received",
         "reopen",
         "websocket",
     )
 
-    def __init__(self, websocket: Any, now: float, received: int, *, reopen: dict[str, Any] | None = None) -> None:
+    def __init__(self, websocket: Any, now: float, received: int, *, reopen: Reopen | None = None) -> None:
         self.websocket = websocket
         self.loop = running_loop()
         self.last_traffic = now
         self.received = received
         self.reopen = reopen
         self.given_up = False
+        self.probation: asyncio.TimerHandle | None = None
         self.flushing: asyncio.Task[None] | None = None
         self.closing: asyncio.Task[None] | None = None
         self._pings: dict[str, float] = {}
@@ -134,8 +152,10 @@ class Link:
 
     async def close(self, timeout: float) -> None:
         """Close the socket; what goes wrong with that, or takes longer than `timeout` seconds, is only logged."""
+        # A peer's one reader must not wait on this connection while the next one has messages.
+        options = {} if self.reopen is None else {"receive_on": False}
         try:
-            await wait_for(self.websocket.close(), timeout)
+            await wait_for(self.websocket.close(**options), timeout)
         except Exception as error:
             logger.debug("Closing a websocket: %s: %s", type(error).__name__, error)
 

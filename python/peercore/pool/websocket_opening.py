@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import re
 import ssl as ssl_module
+import string
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -17,6 +19,9 @@ from peercore.waiting import wait_for
 
 DEFAULT_TIMEOUT_S = 10.0
 DEFAULT_MAX_MESSAGE_BYTES = 1 << 20
+MAX_HANDSHAKES = 10
+"""For one connection, the redirected ones included: as many as the `websockets` package makes."""
+_ORIGIN_BOUND_HEADERS = {"authorization", "cookie", "host", "proxy-authorization"}
 
 Headers = Mapping[str, str] | Iterable[tuple[str, str]]
 
@@ -39,26 +44,71 @@ async def open_websocket(
     on_closed: callable taking the connection, once it is over. max_message_bytes: what a message may have at most.
     timeout: seconds for all of it.
 
+    Redirects are followed, but never from wss to ws. From the first one to another scheme, host or port on, the headers
+    Authorization, Cookie, Proxy-Authorization and Host are left out.
+
     Raises ValueError for a URL or header that may not be sent, before anything is; kinds of aiohttp.ClientError (of
     peercore.pool.client_errors without aiohttp) for what fails on the way: no connection, TLS, a refused handshake.
     """
-    handshake = _core.WebSocketHandshake(url, os.urandom(16))
     pairs = headers.items() if isinstance(headers, Mapping) else headers
-    request = handshake.request([(str(name), str(value)) for name, value in pairs], list(subprotocols))
-    context = (ssl or await asyncio.to_thread(_default_context)) if handshake.secure else None
+    fields = [(str(name), str(value)) for name, value in pairs]
     connection = WebSocketConnection(max_message_bytes=max_message_bytes, on_message=on_message, on_closed=on_closed)
     await import_errors()  # how it ended is told with one of them, however it ends
-    opening = _Opening(handshake, request, connection)
     try:
-        await wait_for(_connected(opening, handshake, context), timeout)
+        await wait_for(_follow_redirects(url, fields, list(subprotocols), ssl, connection), timeout)
     except BaseException as error:
-        opening.abort()
+        connection.abort()
         named = _named(error, url)
         if named is error:
             raise
         raise named from error
-    connection.subprotocol = handshake.subprotocol
     return connection
+
+
+async def _follow_redirects(
+    url: str,
+    headers: list[tuple[str, str]],
+    subprotocols: list[str],
+    ssl: ssl_module.SSLContext | None,
+    connection: WebSocketConnection,
+) -> None:
+    from peercore.pool.errors import WebSocketError
+
+    handshake = _core.WebSocketHandshake(url, os.urandom(16))
+    for _ in range(MAX_HANDSHAKES):
+        opening = _Opening(handshake, handshake.request(headers, subprotocols), connection)
+        try:
+            await _connected(opening, handshake, ssl)
+        except BaseException as error:
+            opening.abort()
+            if not (handshake.location and isinstance(error, WebSocketError)):
+                raise
+        else:
+            connection.subprotocol = handshake.subprotocol
+            return
+        before = handshake
+        url, handshake = _redirected(url, before)
+        if (before.secure, before.host, before.port) != (handshake.secure, handshake.host, handshake.port):
+            headers = [(name, value) for name, value in headers if name.lower() not in _ORIGIN_BOUND_HEADERS]
+    raise WebSocketError(f"the WebSocket handshake was redirected {MAX_HANDSHAKES} times, last to {url}")
+
+
+def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core.WebSocketHandshake]:
+    """Return where the answer to the handshake with `url` leads, and a handshake for that."""
+    from urllib.parse import quote, urljoin  # slow to import, and rarely needed
+
+    from peercore.pool.errors import WebSocketError
+
+    location = quote(refused.location, safe=string.punctuation)
+    try:
+        # Servers that know the handshake as an HTTP request only, nginx among them, name an http URL.
+        url = urljoin(url, re.sub("(?i)^http(?=s?:)", "ws", location))
+        handshake = _core.WebSocketHandshake(url, os.urandom(16))
+    except ValueError as error:
+        raise WebSocketError(f"cannot follow the redirect to {location}: {error}") from None
+    if refused.secure and not handshake.secure:
+        raise WebSocketError(f"refused the redirect from wss to {location}, which is not encrypted")
+    return url, handshake
 
 
 @functools.lru_cache(maxsize=1)
@@ -67,7 +117,8 @@ def _default_context() -> ssl_module.SSLContext:
     return ssl_module.create_default_context()
 
 
-async def _connected(opening: _Opening, handshake: Any, context: ssl_module.SSLContext | None) -> None:
+async def _connected(opening: _Opening, handshake: Any, ssl: ssl_module.SSLContext | None) -> None:
+    context = (ssl or await asyncio.to_thread(_default_context)) if handshake.secure else None
     connected = await happy_eyeballs.connect(handshake.host, handshake.port)
     name = None if context is None else handshake.host
     loop = asyncio.get_running_loop()
@@ -128,11 +179,9 @@ class _Opening(asyncio.Protocol):
             self.done.set_exception(exc or PeerDisconnected("the server closed the connection amid the handshake"))
 
     def abort(self) -> None:
-        """End it, wherever it stands."""
+        """End it, unless the transport has been handed over."""
         if self._transport is not None:
             self._transport.abort()
-        else:
-            self._connection.abort()
         self.done.cancel()
         if self.done.done() and not self.done.cancelled():
             self.done.exception()  # seen: it is raised, or the caller was cancelled

@@ -9,37 +9,43 @@ from typing import TYPE_CHECKING, Any
 from peercore.logs import get_logger
 from peercore.pool.config import WebSocketState
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
-from peercore.pool.websocket_link import Link, goes_on
+from peercore.pool.websocket_link import Link, Reopen, goes_on
 from peercore.pool.websocket_opening import open_websocket
 
 if TYPE_CHECKING:
+    from peercore.pool.breaker import CircuitBreaker
     from peercore.pool.websocket_pool import WebSocketConnectionPool
 
 logger = get_logger("services.connection_pool")
 
 LONGEST_DELAY_S = 60.0
 JITTER = 0.2
+STABLE_AFTER_S = 5.0
+"""A connection that has lasted so long ends the back-off. Many servers accept first and check the client then."""
 # The task that gives a peer's messages to its handler: known there, and in tasks that the handler makes.
 reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=None)
 # Close codes that say nothing against the peer: it was done, or goes away.
 ORDERLY = {1000, 1001}
+# Those that do not mean a refusal when the server has sent messages before: also a broken connection, and a restart.
+_NO_REFUSAL = {*ORDERLY, 1005, 1006, 1012}
 
 
 async def connect(pool: WebSocketConnectionPool, peer_id: str, options: dict[str, Any]) -> None:
     """Open the peer's connection once. Raises what goes wrong; the connection that the peer has lives on then."""
     if peer_id not in pool._configs:
         raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
-    pool._reopen[peer_id] = options
+    reopen = Reopen(options, turned_away=pool._reopen.get(peer_id, Reopen()).turned_away)
+    pool._reopen[peer_id] = reopen
     if pool._link(peer_id) is None:
         pool._states[peer_id] = WebSocketState.CONNECTING
     try:
-        await _open(pool, peer_id, options)
+        await _open(pool, peer_id, reopen)
     finally:
         if pool._states.get(peer_id) == WebSocketState.CONNECTING:
             pool._states[peer_id] = WebSocketState.DISCONNECTED
 
 
-async def _open(pool: WebSocketConnectionPool, peer_id: str, options: dict[str, Any]) -> None:
+async def _open(pool: WebSocketConnectionPool, peer_id: str, reopen: Reopen) -> None:
     config, breaker, metrics = pool._configs[peer_id], pool._circuit_breakers[peer_id], pool._metrics[peer_id]
     if not await breaker.can_execute():
         metrics.record_connection(False)
@@ -51,7 +57,7 @@ async def _open(pool: WebSocketConnectionPool, peer_id: str, options: dict[str, 
             max_message_bytes=pool._options.max_message_bytes,
             timeout=config.connection_timeout,
             on_closed=on_closed,
-            **options,
+            **reopen.options,
         )
     except BaseException as error:
         failed = isinstance(error, Exception)
@@ -70,12 +76,35 @@ async def _open(pool: WebSocketConnectionPool, peer_id: str, options: dict[str, 
         from peercore.pool.errors import PeerDisconnected
 
         raise PeerDisconnected(f"Peer {peer_id} was disconnected, got another URL, or came by itself meanwhile")
-    on_closed.link = Link(connection, pool._options.clock(), pool._received(peer_id), reopen=options)
+    link = on_closed.link = Link(connection, pool._options.clock(), pool._received(peer_id), reopen=reopen)
+    link.probation = asyncio.get_running_loop().call_later(STABLE_AFTER_S, _stable, link, reopen, breaker)
     try:
-        await pool._attach(peer_id, on_closed.link, breaker)
+        if reopen.turned_away:  # this server's handshake proves nothing: it is a success once the connection is stable
+            await breaker.record_completion()
+        await pool._attach(peer_id, link, None if reopen.turned_away else breaker)
     finally:
         if connection.closed:
             on_closed(connection)
+
+
+def _stable(link: Link, reopen: Reopen, breaker: CircuitBreaker) -> None:
+    link.probation = None
+    if reopen.turned_away:
+        breaker.record_success_now()
+    reopen.delays, reopen.attempts, reopen.turned_away = 0, 0, False
+
+
+def note_loss(pool: WebSocketConnectionPool, peer_id: str, link: Link, error: Exception) -> bool:
+    """Note for the back-off how a connection ended; return whether that counts as a failure of the peer."""
+    code, reopen = getattr(error, "code", None), link.reopen
+    if reopen is None or link.probation is None:
+        return code not in ORDERLY
+    link.probation.cancel()
+    served = code in _NO_REFUSAL and (link.unread or pool._received(peer_id) != link.received)
+    if served:  # short, but of use: the delays go on growing, and the pool does not give up
+        reopen.attempts = 0
+    again, reopen.turned_away = reopen.turned_away and not served, not served
+    return again or code not in ORDERLY
 
 
 class _OnClosed:
@@ -88,6 +117,8 @@ class _OnClosed:
 
     def __call__(self, connection: Any) -> None:
         link = self.link
+        if link is not None and link.probation is not None:
+            link.probation.cancel()
         if link is not None and self._pool._links.get(self._peer_id) is link:
             self._pool._spawn(self._pool._lost(self._peer_id, link, connection.error))
 
@@ -118,10 +149,10 @@ async def _read(pool: WebSocketConnectionPool, peer_id: str) -> None:
             del pool._readers[peer_id]
 
 
-def reconnect_soon(pool: WebSocketConnectionPool, peer_id: str, options: dict[str, Any]) -> None:
+def reconnect_soon(pool: WebSocketConnectionPool, peer_id: str, reopen: Reopen) -> None:
     """Begin to reconnect to a peer whose connection was lost, unless that goes on already."""
     if peer_id in pool._configs and not goes_on(pool._reconnect_tasks.get(peer_id)):
-        pool._reopen[peer_id] = options
+        pool._reopen[peer_id] = reopen
         pool._states[peer_id] = WebSocketState.RECONNECTING
         pool._reconnect_tasks[peer_id] = asyncio.create_task(pool._reconnect_loop(peer_id))
 
@@ -130,6 +161,7 @@ async def reconnect(pool: WebSocketConnectionPool, peer_id: str) -> None:
     """Try to connect until it works: `max_reconnect_attempts` times, then the peer's state is ERROR.
 
     The first delay is `reconnect_interval`, each further one twice the last up to a minute, all with 20 % jitter.
+    Delays and attempts count on over connections that end within `STABLE_AFTER_S`.
     """
     task = asyncio.current_task()
     try:
@@ -140,19 +172,20 @@ async def reconnect(pool: WebSocketConnectionPool, peer_id: str) -> None:
 
 
 async def _reconnect(pool: WebSocketConnectionPool, peer_id: str) -> None:
-    attempt = 0
-    while (config := pool._configs.get(peer_id)) is not None and attempt < config.max_reconnect_attempts:
+    reopen = pool._reopen.get(peer_id, Reopen())
+    while (config := pool._configs.get(peer_id)) is not None and reopen.attempts < config.max_reconnect_attempts:
         if not pool.is_connected(peer_id):
             pool._states[peer_id] = WebSocketState.RECONNECTING
         jitter = 1.0 + JITTER * (2.0 * pool._options.random() - 1.0)
-        doubled = 2.0 ** min(attempt, 60)  # a float ends at 2**1024
+        doubled = 2.0 ** min(reopen.delays, 60)  # a float ends at 2**1024
         await asyncio.sleep(min(config.reconnect_interval * doubled, LONGEST_DELAY_S) * jitter)
         if pool.is_connected(peer_id):  # the peer has connected to us
             return
-        attempt += 1
+        reopen.delays += 1
+        attempt = reopen.attempts = reopen.attempts + 1
         metrics = pool._metrics.get(peer_id)
         try:
-            await _open(pool, peer_id, pool._reopen.get(peer_id, {}))
+            await _open(pool, peer_id, reopen)
         except PeerNotRegisteredError:
             return
         except Exception as error:
@@ -174,7 +207,7 @@ async def _reconnect(pool: WebSocketConnectionPool, peer_id: str) -> None:
         logger.error(
             "Gave up reconnecting to %s after %d attempts",
             peer_id,
-            attempt,
-            extra={"peer_id": peer_id, "attempts": attempt},
+            reopen.attempts,
+            extra={"peer_id": peer_id, "attempts": reopen.attempts},
         )
         pool._states[peer_id] = WebSocketState.ERROR

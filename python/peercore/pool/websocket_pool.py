@@ -162,9 +162,10 @@ class WebSocketConnectionPool(PeerTables):
 
         headers, subprotocols, ssl: see `open_websocket`; used for every attempt. Reconnecting takes up to
         `max_reconnect_attempts`, with back-off and jitter from `reconnect_interval` on (state RECONNECTING, in the end
-        ERROR); what is sent meanwhile waits in the queue. With a message handler that was registered before, messages
-        are read and given to it without `receive_message`. Pings of the protocol measure the latency.
-        permessage-deflate is not offered.
+        ERROR); what is sent meanwhile waits in the queue. A connection that ends within 5 s does not end the back-off,
+        and counts as a failed attempt unless it brought messages and no close code that refuses. With a message handler
+        that was registered before, messages are read and given to it without `receive_message`. Pings of the protocol
+        measure the latency. permessage-deflate is not offered.
 
         Returns when connected, in place of a connection that was there, which stays if this fails. Raises, without
         trying again: PeerNotRegisteredError, CircuitBreakerOpenError, ValueError for a URL or header that may not be
@@ -233,9 +234,10 @@ class WebSocketConnectionPool(PeerTables):
         self._keep_unread(peer_id, link)
         self._states[peer_id] = WebSocketState.DISCONNECTED
         self._bound_unregistered(peer_id)
+        failed = websocket_outgoing.note_loss(self, peer_id, link, error)
         if link.reopen is not None:
             websocket_outgoing.reconnect_soon(self, peer_id, link.reopen)
-        if getattr(error, "code", None) in websocket_outgoing.ORDERLY:
+        if not failed:
             return
         metrics, breaker = self._metrics.get(peer_id), self._circuit_breakers.get(peer_id)
         if metrics is not None:

@@ -13,7 +13,7 @@ from peercore.logs import get_logger
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.pool_metrics import breaker_figures
-from peercore.pool.websocket_link import Link, cancel
+from peercore.pool.websocket_link import Link, Reopen, cancel
 from peercore.pool.websocket_offline import OfflineMap, OfflineMessages
 from peercore.pool.websocket_options import WebSocketPoolOptions, peer_config
 from peercore.pool.websocket_rate import RateMap
@@ -52,7 +52,7 @@ class PeerTables:
         self._heartbeat_tasks: dict[str, asyncio.Task[None]] = {}
         self._reconnect_tasks: dict[str, asyncio.Task[None]] = {}
         self._links: dict[str, Link] = {}
-        self._reopen: dict[str, dict[str, Any]] = {}
+        self._reopen: dict[str, Reopen] = {}
         self._unread: dict[str, deque[Link]] = {}
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._unregistered_ids: dict[str, None] = {}  # those that left something behind, the latest last

@@ -81,13 +81,13 @@ async def _ping_frame(pool: WebSocketConnectionPool, peer_id: str, link: Link) -
     """A server that answers no ping within `connection_timeout` is lost.
 
     Not while so many of its messages wait for a slow handler that no more are read, or did so since the ping: the
-    answer comes behind them.
+    answer comes behind them. Nor while it reads a backlog of ours: the ping comes behind that.
     """
-    received = pool._received(peer_id)
+    received, still_reads = pool._received(peer_id), link.websocket.watch_sending()
     try:
         seconds = await wait_for(link.websocket.ping(), pool._configs[peer_id].connection_timeout)
     except Exception as error:
-        if not link.websocket.holds_back and pool._received(peer_id) == received:
+        if not link.websocket.holds_back and pool._received(peer_id) == received and not still_reads():
             await pool._lost(peer_id, link, error)
         return
     link.last_traffic = pool._options.clock()

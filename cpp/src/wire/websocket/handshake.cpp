@@ -13,6 +13,7 @@ namespace {
 
 constexpr std::string_view kGuid = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";  // RFC 6455 §1.3
 constexpr std::string_view kVersion = "13";
+constexpr std::array kRedirects = {300, 301, 302, 303, 307, 308};
 
 constexpr std::array<std::string_view, 7> kOwnFields = {
     "Upgrade",
@@ -135,6 +136,9 @@ Result<std::size_t> ClientHandshake::read(std::string_view input) {
 
 Result<void> ClientHandshake::check(const http::ResponseHead& head) {
   status_ = head.status;
+  if (std::find(kRedirects.begin(), kRedirects.end(), status_) != kRedirects.end()) {
+    location_ = only(head.headers, "Location").value_or("");
+  }
   if (head.status != 101) {
     return broken("the WebSocket handshake was answered with status " + std::to_string(head.status));
   }

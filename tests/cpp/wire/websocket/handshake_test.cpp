@@ -131,6 +131,17 @@ TEST(ClientHandshakeTest, RefusesAnswersThatDoNotFit) {
   EXPECT_EQ(client.status(), 403);
 }
 
+TEST(ClientHandshakeTest, OnlyARedirectWithOneLocationLeadsOn) {
+  const auto location = [](const std::string& head) {
+    ClientHandshake client = asked();
+    EXPECT_FALSE(client.read("HTTP/1.1 " + head + "\r\nContent-Length: 0\r\n\r\n"));
+    return client.location();
+  };
+  EXPECT_EQ(location("302 Found\r\nlocation: /new"), "/new");
+  EXPECT_EQ(location("302 Found\r\nLocation: /a\r\nLocation: /b"), "");
+  EXPECT_EQ(location("201 Created\r\nLocation: /new"), "");
+}
+
 TEST(ServerHandshakeTest, AcceptsTheRequestOfTheRfc) {
   for (std::size_t size = 0; size < kRequest.size(); ++size) {
     ASSERT_FALSE(accept_request(std::string_view(kRequest).substr(0, size)).value());

@@ -42,6 +42,8 @@ class ClientHandshake {
 
   /// Status of the answer; 0 before it came.
   [[nodiscard]] int status() const noexcept { return status_; }
+  /// Where a refusal redirects to, as the server wrote it; empty for any other answer.
+  [[nodiscard]] const std::string& location() const noexcept { return location_; }
   /// What the server chose of the subprotocols; empty for none.
   [[nodiscard]] const std::string& subprotocol() const noexcept { return subprotocol_; }
 
@@ -52,6 +54,7 @@ class ClientHandshake {
   std::vector<std::string> offered_;
   http::ResponseParser parser_;
   int status_ = 0;
+  std::string location_;
   std::string subprotocol_;
 };
 
