@@ -9,14 +9,20 @@ In an existing stack, before anything imports a service::
 
 In new code import the service itself: ``from peercore.services.rate_limiter import TokenBucketRateLimiter``.
 
-Importing this package configures no logging, opens no file, starts no thread and loads no native code.
+Importing this package configures no logging, opens no file, starts no thread and does not load the native core.
 """
 
 import contextlib
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from peercore import submodules
 from peercore.overlay import OverlayError, install, installed, uninstall
+
+# A wheel brings a SQLite for a Python that has none. Where Python has one, both have to use that, or they undo each
+# other's file locks. The one that is loaded first is used, and every way to the core leads through this module.
+with contextlib.suppress(ImportError):
+    importlib.import_module("_sqlite3")
 
 if TYPE_CHECKING:
     from peercore.identity import Identity
@@ -38,13 +44,7 @@ __version__: str
 
 
 def __getattr__(name: str) -> Any:
-    """Give ``__version__`` (str) and the classes on first use, so that a plain import loads no native code."""
-    if name == "_core":
-        # A wheel brings a SQLite for a Python that has none. Where Python has one, both have to use that (decision 6):
-        # the one that is loaded first.
-        with contextlib.suppress(ImportError):
-            importlib.import_module("_sqlite3")
-        return importlib.import_module("peercore._core")
+    """Give ``__version__`` (str), the classes and the modules on first use, so that a plain import stays quick."""
     if name == "__version__":
         from peercore import _core
 
@@ -53,4 +53,8 @@ def __getattr__(name: str) -> Any:
     if name in _CLASSES:
         found = globals()[name] = getattr(importlib.import_module(_CLASSES[name]), name)
         return found
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return submodules.load(__name__, name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*__all__, *submodules.names(__name__)})

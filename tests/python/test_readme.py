@@ -38,6 +38,33 @@ def test_a_python_example_runs_without_a_warning(block: str, tmp_path: Path) -> 
     assert result.stderr == ""
 
 
+def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
+    for number, block in enumerate(PYTHON_BLOCKS):
+        (tmp_path / f"example_{number}.py").write_text(block)
+    # `services` is the user's own package.
+    (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-services.*]\nignore_missing_imports = True\n")
+    command = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--follow-imports=silent", "--pretty", "."]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None:
+    text = "".join(page.read_text() for page in PAGES if page.name != "changelog.md")
+    names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
+    names -= {"peercore.json", "peercore.onion.lost"}  # a file, and the type of a message
+    assert "peercore.cbor" in names
+    code = f"""
+import peercore
+for name in {sorted(names)}:
+    found = peercore
+    for part in name.split(".")[1:]:
+        assert part in dir(found), name
+        found = getattr(found, part)
+assert not hasattr(peercore, "nothing") and not hasattr(peercore, "__main__")
+"""
+    subprocess.run([sys.executable, "-W", "error", "-c", code], cwd=tmp_path, check=True)
+
+
 def test_the_example_of_new_code_prints_what_its_comments_say(tmp_path: Path) -> None:
     (block,) = [block for block in PYTHON_BLOCKS if "acquire" in block]
     result = subprocess.run([sys.executable, "-c", block], cwd=tmp_path, capture_output=True, text=True, check=True)

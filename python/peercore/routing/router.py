@@ -109,7 +109,7 @@ class MessageRouter(_core.MessageRouter):
     async def route_message(
         self,
         message: dict[str, Any],
-        strategy: RoutingStrategy = RoutingStrategy.DIRECT,
+        strategy: RoutingStrategy | str = RoutingStrategy.DIRECT,
         target: Optional[str] = None,  # noqa: UP045
         capability: Optional[str] = None,  # noqa: UP045
     ) -> RoutingResult:
