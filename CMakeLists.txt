@@ -6,6 +6,11 @@ string(REGEX REPLACE "^version *= *\"([0-9.]+)[^\"]*\".*" "\\1" PEERCORE_VERSION
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS pyproject.toml)
 project(peercore VERSION ${PEERCORE_VERSION} LANGUAGES CXX)
 
+if(NOT CMAKE_SYSTEM_NAME STREQUAL "Linux")
+  message(FATAL_ERROR "peercore needs Linux (epoll, eventfd, timerfd), not ${CMAKE_SYSTEM_NAME}: "
+                      "on macOS or Windows, build it in a Linux container.")
+endif()
+
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cpp/cmake")
 include(Options)
 include(RequirePackage)
