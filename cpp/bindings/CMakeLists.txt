@@ -2,6 +2,7 @@ set(PYBIND11_FINDPYTHON ON)
 set(Python_FIND_UNVERSIONED_NAMES FIRST)  # the `python3` of the PATH, not the newest one
 require_package(Python DEBIAN python3-dev 3.10 COMPONENTS Interpreter Development.Module)
 
+include(RequireGil)
 include(RequirePybind11)
 require_pybind11()
 
@@ -64,7 +65,6 @@ pybind11_add_module(_core
   websocket_handshake.cpp
   wakeups.cpp
   loop_future.cpp
-  idle_wait.cpp
   loop_io.cpp
   large_bytes.cpp
   http_peer.cpp
