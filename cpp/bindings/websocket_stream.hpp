@@ -2,11 +2,11 @@
 
 #include <cstddef>
 #include <deque>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
 
-#include "idle_wait.hpp"
 #include "peercore/wire/websocket/codec.hpp"
 #include "python_api.hpp"
 
@@ -17,8 +17,7 @@ namespace peercore::bindings {
 ///
 /// Reading: bytes arrive in a buffer that all connections of a loop share; whole messages become Python objects and go
 /// to the callback, or into a queue, which stops the transport when it is full. Writing: frames go straight to the
-/// socket while the transport holds nothing back, else through the transport. Where one message follows another, the
-/// next is waited for and read in the loop's place (IdleWait).
+/// socket while the transport holds nothing back, else through the transport.
 class WebSocketStream {
  public:
   struct Options {
@@ -39,21 +38,17 @@ class WebSocketStream {
     return {static_cast<const char*>(view_.buf), size};
   }
 
-  /// `fd`: of a plain socket, to be written to and read from directly; -1 to leave that to the transport.
+  /// `fd`: of a plain socket, to be written to directly; -1 to leave that to the transport.
   void attach(PyObject* transport, int fd) noexcept;
   /// Nothing goes to the socket any more. Before the transport is closed: its descriptor may then be another's.
   void detach() noexcept { fd_ = -1; }
   void set_callback(PyObject* callback) noexcept { callback_ = Ref::share(callback == Py_None ? nullptr : callback); }
-  void set_write_paused(bool paused) noexcept { write_paused_ = paused; }
+  /// When the pause ends, the latest ping that came during it is answered. False with a Python error set.
+  [[nodiscard]] bool set_write_paused(bool paused);
   [[nodiscard]] bool write_paused() const noexcept { return write_paused_; }
 
   /// Takes in what was received. False with a Python error set: memory ran out, or a call back from within.
   [[nodiscard]] bool feed(std::string_view bytes);
-  /// The same for the transport's callback, which then reads on for a callback of its own.
-  [[nodiscard]] bool feed_from_transport(std::string_view bytes);
-  /// Waits for more and takes it in, if it is likely to come soon and the loop has nothing else to do. `came`: whether
-  /// anything did. False with a Python error set.
-  [[nodiscard]] bool stay(bool& came);
 
   /// Sends one frame. False with a Python error set.
   [[nodiscard]] bool send(wire::websocket::Opcode opcode, std::string_view payload);
@@ -71,6 +66,8 @@ class WebSocketStream {
   [[nodiscard]] PyObject* wait();
   /// Nobody waits on this future any more: a message that it told of is told to the next one.
   void forget(PyObject* future) noexcept;
+  /// Our close frame is sent: sending raises this exception, and messages that cross the frame are still queued.
+  void begin_closing(PyObject* exception) noexcept { closing_ = Ref::share(exception); }
   /// No more messages come: whoever waits, or asks once the queue is empty, gets this exception.
   void end(PyObject* exception);
 
@@ -79,6 +76,7 @@ class WebSocketStream {
 
  private:
   [[nodiscard]] bool handle(wire::websocket::WebSocketCodec::Event event);
+  [[nodiscard]] bool answer_ping();
   [[nodiscard]] bool deliver(Ref message);
   /// Tells the one who waits longest that a message has come; false if nobody waits.
   bool wake_next() noexcept;
@@ -90,23 +88,23 @@ class WebSocketStream {
   PyObject* const owner_;
   wire::websocket::WebSocketCodec codec_;
   Ref loop_;
-  IdleWait idle_wait_;
-  Seconds received_at_{0};   // when something last came
-  Seconds stayed_since_{0};  // 0: the loop had its turn, and nothing was waited for since
   Ref buffer_;
   Py_buffer view_{};
   Ref transport_;
   Ref callback_;
   std::vector<Ref> waiters_;  // futures, the one that waits longest first
+  Ref closing_;
   Ref ended_;
   std::deque<Ref> messages_;
   std::size_t queued_bytes_ = 0;
+  std::optional<std::string> unanswered_ping_;
   std::string out_;
   std::string json_;
   int fd_ = -1;
   bool spilled_ = false;  // the transport was given bytes that the socket did not take
   bool write_paused_ = false;
   bool reading_paused_ = false;
+  bool discarding_ = false;  // the queue ran full while closing
   bool feeding_ = false;
 };
 
