@@ -112,14 +112,18 @@ async def test_what_cannot_be_added_to_is_sent_as_it_is(monitor, path, response)
 
 
 @pytest.mark.parametrize("path", ["/health", "/metrics"])
-async def test_authentication_applies_and_a_catch_all_route_does_not(monitor, path):
+@pytest.mark.parametrize("route", ["own", "/{page:path}", "/other"])
+async def test_authentication_applies_only_to_a_route_of_the_application(monitor, path, route):
     own = FastAPI()
-    own.get("/{page:path}")(lambda page: HTMLResponse("<html>"))
+    if route == "own":
+        own.get(path)(lambda: {} if path == "/health" else PlainTextResponse("orders_total 1\n"))
+    else:
+        own.get(route)(lambda: HTMLResponse("<html>"))
 
     @own.middleware("http")
     async def authenticate(request, call_next):
         return await call_next(request) if "authorization" in request.headers else PlainTextResponse("no", 401)
 
     app = monitor.asgi_app(own)
-    assert (await ask(app, path)).status == 401
+    assert (await ask(app, path)).status == (401 if route == "own" else 200)
     assert b"rate_limiter" in (await ask(app, path, headers=[(b"authorization", b"Bearer x")])).body

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.asgi import Application, Receive, Send
 from peercore.metrics.health import HEALTHY, UNHEALTHY, state_named
-from peercore.ratelimit.routes import route_template, router_of
+from peercore.ratelimit.routes import UNMATCHED, route_template, router_of
 
 if TYPE_CHECKING:
     from peercore.metrics.monitor import Monitor
@@ -71,18 +71,25 @@ class MonitorApplication(Application):
     async def _ask_application(self, path: str, scope: Scope, receive: Receive, send: Send) -> _Response | None:
         """Return the application's response if the monitor adds to it, or with status 404 if it takes its place.
 
-        Any other, such as a refusal or a redirect, is sent as it comes, and None is returned.
+        Any other, such as a refusal or a redirect, is sent as it comes, and None is returned. That is only where the
+        application has a route for the path: probes must not meet the authentication of one that has none.
         """
         is_get = scope["method"] == "GET"
-        catch_all = is_get and "{" in route_template(router_of(self._app), scope)
+        router = router_of(self._app)
+        template = route_template(router, scope)
+        catch_all = "{" in template
+        with_slash = route_template(router, {**scope, "path": scope["path"] + "/"})  # as mounts have it
+        no_route = router is not None and template == with_slash == UNMATCHED
         held: _Response | None = None
 
         async def hold(message: Message) -> None:
             nonlocal held
             if message["type"] == "http.response.start":
                 status, headers = message["status"], list(message.get("headers", ()))
-                if status == 404 or (is_get and status == 405) or (catch_all and status in (200, 422)):
-                    held = _Response(404, headers)
+                if status == 404 or (is_get and (status == 405 or catch_all)):
+                    held = _Response(404, headers if status in (200, 404, 405) else [])
+                elif is_get and no_route and status != 200:
+                    held = _Response()
                 elif is_get and status == 200 and (path == HEALTH or _is_exposition(headers)):
                     held = _Response(200, headers)
             if held is None:
