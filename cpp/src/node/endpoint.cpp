@@ -1,8 +1,8 @@
 #include "peercore/node/endpoint.hpp"
 
-#include <charconv>
-#include <optional>
 #include <utility>
+
+#include "peercore/wire/http/url.hpp"
 
 namespace peercore::node {
 namespace {
@@ -16,29 +16,11 @@ Error refuse(std::string_view text, std::string_view reason) {
   return {Errc::invalid_argument, "\"" + std::string(text) + "\" is no address of a node: " + std::string(reason)};
 }
 
-std::optional<std::uint16_t> read_port(std::string_view text) {
-  std::uint16_t port = 0;
-  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), port);
-  const bool whole = error == std::errc() && end == text.data() + text.size();
-  return whole ? std::optional(port) : std::nullopt;
-}
-
-// The host with IPv6's brackets taken off; nothing when they are not where they belong.
-std::optional<std::string_view> read_host(std::string_view host) {
-  if (host.starts_with('[') && host.ends_with(']')) {
-    return host.substr(1, host.size() - 2);
-  }
-  return host.find_first_of("[]:/ ") == std::string_view::npos ? std::optional(host) : std::nullopt;
-}
-
 }  // namespace
 
 Result<Endpoint> Endpoint::parse(std::string_view text) {
-  std::string_view scheme;
-  for (const std::string_view known : {kTcp, kTls, kUnix, kRelay}) {
-    scheme = text.starts_with(known) ? known : scheme;
-  }
-  if (scheme.empty()) {
+  const std::string scheme = wire::http::scheme_of(text) + "://";
+  if (scheme != kTcp && scheme != kTls && scheme != kUnix && scheme != kRelay) {
     return refuse(text, "it begins with tcp://, tls://, unix:// or relay://");
   }
   const std::string_view rest = text.substr(scheme.size());
@@ -49,16 +31,12 @@ Result<Endpoint> Endpoint::parse(std::string_view text) {
     }
     return Endpoint{{}, 0, std::string(rest), false, relay};
   }
-  const std::size_t colon = rest.rfind(':');
-  const auto port = colon == std::string_view::npos ? std::nullopt : read_port(rest.substr(colon + 1));
-  if (!port) {
-    return refuse(text, "it ends with a port from 0 to 65535");
+  std::string_view path;
+  const auto url = wire::http::parse_any_url(text, path);
+  if (!url || !url.value().has_port || !url.value().userinfo.empty() || !path.empty()) {
+    return refuse(text, "it has a host (an IPv6 address in brackets) and a port from 0 to 65535, and nothing else");
   }
-  const auto host = read_host(rest.substr(0, colon));
-  if (!host || host->empty()) {
-    return refuse(text, "it has a host before the port, an IPv6 address in brackets");
-  }
-  return Endpoint{std::string(*host), *port, {}, scheme == kTls, relay};
+  return Endpoint{url.value().host, url.value().port, {}, scheme == kTls, relay};
 }
 
 Endpoint Endpoint::of(const net::Address& bound, bool tls) {
@@ -66,23 +44,23 @@ Endpoint Endpoint::of(const net::Address& bound, bool tls) {
   if (bound.family() == AF_UNIX) {
     return {{}, 0, text};
   }
-  return parse(std::string(tls ? kTls : kTcp) + text).value();
+  const std::size_t colon = text.rfind(':');
+  const std::string host = text.starts_with('[') ? text.substr(1, colon - 2) : text.substr(0, colon);
+  return {host, static_cast<std::uint16_t>(std::stoul(text.substr(colon + 1))), {}, tls};
 }
 
 std::string Endpoint::text() const {
   if (!path.empty()) {
     return std::string(relay ? kRelay : kUnix) + path;
   }
-  const bool v6 = host.find(':') != std::string::npos;
-  return std::string(relay ? kRelay : (tls ? kTls : kTcp)) + (v6 ? "[" + host + "]" : host) + ":" +
-         std::to_string(port);
+  return std::string(relay ? kRelay : (tls ? kTls : kTcp)) + wire::http::host_text(host) + ":" + std::to_string(port);
 }
 
 net::DialTarget Endpoint::target() const {
   // One for all nodes of the process. Without memory for it the other side finds no TLS, and says so.
   static const auto any_server = [] {
     net::TlsOptions options;
-    options.verify = options.check_name = false;
+    options.verify = false;
     options.alpn.clear();
     return net::TlsContext::client(options);
   }();

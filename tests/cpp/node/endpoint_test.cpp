@@ -12,8 +12,8 @@ using ::testing::HasSubstr;
 
 TEST(EndpointTest, ReadsWhatItWrites) {
   for (const char* text :
-       {"tcp://127.0.0.1:7400", "tcp://node.example:0", "tcp://[::1]:65535", "tls://node.example:443",
-        "unix:///run/a node", "relay://relay.example:7400", "relay:///run/relay"}) {
+       {"tcp://127.0.0.1:7400", "tcp://node.example:0", "tcp://[::1]:65535", "tcp://[fe80::1%25250]:80",
+        "tls://node.example:443", "unix:///run/a node", "relay://relay.example:7400", "relay:///run/relay"}) {
     const auto endpoint = Endpoint::parse(text);
     ASSERT_TRUE(endpoint) << endpoint.error().message();
     EXPECT_EQ(endpoint.value().text(), text);
@@ -21,6 +21,7 @@ TEST(EndpointTest, ReadsWhatItWrites) {
 }
 
 TEST(EndpointTest, KnowsItsParts) {
+  EXPECT_EQ(Endpoint::parse("TLS://Node.Example:443").value(), (Endpoint{"node.example", 443, {}, true}));
   EXPECT_EQ(Endpoint::parse("tcp://[fe80::1%2]:80").value(), (Endpoint{"fe80::1%2", 80, {}}));
   EXPECT_EQ(Endpoint::parse("unix:///run/node.sock").value(), (Endpoint{{}, 0, "/run/node.sock"}));
 }
@@ -38,7 +39,8 @@ TEST(EndpointTest, SaysWhatIsWrong) {
        {"tcp://host", "tcp://host:", "tcp://host:65536", "tcp://host:-1", "tcp://host:80/", "tls://host"}) {
     EXPECT_THAT(reason(text), HasSubstr("port")) << text;
   }
-  for (const char* text : {"tcp://:80", "tcp://::1:80", "tcp://[::1:80", "tcp://a b:80", "tcp://[]:80"}) {
+  for (const char* text :
+       {"tcp://:80", "tcp://::1:80", "tcp://[::1:80", "tcp://a b:80", "tcp://[]:80", "tcp://me@h:80"}) {
     EXPECT_THAT(reason(text), HasSubstr("host")) << text;
   }
 }

@@ -1,5 +1,7 @@
 #include "peercore/wire/http/url.hpp"
 
+#include <arpa/inet.h>
+
 #include <algorithm>
 #include <charconv>
 #include <optional>
@@ -21,8 +23,27 @@ constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
 constexpr bool is_name_character(char c) noexcept {
   return is_digit(c) || (lower(c) >= 'a' && lower(c) <= 'z') || c == '-' || c == '.' || c == '_';
 }
-constexpr bool is_address_character(char c) noexcept {
-  return is_digit(c) || (lower(c) >= 'a' && lower(c) <= 'f') || c == ':' || c == '.';
+constexpr bool is_scheme_character(char c) noexcept { return c == '+' || (c != '_' && is_name_character(c)); }
+
+std::uint16_t default_port(const Url& url) noexcept {
+  if (url.secure()) {
+    return kHttpsPort;
+  }
+  return url.scheme == "http" || url.scheme == "ws" ? kHttpPort : 0;
+}
+
+std::string port_text(const Url& url) { return url.port == default_port(url) ? "" : ":" + std::to_string(url.port); }
+
+// What stands between "//" and the path, query or fragment.
+std::string_view authority_in(std::string_view text) {
+  const std::size_t scheme = scheme_of(text).size();
+  text.remove_prefix(scheme == 0 ? 0 : scheme + 1);
+  return text.starts_with("//") ? text.substr(2, text.find_first_of("/?#", 2) - 2) : text.substr(0, 0);
+}
+
+std::string_view host_before_port(std::string_view text) noexcept {
+  const std::size_t bracket = text.starts_with('[') ? text.find(']') : std::string_view::npos;
+  return text.substr(0, bracket != std::string_view::npos ? bracket + 1 : text.find(':'));
 }
 
 std::string lower_case(std::string_view text) {
@@ -64,47 +85,41 @@ Result<void> read_port(std::string_view text, Url& url) {
   unsigned port = 0;
   const char* const last = text.data() + text.size();
   const auto [end, error] = std::from_chars(text.data() + 1, last, port);
-  if (text.front() != ':' || error != std::errc() || end != last || port == 0 || port > 0xFFFFU) {
+  if (text.front() != ':' || error != std::errc() || end != last || port > 0xFFFFU) {
     return refused("the port of the URL is not a number from 1 to 65535");
   }
   url.port = static_cast<std::uint16_t>(port);
+  url.has_port = true;
   return {};
 }
 
-// "[::1]:80"; a zone ("%25eth0" or "%eth0") is for this machine alone and not part of the Host field.
-Result<void> read_address(std::string_view authority, Url& url) {
-  const std::size_t end = authority.find(']');
-  if (end == std::string_view::npos) {
-    return refused("the address in the URL has no closing bracket");
+// "[::1]", perhaps with a zone: "%25eth0" (RFC 6874) or "%eth0".
+Result<void> read_address(std::string_view host, Url& url) {
+  const std::string_view inside = host.substr(1, host.find(']') - 1);
+  url.host = lower_case(inside.substr(0, inside.find('%')));
+  std::string_view zone = inside.substr(url.host.size());
+  const bool has_zone = !zone.empty();
+  zone.remove_prefix(zone.starts_with("%25") && zone != "%25" ? 3 : std::min<std::size_t>(zone.size(), 1));
+  in6_addr address{};
+  if (!host.ends_with(']') || ::inet_pton(AF_INET6, url.host.c_str(), &address) != 1 ||
+      !std::all_of(zone.begin(), zone.end(), is_name_character) || (has_zone && zone.empty())) {
+    return refused("the host of the URL is no IPv6 address in brackets");
   }
-  const std::string_view inside = authority.substr(1, end - 1);
-  const std::string_view address = inside.substr(0, std::min(inside.find('%'), inside.size()));
-  std::string_view zone = inside.substr(address.size());
-  zone.remove_prefix(zone.starts_with("%25") ? 3 : std::min<std::size_t>(zone.size(), 1));
-  if (address.find(':') == std::string_view::npos ||
-      !std::all_of(address.begin(), address.end(), is_address_character) ||
-      !std::all_of(zone.begin(), zone.end(), is_name_character) || (zone.empty() && inside.size() > address.size())) {
-    return refused("the URL holds no IPv6 address in its brackets");
-  }
-  url.host = lower_case(address);
-  url.host_header = "[" + url.host + "]";
-  if (!zone.empty()) {
+  if (has_zone) {
     url.host.append("%").append(zone);
   }
-  return read_port(authority.substr(end + 1), url);
+  return {};
 }
 
-Result<void> read_name(std::string_view authority, Url& url) {
-  const std::string_view name = authority.substr(0, std::min(authority.find(':'), authority.size()));
-  if (name.empty() || name.size() > kLongestHost) {
-    return refused(name.empty() ? "the URL names no host" : "the host of the URL is too long");
+Result<void> read_name(std::string_view name, Url& url) {
+  if (server_name_of(name).empty() || name.size() > kLongestHost) {
+    return refused(name.size() > kLongestHost ? "the host of the URL is too long" : "the URL names no host");
   }
   if (!std::all_of(name.begin(), name.end(), is_name_character)) {
     return refused("the host of the URL has characters other than ASCII letters, digits, '-', '.' and '_'");
   }
-  url.host = lower_case(name);
-  url.host_header = url.host;
-  return read_port(authority.substr(name.size()), url);
+  url.host = lower_case(name.substr(0, server_name_of(name).size() + 1));  // one trailing dot at most
+  return {};
 }
 
 Result<void> read_socket_path(std::string_view authority, Url& url) {
@@ -126,12 +141,13 @@ Result<void> read_authority(std::string_view authority, Url& url) {
   if (url.scheme == kUnixScheme) {
     return read_socket_path(authority, url);
   }
-  const std::uint16_t usual = url.secure() ? kHttpsPort : kHttpPort;
-  url.port = usual;
-  Result<void> read = authority.starts_with('[') ? read_address(authority, url) : read_name(authority, url);
-  if (read.ok() && url.port != usual) {
-    url.host_header += ":" + std::to_string(url.port);
+  url.port = default_port(url);
+  const std::string_view host = host_before_port(authority);
+  Result<void> read = host.starts_with('[') ? read_address(host, url) : read_name(host, url);
+  if (read.ok()) {
+    read = read_port(authority.substr(host.size()), url);
   }
+  url.host_header = host_text(server_name_of(url.host)) + port_text(url);
   return read;
 }
 
@@ -144,23 +160,61 @@ bool is_free_of_space(std::string_view text) noexcept {
 
 }  // namespace
 
-Result<Url> parse_origin(std::string_view text, std::string_view& rest) {
-  const std::size_t colon = text.find("://");
+std::string Url::origin() const { return scheme + "://" + host_text(host) + port_text(*this); }
+
+std::string scheme_of(std::string_view text) {
+  const std::string_view scheme(text.begin(), std::find_if_not(text.begin(), text.end(), is_scheme_character));
+  return text.substr(scheme.size()).starts_with("://") ? lower_case(scheme) : std::string();
+}
+
+std::string_view host_in(std::string_view text) {
+  const std::string_view authority = authority_in(text);
+  return host_before_port(authority.substr(authority.rfind('@') + 1));
+}
+
+std::string host_text(std::string_view host) {
+  std::string text(host);
+  if (const std::size_t zone = text.find("%25"); zone != std::string::npos) {
+    text.insert(zone + 1, "25");  // or the zone's first digits would be read as the escape of its percent sign
+  }
+  return text.find(':') == std::string::npos ? text : "[" + text + "]";
+}
+
+std::string_view server_name_of(std::string_view host) noexcept {
+  const bool ipv6 = host.find(':') != std::string_view::npos;
+  return host.substr(0, ipv6 ? host.find('%') : host.find_last_not_of('.') + 1);
+}
+
+Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
   Url url;
-  url.scheme = lower_case(text.substr(0, std::min(colon, text.size())));
-  if (colon == std::string_view::npos || (url.scheme != "http" && !url.secure() && url.scheme != kUnixScheme)) {
-    return refused("a URL begins with http://, https:// or http+unix://");
+  url.scheme = scheme_of(text);
+  if (url.scheme.empty()) {
+    return refused("a URL begins with a scheme, such as http://");
   }
-  const std::string_view after = text.substr(colon + std::string_view("://").size());
-  const std::string_view authority = after.substr(0, std::min(after.find_first_of("/?#"), after.size()));
-  if (!is_free_of_space(authority)) {
-    return refused("the URL holds a space, a line break or another control character");
+  const std::string_view authority = authority_in(text);
+  // Browsers end the host at a backslash, so two readers of "http://a\@b" would go to different hosts.
+  if (!is_free_of_space(authority) || authority.find('\\') != std::string_view::npos) {
+    return refused("the host or user of the URL holds a space, a backslash or a control character");
   }
-  rest = after.substr(authority.size());
+  rest = {authority.end(), text.end()};
+  if (authority.empty() && rest.starts_with('/') && default_port(url) == 0 && url.scheme != kUnixScheme) {
+    return url;
+  }
   if (const Result<void> read = read_authority(authority, url); !read) {
     return read.error();
   }
+  if (url.port == 0 && default_port(url) != 0) {
+    return refused("the port of the URL is not a number from 1 to 65535");
+  }
   return url;
+}
+
+Result<Url> parse_origin(std::string_view text, std::string_view& rest) {
+  const std::string scheme = scheme_of(text);
+  if (scheme != "http" && scheme != "https" && scheme != kUnixScheme) {
+    return refused("a URL begins with http://, https:// or http+unix://");
+  }
+  return parse_any_url(text, rest);
 }
 
 Result<Url> parse_url(std::string_view text) {

@@ -2,22 +2,16 @@
 
 #include <utility>
 
-#include "peercore/wire/http/field.hpp"
 #include "peercore/wire/http/target.hpp"
 
 namespace peercore::wire::websocket {
 
 Result<Endpoint> parse_endpoint(std::string_view text) {
-  const std::size_t colon = text.find(':');
-  const std::string_view scheme = text.substr(0, colon);
-  const bool secure = http::equals_ignoring_case(scheme, "wss");
-  if (colon == std::string_view::npos || (!secure && !http::equals_ignoring_case(scheme, "ws"))) {
+  if (const std::string scheme = http::scheme_of(text); scheme != "ws" && scheme != "wss") {
     return Error{Errc::request_refused, "the URL of a WebSocket begins with ws:// or wss://"};
   }
-  std::string as_http(secure ? "https" : "http");
-  as_http.append(text.substr(colon));
   std::string_view rest;
-  Result<http::Url> url = http::parse_origin(as_http, rest);
+  Result<http::Url> url = http::parse_any_url(text, rest);
   if (!url) {
     return url.error();
   }

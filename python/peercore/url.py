@@ -1,0 +1,79 @@
+"""URLs and node addresses, read by the same parser that the native client connects with (RFC 3986)."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import NamedTuple
+
+from peercore import _core
+
+HTTP_SCHEMES = ("http", "https", "http+unix")
+
+_IDNA_DEVIATIONS = frozenset("\u00df\u1e9e\u03c2\u200c\u200d")
+"""Characters for which Python's own codec (IDNA 2003) gives another host than browsers and aiohttp (UTS #46)."""
+
+
+class Url(NamedTuple):
+    """The parts of a URL."""
+
+    scheme: str
+    """In lower case."""
+    userinfo: str
+    """``user:password`` as written, percent-encoded; or empty."""
+    host: str
+    """For the resolver: lower case, ASCII, without brackets. Empty for ``unix:///path``."""
+    port: int
+    """As given, else the default of HTTP or WebSocket, else 0."""
+    server_name: str
+    """For TLS: the host without a trailing dot or an IPv6 zone."""
+    unix_path: str
+    """The socket of an ``http+unix`` URL; or empty."""
+    rest: str
+    """Path, query and fragment as written."""
+
+
+def scheme_of(text: str) -> str:
+    """Return the scheme of a text that begins with ``scheme://``, in lower case; else an empty string."""
+    return _core.url_scheme(text.encode(errors="replace"))
+
+
+def parse_url(text: str) -> Url:
+    """Return the parts of a URL of any scheme.
+
+    Raises
+    ------
+    ValueError
+        If it is no URL; the message says why.
+    """
+    return Url(*_core.parse_url(ascii_url(text).encode()))
+
+
+def ascii_url(text: str) -> str:
+    """Return the URL with an international host name in its ``xn--`` form.
+
+    A host that has no such form stays as it is, and the parser refuses it.
+    """
+    if text.isascii():
+        return text
+    before, host, after = (
+        part.decode(errors="surrogatepass") for part in _core.split_at_host(text.encode(errors="surrogatepass"))
+    )
+    try:
+        encoded = _idna(host)
+    except UnicodeError:
+        return text
+    # Some characters are mapped to "/", "@" or ":", which would make another host of it.
+    return before + encoded + after if re.fullmatch(r"[\w.-]+", encoded) else text
+
+
+def _idna(host: str) -> str:
+    try:
+        import idna
+    except ImportError:
+        if not _IDNA_DEVIATIONS.isdisjoint(host):
+            return host
+    else:
+        with suppress(UnicodeError):
+            return idna.encode(host, uts46=True).decode()
+    return host.encode("idna").decode()
