@@ -45,7 +45,6 @@ Decoded decode(std::string_view coding, std::string_view bytes, std::size_t cut,
 void check_any(std::string_view coding, std::string_view bytes, std::size_t cut) {
   DecoderLimits limits;
   limits.output_bytes = 100'000;
-  limits.free_bytes = 10'000;
   const Decoded whole = decode(coding, bytes, bytes.size(), limits);
   require(whole.body.size() <= limits.output_bytes, "output is bounded");
   const Decoded parts = decode(coding, bytes, cut, limits);

@@ -24,7 +24,7 @@ void check_any(std::string_view body, std::size_t cut) {
   const std::string bytes = std::string(kHead).append(body);
   const Outcome whole = read_answer(bytes);
   require(whole.status == 200, "the head is read");
-  require(!whole.complete || whole.body.size() + 5 <= body.size(), "chunks only add bytes");
+  require(!whole.complete || whole.body.size() + 3 <= body.size(), "chunks only add bytes");
   const Outcome parts = read_answer(bytes, {}, {kHead.size() + cut});
   require(parts.code == whole.code && parts.error == whole.error && (whole.code || parts == whole),
           "cuts change nothing");

@@ -10,33 +10,31 @@
 namespace peercore::fuzz {
 namespace {
 
-using wire::http::is_field_value;
 using wire::http::is_token;
 using wire::http::Outcome;
 using wire::http::read_answer;
 using wire::http::Reading;
-using wire::http::ResponseParser;
 
 // Small limits, so that an input of a few hundred bytes reaches them.
 Reading reading(std::uint8_t choice) {
   Reading how;
   how.head_request = (choice & 1U) != 0;
-  how.upgrade = (choice & 2U) != 0 ? ResponseParser::Upgrade::asked_for : ResponseParser::Upgrade::refused;
   how.closed = (choice & 4U) != 0;
   if ((choice & 8U) != 0) {
-    how.limits = {200, 6, 12, 20, 2, 40, 2, 60};
+    how.limits = {200, 6, 12, 2, 60};
   }
   return how;
 }
 
 void check_answer(const Outcome& outcome, const Reading& how) {
-  require(outcome.status == 0 || outcome.status >= 100, "a status has three digits");
+  require(outcome.status >= 0 && outcome.status <= 999, "a status has three digits");
   require(outcome.headers.size() <= how.limits.headers, "fields are bounded");
   require(outcome.body.size() <= how.limits.body_bytes, "bodies are bounded");
   for (const auto& [name, value] : outcome.headers) {
-    require(is_token(name) && is_field_value(value), "fields hold what fields may hold");
+    require(is_token(name) && value.find_first_of(std::string_view("\r\n\0", 3)) == std::string::npos,
+            "no field can end its line");
   }
-  require(!outcome.complete || outcome.status == 101 || outcome.status >= 200, "interim answers are not answers");
+  require(outcome.status == 101 || outcome.status / 100 != 1, "interim answers are not answers");
   require(!(outcome.chunked && outcome.content_length), "one way to end");
   if (outcome.complete && outcome.content_length && !outcome.body.empty()) {
     require(outcome.body.size() == *outcome.content_length, "a body is as long as it says");

@@ -45,6 +45,22 @@ VALID_HEAD = {
     "neither": ok(b"Content-Type: text/plain\r\n"),
 }
 
+# What aiohttp reads although RFC 9112 does not allow it to be sent, or few parsers have room for it (the last three).
+_TWO = b"Content-Length: 2\r\n"
+LENIENT = [
+    *(line + _TWO + b"\r\n{}" for line in (b"HTTP/1.1 200\r\n", b"\r\n\nHTTP/1.1 200 OK\n", b"HTTP/2.0 200 \x01\r\n")),
+    *(ok(field + _TWO, b"{}") for field in (b"A: b \r\n \t c\n\td\r\n", b"A:\r\n b\r\n", b"A: \x01\x7f\n")),
+    b"HTTP/1.1 200 OK\nContent-Length: 2\n\n{}",
+    ok(b"Transfer-Encoding: identity\r\n", b"{}"),
+    ok(b"Content-Length: 00000000000000000000002\r\n", b"{}"),
+    ok(CHUNKED + CHUNKED, b"2 \r\n{}\n00000000000000000000;a=\r\nX: y\n z\r\n\r\n"),
+    b"HTTP/1.0 200 OK\r\n" + CHUNKED + b"\r\n2\t;a\r\n{}\r\n0\r\n\r\n",
+    b"HTTP/1.1 100 Continue\r\nContent-Length: 0\r\n\r\n\r\n" + ok(_TWO, b"{}"),
+    b"HTTP/1.1 102 Processing\r\n\r\n" * 500 + ok(_TWO, b"{}"),
+    ok((b"A: " + b"x" * 8180 + b"\r\n") * 127 + _TWO, b"{}"),
+    ok(CHUNKED, (b"1;chunk-signature=" + b"0" * 64 + b"\r\na\r\n") * 500 + b"0\r\n\r\n"),
+]
+
 HOSTILE = [
     b"",
     b"\r\n" + VALID["uvicorn"],

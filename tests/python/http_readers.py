@@ -1,4 +1,4 @@
-"""Reads one HTTP answer with the parsers that ours is compared with: h11's, aiohttp's in C and in Python."""
+"""Reads one HTTP answer with the parsers that ours is compared with: h11's and aiohttp's."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import h11
-from aiohttp import http_exceptions, http_parser
+from aiohttp import http_exceptions
 from aiohttp.base_protocol import BaseProtocol
 from aiohttp.client_exceptions import ClientPayloadError
 
@@ -96,7 +96,7 @@ def read_with_aiohttp(kind: Any, loop: asyncio.AbstractEventLoop, data: bytes, h
     )
     try:
         messages, _, _ = parser.feed_data(data)
-        final = [message for message in messages if message[0].code >= 200]
+        final = [message for message in messages if message[0].code // 100 != 1 or message[0].code == 101]
         if not final:
             raise RefusedError("no answer")
         parser.feed_eof()
@@ -115,11 +115,5 @@ def answer_of_aiohttp(message: Any, payload: Any) -> Answer:
 
 def lower(headers: Any) -> list[tuple[bytes, bytes]]:
     """Return names in lower case, and the one value whose case h11 changes."""
-    pairs = [(bytes(name).lower(), bytes(value)) for name, value in headers]
+    pairs = [(bytes(name).strip().lower(), bytes(value)) for name, value in headers]
     return [(name, value.lower() if name == b"transfer-encoding" else value) for name, value in pairs]
-
-
-AIOHTTP_PARSERS = {
-    "aiohttp's parser in C": http_parser.HttpResponseParser,
-    "aiohttp's parser in Python": http_parser.HttpResponseParserPy,
-}

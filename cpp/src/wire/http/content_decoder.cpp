@@ -17,12 +17,11 @@ constexpr std::size_t kPiece = std::size_t{16} << 10U;  // decoded at a time: fi
 
 Error broken(const char* what) { return {Errc::http_encoding, what}; }
 
-// Counts what goes in and comes out, and says when that is too much.
+// Counts what comes out, and says when that is too much.
 class Budget {
  public:
   explicit Budget(const DecoderLimits& limits) noexcept : limits_(limits) {}
 
-  void took(std::size_t bytes) noexcept { in_ += bytes; }
   // `untaken`: what there is already where it is to go.
   [[nodiscard]] Result<void> made(std::size_t bytes, std::size_t untaken) {
     out_ += bytes;
@@ -34,16 +33,11 @@ class Budget {
       return Error{Errc::http_too_large,
                    "the body decodes to more than " + std::to_string(limits_.output_bytes) + " bytes"};
     }
-    if (out_ > limits_.free_bytes && (limits_.ratio == 0 || (out_ - limits_.free_bytes) / limits_.ratio > in_)) {
-      return Error{Errc::http_too_large,
-                   "the body decodes to more than " + std::to_string(limits_.ratio) + " times what was sent"};
-    }
     return {};
   }
 
  private:
   DecoderLimits limits_;
-  std::uint64_t in_ = 0;
   std::uint64_t out_ = 0;
 };
 
@@ -62,7 +56,6 @@ class Inflate final : public ContentCoding {
   }
 
   Result<void> feed(std::string_view in, std::string& out) override {
-    budget_.took(in.size());
     if (!ready_) {
       if (Result<void> begun = begin(in); !begun || !ready_) {
         return begun;
@@ -77,9 +70,18 @@ class Inflate final : public ContentCoding {
     return inflate_all(in, out);
   }
 
-  Result<void> finish() const override { return ended_ ? Result<void>() : broken("the compressed body is cut off"); }
+  Result<void> finish() const override {
+    const bool one_stray_byte = later_member_ && stream_.total_in == 1;
+    const bool whole = ended_ || (format_ == Format::gzip && (last_block_ended_ || flushed_ || one_stray_byte));
+    return whole ? Result<void>() : broken("the compressed body is cut off");
+  }
 
  private:
+  static constexpr std::string_view kPadding{"\r\n \t\0", 5};
+  // Flags in z_stream::data_type. Below them it counts the unused bits of the last byte.
+  static constexpr unsigned kLastBlock = 64;
+  static constexpr unsigned kBlockEnded = 128;
+
   // The two bytes of zlib's header (RFC 1950 §2.2) tell it from a stream without one.
   static bool is_zlib(unsigned first, unsigned second) noexcept {
     return (first & 0x0FU) == Z_DEFLATED && (first >> 4U) <= 7U && (first * 256U + second) % 31U == 0;
@@ -117,20 +119,21 @@ class Inflate final : public ContentCoding {
   }
 
   Result<void> inflate_part(std::string_view in, std::string& out) {
-    stream_.next_in = reinterpret_cast<Bytef*>(const_cast<char*>(in.data()));
-    stream_.avail_in = static_cast<uInt>(in.size());
-    bool filled = false;
-    while (stream_.avail_in > 0 || filled) {
-      if (ended_) {
-        // Members of a gzip file follow each other (RFC 1952 §2.2); nothing else may.
-        if (format_ != Format::gzip || inflateReset(&stream_) != Z_OK) {
-          return broken("bytes follow the compressed body");
-        }
-        ended_ = false;
+    for (bool more = false; more || !in.empty();) {
+      if (ended_ && format_ == Format::gzip && kPadding.find(in.front()) != std::string_view::npos) {
+        in.remove_prefix(1);
+        continue;
       }
+      if (ended_) {  // members follow each other (RFC 1952 §2.2)
+        inflateReset(&stream_);
+        later_member_ = true;
+        last_block_ended_ = false;
+      }
+      stream_.next_in = reinterpret_cast<Bytef*>(const_cast<char*>(in.data()));
+      stream_.avail_in = static_cast<uInt>(in.size());
       stream_.next_out = reinterpret_cast<Bytef*>(piece_.data());
       stream_.avail_out = static_cast<uInt>(piece_.size());
-      const int state = ::inflate(&stream_, Z_NO_FLUSH);
+      const int state = ::inflate(&stream_, Z_BLOCK);
       if (state == Z_MEM_ERROR) {
         return Errc::out_of_memory;
       }
@@ -143,7 +146,12 @@ class Inflate final : public ContentCoding {
       }
       out.append(piece_.data(), made);
       ended_ = state == Z_STREAM_END;
-      filled = !ended_ && stream_.avail_out == 0;
+      const auto position = static_cast<unsigned>(stream_.data_type);
+      const bool block_ended = (position & kBlockEnded) != 0;
+      last_block_ended_ = last_block_ended_ || (block_ended && (position & kLastBlock) != 0);
+      flushed_ = (position == kBlockEnded && stream_.total_out > 0) || (flushed_ && stream_.avail_in == in.size());
+      in.remove_prefix(in.size() - stream_.avail_in);
+      more = !ended_ && (block_ended || stream_.avail_out == 0);
     }
     return {};
   }
@@ -153,7 +161,10 @@ class Inflate final : public ContentCoding {
   z_stream stream_{};
   bool ready_ = false;
   bool ended_ = false;
-  std::string held_;  // a first byte that does not tell yet whether zlib's header is there
+  bool later_member_ = false;
+  bool last_block_ended_ = false;  // only the checksum is to come
+  bool flushed_ = false;           // the input so far ends exactly with a block
+  std::string held_;               // a first byte that does not tell yet whether zlib's header is there
   std::array<char, kPiece> piece_;
 };
 
@@ -168,7 +179,6 @@ class Zstd final : public ContentCoding {
   [[nodiscard]] bool ready() const noexcept { return stream_ != nullptr; }
 
   Result<void> feed(std::string_view in, std::string& out) override {
-    budget_.took(in.size());
     ZSTD_inBuffer from{in.data(), in.size(), 0};
     bool filled = false;
     while (from.pos < from.size || filled) {

@@ -9,15 +9,13 @@ namespace {
 
 constexpr std::string_view kLineEnd = "\r\n";
 
-// A trailer may be any field but those that say where the body ends (RFC 9110 §6.5.1): they come too late for us, and a
-// reader that believes them sees another answer.
-bool is_trailer(std::string_view line) noexcept {
-  const std::size_t colon = line.find(':');
-  if (colon == std::string_view::npos || !is_token(line.substr(0, colon)) || !is_field_value(line.substr(colon + 1))) {
-    return false;
+// Trailers are dropped. They are checked only so that the next response is not taken for one.
+bool is_trailer(std::string_view line, bool first) noexcept {
+  if (line.front() == ' ' || line.front() == '\t') {
+    return !first;
   }
-  const std::string_view name = line.substr(0, colon);
-  return !equals_ignoring_case(name, "content-length") && !equals_ignoring_case(name, "transfer-encoding");
+  const std::size_t colon = line.find(':');
+  return colon != std::string_view::npos && is_token(without_outer_space(line.substr(0, colon)));
 }
 
 }  // namespace
@@ -80,10 +78,11 @@ ResponseParser::Line ResponseParser::read_chunk_line(std::string_view input, std
   if (outcome != Line::whole) {
     return outcome;
   }
+  // Readers disagree on whether LF alone ends a chunk extension.
+  head_.keep_alive = head_.keep_alive && input.substr(0, at).ends_with(kLineEnd);
   if (!read_chunk_size(line)) {
     return Line::failed;
   }
-  at += line.size() + kLineEnd.size();
   state_ = remaining_ == 0 ? State::trailers : State::chunk_data;
   return Line::whole;
 }
@@ -96,7 +95,7 @@ bool ResponseParser::read_chunk_size(std::string_view line) {
   if (read->size > limits_.body_bytes - body_received_) {
     return fail(Errc::http_too_large, "the body is longer than " + std::to_string(limits_.body_bytes) + " bytes");
   }
-  if (read->extension_bytes > limits_.extension_bytes - extension_bytes_) {
+  if (read->extension_bytes > limits_.body_bytes - extension_bytes_) {
     return fail(Errc::http_too_large, "the chunk extensions are too long");
   }
   extension_bytes_ += read->extension_bytes;
@@ -105,37 +104,38 @@ bool ResponseParser::read_chunk_size(std::string_view line) {
 }
 
 ResponseParser::Line ResponseParser::read_chunk_end(std::string_view input, std::size_t& at) {
-  const std::string_view rest = input.substr(at, kLineEnd.size());
-  if (!kLineEnd.starts_with(rest)) {
+  const std::string_view end = input.substr(at).starts_with('\n') ? "\n" : kLineEnd;
+  const std::string_view rest = input.substr(at, end.size());
+  if (!end.starts_with(rest)) {
     fail(Errc::http_malformed, "a chunk is longer than it says");
     return Line::failed;
   }
-  if (rest.size() < kLineEnd.size()) {
+  if (rest.size() < end.size()) {
     return Line::partial;
   }
-  at += kLineEnd.size();
+  at += end.size();
   state_ = State::chunk_line;
   return Line::whole;
 }
 
 ResponseParser::Line ResponseParser::read_trailer(std::string_view input, std::size_t& at) {
   std::string_view line;
-  const Line outcome = take_line(input, at, limits_.trailer_bytes - trailer_bytes_, line, "the trailers are too long");
+  const std::size_t start = at;
+  const Line outcome = take_line(input, at, limits_.head_bytes - trailer_bytes_, line, "the trailers are too long");
   if (outcome != Line::whole) {
     return outcome;
   }
-  at += line.size() + kLineEnd.size();
-  trailer_bytes_ += line.size() + kLineEnd.size();
+  trailer_bytes_ += at - start;
   if (line.empty()) {
     state_ = State::complete;
     return Line::whole;
   }
-  if (!is_trailer(line)) {
-    fail(Errc::http_malformed, "a trailer is not a header field, or one about the body");
+  if (!is_trailer(line, trailers_ == 0)) {
+    fail(Errc::http_malformed, "a trailer is not a header field");
     return Line::failed;
   }
-  if (++trailers_ > limits_.trailers) {
-    fail(Errc::http_too_large, "more than " + std::to_string(limits_.trailers) + " trailers");
+  if (++trailers_ > limits_.headers) {
+    fail(Errc::http_too_large, "more than " + std::to_string(limits_.headers) + " trailers");
     return Line::failed;
   }
   return Line::whole;

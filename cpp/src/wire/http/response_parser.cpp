@@ -9,22 +9,27 @@
 namespace peercore::wire::http {
 namespace {
 
+constexpr int kContinue = 100;
 constexpr int kSwitchingProtocols = 101;
+constexpr int kEarlyHints = 103;
 constexpr int kOk = 200;
 constexpr int kNoContent = 204;
 constexpr int kNotModified = 304;
 constexpr std::string_view kLineEnd = "\r\n";
-constexpr std::string_view kProtocol = "HTTP/1.";
-// "HTTP/1.1 200 " with the space that belongs there even before an empty reason (RFC 9112 §4).
-constexpr std::size_t kMinorAt = 7;
+constexpr std::string_view kProtocol = "HTTP/";
+// Offsets in "HTTP/1.1 200 OK".
 constexpr std::size_t kStatusAt = 9;
 constexpr std::size_t kReasonAt = 13;
 // Heads are addressed by 32 bits.
 constexpr std::size_t kLongestHead = std::numeric_limits<std::uint32_t>::max();
 constexpr std::size_t kUsualFields = 16;
-constexpr std::size_t kMostLengthDigits = 20;  // of 2^64 - 1
 
 constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
+
+// Other control characters than these two are let through, as RFC 9110 §5.5 allows.
+bool is_readable_value(std::string_view text) noexcept {
+  return is_field_value(text) || text.find_first_of(std::string_view("\r\0", 2)) == std::string_view::npos;
+}
 
 }  // namespace
 
@@ -40,10 +45,10 @@ ResponseParser::ResponseParser(const ParserLimits& limits) : limits_(limits) {
   headers_.reserve(kUsualFields);
 }
 
-void ResponseParser::expect(bool head_request, Upgrade upgrade) noexcept {
+void ResponseParser::expect(bool head_request) noexcept {
   state_ = State::head;
   head_request_ = head_request;
-  upgrade_ = upgrade == Upgrade::asked_for;
+  doubtful_end_ = false;
   started_ = false;
   informational_ = 0;
   body_received_ = 0;
@@ -58,7 +63,8 @@ void ResponseParser::expect(bool head_request, Upgrade upgrade) noexcept {
 void ResponseParser::reset_head() noexcept {
   line_at_ = 0;
   scanned_ = 0;
-  reason_size_ = 0;
+  has_status_ = false;
+  irregular_ = false;
   fields_.clear();
   headers_.clear();
   head_ = {};
@@ -114,10 +120,11 @@ bool ResponseParser::fail(Errc code, std::string_view what) {
   return false;
 }
 
-// The line that begins at `start`, without its end. A partial one is remembered, so that no byte is looked at twice.
-ResponseParser::Line ResponseParser::take_line(std::string_view input, std::size_t start, std::size_t limit,
+// The line that begins at `at`, without its CRLF or LF; `at` moves behind it. A partial one is remembered, so that no
+// byte is looked at twice.
+ResponseParser::Line ResponseParser::take_line(std::string_view input, std::size_t& at, std::size_t limit,
                                                std::string_view& line, const char* too_long) {
-  const std::string_view rest = input.substr(start, limit);
+  const std::string_view rest = input.substr(at, limit);
   const void* found =
       rest.size() > scanned_ ? std::memchr(rest.data() + scanned_, '\n', rest.size() - scanned_) : nullptr;
   if (found == nullptr) {
@@ -129,11 +136,9 @@ ResponseParser::Line ResponseParser::take_line(std::string_view input, std::size
     return Line::failed;
   }
   const auto size = static_cast<std::size_t>(static_cast<const char*>(found) - rest.data());
-  if (size == 0 || rest[size - 1] != '\r') {
-    fail(Errc::http_malformed, "a line ends with LF alone");
-    return Line::failed;
-  }
-  line = rest.substr(0, size - 1);
+  line = rest.substr(0, size);
+  line.remove_suffix(line.ends_with('\r') ? 1 : 0);
+  at += size + 1;
   scanned_ = 0;
   return Line::whole;
 }
@@ -165,11 +170,13 @@ bool ResponseParser::read_head(std::string_view input, Step& done) {
   }
 }
 
-// Whoever takes such an answer for the final one, or for one with a body, reads the next as something else.
 bool ResponseParser::note_informational() {
-  if (close_ || head_.minor_version == 0 || head_.chunked || head_.content_length) {
-    return fail(Errc::http_malformed, "an interim answer with a body, of HTTP/1.0, or that closes the connection");
+  // No interim response has a body (RFC 9112 §6.3), but aiohttp reads one after a status that it does not know.
+  const bool announces_body = has_transfer_encoding_ || head_.content_length.value_or(0) > 0;
+  if (announces_body && head_.status > kEarlyHints) {
+    return fail(Errc::http_malformed, "interim response " + std::to_string(head_.status) + " announces a body");
   }
+  doubtful_end_ = doubtful_end_ || announces_body || close_ || head_.minor_version == 0;
   if (++informational_ > limits_.informational) {
     return fail(Errc::http_too_large, "more than " + std::to_string(limits_.informational) + " interim answers");
   }
@@ -177,83 +184,112 @@ bool ResponseParser::note_informational() {
 }
 
 bool ResponseParser::informational() const noexcept {
-  return head_.status < kOk && head_.status != kSwitchingProtocols;
+  return head_.status >= kContinue && head_.status < kOk && head_.status != kSwitchingProtocols;
 }
 
 ResponseParser::Line ResponseParser::read_head_lines(std::string_view input) {
-  // Said before its line is whole: a server of another protocol may wait for us after a greeting without an end.
-  if (line_at_ == 0 && !kProtocol.starts_with(input.substr(0, kProtocol.size()))) {
-    fail(Errc::http_malformed, "the answer does not begin with HTTP/1.");
-    return Line::failed;
-  }
   while (true) {
+    if (!has_status_) {
+      line_at_ = std::min({input.find_first_not_of(kLineEnd, line_at_), input.size(), limits_.head_bytes});
+      // Said before its line is whole: a server of another protocol may wait for us after a greeting without an end.
+      if (!kProtocol.starts_with(input.substr(line_at_, std::min(kProtocol.size(), limits_.head_bytes - line_at_)))) {
+        fail(Errc::http_malformed, "the response does not begin with HTTP/");
+        return Line::failed;
+      }
+    }
+    const std::size_t at = line_at_;
     std::string_view line;
-    const Line outcome =
-        take_line(input, line_at_, limits_.head_bytes - line_at_, line, "the head of the answer is too long");
-    if (outcome != Line::whole) {
+    const Line outcome = take_line(input, line_at_, limits_.head_bytes - at, line, "the response head is too long");
+    if (outcome != Line::whole || line.empty()) {
       return outcome;
     }
-    const std::size_t at = std::exchange(line_at_, line_at_ + line.size() + kLineEnd.size());
-    if (at != 0 && line.empty()) {
-      return Line::whole;
-    }
-    if (!(at == 0 ? read_status_line(line) : read_field(line, at))) {
+    irregular_ = irregular_ || line_at_ - at - line.size() != kLineEnd.size();
+    if (!(has_status_ ? read_field(line, at) : read_status_line(line, at))) {
       return Line::failed;
     }
   }
 }
 
-bool ResponseParser::read_status_line(std::string_view line) {
-  if (line.size() < kReasonAt || (line[kMinorAt] != '0' && line[kMinorAt] != '1') || line[kMinorAt + 1] != ' ' ||
-      line[kReasonAt - 1] != ' ') {
+bool ResponseParser::read_status_line(std::string_view line, std::size_t at) {
+  const std::string_view version = line.substr(0, kStatusAt);
+  head_.minor_version = version == "HTTP/1.1 " ? 1 : 0;
+  if (head_.minor_version == 0 && version != "HTTP/1.0 " && version != "HTTP/2.0 " && version != "HTTP/0.9 ") {
     return fail(Errc::http_malformed, "the status line is not one of HTTP/1.0 or HTTP/1.1");
   }
-  const char* digits = line.data() + kStatusAt;
-  if (digits[0] < '1' || !is_digit(digits[0]) || !is_digit(digits[1]) || !is_digit(digits[2])) {
-    return fail(Errc::http_malformed, "the status is not a number from 100 to 999");
+  const std::string_view digits = line.substr(kStatusAt, 3);
+  if (digits.size() < 3 || !std::all_of(digits.begin(), digits.end(), is_digit) ||
+      (line.size() >= kReasonAt && line[kReasonAt - 1] != ' ')) {
+    return fail(Errc::http_malformed, "the status is not a number of three digits");
   }
-  if (!is_field_value(line.substr(kReasonAt))) {
-    return fail(Errc::http_malformed, "the status line holds a control character");
+  const std::string_view reason = line.substr(std::min(kReasonAt, line.size()));
+  if (reason.find('\r') != std::string_view::npos) {
+    return fail(Errc::http_malformed, "the status line holds a bare CR");
   }
-  head_.minor_version = line[kMinorAt] - '0';
   head_.status = (digits[0] - '0') * 100 + (digits[1] - '0') * 10 + (digits[2] - '0');
-  reason_size_ = line.size() - kReasonAt;
+  reason_at_ = at + line.size() - reason.size();
+  reason_size_ = reason.size();
+  has_status_ = true;
   return true;
 }
 
 bool ResponseParser::read_field(std::string_view line, std::size_t at) {
+  const auto offset = [&](std::string_view part) {
+    return static_cast<std::uint32_t>(at + static_cast<std::size_t>(part.data() - line.data()));
+  };
+  const bool folded = !fields_.empty() && (line.front() == ' ' || line.front() == '\t');
+  const std::size_t colon = line.find(':');
+  const std::string_view value = folded ? line : without_outer_space(line.substr(colon + 1));
+  if (!is_readable_value(value)) {
+    return fail(Errc::http_malformed, "a header value holds NUL or a bare CR");
+  }
+  if (folded) {  // RFC 9112 §5.2
+    fields_.back().value_size = offset(line.substr(line.size())) - fields_.back().value_at;
+    irregular_ = doubtful_end_ = true;
+    return true;
+  }
   if (fields_.size() == limits_.headers) {
     return fail(Errc::http_too_large, "more than " + std::to_string(limits_.headers) + " header fields");
   }
-  if (line.front() == ' ' || line.front() == '\t') {
-    return fail(Errc::http_malformed, "a header field is folded over lines");
-  }
-  const std::size_t colon = line.find(':');
-  if (colon == std::string_view::npos || !is_token(line.substr(0, colon))) {
+  const std::string_view name = without_outer_space(line.substr(0, colon));
+  if (colon == std::string_view::npos || !is_token(name)) {
     return fail(Errc::http_malformed, "a header line has no colon, or no name before it that is a token");
   }
-  const std::string_view value = without_outer_space(line.substr(colon + 1));
-  if (!is_field_value(value)) {
-    return fail(Errc::http_malformed, "a header value holds a control character");
+  if (name.size() != colon) {
+    irregular_ = doubtful_end_ = true;
   }
-  const std::size_t value_at = at + static_cast<std::size_t>(value.data() - line.data());
-  fields_.push_back({static_cast<std::uint32_t>(at), static_cast<std::uint32_t>(colon),
-                     static_cast<std::uint32_t>(value_at), static_cast<std::uint32_t>(value.size())});
+  fields_.push_back(
+      {offset(name), static_cast<std::uint32_t>(name.size()), offset(value), static_cast<std::uint32_t>(value.size())});
   return true;
+}
+
+// Returns the fields as regular lines, to which their offsets refer from then on.
+std::string_view ResponseParser::rewrite_fields(std::string_view input) {
+  rewritten_.clear();
+  for (Field& field : fields_) {
+    std::string unfolded(input.substr(field.value_at, field.value_size));
+    std::erase_if(unfolded, [](char c) { return c == '\r' || c == '\n'; });
+    const std::string_view value = without_outer_space(unfolded);
+    const auto at = static_cast<std::uint32_t>(rewritten_.size());
+    rewritten_.append(input.substr(field.name_at, field.name_size)).append(":").append(value).append(kLineEnd);
+    field = {at, field.name_size, at + field.name_size + 1, static_cast<std::uint32_t>(value.size())};
+  }
+  return rewritten_;
 }
 
 // The bytes lie still from here on: offsets become views, and the fields that matter are read.
 bool ResponseParser::understand(std::string_view input) {
-  head_.reason = input.substr(kReasonAt, reason_size_);
+  head_.reason = input.substr(reason_at_, reason_size_);
+  const std::string_view text = irregular_ ? rewrite_fields(input) : input;
   headers_.reserve(fields_.size());
   for (const Field& field : fields_) {
-    headers_.push_back({input.substr(field.name_at, field.name_size), input.substr(field.value_at, field.value_size)});
+    headers_.push_back({text.substr(field.name_at, field.name_size), text.substr(field.value_at, field.value_size)});
     if (!understand_field(headers_.back())) {
       return false;
     }
   }
   head_.headers = headers_;
-  return check_framing();
+  return !(has_transfer_encoding_ && head_.content_length) ||
+         fail(Errc::http_malformed, "Content-Length beside Transfer-Encoding");
 }
 
 bool ResponseParser::understand_field(const Header& header) {
@@ -282,9 +318,15 @@ bool ResponseParser::understand_field(const Header& header) {
     case std::string_view("content-length").size():
       return !named("content-length") || read_content_length(header.value);
     case std::string_view("content-encoding").size():
-      return !named("content-encoding") || note_content_encoding(header.value);
+      if (named("content-encoding")) {
+        note_content_encoding(header.value);
+      }
+      return true;
     case std::string_view("transfer-encoding").size():
-      return !named("transfer-encoding") || read_transfer_encoding(header.value);
+      if (named("transfer-encoding")) {
+        note_transfer_encoding(header.value);
+      }
+      return true;
     default:
       return true;
   }
@@ -296,55 +338,42 @@ bool ResponseParser::read_content_length(std::string_view value) {
   }
   std::uint64_t length = 0;
   const auto [end, error] = std::from_chars(value.data(), value.data() + value.size(), length);
-  // from_chars takes digits only for an unsigned type: no sign, no space, no list. Leading zeros it takes without end.
-  if (value.size() > kMostLengthDigits || error != std::errc() || end != value.data() + value.size()) {
+  // from_chars takes digits only for an unsigned type: no sign, no space, no list.
+  if (error != std::errc() || end != value.data() + value.size()) {
     return fail(Errc::http_malformed, "Content-Length is not a number of bytes");
   }
   head_.content_length = length;
   return true;
 }
 
-bool ResponseParser::read_transfer_encoding(std::string_view value) {
-  // White space may follow a value, but llhttp (nodejs, aiohttp) takes `chunked` and a tab for another coding: refused.
-  const bool line_ends = value.data()[value.size()] == '\r';
-  if (has_transfer_encoding_ || !line_ends || !equals_ignoring_case(value, "chunked")) {
-    return fail(Errc::http_malformed, "Transfer-Encoding is other than one chunked");
+// The last coding decides (RFC 9112 §6.3). Others are not undone, as in aiohttp.
+void ResponseParser::note_transfer_encoding(std::string_view value) {
+  doubtful_end_ =
+      doubtful_end_ || has_transfer_encoding_ || head_.minor_version == 0 || !equals_ignoring_case(value, "chunked");
+  for (std::string_view coding = take_list_element(value); !coding.empty(); coding = take_list_element(value)) {
+    has_transfer_encoding_ = true;
+    head_.chunked = equals_ignoring_case(coding, "chunked");
   }
-  has_transfer_encoding_ = true;
-  head_.chunked = true;
-  return true;
 }
 
-// Several fields are one list (RFC 9110 §5.3). Leaving one out would hand on bytes that are still encoded.
-bool ResponseParser::note_content_encoding(std::string_view value) {
-  if (head_.content_encoding.data() == nullptr) {
+// Several fields are one list (RFC 9110 §5.3), but the same field twice comes from a proxy that repeats it.
+void ResponseParser::note_content_encoding(std::string_view value) {
+  if (head_.content_encoding.data() == nullptr || equals_ignoring_case(head_.content_encoding, value)) {
     head_.content_encoding = value;
-    return true;
+    return;
   }
   std::string joined(head_.content_encoding);
   joined += ", ";
   joined += value;
   joined_encoding_ = std::move(joined);
   head_.content_encoding = joined_encoding_;
-  return true;
-}
-
-bool ResponseParser::check_framing() {
-  if (head_.chunked && head_.content_length) {
-    return fail(Errc::http_malformed, "Content-Length beside Transfer-Encoding");
-  }
-  if (head_.chunked && head_.minor_version == 0) {
-    return fail(Errc::http_malformed, "Transfer-Encoding in an answer of HTTP/1.0");
-  }
-  if (head_.status == kSwitchingProtocols && !upgrade_) {
-    return fail(Errc::http_malformed, "another protocol (101), which nobody asked for");
-  }
-  return true;
 }
 
 // RFC 9112 §6.3, in its order.
 bool ResponseParser::decide_framing() {
-  head_.keep_alive = !close_ && (head_.minor_version == 1 || says_keep_alive_) && head_.status != kSwitchingProtocols;
+  const bool stray_body = head_.status == kNoContent && (has_transfer_encoding_ || head_.content_length > 0U);
+  head_.keep_alive = !close_ && !doubtful_end_ && !stray_body && (head_.minor_version == 1 || says_keep_alive_) &&
+                     head_.status != kSwitchingProtocols;
   if (head_request_ || head_.status == kNoContent || head_.status == kNotModified ||
       head_.status == kSwitchingProtocols) {
     state_ = State::complete;

@@ -77,7 +77,7 @@ Result<std::string> accept_token(std::string_view key) {
 ClientHandshake::ClientHandshake(Nonce nonce)
     : key_(crypto::base64_encode({reinterpret_cast<const char*>(nonce.data()), nonce.size()})),
       parser_(answer_limits()) {
-  parser_.expect(false, http::ResponseParser::Upgrade::asked_for);
+  parser_.expect(false);
 }
 
 Result<void> ClientHandshake::append_request(std::string& out, std::string_view host, std::string_view target,
@@ -123,7 +123,7 @@ Result<std::size_t> ClientHandshake::read(std::string_view input) {
     consumed += step.value().consumed;
     if (step.value().event == http::ResponseParser::Event::need_more) {
       // Interim answers are dealt with by then, and only they; the rest is looked at again, from the same start.
-      parser_.expect(false, http::ResponseParser::Upgrade::asked_for);
+      parser_.expect(false);
       return std::size_t{0};
     }
     if (step.value().event == http::ResponseParser::Event::head) {

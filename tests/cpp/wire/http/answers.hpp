@@ -39,7 +39,6 @@ inline std::ostream& operator<<(std::ostream& out, const Outcome& outcome) {
 /// How an answer is asked for and what happens at the end of the input.
 struct Reading {
   bool head_request = false;
-  ResponseParser::Upgrade upgrade = ResponseParser::Upgrade::refused;
   bool closed = false;  ///< the peer closes the connection after the last byte
   ParserLimits limits{};
 };
@@ -47,7 +46,7 @@ struct Reading {
 /// Reads one answer that arrives in parts, from a buffer that moves while it grows.
 class AnswerReader {
  public:
-  explicit AnswerReader(const Reading& how) : parser_(how.limits) { parser_.expect(how.head_request, how.upgrade); }
+  explicit AnswerReader(const Reading& how) : parser_(how.limits) { parser_.expect(how.head_request); }
 
   void receive(std::string_view part) {
     // A buffer of exactly the size: reading beyond it is seen by the sanitizers, views into the old one too.

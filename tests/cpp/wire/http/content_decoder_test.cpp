@@ -91,9 +91,24 @@ TEST(ContentDecoder, ABodyWithoutAnyByteIsWhole) {
 TEST(ContentDecoder, ABodyThatIsCutOffIsNoticed) {
   for (const Coding& coding : codings()) {
     const std::string body = coding.encode(sample(300));
-    for (std::size_t size = 1; size < body.size(); ++size) {
+    const std::size_t checksum = body.starts_with("\x1F\x8B") ? 8 : 0;
+    for (std::size_t size = 1; size < body.size() - checksum; ++size) {
       EXPECT_EQ(decoded(coding.name, body.substr(0, size)).code, Errc::http_encoding) << coding.name << " " << size;
     }
+  }
+}
+
+TEST(ContentDecoder, GzipWithAllItsContentMayEndOddly) {
+  using namespace std::string_literals;
+  const std::string whole = gzipped("text");
+  const std::string flushed = whole.substr(0, 10) + "\0\4\0\xFB\xFFtext\0\0\0\xFF\xFF"s;  // two stored blocks
+  for (const std::size_t part : {1U, 1'000U}) {
+    for (const std::string& body : {whole + "\r\n", whole + "\0\0\0"s, whole + "x", whole.substr(0, whole.size() - 8),
+                                    whole.substr(0, whole.size() - 1), flushed}) {
+      EXPECT_EQ(decoded("gzip", body, part), (Decoded{"text", {}})) << body.size();
+    }
+    EXPECT_EQ(decoded("gzip", whole + whole.substr(0, 12), part).code, Errc::http_encoding);
+    EXPECT_EQ(decoded("gzip", flushed + "\0"s, part).code, Errc::http_encoding);
   }
 }
 
@@ -122,7 +137,7 @@ TEST(ContentDecoder, MembersAndFramesFollowEachOther) {
     EXPECT_EQ(decoded("gzip", gzipped("one ") + gzipped("") + gzipped("two"), part), (Decoded{"one two", {}}));
     EXPECT_EQ(decoded("zstd", zstd_frame("one ") + zstd_frame("") + zstd_frame("two"), part), (Decoded{"one two", {}}));
   }
-  EXPECT_EQ(decoded("deflate", with_zlib_header("one") + with_zlib_header("two")).code, Errc::http_encoding);
+  EXPECT_EQ(decoded("deflate", with_zlib_header("one") + with_zlib_header("two")), (Decoded{"onetwo", {}}));
 }
 
 TEST(ContentDecoder, SeveralCodingsAreUndoneFromTheLast) {
@@ -178,26 +193,11 @@ TEST(ContentDecoder, WhatWaitsToBeTakenIsBounded) {
   }
 }
 
-TEST(ContentDecoder, BombsAreNoticedByTheirRatio) {
-  std::string zeros;
-  zeros.resize(20'000'000);
+TEST(ContentDecoder, AnyRatioIsFineWithinTheBound) {
+  const std::string zeros(4'000'000, '\0');
   for (const Coding& coding : codings()) {
-    const std::string bomb = coding.encode(zeros);
-    ASSERT_LT(bomb.size(), 25'000U);
-    const Decoded outcome = decoded(coding.name, bomb);
-    EXPECT_EQ(outcome.code, Errc::http_too_large) << coding.name;
-    EXPECT_LT(outcome.body.size(), 6'100'000U) << coding.name;
-    EXPECT_EQ(decoded(coding.name, coding.encode(zeros.substr(0, 1'000'000))).code, std::nullopt)
-        << "a small answer may be as empty as it likes";
+    EXPECT_EQ(decoded(coding.name, coding.encode(zeros)).body.size(), zeros.size()) << coding.name;
   }
-}
-
-TEST(ContentDecoder, ARatioOfNothingLeavesWhatIsFree) {
-  DecoderLimits limits;
-  limits.ratio = 0;
-  limits.free_bytes = 1'000;
-  EXPECT_EQ(decoded("gzip", gzipped(sample(1'000)), 100, limits).code, std::nullopt);
-  EXPECT_EQ(decoded("gzip", gzipped(sample(1'001)), 100, limits).code, Errc::http_too_large);
 }
 
 TEST(ContentDecoder, ABombInsideAnotherCodingIsNoticed) {

@@ -15,10 +15,9 @@ TEST(ResponseBody, LengthsThatAreNone) {
   for (const std::string& fields :
        {"Content-Length:"s, "Content-Length: -1"s, "Content-Length: +1"s, "Content-Length: 1 1"s,
         "Content-Length: 1,1"s, "Content-Length: 0x1"s, "Content-Length: 1.0"s, "Content-Length: x"s,
-        "Content-Length: 18446744073709551616"s, "Content-Length: 000000000000000000001"s,
-        "Content-Length: 1\r\nContent-Length: 2"s, "Content-Length: 1\r\ncontent-length: 1"s,
-        "Content-Length: \xD9\xA1"s, "Content-Length: 1\r\nTransfer-Encoding: chunked"s,
-        "Transfer-Encoding: chunked\r\nContent-Length: 1"s}) {
+        "Content-Length: 18446744073709551616"s, "Content-Length: 1\r\nContent-Length: 2"s,
+        "Content-Length: 1\r\ncontent-length: 1"s, "Content-Length: \xD9\xA1"s,
+        "Content-Length: 1\r\nTransfer-Encoding: chunked"s, "Transfer-Encoding: chunked\r\nContent-Length: 1"s}) {
     expect_malformed(ok(fields + "\r\n", "1\r\na\r\n0\r\n\r\n"));
     Reading head = closed();
     head.head_request = true;
@@ -26,19 +25,14 @@ TEST(ResponseBody, LengthsThatAreNone) {
   }
 }
 
-TEST(ResponseBody, TransferCodingsOtherThanChunked) {
-  for (const std::string& fields :
-       {"Transfer-Encoding: gzip, chunked"s, "Transfer-Encoding: chunked, chunked"s, "Transfer-Encoding: identity"s,
-        "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked"s, "Transfer-Encoding:"s, "Transfer-Encoding: gzip"s,
-        "Transfer-Encoding: xchunked"s, "Transfer-Encoding: chunked;q=1"s,
-        "Transfer-Encoding: \x0B"
-        "chunked"s,
-        "Transfer-Encoding: chunked,"s, "Transfer-Encoding: chunked\t"s, "Transfer-Encoding: chunked "s,
-        "Transfer-Encoding: \"chunked\""s}) {
-    expect_malformed(ok(fields + "\r\n", "0\r\n\r\n"));
+TEST(ResponseBody, TheLastTransferCodingDecides) {
+  const std::string body = "1\r\na\r\n0\r\n\r\n";
+  for (const std::string& codings : {"\tChunked "s, "gzip, chunked"s, "chunked\r\nTransfer-Encoding: chunked"s}) {
+    EXPECT_EQ(read_every_way(ok("TRANSFER-encoding: " + codings + "\r\n", body)).body, "a") << codings;
   }
-  expect_malformed("HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n");
-  EXPECT_EQ(read_every_way(ok("TRANSFER-encoding: \tChunked\r\n", "1\r\na\r\n0\r\n\r\n")).body, "a");
+  for (const std::string& codings : {""s, "identity"s, "chunked, gzip"s, "xchunked"s}) {
+    EXPECT_EQ(read_every_way(ok("Transfer-Encoding: " + codings + "\r\n", body), closed()).body, body) << codings;
+  }
 }
 
 TEST(ResponseBody, ABodyOfACertainLength) {
@@ -65,7 +59,7 @@ TEST(ResponseBody, AnswersWithoutABody) {
       const Outcome outcome = read_every_way(line + fields + "\r\nrest");
       EXPECT_TRUE(outcome.complete);
       EXPECT_EQ(outcome.rest, "rest");
-      EXPECT_TRUE(outcome.keep_alive);
+      EXPECT_EQ(outcome.keep_alive, fields.empty() || outcome.status == 304);
     }
     EXPECT_EQ(read_every_way(ok(fields, "rest"), kHead).rest, "rest");
   }
@@ -100,33 +94,16 @@ TEST(ResponseBody, Chunks) {
   EXPECT_EQ(outcome.rest, "rest");
   EXPECT_EQ(outcome.headers.size(), 1U) << "trailers are dropped";
   EXPECT_EQ(read_every_way(chunked("0\r\n\r\n")).body, "");
+  EXPECT_EQ(read_every_way(chunked("1 \r\na\n0\nA: b\n c\r\n\nrest")).rest, "rest");
   EXPECT_EQ(read_every_way(chunked("5\r\nhello\r\n0\r\n"), closed()).code, Errc::connection_lost);
 }
 
 TEST(ResponseBody, ChunksThatAreNot) {
-  for (const std::string& body : {"5\nhello\r\n0\r\n\r\n"s,
-                                  "5\r\nhello0\r\n\r\n"s,
-                                  "5\r\nhello\n0\r\n\r\n"s,
-                                  "5\r\nhello\r0\r\n\r\n"s,
-                                  "5\r\nhello!\r\n0\r\n\r\n"s,
-                                  "\r\n5\r\nhello\r\n0\r\n\r\n"s,
-                                  "x\r\n"s,
-                                  "-1\r\n"s,
-                                  " 5\r\nhello\r\n0\r\n\r\n"s,
-                                  "5 \r\nhello\r\n0\r\n\r\n"s,
-                                  "0x5\r\nhello\r\n0\r\n\r\n"s,
-                                  "10000000000000005\r\nhello\r\n"s,
-                                  "5;a=\n\r\nhello\r\n0\r\n\r\n"s,
-                                  "0\r\n\n"s,
-                                  "0\r\nA: x\n\r\n"s,
-                                  "0\r\nno colon\r\n\r\n"s,
-                                  "0\r\n folded: x\r\n\r\n"s,
-                                  "0\r\nA : x\r\n\r\n"s,
-                                  "0\r\nA: a\0b\r\n\r\n"s,
-                                  "0\r\n: x\r\n\r\n"s,
-                                  "0\r\ncontent-LENGTH: 0\r\n\r\n"s,
-                                  "0\r\nTransfer-Encoding: chunked\r\n\r\n"s,
-                                  "1\r\nab\r\n0\r\n\r\n"s}) {
+  for (const std::string& body :
+       {"5\r\nhello0\r\n\r\n"s, "5\r\nhello\r0\r\n\r\n"s, "5\r\nhello!\r\n0\r\n\r\n"s, "\r\n5\r\nhello\r\n0\r\n\r\n"s,
+        "x\r\n"s, "-1\r\n"s, " 5\r\nhello\r\n0\r\n\r\n"s, "0x5\r\nhello\r\n0\r\n\r\n"s,
+        "10000000000000005\r\nhello\r\n"s, "5;a=\n\r\nhello\r\n0\r\n\r\n"s, "0\r\nno colon\r\n\r\n"s,
+        "0\r\n folded: x\r\n\r\n"s, "0\r\n: x\r\n\r\n"s, "0\r\nHTTP/1.1 200 OK\r\n\r\n"s, "1\r\nab\r\n0\r\n\r\n"s}) {
     expect_malformed(chunked(body));
   }
 }
@@ -161,16 +138,17 @@ TEST(ResponseBody, ChunkLinesAreBounded) {
   Reading how;
   how.limits.chunk_line_bytes = 8;
   expect_limit(chunked("1;abcd\r\na\r\n0\r\n\r\n"), chunked("1;abcde\r\na\r\n0\r\n\r\n"), how);
-  how.limits.extension_bytes = 6;
+  how.limits.body_bytes = 6;
   expect_limit(chunked("1;ab\r\na\r\n0;cd\r\n\r\n"), chunked("1;ab\r\na\r\n0;cde\r\n\r\n"), how);
 }
 
 TEST(ResponseBody, TrailersAreBounded) {
   Reading how;
-  how.limits.trailers = 2;
+  how.limits.headers = 2;
   expect_limit(chunked("0\r\nA:\r\nB:\r\n\r\n"), chunked("0\r\nA:\r\nB:\r\nC:\r\n\r\n"), how);
-  how.limits.trailer_bytes = 9;
-  expect_limit(chunked("0\r\nA:abc\r\n\r\n"), chunked("0\r\nA:abcd\r\n\r\n"), how);
+  how.limits.head_bytes = 60;
+  const auto with_trailer = [](std::size_t size) { return chunked("0\r\nA:" + std::string(size, 'x') + "\r\n\r\n"); };
+  expect_limit(with_trailer(54), with_trailer(55), how);
 }
 
 }  // namespace

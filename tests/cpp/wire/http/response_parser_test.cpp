@@ -65,30 +65,27 @@ TEST(ResponseParser, StatusLines) {
     EXPECT_EQ(read_every_way("HTTP/1.1 404 " + reason + "\r\nContent-Length: 0\r\n\r\n").reason, reason);
   }
   EXPECT_EQ(read_every_way("HTTP/1.1 999 x\r\nContent-Length: 0\r\n\r\n").status, 999);
-  for (const std::string& line : {"HTTP/1.1 200"s,
-                                  "HTTP/1.1  200 OK"s,
+  for (const std::string& line :
+       {"HTTP/1.1 200"s, "\r\n\nHTTP/1.1 200 OK"s, "HTTP/2.0 200 OK"s, "HTTP/1.1 200 \x7F"s}) {
+    EXPECT_EQ(read_every_way(line + "\r\nContent-Length: 1\r\n\r\na").body, "a") << line;
+  }
+  for (const std::string& line : {"HTTP/1.1  200 OK"s,
                                   "HTTP/1.1 200OK"s,
                                   "HTTP/1.1\t200 OK"s,
                                   " HTTP/1.1 200 OK"s,
                                   "HTTP/1.1"s,
                                   "HTTP/1.1 20 OK"s,
                                   "HTTP/1.1 2000 OK"s,
-                                  "HTTP/1.1 099 OK"s,
                                   "HTTP/1.1 2x0 OK"s,
                                   "HTTP/1.1 +20 OK"s,
                                   "HTTP/1.2 200 OK"s,
-                                  "HTTP/2.0 200 OK"s,
-                                  "HTTP/0.9 200 OK"s,
                                   "HTTP/1 200 OK"s,
                                   "HTTP/1.10 200 OK"s,
                                   "http/1.1 200 OK"s,
                                   "HTTP 1.1 200 OK"s,
                                   "ICY 200 OK"s,
                                   "HTTP/1.1 200 a\rb"s,
-                                  "HTTP/1.1 200 a\0b"s,
-                                  "HTTP/1.1 200 \x7F"s,
                                   ""s,
-                                  "\r\nHTTP/1.1 200 OK"s,
                                   "<html>"s,
                                   "SSH-2.0-x"s,
                                   "GET / HTTP/1.1"s}) {
@@ -98,25 +95,43 @@ TEST(ResponseParser, StatusLines) {
 
 TEST(ResponseParser, AnotherProtocolIsNoticedBeforeItsLineEnds) {
   EXPECT_EQ(read_answer("SSH").code, Errc::http_malformed);
-  EXPECT_EQ(read_answer("\r").code, Errc::http_malformed);
+  EXPECT_EQ(read_answer("\r\n<").code, Errc::http_malformed);
   EXPECT_EQ(read_answer("HTT").code, std::nullopt);
-  EXPECT_EQ(read_answer("HTTP/2").code, Errc::http_malformed);
+  EXPECT_EQ(read_answer("HTTP ").code, Errc::http_malformed);
 }
 
 TEST(ResponseParser, FieldsThatAreNot) {
-  for (const std::string& line : {"no colon"s, ": x"s, "A : x"s, "A\t: x"s, " A: x"s, "\tA: x"s, "A B: x"s,
-                                  "A: x\r\n folded"s, "A: x\r\n\tfolded"s, "A: a\rb"s, "A: a\0b"s, "A: \x7F"s,
-                                  "A: \x01"s, "A\0: x"s, "\xC3\xA4: x"s, "A\r: x"s, "(: x"s, "A: x\r"s}) {
+  for (const std::string& line : {"no colon"s, ": x"s, "A B: x"s, "A: a\rb"s, "A: a\0b"s, "A: x\r\n a\0b"s, "A\0: x"s,
+                                  "\xC3\xA4: x"s, "A\r: x"s, "(: x"s, "A: x\r"s}) {
     expect_malformed(ok(line + "\r\nContent-Length: 0\r\n"));
   }
 }
 
-TEST(ResponseParser, LinesEndWithBothCharacters) {
-  expect_malformed("HTTP/1.1 200 OK\nContent-Length: 0\r\n\r\n");
-  expect_malformed("HTTP/1.1 200 OK\r\nContent-Length: 0\n\r\n");
-  expect_malformed("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\n");
-  expect_malformed("HTTP/1.1 200 OK\n\n");
-  expect_malformed("HTTP/1.1 200 OK\r\rA: x\r\n\r\n");
+TEST(ResponseParser, IrregularFieldsAreReadAsRegularOnes) {
+  const std::vector<std::pair<std::string, std::string>> headers{{"A", "b c\td"}, {"Content-Length", "1"}};
+  for (const std::string& fields :
+       {"A: b c\td\nContent-Length: 1\n\n"s, "A:\r\n b\r\n c\n\td\r\nContent-Length:\r\n 1\r\n\r\n"s,
+        " A : b c\td\r\nContent-Length\t: 1\r\n\n"s}) {
+    const Outcome outcome = read_every_way("HTTP/1.1 200 OK\n" + fields + "ab");
+    EXPECT_EQ(outcome.headers, headers) << fields;
+    EXPECT_EQ(outcome.rest, "b") << fields;
+  }
+}
+
+TEST(ResponseParser, TheConnectionIsNotKeptAfterADoubtfulEnd) {
+  const std::string empty = ok("Content-Length: 0\r\n");
+  for (const std::string& bytes :
+       {ok("A: b\r\n Content-Length: 9\r\nContent-Length: 0\r\n"), ok("Content-Length : 0\r\n"),
+        ok("Transfer-Encoding: chunked, chunked\r\n", "0\r\n\r\n"), ok("Transfer-Encoding:\r\nContent-Length: 0\r\n"),
+        "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"s,
+        "HTTP/1.1 204 x\r\nContent-Length: 9\r\n\r\n"s, "HTTP/1.1 204 x\r\nTransfer-Encoding: chunked\r\n\r\n"s,
+        "HTTP/1.1 100 x\r\nContent-Length: 9\r\n\r\n" + empty, "HTTP/1.1 100 x\r\nConnection: close\r\n\r\n" + empty,
+        "HTTP/1.0 100 x\r\n\r\n" + empty}) {
+    const Outcome outcome = read_every_way(bytes);
+    EXPECT_TRUE(outcome.complete) << bytes;
+    EXPECT_FALSE(outcome.keep_alive) << bytes;
+  }
+  EXPECT_TRUE(read_every_way("HTTP/1.1 100 x\nContent-Length: 0\n\n" + empty).keep_alive);
 }
 
 // ---- interim answers and upgrades
@@ -131,11 +146,8 @@ TEST(ResponseParser, InterimAnswersAreSkipped) {
   EXPECT_EQ(outcome.body, "a");
   EXPECT_EQ(read_every_way(interim + interim, closed()).code, Errc::connection_lost);
   expect_malformed("HTTP/1.1 100 Continue\r\nbad\r\n\r\n");
-  expect_malformed("HTTP/1.1 100 Continue\r\n\r\n\r\n");
-  expect_malformed("HTTP/1.1 100 Continue\r\nConnection: close\r\n\r\n" + ok("Content-Length: 0\r\n"));
-  expect_malformed("HTTP/1.1 199 x\r\nContent-Length: 0\r\n\r\n" + ok("Content-Length: 0\r\n"));
+  expect_malformed("HTTP/1.1 199 x\r\nContent-Length: 9\r\n\r\n" + ok("Content-Length: 0\r\n"));
   expect_malformed("HTTP/1.1 199 x\r\nTransfer-Encoding: chunked\r\n\r\n" + ok("Content-Length: 0\r\n"));
-  expect_malformed("HTTP/1.0 100 Continue\r\n\r\n" + ok("Content-Length: 0\r\n"));
 }
 
 TEST(ResponseParser, InterimAnswersAreBounded) {
@@ -146,19 +158,15 @@ TEST(ResponseParser, InterimAnswersAreBounded) {
   EXPECT_EQ(read_every_way(interim + interim + interim + interim, how).code, Errc::http_too_large);
 }
 
-TEST(ResponseParser, AnotherProtocolOnlyWhenAskedFor) {
+TEST(ResponseParser, AnotherProtocolBeginsBehindTheHead) {
   const std::string bytes =
       "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\r\n\x81\x00"s;
-  expect_malformed(bytes);
-  Reading how;
-  how.upgrade = ResponseParser::Upgrade::asked_for;
-  const Outcome outcome = read_every_way(bytes, how);
+  const Outcome outcome = read_every_way(bytes);
   EXPECT_EQ(outcome.status, 101);
   EXPECT_EQ(outcome.upgrade, "websocket");
   EXPECT_TRUE(outcome.complete);
   EXPECT_FALSE(outcome.keep_alive);
   EXPECT_EQ(outcome.rest, "\x81\x00"s);
-  EXPECT_EQ(read_every_way(ok("Content-Length: 1\r\n", "a"), how).body, "a");
 }
 
 // ---- limits
@@ -171,6 +179,7 @@ TEST(ResponseParser, HeadBytesAreBounded) {
   expect_limit(start + std::string(room, 'x') + "\r\n\r\n", start + std::string(room + 1, 'x') + "\r\n\r\n", how);
   EXPECT_EQ(read_every_way("HTTP/1.1 200 " + std::string(51, 'x'), how).code, Errc::http_too_large);
   EXPECT_EQ(read_every_way("HTTP/1.1 200 " + std::string(50, 'x'), how).code, std::nullopt);
+  EXPECT_EQ(read_every_way(std::string(70, '\n') + "x", how).code, Errc::http_too_large);
   // Each interim answer counts for itself.
   EXPECT_TRUE(
       read_every_way("HTTP/1.1 100 " + std::string(40, 'x') + "\r\n\r\n" + ok("Content-Length: 0\r\n"), how).complete);
@@ -199,7 +208,7 @@ TEST(ResponseParser, AnErrorStaysUntilTheNextAnswer) {
 TEST(ResponseParser, NothingOfAnAnswerIsLeftInTheNext) {
   ResponseParser parser;
   const std::string first = "HTTP/1.0 503 x\r\nConnection: close\r\nTransfer-Encoding: x";
-  parser.expect(true, ResponseParser::Upgrade::asked_for);
+  parser.expect(true);
   ASSERT_TRUE(parser.next(first).ok());
   const std::string second = ok("Transfer-Encoding: chunked\r\n", "1\r\na\r\n0\r\n\r\n");
   parser.expect(false);

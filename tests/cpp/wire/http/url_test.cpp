@@ -50,6 +50,17 @@ TEST(Url, Addresses) {
   }
 }
 
+TEST(Url, ATrailingDotAndAZoneAreForTheResolverAlone) {
+  const Url url = read("https://Peer.example..:8443");
+  EXPECT_EQ(url.host, "peer.example.");
+  EXPECT_EQ(url.host_header, "peer.example:8443");
+  EXPECT_EQ(server_name_of(url.host), "peer.example");
+  EXPECT_EQ(server_name_of("fe80::1%eth0"), "fe80::1");
+  for (const char* text : {"https://peer.example.", "http://[fe80::1%eth0]:81", "http://[fe80::1%25250]"}) {
+    EXPECT_EQ(read(text).origin(), text);
+  }
+}
+
 TEST(Url, UnixSockets) {
   const Url url = read("http+unix://%2Frun%2fmy%20app.sock/v1");
   EXPECT_EQ(url.scheme, "http+unix");
@@ -110,6 +121,9 @@ TEST(Url, BadOnesAreRefused) {
                                  "http://h%41"s,
                                  "http://h,i"s,
                                  "http://h\\i"s,
+                                 "http://h\\@i"s,
+                                 "http://."s,
+                                 "http://[:::]"s,
                                  "http://[::1"s,
                                  "http://[::1]x"s,
                                  "http://[]"s,

@@ -21,11 +21,6 @@ struct DecoderLimits {
   /// kilobytes can decode to all memory there is, before anybody can take a part.
   std::uint64_t untaken_bytes = std::numeric_limits<std::uint64_t>::max();
 
-  /// Output per byte of input, beyond the first `free_bytes`. Real JSON and HTML reach 10 to 50, pages of zeros 1000.
-  /// 0: nothing beyond these.
-  std::uint64_t ratio = 200;
-  std::uint64_t free_bytes = std::uint64_t{1} << 20U;
-
   /// Largest window a zstd frame may ask for, as a power of two: 8 MB, what RFC 9659 allows for this coding. The memory
   /// is taken when the frame begins.
   int zstd_window_log = 23;
@@ -47,10 +42,13 @@ class ContentCoding {
   [[nodiscard]] virtual Result<void> finish() const = 0;
 };
 
-/// Undoes the Content-Encoding of one body, part by part: gzip and x-gzip (RFC 1952, several members too), deflate
-/// (with zlib's header as RFC 9110 has it, or without, as some servers send it), zstd (RFC 8878), identity; several
-/// codings in reverse order. Not thread-safe. Keeps no input; holds 40 KB per deflate coding, up to the window per zstd
-/// coding. After an error it must not be used again.
+/// Undoes the Content-Encoding of one body, part by part: gzip and x-gzip (RFC 1952), deflate (with zlib's header as
+/// RFC 9110 has it, or without, as some servers send it), zstd (RFC 8878), identity; several members of each; several
+/// codings in reverse order. gzip may lack its checksum, end at a flush, or have padding behind it, as aiohttp allows;
+/// but a body that stops in the middle of its content is an error.
+///
+/// Not thread-safe. Keeps no input; holds 40 KB per deflate coding, up to the window per zstd coding. After an error it
+/// must not be used again.
 class ContentDecoder {
  public:
   /// Whether `create` knows every coding in the list. An answer in another coding can still be handed on undecoded.

@@ -15,41 +15,31 @@ namespace peercore::wire::http {
 
 /// What one answer may cost the one who reads it. Going beyond any of them is `Errc::http_too_large`.
 struct ParserLimits {
-  /// Bytes of the status line and the fields with their line ends, final CRLF included; at most 4 GB. Eight times what
-  /// aiohttp takes in one line, room for large cookies and tokens. Each interim (1xx) answer has as much.
-  std::size_t head_bytes = std::size_t{64} << 10U;
+  /// Bytes of the status line and the fields with their line ends, final CRLF included; at most 4 GB. Room for what
+  /// aiohttp takes: 128 fields of 8 KB. Each interim (1xx) response has as much, and so have the trailers.
+  std::size_t head_bytes = std::size_t{1100} << 10U;
 
-  /// Header fields of one head. Frameworks send 5 to 30.
+  /// Header fields of one head, and lines of the trailers. Frameworks send 5 to 30.
   std::size_t headers = 200;
 
-  /// Bytes of the line before a chunk, line end included: up to 16 digits of its size, and extensions, which nobody
-  /// uses.
-  std::size_t chunk_line_bytes = std::size_t{1} << 10U;
+  /// Bytes of the line before a chunk: its size, extensions and line end.
+  std::size_t chunk_line_bytes = std::size_t{16} << 10U;
 
-  /// Bytes of chunk extensions in one answer, all chunks together. Without it chunks of one byte could carry a thousand
-  /// times their size in extensions, none of which counts as body.
-  std::size_t extension_bytes = std::size_t{16} << 10U;
-
-  /// Trailer fields after the last chunk, and their bytes. They are checked and dropped; a checksum or two is usual.
-  std::size_t trailers = 32;
-  std::size_t trailer_bytes = std::size_t{8} << 10U;
-
-  /// Interim answers (100, 102, 103 …) before the final one. Nobody sends more than a few; a peer that sends them for
-  /// ever would otherwise never be done.
-  std::size_t informational = 16;
+  /// Interim responses (100, 102, 103) before the final one: hours of one `102 Processing` a second.
+  std::size_t informational = 10'000;
 
   /// Bytes of the body as sent, before its content is decoded. Answers are held in memory: 64 MB is more than any JSON
-  /// service sends, and a caller who streams a download sets it higher.
+  /// service sends, and a caller who streams a download sets it higher. Chunk extensions may add as much again.
   std::uint64_t body_bytes = std::uint64_t{64} << 20U;
 };
 
 /// Status line and fields of an answer. All views are into the bytes that `ResponseParser::next` was given, or into the
 /// parser: valid until those bytes change or the parser starts on the next answer.
 struct ResponseHead {
-  int status = 0;                   ///< 101, or 200 to 999
-  int minor_version = 1;            ///< 0 or 1: HTTP/1.0 or HTTP/1.1
+  int status = 0;                   ///< three digits; of 100 to 199 only 101
+  int minor_version = 1;            ///< 1 for HTTP/1.1, else 0
   std::string_view reason;          ///< may be empty
-  std::span<const Header> headers;  ///< as sent, in order; values without outer white space
+  std::span<const Header> headers;  ///< in order, unfolded and trimmed; in memory they are lines ending in CRLF
 
   // The first field of each name, or nothing. `content_encoding` is the whole list when it came in several fields.
   std::string_view content_type;
@@ -61,15 +51,17 @@ struct ResponseHead {
   std::optional<std::uint64_t> content_length;  ///< as sent, also for HEAD; says nothing about a body then
   bool chunked = false;
   /// Whether the connection may carry another request after this answer (RFC 9112 §9.3): not for a body that ends with
-  /// the connection, not after `Connection: close` or 101, not for HTTP/1.0 unless it says keep-alive.
+  /// the connection, not after `Connection: close` or 101, not for HTTP/1.0 unless it says keep-alive, not where the
+  /// end of the response is open to doubt, which a chunk may still show.
   bool keep_alive = false;
 
   /// The first field of this name, in any case of letters; nothing (with a null `data()`) when there is none.
   [[nodiscard]] std::string_view find(std::string_view name) const noexcept;
 };
 
-/// Reads one HTTP/1.x answer after the other from bytes that somebody else received (RFC 9112, strictly): what a
-/// lenient reader could understand differently is refused, since that is how answers end up with the wrong request.
+/// Reads one HTTP/1.x answer after the other from bytes that somebody else received (RFC 9112), as leniently as
+/// aiohttp's client. Where the server may have meant a response to end elsewhere, the connection is not kept, since
+/// that is how a response ends up with the wrong request.
 ///
 /// Use: `expect()` before every answer; then `next()` with all bytes received and not consumed, drop `consumed` bytes,
 /// act on the event, again until `complete` or `need_more`. Bytes after `complete` are not looked at: what to do with
@@ -79,12 +71,9 @@ struct ResponseHead {
 /// consumed must be given again, with more behind them (at any address). Allocates only while its field list grows.
 /// After an error every call returns that error until `expect()`; the connection must not be used again.
 ///
-/// Decisions where others differ: a status line without the space before an empty reason, any version but 1.0 and 1.1,
-/// bare LF, folded lines and white space before a colon are refused. So are a repeated Content-Length even when the
-/// values are equal (aiohttp refuses it, h11 does not), Content-Length beside Transfer-Encoding, Transfer-Encoding in
-/// HTTP/1.0, any transfer coding but one `chunked` (with white space after it too, which some parsers misread),
-/// trailers of these two names, interim answers of HTTP/1.0, with one of these two fields or with `Connection: close`.
-/// 101 is refused unless an upgrade was asked for.
+/// Accepted: empty lines before the status line, a status without a reason, HTTP/0.9 and HTTP/2.0 as versions, LF for
+/// CRLF, folded lines, spaces before a colon or after a chunk size, any transfer coding.
+/// Refused: NUL and bare CR in a field, a repeated Content-Length, Content-Length beside Transfer-Encoding.
 class ResponseParser {
  public:
   enum class Event : std::uint8_t {
@@ -98,13 +87,11 @@ class ResponseParser {
     std::size_t consumed = 0;  ///< bytes of the input that are dealt with; `data` lies within them
     std::string_view data{};
   };
-  enum class Upgrade : std::uint8_t { refused, asked_for };
 
   explicit ResponseParser(const ParserLimits& limits = {});
 
-  /// Before every answer. `head_request`: it answers a HEAD, so it has no body whatever its fields say. `upgrade`: the
-  /// request asked for another protocol (WebSocket), so 101 may come; it is a head and complete, without a body.
-  void expect(bool head_request, Upgrade upgrade = Upgrade::refused) noexcept;
+  /// Before every answer. `head_request`: it answers a HEAD, so it has no body whatever its fields say.
+  void expect(bool head_request) noexcept;
 
   /// From the next answer on, `ParserLimits::body_bytes`: one that is read as a stream needs no bound.
   void limit_body(std::uint64_t bytes) noexcept { limits_.body_bytes = bytes; }
@@ -135,22 +122,22 @@ class ResponseParser {
 
   void reset_head() noexcept;
   bool fail(Errc code, std::string_view what);
-  [[nodiscard]] Line take_line(std::string_view input, std::size_t start, std::size_t limit, std::string_view& line,
+  [[nodiscard]] Line take_line(std::string_view input, std::size_t& at, std::size_t limit, std::string_view& line,
                                const char* too_long);
 
   bool read_head(std::string_view input, Step& done);
   Line read_head_lines(std::string_view input);
-  bool read_status_line(std::string_view line);
+  bool read_status_line(std::string_view line, std::size_t at);
   bool read_field(std::string_view line, std::size_t at);
+  std::string_view rewrite_fields(std::string_view input);
   bool understand(std::string_view input);
   bool understand_field(const Header& header);
   bool read_content_length(std::string_view value);
-  bool read_transfer_encoding(std::string_view value);
-  bool note_content_encoding(std::string_view value);
+  void note_transfer_encoding(std::string_view value);
+  void note_content_encoding(std::string_view value);
   [[nodiscard]] bool informational() const noexcept;
   bool note_informational();
   bool decide_framing();
-  bool check_framing();
   bool read_length(std::string_view input, Step& done);
   bool read_until_close(std::string_view input, Step& done);
   bool read_chunked(std::string_view input, Step& done);
@@ -162,14 +149,18 @@ class ResponseParser {
   ParserLimits limits_;
   State state_ = State::head;
   bool head_request_ = false;
-  bool upgrade_ = false;
+  bool doubtful_end_ = false;  // the server may mean this response to end elsewhere
   bool started_ = false;
 
   // The head being read: where its next line begins, how much of that was looked through for a line end.
   std::size_t line_at_ = 0;
   std::size_t scanned_ = 0;
   std::size_t informational_ = 0;
+  bool has_status_ = false;
+  std::size_t reason_at_ = 0;
   std::size_t reason_size_ = 0;
+  bool irregular_ = false;  // the fields are not one to a line that ends with CRLF
+  std::string rewritten_;   // the same fields in that form
   std::vector<Field> fields_;
   std::vector<Header> headers_;
   ResponseHead head_;
@@ -180,7 +171,7 @@ class ResponseParser {
 
   std::uint64_t body_received_ = 0;
   std::uint64_t remaining_ = 0;  // of the body, or of the chunk
-  std::size_t extension_bytes_ = 0;
+  std::uint64_t extension_bytes_ = 0;
   std::size_t trailers_ = 0;
   std::size_t trailer_bytes_ = 0;
   std::optional<Error> failure_;
