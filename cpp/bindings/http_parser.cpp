@@ -1,4 +1,4 @@
-// The HTTP codec by itself, as plain functions: for the tests that compare it with h11, aiohttp and yarl.
+// The URL parser for peercore.url; and the HTTP codec by itself, for the tests that compare it with aiohttp and yarl.
 #include <optional>
 #include <string>
 #include <string_view>
@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "bindings.hpp"
+#include "peercore/net/tls_context.hpp"
 #include "peercore/wire/http/response_parser.hpp"
 #include "peercore/wire/http/target.hpp"
 
@@ -80,12 +81,37 @@ std::string http_request_target(std::string_view base, std::string_view path,
 py::tuple http_redirect(std::string_view base, std::string_view target, std::string_view location) {
   const auto to =
       value_or_raise(wire::http::resolve_redirect(value_or_raise(wire::http::parse_url(base)), target, location));
-  return py::make_tuple(to.url.scheme + "://" + to.url.host_header, to.target);
+  return py::make_tuple(to.url.origin(), to.target);
+}
+
+py::tuple url_parts(std::string_view text) {
+  std::string_view rest;
+  const auto url = value_or_raise(wire::http::parse_any_url(text, rest));
+  return py::make_tuple(url.scheme, url.userinfo, url.host, url.port, wire::http::server_name_of(url.host),
+                        url.unix_path, rest);
+}
+
+py::tuple split_at_host(std::string_view text) {
+  const std::string_view host = wire::http::host_in(text);
+  const auto at = static_cast<std::size_t>(host.data() - text.data());
+  return py::make_tuple(py::bytes(text.substr(0, at)), py::bytes(host), py::bytes(text.substr(at + host.size())));
+}
+
+py::bytes spki_digest(std::string_view der) {
+  const auto digest = net::public_key_digest(der);
+  if (!digest) {
+    throw py::value_error("the server showed no readable certificate to check spki_pins against");
+  }
+  return {reinterpret_cast<const char*>(digest->data()), digest->size()};
 }
 
 }  // namespace
 
 void register_http_parser(pybind11::module_& module) {
+  module.def("url_scheme", &wire::http::scheme_of, py::arg("text"), "Return the scheme in lower case, or ''.");
+  module.def("parse_url", &url_parts, py::arg("text"), "Return the fields of peercore.url.Url. Raises ValueError.");
+  module.def("split_at_host", &split_at_host, py::arg("text"), "Return a URL before its host, the host, and the rest.");
+  module.def("public_key_digest", &spki_digest, py::arg("der"), "Return SHA-256 of a certificate's public key.");
   module.def(
       "parse_http_answers", &parse_http_answers, py::arg("data"), py::arg("head"),
       "Return the answers that the bytes hold, each a dict, and the text of the error that ended them, or None.");

@@ -5,6 +5,8 @@
 #include <utility>
 #include <vector>
 
+#include "context_codec.hpp"
+
 namespace peercore::bindings {
 namespace {
 
@@ -36,10 +38,6 @@ std::shared_ptr<net::TlsContext> tls_of(const py::dict& given) {
   net::TlsOptions options;
   options.verify = !given.contains("verify") || given["verify"].cast<bool>();
   options.ca_file = text_of(given, "ca_file");
-  options.check_name = !given.contains("check_hostname") || given["check_hostname"].cast<bool>();
-  if (given.contains("authorities")) {
-    options.authorities = given["authorities"].cast<std::vector<std::string>>();
-  }
   options.client_cert = text_of(given, "client_cert");
   options.client_key = text_of(given, "client_key");
   if (given.contains("spki_pins")) {
@@ -53,9 +51,21 @@ std::shared_ptr<net::TlsContext> tls_of(const py::dict& given) {
   return value_or_raise(net::TlsContext::client(options));
 }
 
+void use_tls(const py::dict& given, net::DialTarget& target) {
+  if (!given.contains("context")) {
+    target.tls = tls_of(given);
+    return;
+  }
+  const py::object connection = py::module_::import("peercore.pool.tls").attr("ContextConnection");
+  target.tls_codec = [make = py::module_::import("functools").attr("partial")(connection, given)](
+                         std::string server_name, net::TlsBuffers& buffers) {
+    return make_context_codec(make, std::move(server_name), buffers);
+  };
+}
+
 }  // namespace
 
-std::string origin_text(const wire::http::Url& url) { return url.scheme + "://" + url.host_header; }
+std::string origin_text(const wire::http::Url& url) { return url.origin(); }
 
 std::shared_ptr<HttpPeer> make_http_peer(const std::string& text, const py::dict& options) {
   auto url = value_or_raise(wire::http::parse_url(text));
@@ -63,8 +73,8 @@ std::shared_ptr<HttpPeer> make_http_peer(const std::string& text, const py::dict
   settings.target.host = url.host;
   settings.target.port = url.port;
   settings.target.unix_path = url.unix_path;
-  if (const py::object tls = options["tls"]; !tls.is_none()) {
-    settings.target.tls = tls_of(tls);
+  if (url.secure()) {
+    use_tls(options["tls"], settings.target);
   }
   settings.slots.max_connections = count_of(options, "max_connections");
   settings.slots.max_keepalive = count_of(options, "max_keepalive");

@@ -112,28 +112,6 @@ async def test_any_path_like_object_names_an_authority(
         assert await pool.get(PEER, "/", ssl=Location()) == OK
 
 
-async def test_a_context_is_read_once(
-    pool: PooledConnectionManager, authority: Authority, certificate: Certificate
-) -> None:
-    read = []
-
-    class Context(ssl.SSLContext):
-        def get_ca_certs(self, binary_form: bool = False) -> Any:
-            read.append(binary_form)
-            return super().get_ca_certs(binary_form)
-
-    context = Context(ssl.PROTOCOL_TLS_CLIENT)
-    with ScriptedServer(tls_script(certificate)) as server:
-        register(pool, server)
-        with pytest.raises(aiohttp.ClientConnectorCertificateError):
-            await pool.get(PEER, "/", ssl=context)
-        context.load_verify_locations(authority.ca_file)  # which has to be noticed
-        for _ in range(5):
-            assert await pool.get(PEER, "/", ssl=context) == OK
-        assert len(read) == 2
-        assert len(server.connections) == 2
-
-
 async def test_names_unchecked(pool: PooledConnectionManager, authority: Authority) -> None:
     with ScriptedServer(tls_script(authority.issue("elsewhere", ("elsewhere.example",)))) as server:
         register(pool, server)
@@ -191,6 +169,25 @@ async def test_a_large_answer_that_is_there_before_it_is_read(
                 await asyncio.sleep(0)
             sent.wait(0.2)  # holds the loop, with the request under way
             assert len(await getting) == LARGE + 50 * SHORT
+
+
+async def test_a_calls_authority_is_checked_though_the_peer_checks_none(
+    pool: PooledConnectionManager, certificate: Certificate, tmp_path: Path
+) -> None:
+    with ScriptedServer(tls_script(certificate)) as server:
+        register(pool, server, verify=False)
+        with pytest.raises(aiohttp.ClientConnectorCertificateError):
+            await pool.get(PEER, "/", ssl=Authority(tmp_path, "Other CA").ca_file)
+
+
+@pytest.mark.parametrize(("scheme", "options"), [("HTTPS", {}), ("https", {"verify": None})])
+async def test_certificates_are_checked_however_that_is_spelled(
+    pool: PooledConnectionManager, certificate: Certificate, scheme: str, options: dict[str, Any]
+) -> None:
+    with ScriptedServer(tls_script(certificate)) as server:
+        pool.register_peer(PEER, f"{scheme}://localhost:{server.port}", max_retries=1, **options)
+        with pytest.raises(aiohttp.ClientConnectorCertificateError):
+            await pool.get(PEER, "/")
 
 
 async def test_a_server_without_tls(pool: PooledConnectionManager, authority: Authority) -> None:

@@ -7,6 +7,7 @@
 
 #include "peercore/net/local_stream.hpp"
 #include "peercore/net/plain_stream.hpp"
+#include "peercore/wire/http/url.hpp"
 
 namespace peercore::net {
 namespace {
@@ -19,8 +20,7 @@ std::string DialTarget::text() const {
   if (!unix_path.empty()) {
     return unix_path.front() == '\0' ? "@" + unix_path.substr(1) : unix_path;
   }
-  const bool v6 = host.find(':') != std::string::npos;
-  return (v6 ? "[" + host + "]" : host) + ":" + std::to_string(port);
+  return wire::http::host_text(host) + ":" + std::to_string(port);
 }
 
 class Dial::Attempt final : private Poller::Handler {
@@ -205,7 +205,7 @@ void Dial::connected(std::size_t index) {
   if (is_shortcut(addresses_[index])) {
     finish(
         std::unique_ptr<Stream>(std::make_unique<LocalStream>(loop_, std::move(socket), LocalStream::Role::connected)));
-  } else if (target_.tls != nullptr) {
+  } else if (target_.tls != nullptr || target_.tls_codec) {
     begin_tls(std::move(socket));
   } else {
     finish(std::unique_ptr<Stream>(std::make_unique<PlainStream>(loop_.calls(), std::move(socket))));
@@ -215,14 +215,17 @@ void Dial::connected(std::size_t index) {
 // ---- TLS
 
 void Dial::begin_tls(FileDescriptor socket) {
-  const std::string& name = target_.server_name.empty() ? target_.host : target_.server_name;
-  auto engine = TlsEngine::client(target_.tls, name, name + " at " + target_.text());
-  if (!engine) {
+  const std::string name(wire::http::server_name_of(target_.server_name.empty() ? target_.host : target_.server_name));
+  std::unique_ptr<TlsCodec> codec;
+  if (target_.tls_codec) {
+    codec = target_.tls_codec(name, loop_.tls_buffers());
+  } else if (auto engine = TlsEngine::client(target_.tls, name, name + " at " + target_.text())) {
+    codec = std::move(engine).value();
+  } else {
     finish(engine.error());
     return;
   }
-  handshaking_ =
-      std::make_unique<TlsStream>(loop_.calls(), std::move(socket), std::move(engine).value(), loop_.tls_buffers());
+  handshaking_ = std::make_unique<TlsStream>(loop_.calls(), std::move(socket), std::move(codec), loop_.tls_buffers());
   if (auto added = loop_.poller().add(handshaking_->fd(), EPOLLIN, *this); !added) {
     finish(failed(added.error().message()));
     return;

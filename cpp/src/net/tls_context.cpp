@@ -85,35 +85,17 @@ Result<void> use_own_certificate(SSL_CTX* context) {
   constexpr long kYears = 10L * 365 * 24 * 3600;
   const std::unique_ptr<EVP_PKEY, decltype(&EVP_PKEY_free)> key(EVP_EC_gen("P-256"), &EVP_PKEY_free);
   const std::unique_ptr<X509, decltype(&X509_free)> made(X509_new(), &X509_free);
+  const std::unique_ptr<X509_NAME, decltype(&X509_NAME_free)> name(X509_NAME_new(), &X509_NAME_free);
   const bool ready =
-      key != nullptr && made != nullptr && X509_set_version(made.get(), X509_VERSION_3) == 1 &&
+      key != nullptr && name != nullptr && made != nullptr && X509_set_version(made.get(), X509_VERSION_3) == 1 &&
       ASN1_INTEGER_set(X509_get_serialNumber(made.get()), kSerial) == 1 &&
       X509_gmtime_adj(X509_getm_notBefore(made.get()), 0) != nullptr &&
       X509_gmtime_adj(X509_getm_notAfter(made.get()), kYears) != nullptr &&
-      X509_NAME_add_entry_by_txt(X509_get_subject_name(made.get()), "CN", MBSTRING_ASC, bytes_of("peercore"), -1, -1,
-                                 0) == 1 &&
-      X509_set_issuer_name(made.get(), X509_get_subject_name(made.get())) == 1 &&
+      X509_NAME_add_entry_by_txt(name.get(), "CN", MBSTRING_ASC, bytes_of("peercore"), -1, -1, 0) == 1 &&
+      X509_set_subject_name(made.get(), name.get()) == 1 && X509_set_issuer_name(made.get(), name.get()) == 1 &&
       X509_set_pubkey(made.get(), key.get()) == 1 && X509_sign(made.get(), key.get(), EVP_sha256()) != 0 &&
       SSL_CTX_use_certificate(context, made.get()) == 1 && SSL_CTX_use_PrivateKey(context, key.get()) == 1;
   return ready ? Result<void>() : openssl_error(Errc::tls_failed, "making a certificate");
-}
-
-Result<void> use_certificates(SSL_CTX* context, const std::vector<std::string>& authorities) {
-  X509_STORE* const store = X509_STORE_new();
-  if (store == nullptr) {
-    return openssl_error(Errc::tls_failed, "OpenSSL");
-  }
-  SSL_CTX_set_cert_store(context, store);  // which owns it from here
-  for (const std::string& der : authorities) {
-    const unsigned char* at = bytes_of(der);
-    X509* const certificate = d2i_X509(nullptr, &at, static_cast<long>(der.size()));
-    const bool added = certificate != nullptr && X509_STORE_add_cert(store, certificate) == 1;
-    X509_free(certificate);
-    if (!added) {
-      return openssl_error(Errc::invalid_config, "certificate of an authority");
-    }
-  }
-  return {};
 }
 
 Result<void> use_authorities(SSL_CTX* context, const std::string& file) {
@@ -182,9 +164,7 @@ Result<std::shared_ptr<TlsContext>> TlsContext::client(const TlsOptions& options
     return openssl_error(Errc::tls_failed, "ALPN");
   }
   if (options.verify) {
-    if (auto done = options.authorities.empty() ? use_authorities(native, options.ca_file)
-                                                : use_certificates(native, options.authorities);
-        !done) {
+    if (auto done = use_authorities(native, options.ca_file); !done) {
       return done.error();
     }
   }

@@ -117,12 +117,12 @@ bool TlsEngine::expect_name() {
   if (server_name_.empty()) {
     return !context_->options().verify;
   }
-  const bool check = context_->options().check_name;
+  X509_VERIFY_PARAM* const expected = SSL_get0_param(connection);
   if (is_address(server_name_)) {
-    return !check || X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(connection), server_name_.c_str()) == 1;
+    return X509_VERIFY_PARAM_set1_ip_asc(expected, server_name_.c_str()) == 1;
   }
-  SSL_set_hostflags(connection, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
-  return (!check || SSL_set1_host(connection, server_name_.c_str()) == 1) &&
+  X509_VERIFY_PARAM_set_hostflags(expected, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
+  return X509_VERIFY_PARAM_set1_host(expected, server_name_.data(), server_name_.size()) == 1 &&
          SSL_set_tlsext_host_name(connection, server_name_.c_str()) == 1;
 }
 
@@ -238,7 +238,6 @@ TlsEngine::Outcome TlsEngine::outcome_of(int result, std::size_t bytes) {
   if (established_ && ERR_GET_REASON(ERR_peek_error()) == SSL_R_UNEXPECTED_EOF_WHILE_READING) {
     ERR_clear_error();
     closed_ = true;
-    truncated_ = true;
     return {Step::closed, 0};
   }
   // The judgement on a certificate has been written down already, and is what a person wants to read.
@@ -300,6 +299,7 @@ TlsEngine::Outcome TlsEngine::write(std::string_view plaintext) {
       return first;
     }
     SSL_set_max_send_fragment(connection_.get(), SSL3_RT_MAX_PLAIN_LENGTH);
+    SSL_set_split_send_fragment(connection_.get(), SSL3_RT_MAX_PLAIN_LENGTH);  // it was lowered with the maximum
     short_records_ = false;
     const Outcome rest = write(plaintext.substr(first.bytes));
     return {rest.step, first.bytes + rest.bytes};
@@ -320,7 +320,10 @@ void TlsEngine::say_farewell() noexcept {
 
 // ---- what became of it
 
-bool TlsEngine::has_buffered() const noexcept { return SSL_pending(connection_.get()) > 0 || !unread().empty(); }
+bool TlsEngine::has_buffered() const noexcept {
+  // The end counts: a server that has sent close_notify may wait for ours, and the poller would say nothing.
+  return SSL_pending(connection_.get()) > 0 || !unread().empty() || closed_;
+}
 bool TlsEngine::resumed() const noexcept { return SSL_session_reused(connection_.get()) == 1; }
 std::string TlsEngine::version() const { return SSL_get_version(connection_.get()); }
 

@@ -70,14 +70,14 @@ template <class Operation>
 Stream::Io TlsStream::run(Operation operation) {
   begin();
   while (true) {
-    const TlsEngine::Outcome outcome = operation();
+    const TlsCodec::Outcome outcome = operation();
     send_output();
-    if (outcome.step == TlsEngine::Step::failed) {
+    if (outcome.step == TlsCodec::Step::failed) {
       return fail(engine_->error());
     }
-    if (outcome.step != TlsEngine::Step::want_input) {
+    if (outcome.step != TlsCodec::Step::want_input) {
       engine_->settle();
-      return {outcome.step == TlsEngine::Step::done ? Io::Kind::done : Io::Kind::closed, outcome.bytes};
+      return {outcome.step == TlsCodec::Step::done ? Io::Kind::done : Io::Kind::closed, outcome.bytes};
     }
     engine_->settle();
     if (input_is_empty_) {
@@ -118,7 +118,7 @@ Stream::Io TlsStream::peek() {
 }
 
 bool TlsStream::encrypt(std::string_view head, std::string_view body) {
-  const auto done = [&](std::string_view bytes) { return engine_->write(bytes).step == TlsEngine::Step::done; };
+  const auto done = [&](std::string_view bytes) { return engine_->write(bytes).step == TlsCodec::Step::done; };
   if (!head.empty() && !body.empty() && head.size() + body.size() <= kRecord) {
     buffers_.joined.assign(head).append(body);
     return done(buffers_.joined);

@@ -1,5 +1,6 @@
 #include "net/tls_verify.hpp"
 
+#include <openssl/err.h>
 #include <openssl/evp.h>
 #include <openssl/x509_vfy.h>
 #include <openssl/x509v3.h>
@@ -130,6 +131,14 @@ std::optional<CertificateDigest> public_key_digest(X509* certificate) {
   const int made = EVP_Digest(der, static_cast<std::size_t>(size), digest.data(), nullptr, EVP_sha256(), nullptr);
   OPENSSL_free(der);
   return made == 1 ? std::optional(digest) : std::nullopt;
+}
+
+std::optional<CertificateDigest> public_key_digest(std::string_view der) {
+  const auto* at = reinterpret_cast<const unsigned char*>(der.data());
+  const std::unique_ptr<X509, decltype(&X509_free)> certificate(d2i_X509(nullptr, &at, static_cast<long>(der.size())),
+                                                                &X509_free);
+  ERR_clear_error();
+  return certificate == nullptr ? std::nullopt : public_key_digest(certificate.get());
 }
 
 std::optional<Error> judge_chain(X509_STORE_CTX* store, const TlsOptions& options, const std::string& name) {

@@ -1,49 +1,134 @@
-"""The TLS settings of a peer and of a call, in the form that the native client takes."""
+"""The TLS settings of a peer and of a call, and TLS by a caller's own SSLContext."""
 
 from __future__ import annotations
 
 import functools
 import os
 import ssl as ssl_module
+import threading
+import weakref
+from collections.abc import Hashable
+from contextlib import suppress
 from typing import Any
 
+from peercore import _core
+
 _SHA256_BYTES = 32
+_RECORD_BYTES = 1 << 14
+_FILES = ("ca_file", "client_cert", "client_key")
+
+_loaded: weakref.WeakKeyDictionary[ssl_module.SSLContext, str] = weakref.WeakKeyDictionary()
+"""The contexts that a peer's `client_cert` was loaded into, and its path."""
+_loading = threading.Lock()
 
 
 def client_tls(given: dict[str, Any]) -> dict[str, Any]:
-    """Return the TLS keywords of `register_peer` as the native client takes them: digests as bytes."""
-    pins = given.get("spki_pins")
-    if pins is None:
-        return given
-    return {**given, "spki_pins": [bytes.fromhex(pin) if isinstance(pin, str) else bytes(pin) for pin in pins]}
-
-
-@functools.lru_cache(maxsize=16)
-def _authorities(context: ssl_module.SSLContext, _stats: tuple[int, ...]) -> tuple[bytes, ...]:
-    """Return the certificates that a context trusts. They come out of it slowly, and `_stats` tell of new ones."""
-    return tuple(context.get_ca_certs(binary_form=True))
+    """Return the TLS keywords of `register_peer` as the native client takes them. None stands for the default."""
+    tls = {name: os.fsdecode(value) if name in _FILES else value for name, value in given.items() if value is not None}
+    if "spki_pins" in tls:
+        tls["spki_pins"] = tuple(bytes.fromhex(pin) if isinstance(pin, str) else bytes(pin) for pin in tls["spki_pins"])
+    return tls
 
 
 def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
     """Return the native TLS settings for aiohttp's `ssl=`: False, a CA file, a Fingerprint or its bytes, an SSLContext.
 
-    Of an SSLContext its authorities, `verify_mode` and `check_hostname` are taken over; Python does not show the client
-    certificate in one: give that as `client_cert=` to `register_peer`. Raises TypeError for anything else.
+    It replaces the peer's `verify` and `ca_file`. The peer's `spki_pins` and `client_cert` still apply.
+
+    Raises
+    ------
+    TypeError
+        For any other value.
+    ValueError
+        If the peer's `client_cert` cannot be loaded into the SSLContext, or another peer's was.
     """
     if ssl is True or ssl is None:
         return defaults
     if ssl is False:
         return {**defaults, "verify": False}
     if isinstance(ssl, (str, os.PathLike)):
-        return {**defaults, "ca_file": os.fsdecode(ssl)}
+        return {**defaults, "verify": True, "ca_file": os.fsdecode(ssl)}
     if isinstance(ssl, ssl_module.SSLContext):
-        return {
-            **defaults,
-            "verify": ssl.verify_mode is not ssl_module.CERT_NONE,
-            "check_hostname": ssl.check_hostname,
-            "authorities": _authorities(ssl, tuple(ssl.cert_store_stats().values())),
-        }
+        _load_client_cert(ssl, defaults.get("client_cert", ""), defaults.get("client_key"))
+        pins = defaults.get("spki_pins", ())
+        return {"context": ssl, "restrictions": _restrictions(ssl), "spki_pins": pins}
     fingerprint = ssl if isinstance(ssl, bytes) else getattr(ssl, "fingerprint", None)
     if isinstance(fingerprint, bytes) and len(fingerprint) == _SHA256_BYTES:
         return {**defaults, "verify": False, "fingerprint": fingerprint}  # as in aiohttp: it stands for the chain
     raise TypeError(f"ssl must be a bool, a CA file, an aiohttp Fingerprint or an SSLContext, not {type(ssl).__name__}")
+
+
+def _load_client_cert(context: ssl_module.SSLContext, certificate: str, key: str | None) -> None:
+    """Load a peer's certificate into the context, as urllib3 does: Python can neither copy a context nor unload it."""
+    with _loading:
+        loaded = _loaded.get(context, "")
+        if loaded == certificate:
+            return
+        if loaded:
+            raise ValueError(f"this SSLContext holds another peer's client_cert {loaded!r}: use one context per peer")
+        try:
+            context.load_cert_chain(certificate, key or None, password="")  # or it would be asked for on the terminal
+        except OSError as error:
+            raise ValueError(f"client_cert {certificate!r} cannot be loaded: {error}") from error
+        _loaded[context] = certificate
+
+
+def _restrictions(context: ssl_module.SSLContext) -> Hashable:
+    """Return what Python shows of a context's checks: when it changes, earlier connections are not used again."""
+    revocation_lists = 0
+    if context.verify_flags & ssl_module.VERIFY_CRL_CHECK_LEAF:
+        with suppress(NotImplementedError):  # truststore
+            revocation_lists = context.cert_store_stats()["crl"]
+    versions = (context.minimum_version, context.maximum_version, context.options)
+    return context.verify_mode, context.check_hostname, context.verify_flags, revocation_lists, versions
+
+
+class ContextConnection:
+    """One connection's TLS, done by the SSLContext in `settings`. The native client moves the bytes."""
+
+    def __init__(self, settings: dict[str, Any], server_name: str) -> None:
+        self._pins = settings["spki_pins"]
+        self._incoming, self._outgoing = ssl_module.MemoryBIO(), ssl_module.MemoryBIO()
+        self._tls = settings["context"].wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
+        self._state = "handshake"
+
+    def __call__(self, received: bytes, to_send: bytes) -> tuple[bytes, bytes, str, str]:
+        """Take ciphertext that was received, or plaintext to send.
+
+        Returns
+        -------
+        tuple
+            Plaintext received; ciphertext to send; the state (handshake, open, closed, untrusted or failed); and the
+            reason for the last two.
+        """
+        plaintext: list[bytes] = []
+        reason = ""
+        try:
+            self._incoming.write(received)
+            if to_send:
+                self._tls.write(to_send)
+            else:
+                with suppress(ssl_module.SSLWantReadError):
+                    self._read(plaintext)
+        except ssl_module.SSLCertVerificationError as error:
+            why = getattr(error, "verify_message", None) or error.args[-1]
+            self._state, reason = "untrusted", f"the certificate is not trusted: {why}"
+        except ssl_module.SSLError as error:
+            self._state, reason = "failed", str(error)
+        return b"".join(plaintext), self._outgoing.read(), self._state, reason
+
+    def _read(self, plaintext: list[bytes]) -> None:
+        if self._state == "handshake":
+            self._tls.do_handshake()
+            if self._pins and not any(_core.public_key_digest(each) in self._pins for each in self._proven_chain()):
+                raise ssl_module.SSLCertVerificationError("its public key is not one of spki_pins")
+            self._state = "open"
+        plaintext.extend(iter(functools.partial(self._tls.read, _RECORD_BYTES), b""))
+        self._state = "closed"
+
+    def _proven_chain(self) -> list[bytes]:
+        """Return the verified chain in DER. Without verification only the server's own certificate proves anything."""
+        if self._tls.context.verify_mode == ssl_module.CERT_NONE:
+            return [self._tls.getpeercert(binary_form=True) or b""]
+        chain = self._tls._sslobj.get_verified_chain() or ()  # the public method came with Python 3.13
+        return [ssl_module.PEM_cert_to_DER_cert(each.public_bytes()) for each in chain]

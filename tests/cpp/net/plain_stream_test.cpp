@@ -73,7 +73,6 @@ TEST_F(PlainStreamTest, TellsTheEndFromSilence) {
   EXPECT_EQ(stream_.peek().kind, Kind::closed);
   EXPECT_EQ(read_kind(), Kind::closed);
   EXPECT_EQ(read_kind(), Kind::closed);
-  EXPECT_FALSE(stream_.truncated());
 }
 
 TEST_F(PlainStreamTest, WritingToAClosedOneFailsWithTheReasonAndWithoutASignal) {

@@ -33,8 +33,11 @@ Certificate blank(EVP_PKEY* key, const std::string& name, const CertificateSpec&
   X509_gmtime_adj(X509_getm_notBefore(it), spec.valid_from_days * kDay);
   X509_gmtime_adj(X509_getm_notAfter(it), spec.valid_to_days * kDay);
   X509_set_pubkey(it, key);
-  X509_NAME_add_entry_by_txt(X509_get_subject_name(it), "CN", MBSTRING_ASC,
-                             reinterpret_cast<const unsigned char*>(name.c_str()), -1, -1, 0);
+  X509_NAME* const subject = X509_NAME_new();
+  X509_NAME_add_entry_by_txt(subject, "CN", MBSTRING_ASC, reinterpret_cast<const unsigned char*>(name.c_str()), -1, -1,
+                             0);
+  X509_set_subject_name(it, subject);
+  X509_NAME_free(subject);
   return certificate;
 }
 

@@ -123,6 +123,16 @@ TEST_F(TlsEngineTest, BytesGoBothWays) {
   EXPECT_EQ(here.engine->write("").step, Step::done);
 }
 
+TEST_F(TlsEngineTest, LargeWritesGoInFullRecords) {
+  constexpr std::size_t kOverhead = 22;  // of a record in TLS 1.3
+  Side here = client();
+  Side there = server();
+  shake_hands(here, there);
+  const std::string body(2048 + 10 * 16'384, 'x');
+  ASSERT_EQ(here.engine->write(body).step, Step::done);
+  EXPECT_EQ(here.output.size(), body.size() + 11 * kOverhead);
+}
+
 TEST_F(TlsEngineTest, WhatIsNotTakenIsKept) {
   Side here = client();
   Side there = server();
@@ -143,7 +153,7 @@ TEST_F(TlsEngineTest, WhatIsNotTakenIsKept) {
   EXPECT_EQ(there.engine->peek().step, Step::want_input);
 }
 
-TEST_F(TlsEngineTest, TheFarewellTellsTheEndFromACut) {
+TEST_F(TlsEngineTest, ItEndsWithOrWithoutCloseNotify) {
   for (const bool polite : {true, false}) {
     Side here = client();
     Side there = server();
@@ -158,7 +168,6 @@ TEST_F(TlsEngineTest, TheFarewellTellsTheEndFromACut) {
       EXPECT_EQ(here.step, Step::closed) << here.engine->error().detail;
       EXPECT_EQ(here.engine->peek().step, Step::closed);
     }
-    EXPECT_EQ(here.engine->truncated(), !polite);
   }
 }
 
@@ -261,25 +270,6 @@ TEST_F(TlsEngineTest, NamesOfAllKindsAreTrusted) {
   for (const char* name : {"b.test", "x.y.b.test", "127.0.0.2"}) {
     EXPECT_NE(distrust(options_, many, name), "") << name;
   }
-}
-
-TEST_F(TlsEngineTest, AuthoritiesMayBeGivenAsCertificates) {
-  unsigned char* der = nullptr;
-  const int size = i2d_X509(authority_.certificate(), &der);
-  TlsOptions options;
-  options.authorities = {std::string(reinterpret_cast<const char*>(der), static_cast<std::size_t>(size))};
-  OPENSSL_free(der);
-  EXPECT_EQ(distrust(options, identity_), "");
-  const TestAuthority other(folder_.path().string(), "other");
-  EXPECT_THAT(distrust(options, other.issue("stranger")), HasSubstr("unknown authority"));
-  options.authorities = {"no certificate"};
-  EXPECT_EQ(TlsContext::client(options).error().code, Errc::invalid_config);
-}
-
-TEST_F(TlsEngineTest, TheNameNeedNotBeChecked) {
-  options_.check_name = false;
-  EXPECT_EQ(distrust(options_, identity_, "another.test"), "");
-  EXPECT_EQ(distrust(options_, identity_, "127.0.0.1"), "");
 }
 
 TEST_F(TlsEngineTest, NothingIsAskedWithoutVerification) {

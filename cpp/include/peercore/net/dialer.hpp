@@ -32,6 +32,8 @@ struct DialTarget {
   /// Where `Address::shortcut` leads to a listener of the same user it is taken in place of TCP, which is slower. Not
   /// for TLS.
   bool shortcut = false;
+  /// In place of `tls`: makes the TLS of each connection, for the name that the certificate has to be for.
+  std::function<std::unique_ptr<TlsCodec>(std::string server_name, TlsBuffers& buffers)> tls_codec{};
 
   /// "host:port" or the path, as errors name it.
   [[nodiscard]] std::string text() const;

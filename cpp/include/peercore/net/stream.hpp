@@ -66,8 +66,6 @@ class Stream {
   /// TLS: bytes that were received already wait inside, of which the poller knows nothing. Read until would_block
   /// before waiting, or ask this.
   [[nodiscard]] virtual bool has_buffered() const noexcept { return false; }
-  /// Closed by the other side without TLS's farewell: whether more was to come is not known (RFC 8446 section 6.1).
-  [[nodiscard]] virtual bool truncated() const noexcept { return false; }
 
   /// Looks at an idle connection without taking anything out of it: would_block means quiet and open; done, that bytes
   /// which nobody asked for are there; closed and failed as for `read`. TLS: session tickets are taken in on the way.

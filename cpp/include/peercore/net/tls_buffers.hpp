@@ -23,6 +23,9 @@ struct TlsBuffers {
 
   std::string output;  ///< ciphertext on its way to the socket
   std::string joined;  ///< a head and a body on their way into one record
+  /// A codec is running Python code, in the middle of an operation. Other threads and finalizers run meanwhile, and
+  /// must leave this loop's connections alone.
+  bool in_callback = false;
 
  private:
   std::unique_ptr<char[]> input_;

@@ -21,6 +21,9 @@ namespace peercore::net {
 
 using CertificateDigest = std::array<std::uint8_t, 32>;  ///< SHA-256
 
+/// The digest of a certificate's SubjectPublicKeyInfo, as in `TlsOptions::spki_pins`. Nothing if `der` is none.
+[[nodiscard]] std::optional<CertificateDigest> public_key_digest(std::string_view der);
+
 /// How a client proves whom it talks to. All paths are of PEM files.
 struct TlsOptions {
   /// The certificate has to be valid now, for the name asked for, and issued by a known authority. Off, only
@@ -29,10 +32,6 @@ struct TlsOptions {
   /// Known authorities; empty: the system's (SSL_CERT_FILE and SSL_CERT_DIR, else OpenSSL's own places, else those of
   /// the usual distributions).
   std::string ca_file;
-  /// Known authorities as certificates in DER, in place of a file.
-  std::vector<std::string> authorities;
-  /// Whether the certificate has to be for the name asked for; without `verify` it never has to.
-  bool check_name = true;
   /// Who the client is: its certificate with the chain, and the key (empty: in the same file). No pass phrases.
   std::string client_cert;
   std::string client_key;
@@ -49,7 +48,7 @@ struct TlsOptions {
 
 /// What a server shows. All paths are of PEM files.
 struct TlsServerOptions {
-  std::string certificate;  ///< with its chain; empty: one made for the occasion, for clients that look at none
+  std::string certificate;  ///< with its chain; empty: an ephemeral self-signed one, for clients that look at none
   std::string key;          ///< empty: in the same file
   /// Clients have to show a certificate of one of these authorities; empty: none is asked for.
   std::string client_ca;

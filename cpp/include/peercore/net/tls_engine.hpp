@@ -7,31 +7,20 @@
 #include <string_view>
 
 #include "peercore/base/result.hpp"
+#include "peercore/net/tls_codec.hpp"
 #include "peercore/net/tls_context.hpp"
 
 struct x509_store_ctx_st;
 
 namespace peercore::net {
 
-/// TLS without a socket: ciphertext that was received goes in, ciphertext to be sent comes out. The same for any way of
-/// moving bytes. OpenSSL does the work, on memory of ours in place of its own BIOs, which copy once more and keep their
-/// largest size for ever.
+/// TLS by OpenSSL, on memory of ours in place of its own BIOs, which copy once more and keep their largest size for
+/// ever.
 ///
 /// Thread safety: none; one engine is used by one thread at a time. Ownership: holds its context.
 /// OpenSSL's queue of errors, which Python's ssl module shares, is left empty.
-class TlsEngine {
+class TlsEngine final : public TlsCodec {
  public:
-  enum class Step : std::uint8_t {
-    done,        ///< the handshake is over, or `bytes` > 0 were transferred
-    want_input,  ///< nothing without more ciphertext
-    closed,      ///< reading: the other side said farewell, or its ciphertext ended
-    failed,      ///< `error()` says why. An alert for the other side may be in the output
-  };
-  struct Outcome {
-    Step step = Step::want_input;
-    std::size_t bytes = 0;
-  };
-
   /// `server_name`: what the certificate has to be for, a host name or an IP address; also sent as SNI when it is a
   /// name. `peer`: whose sessions to resume; an endpoint that the settings were verified for, such as "name:port".
   [[nodiscard]] static Result<std::unique_ptr<TlsEngine>> client(std::shared_ptr<TlsContext> context,
@@ -39,38 +28,22 @@ class TlsEngine {
   [[nodiscard]] static Result<std::unique_ptr<TlsEngine>> server(std::shared_ptr<TlsContext> context);
   TlsEngine(const TlsEngine&) = delete;
   TlsEngine& operator=(const TlsEngine&) = delete;
-  ~TlsEngine();
+  ~TlsEngine() override;
 
-  /// Where ciphertext to be sent is appended to. Must be set before any other call, and outlive the next one.
-  void write_to(std::string& output) noexcept { output_ = &output; }
-  /// Offers ciphertext that was received. It is read in place by the calls that follow, until `settle`.
-  void feed(std::string_view ciphertext);
-  /// Copies what was offered and not taken, so that its memory may go.
-  void settle();
-  /// The other side's ciphertext has ended.
-  void feed_end() noexcept { input_ended_ = true; }
+  void feed(std::string_view ciphertext) override;
+  void settle() override;
+  [[nodiscard]] Outcome handshake() override;
+  [[nodiscard]] Outcome read(char* into, std::size_t size) override;
+  [[nodiscard]] Outcome peek() override;
+  [[nodiscard]] Outcome write(std::string_view plaintext) override;
+  void say_farewell() noexcept override;
+  [[nodiscard]] bool has_buffered() const noexcept override;
 
-  /// Goes on with the handshake as far as it gets.
-  [[nodiscard]] Outcome handshake();
-  /// Takes out decrypted bytes, up to `size` > 0: as many records as are there.
-  [[nodiscard]] Outcome read(char* into, std::size_t size);
-  /// As `read` of one byte, but leaves it there.
-  [[nodiscard]] Outcome peek();
-  /// Encrypts all of it. done, or failed.
-  [[nodiscard]] Outcome write(std::string_view plaintext);
-  /// Puts the farewell (close_notify) into the output.
-  void say_farewell() noexcept;
-
-  [[nodiscard]] bool has_buffered() const noexcept;
-  [[nodiscard]] bool handshake_done() const noexcept { return established_; }
-  /// The input ended without a farewell.
-  [[nodiscard]] bool truncated() const noexcept { return truncated_; }
   [[nodiscard]] bool resumed() const noexcept;
   /// "TLSv1.3"; the protocol agreed upon by ALPN, empty for none; SHA-256 of the peer's certificate in DER.
   [[nodiscard]] std::string version() const;
   [[nodiscard]] std::string protocol() const;
   [[nodiscard]] std::optional<CertificateDigest> peer_fingerprint() const;
-  [[nodiscard]] const Error& error() const noexcept { return error_; }
 
   /// For OpenSSL's callbacks: a session that may be resumed has come; the peer's chain is to be judged.
   void on_session(ssl_session_st* session) noexcept;
@@ -97,17 +70,10 @@ class TlsEngine {
   std::unique_ptr<ssl_st, FreeConnection> connection_;
   std::string server_name_;
   std::string peer_;
-  std::string* output_ = nullptr;
   std::string_view window_;  ///< offered and not taken yet; memory of the caller
   std::string kept_;         ///< what `settle` copied; before the window
   std::size_t kept_taken_ = 0;
-  bool input_ended_ = false;
-  bool established_ = false;
   bool short_records_ = true;  ///< until there is more to say at once than a short record holds
-  bool closed_ = false;
-  bool truncated_ = false;
-  bool failed_ = false;
-  Error error_{};
 };
 
 }  // namespace peercore::net

@@ -20,7 +20,7 @@ namespace peercore::net {
 class TlsStream final : public Stream {
  public:
   /// Takes a connected non-blocking socket.
-  TlsStream(SystemCalls& calls, FileDescriptor socket, std::unique_ptr<TlsEngine> engine, TlsBuffers& buffers)
+  TlsStream(SystemCalls& calls, FileDescriptor socket, std::unique_ptr<TlsCodec> engine, TlsBuffers& buffers)
       : plain_(calls, std::move(socket)), engine_(std::move(engine)), buffers_(buffers) {}
 
   /// Goes on with the handshake. done (0 bytes); would_block: wait for `wanted_events(true, false)`; failed with
@@ -32,14 +32,13 @@ class TlsStream final : public Stream {
   [[nodiscard]] bool has_unsent() const noexcept override { return !unsent_.empty(); }
   [[nodiscard]] Io flush() override;
   [[nodiscard]] bool has_buffered() const noexcept override { return engine_->has_buffered(); }
-  [[nodiscard]] bool truncated() const noexcept override { return engine_->truncated(); }
   [[nodiscard]] Io peek() override;
   [[nodiscard]] std::uint32_t wanted_events(bool reading, bool writing) const noexcept override;
   void shutdown() noexcept override;
   [[nodiscard]] int fd() const noexcept override { return plain_.fd(); }
   [[nodiscard]] const Error& error() const noexcept override { return error_; }
 
-  [[nodiscard]] const TlsEngine& engine() const noexcept { return *engine_; }
+  [[nodiscard]] const TlsCodec& engine() const noexcept { return *engine_; }
 
  private:
   template <class Operation>
@@ -52,7 +51,7 @@ class TlsStream final : public Stream {
   [[nodiscard]] Io fail(const Error& error);
 
   PlainStream plain_;
-  std::unique_ptr<TlsEngine> engine_;
+  std::unique_ptr<TlsCodec> engine_;
   TlsBuffers& buffers_;
   std::string unsent_;               ///< ciphertext that did not fit into the socket
   bool input_is_empty_ = false;      ///< the socket gave less than it was asked for, in this operation
