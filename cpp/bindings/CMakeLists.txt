@@ -69,6 +69,7 @@ pybind11_add_module(_core
   large_bytes.cpp
   http_peer.cpp
   http_settings.cpp
+  context_codec.cpp
   http_submission.cpp
   http_request.cpp
   http_exchange.cpp
@@ -107,7 +108,7 @@ target_precompile_headers(
 # pybind11 puts 100 KB of code of its own into every source that includes it: those are compiled a few at a time.
 unity_group(_core queue completion.cpp queue_messages.cpp queue_engine.cpp queue_enqueue.cpp)
 unity_group(_core pool http_parser.cpp websocket_handshake.cpp loop_io.cpp http_settings.cpp http_peer_type.cpp
-            http_retry.cpp)
+            http_retry.cpp context_codec.cpp)
 unity_group(_core node identity.cpp link_handshake.cpp relay.cpp onion.cpp node.cpp)
 unity_group(_core registry_and_routing module.cpp pickling.cpp runtime.cpp entry_batch.cpp entry_table_type.cpp
             multi_hop.cpp route_learning.cpp)

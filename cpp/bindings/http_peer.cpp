@@ -5,6 +5,16 @@
 #include <utility>
 
 namespace peercore::bindings {
+namespace {
+
+// Another thread or a finalizer may get here while the loop is inside an SSLContext, in the middle of a read or write.
+void when_not_in_tls(LoopIo& driver, const std::function<void()>& action) {
+  if (!driver.io().tls_buffers().in_callback || !driver.io().inbox()->post(action)) {
+    action();
+  }
+}
+
+}  // namespace
 
 HttpPeer::HttpPeer(wire::http::Url url, net::HttpOriginSettings settings,
                    std::vector<std::pair<std::string, std::string>> default_fields)
@@ -45,7 +55,15 @@ net::HttpOrigin* HttpPeer::origin(std::shared_ptr<LoopIo>& driver) {
 }
 
 void HttpPeer::retire() {
-  each_origin([](net::HttpOrigin& origin) { origin.retire(); });
+  for (const std::weak_ptr<LoopIo>& weak : drivers_) {
+    if (const std::shared_ptr<LoopIo> driver = weak.lock()) {
+      when_not_in_tls(*driver, [io = driver.get(), number = number_] {
+        if (net::HttpOrigin* const origin = io->find_origin(number)) {
+          origin->retire();
+        }
+      });
+    }
+  }
 }
 
 void HttpPeer::close() {
@@ -54,7 +72,9 @@ void HttpPeer::close() {
   last_origin_ = nullptr;
   for (const std::weak_ptr<LoopIo>& weak : std::exchange(drivers_, {})) {
     if (const std::shared_ptr<LoopIo> driver = weak.lock()) {
-      driver->close_origin(number_, {Errc::connection_lost, "the peer was unregistered, or the pool stopped"});
+      when_not_in_tls(*driver, [io = driver.get(), number = number_] {
+        io->close_origin(number, {Errc::connection_lost, "the peer was unregistered, or the pool stopped"});
+      });
     }
   }
 }

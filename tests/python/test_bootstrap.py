@@ -83,7 +83,7 @@ def test_the_environment_is_the_default(monkeypatch):
         ([entry(B, endpoint="http://b" + "x" * 2048)], "endpoint is longer"),
         ([entry(B, endpoint=["http://b"])], "endpoint must be a text"),
         ([entry(B, endpoint="host-b:8000")], "endpoint must be a URL"),
-        ([entry(B, endpoint="http://")], "endpoint must be a URL"),
+        ([entry(B, endpoint="http://")], "endpoint: .* names no host"),
         ([entry(B, endpoint="/peers")], "endpoint must be a URL"),
         ([entry(B, endpoint="http://b:99999")], "endpoint: .* is no URL"),
         ([entry(B, endpoint="http://b:port")], "endpoint: .* is no URL"),

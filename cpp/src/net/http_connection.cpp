@@ -21,7 +21,7 @@ using Kind = Stream::Io::Kind;
 constexpr std::size_t kMostUntaken = 4 * HttpLoop::kReadSize;
 
 /// What a read has brought is decoded at once. It may come to as much, which is what gzip makes of a read of zeros.
-constexpr std::uint64_t kMostDecoded = std::uint64_t{64} << 20U;
+constexpr std::uint64_t kMostDecoded = std::uint64_t{65} << 20U;
 
 /// For bodies that are handed out as they come.
 constexpr std::uint64_t kNoLimit = std::numeric_limits<std::uint64_t>::max();
@@ -285,7 +285,7 @@ bool HttpConnection::feed(std::string_view bytes) {
       case Event::need_more:
         bytes.remove_prefix(step.value().consumed);
         // Moved to the front of the same buffer, or copied out of the shared one.
-        leftover_ = kept ? leftover_.substr(leftover_.size() - bytes.size()) : std::string(bytes);
+        kept ? leftover_.erase(0, leftover_.size() - bytes.size()) : leftover_.assign(bytes);
         return true;
     }
     bytes.remove_prefix(step.value().consumed);
@@ -402,8 +402,6 @@ void HttpConnection::peer_closed() {
   const auto ended = parser_.end_of_stream();
   if (!ended) {
     broke(ended.error());
-  } else if (stream_->truncated() && !parser_.head().content_length && !parser_.head().chunked) {
-    broke({Errc::connection_lost, "the connection ended without a TLS close_notify: the answer may be cut short"});
   } else {
     take_end(true);
   }

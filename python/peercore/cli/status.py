@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from typing import Annotated, Any
-from urllib.parse import urlsplit, urlunsplit
 
 import typer
 from rich.table import Table
@@ -19,6 +18,7 @@ from peercore.metrics.health import UNHEALTHY
 from peercore.node.errors import RequestFailed
 from peercore.pool.errors import ServerError
 from peercore.pool.manager import PooledConnectionManager
+from peercore.url import HTTP_SCHEMES, parse_url, scheme_of
 
 _TYPE = "status"
 
@@ -45,9 +45,9 @@ def status(
     """
 
     async def ask() -> None:
-        if "://" not in target:
+        if not scheme_of(target):
             raise ValueError(f"{target} is no address of a node and no URL: it begins with tcp:// or http://")
-        if target.startswith(("http://", "https://")):
+        if scheme_of(target) in HTTP_SCHEMES:
             health = await _over_http(target, timeout)
         else:
             health = await _over_link(target, peer_id, identity, timeout)
@@ -65,12 +65,12 @@ def status(
 
 
 async def _over_http(url: str, timeout: float) -> dict[str, Any]:
-    parts = urlsplit(url)
-    path = parts.path.rstrip("/") or HEALTH
+    rest = parse_url(url).rest
+    path, mark, query = rest.partition("#")[0].partition("?")
     pool = PooledConnectionManager()
-    pool.register_peer(url, f"{parts.scheme}://{parts.netloc}", max_retries=1, total_timeout=timeout)
+    pool.register_peer(url, url.removesuffix(rest), max_retries=1, total_timeout=timeout)
     try:
-        answer = await pool.request_full(url, "GET", urlunsplit(("", "", path, parts.query, "")))
+        answer = await pool.request_full(url, "GET", (path.rstrip("/") or HEALTH) + mark + query)
         status, text = answer.status, answer.content
     except ServerError as error:  # 503: it is unhealthy, and says why
         status, text = error.status, error.body

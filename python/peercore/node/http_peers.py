@@ -15,12 +15,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import Any
-from urllib.parse import urlsplit
 
 from peercore import _core
 from peercore.asgi import PATH
 from peercore.node.errors import LinkLost, NodeError, RequestFailed
 from peercore.pool.manager import PooledConnectionManager
+from peercore.url import parse_url, scheme_of
 from peercore.waiting import wait_for
 
 QUERY, RESPONSE = "capability_query", "capability_response"
@@ -204,7 +204,7 @@ class HttpPeers:
 
 def _from_here(address: str, url: str) -> str:
     """Return where a listener of the machine that `url` leads to is to be dialled."""
-    host = urlsplit(url).hostname if url.startswith(("http://", "https://")) else None
+    host = parse_url(url).host if scheme_of(url) in ("http", "https") else None
     for everywhere in EVERYWHERE if host else ():
         address = address.replace(everywhere, f"//[{host}]:" if ":" in str(host) else f"//{host}:", 1)
     return address

@@ -23,6 +23,7 @@ from peercore.node.peers import Peers
 from peercore.node.posting import Posting, send_rest, send_some
 from peercore.node.spill import Spill
 from peercore.node.turns import Turns
+from peercore.url import HTTP_SCHEMES, scheme_of
 from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -36,7 +37,6 @@ _MOST_POSTING = 1000
 """Calls of `post` to a peer that may be under way by HTTP or to a queue."""
 _SHORTEST_S = 0.001
 """Shortest time-out that is passed on when finding the peer has used up the caller's time."""
-_HTTP = ("http://", "https://", "http+unix://")
 
 
 class Node(_core.NodeCalls):
@@ -229,7 +229,7 @@ class Node(_core.NodeCalls):
         links, and gets one. Its own id, which registries list too, a node passes over.
         """
         check_text(peer_id=peer_id, address=address)
-        if address.startswith(_HTTP):
+        if scheme_of(address) in HTTP_SCHEMES:
             self._http.add(peer_id, address)
         elif peer_id != self.peer_id:
             self._http.peers.pop(peer_id, None)

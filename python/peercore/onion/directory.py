@@ -11,12 +11,12 @@ from ipaddress import ip_address, ip_network
 from itertools import chain
 from types import MappingProxyType
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 from peercore import _core
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.node.http_peers import EVERYWHERE
 from peercore.onion.cards import CARD_LIFETIME_S, PREFIX, RELAY, Card
+from peercore.url import parse_url, scheme_of
 
 if TYPE_CHECKING:
     from peercore.registry.distributed import DistributedRegistry
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 MOST_RELAYS = 5
 MOST_CARDS = 100_000
-_REMOTE = ("tcp://", "tls://", "relay://")
+_REMOTE = ("tcp", "tls", "relay")
 _MOST_DRIFT_S = 1800
 """How far the clock of another node may be ahead before its card is refused."""
 _LOOK_AGAIN_S = 5
@@ -56,14 +56,14 @@ class Directory:
         operator: who runs the node; "" leaves what is known of that. Raises ValueError for a card that claims to be
         good for more than two hours, and when there are too many.
         """
-        self._keep(card, (*_REMOTE, "unix://") if trusted else _REMOTE, replaces_later=False)
+        self._keep(card, (*_REMOTE, "unix") if trusted else _REMOTE, replaces_later=False)
         if operator:
             self._operators[card.peer_id] = operator
 
     def _keep(self, card: Card, schemes: tuple[str, ...], *, replaces_later: bool) -> None:
         if card.expires > self._clock() + CARD_LIFETIME_S + _MOST_DRIFT_S:
             raise ValueError(f"the onion card of the peer {card.peer_id} claims to be good for more than two hours")
-        if not card.address.startswith(schemes) or not _core.Node.is_address(card.address):
+        if scheme_of(card.address) not in schemes or not _core.Node.is_address(card.address):
             card = replace(card, address="")
         known = self._cards.get(card.peer_id)
         if known is None and len(self._cards) >= MOST_CARDS:
@@ -182,7 +182,7 @@ class Directory:
 def _host_of(address: str) -> str:
     """Return the host of an address, all of it if there is none."""
     try:
-        return urlsplit(address).hostname or address
+        return parse_url(address).server_name or address
     except ValueError:
         return address
 

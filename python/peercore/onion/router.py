@@ -26,6 +26,7 @@ from peercore.onion.losses import MARK, Losses
 from peercore.onion.losses import TYPE as LOST
 from peercore.onion.pace import Pace
 from peercore.onion.sending import Awaited, Sending, Way, hop_of
+from peercore.url import HTTP_SCHEMES, scheme_of
 from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -367,7 +368,7 @@ class OnionRouter:
                 return self._directory.given(way.path, without=destination)
             except UnknownPeer:
                 for peer_id in way.path:
-                    if str(self._node.peers.get(peer_id)).startswith("http"):
+                    if scheme_of(str(self._node.peers.get(peer_id))) in HTTP_SCHEMES:
                         raise ValueError(f"{peer_id} is reached by HTTP, and such a peer is never a relay") from None
                 raise
         if not 1 <= way.hops <= MOST_RELAYS:

@@ -11,10 +11,10 @@ import asyncio
 import ssl
 import time
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote, urlsplit
 
 from peercore.pool.call import OWN
 from peercore.pool.error_import import import_errors
+from peercore.url import parse_url
 
 if TYPE_CHECKING:
     from peercore.pool.call import Call
@@ -117,11 +117,10 @@ async def _read(answer: Any, most: int) -> bytes:
 def _address(base_url: str, path: str) -> tuple[str, str]:
     """Return the URL as aiohttp takes it, and the path of the Unix socket, "" for a peer that is not on one."""
     url = base_url + (path if path.startswith("/") else f"/{path}")
-    parts = urlsplit(url)
-    if parts.scheme != "http+unix":
+    parts = parse_url(url)
+    if not parts.unix_path:
         return url, ""
-    user, at, socket_path = parts.netloc.rpartition("@")
-    return parts._replace(scheme="http", netloc=f"{user}{at}localhost").geturl(), unquote(socket_path)
+    return f"http://{parts.userinfo}{'@' if parts.userinfo else ''}localhost{parts.rest}", parts.unix_path
 
 
 def _ssl_context(tls: dict[str, Any]) -> ssl.SSLContext:

@@ -212,7 +212,7 @@ async def attempt(
             exchange, first = first, None
         call.sent = call.sent or exchange.sent
         location = Headers(exchange.headers).get("location") if exchange.status in REDIRECTS else None
-        if location is None or not call.follow or exchange.failed:
+        if location is None or not call.follow:  # a redirect is followed even if its unused body is broken
             return exchange
         exchange.cancel()
         target, path, crossed = peer.redirected(call, target, exchange.target, location)

@@ -14,6 +14,7 @@ from peercore.pool.call import Call, Timeouts
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.options import HttpPoolOptions
 from peercore.pool.tls import tls_settings
+from peercore.url import ascii_url, parse_url
 
 MAX_VARIANTS = 16
 """Other addresses and other TLS settings that calls led to, whose connections are kept, per peer."""
@@ -70,7 +71,7 @@ class Peer:
         config, options = self.config, self.options
         try:
             return _core.HttpPeer(
-                url,
+                ascii_url(url),
                 owner=self,
                 config=config,
                 breaker=self.breaker,
@@ -82,7 +83,7 @@ class Peer:
                 max_keepalive=config.max_keepalive,
                 keepalive_timeout=config.keepalive_timeout,
                 max_answer_bytes=options.max_answer_bytes,
-                tls=tls if url.startswith("https:") else None,
+                tls=tls,
                 fields=default_fields(url, config.keepalive_timeout),
             )
         except (ValueError, TypeError) as error:
@@ -139,7 +140,7 @@ class Peer:
     ) -> tuple[_core.HttpPeer, str, bool]:
         """Return where `location`, answered to `path` at `target`, leads the call: connections, path, and whether they
         are another origin's. Raises BadAnswer for what is no URL of http or https."""
-        url, path = target.redirect(path, location)
+        url, path = target.redirect(path, ascii_url(location))
         if url is None:
             return target, path, False
         if self.native is not None and url == self.native.origin:
@@ -147,7 +148,7 @@ class Peer:
         return self._variant(url, self.tls_for(call)), path, True
 
     def _variant(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
-        key = (url, tls.get("authorities"), *sorted((name, str(tls[name])) for name in tls if name != "authorities"))
+        key = (url, *sorted(tls.items()))
         native = self._variants.get(key)
         if native is None:
             native = self._variants.setdefault(key, self._connect_to(url, tls))  # another thread may have been quicker
@@ -246,9 +247,9 @@ def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:
         ("User-Agent", f"peercore/{_core.__version__}"),
     ]
     if "@" in url:
-        from urllib.parse import unquote, urlsplit  # slow to import, and few addresses have credentials
+        from urllib.parse import unquote  # slow to import, and few addresses have credentials
 
-        if userinfo := urlsplit(url).netloc.rpartition("@")[0]:
+        if userinfo := parse_url(url).userinfo:
             fields.append(("Authorization", "Basic " + base64.b64encode(unquote(userinfo).encode()).decode()))
     return fields
 

@@ -13,6 +13,7 @@ from peercore import _core
 from peercore.pool import happy_eyeballs
 from peercore.pool.error_import import import_errors
 from peercore.pool.websocket_connection import WebSocketConnection
+from peercore.url import Url, ascii_url, parse_url
 from peercore.waiting import wait_for
 
 DEFAULT_TIMEOUT_S = 10.0
@@ -42,7 +43,7 @@ async def open_websocket(
     Raises ValueError for a URL or header that may not be sent, before anything is; kinds of aiohttp.ClientError (of
     peercore.pool.client_errors without aiohttp) for what fails on the way: no connection, TLS, a refused handshake.
     """
-    handshake = _core.WebSocketHandshake(url, os.urandom(16))
+    handshake = _core.WebSocketHandshake(ascii_url(url), os.urandom(16))
     pairs = headers.items() if isinstance(headers, Mapping) else headers
     request = handshake.request([(str(name), str(value)) for name, value in pairs], list(subprotocols))
     context = (ssl or await asyncio.to_thread(_default_context)) if handshake.secure else None
@@ -50,7 +51,7 @@ async def open_websocket(
     await import_errors()  # how it ended is told with one of them, however it ends
     opening = _Opening(handshake, request, connection)
     try:
-        await wait_for(_connected(opening, handshake, context), timeout)
+        await wait_for(_connected(opening, parse_url(url), context), timeout)
     except BaseException as error:
         opening.abort()
         named = _named(error, url)
@@ -67,9 +68,9 @@ def _default_context() -> ssl_module.SSLContext:
     return ssl_module.create_default_context()
 
 
-async def _connected(opening: _Opening, handshake: Any, context: ssl_module.SSLContext | None) -> None:
-    connected = await happy_eyeballs.connect(handshake.host, handshake.port)
-    name = None if context is None else handshake.host
+async def _connected(opening: _Opening, url: Url, context: ssl_module.SSLContext | None) -> None:
+    connected = await happy_eyeballs.connect(url.host, url.port)
+    name = None if context is None else url.server_name
     loop = asyncio.get_running_loop()
     await loop.create_connection(lambda: opening, sock=connected, ssl=context, server_hostname=name)
     await opening.done

@@ -12,7 +12,8 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+
+from peercore.url import parse_url, scheme_of
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
 PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"
@@ -108,11 +109,10 @@ def _node_id(value: Any) -> str:
 def _endpoint(value: Any) -> str:
     endpoint = _text(value, "endpoint", MAX_ENDPOINT_CHARS)
     try:
-        parts = urlsplit(endpoint)
-        complete = bool(parts.scheme and parts.hostname) and parts.port != 0  # the port is checked when it is asked for
+        host = scheme_of(endpoint) and parse_url(endpoint).host
     except ValueError as error:
         raise ValueError(f"endpoint: {endpoint!r} is no URL: {error}") from None
-    if not complete:
+    if not host:
         raise ValueError(f"endpoint must be a URL such as http://host:8000, got {endpoint!r}")
     return endpoint
 
