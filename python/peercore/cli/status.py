@@ -6,7 +6,6 @@ import json
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Annotated, Any
-from urllib.parse import SplitResult, urlsplit, urlunsplit
 
 import typer
 from rich.table import Table
@@ -20,6 +19,7 @@ from peercore.metrics.health import DEGRADED, HEALTHY, state_named
 from peercore.node.errors import RequestFailed
 from peercore.pool.errors import ServerError
 from peercore.pool.manager import PooledConnectionManager
+from peercore.url import HTTP_SCHEMES, parse_url
 
 _TYPE = "status"
 
@@ -45,13 +45,13 @@ def status(
       python -m peercore status tcp://127.0.0.1:7400 --identity operator.pem
       python -m peercore status http://127.0.0.1:8000 --json
     """
-    url = _url_in(target)
+    is_url = _is_url(target)
 
     async def ask() -> None:
-        if url is None:
+        if not is_url:
             code, health = 200, await _over_link(target, peer_id, identity, timeout)
         else:
-            code, health = await _over_http(url, timeout)
+            code, health = await _over_http(target, timeout)
         if as_json:
             typer.echo(json_text(health, indent=2))
         else:
@@ -62,26 +62,29 @@ def status(
     run_async(ask())
 
 
-def _url_in(target: str) -> SplitResult | None:
-    """Return the parts of an HTTP URL, None for the address of a node. Raises typer.BadParameter for anything else."""
+def _is_url(target: str) -> bool:
+    """Return True for an HTTP URL, False for the address of a node. Raises typer.BadParameter for anything else."""
     if _core.Node.is_address(target):
-        return None
+        return False
     with suppress(ValueError):
-        url = urlsplit(target)
-        if url.scheme in ("http", "https") and url.hostname and url.port != 0:
-            return url
+        url = parse_url(target)
+        if url.scheme in HTTP_SCHEMES and (url.port or url.unix_path):
+            return True
     expected = "write tcp://HOST:PORT or http://HOST:PORT"
     raise typer.BadParameter(f"{target!r} is no address of a node and no URL: {expected}", param_hint="ADDRESS")
 
 
-async def _over_http(url: SplitResult, timeout: float) -> tuple[int, dict[str, Any]]:
+async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
     """Return the HTTP status and the health."""
-    path = url.path if url.path.strip("/") else HEALTH
-    shown = f"{url.scheme}://{url.netloc.rpartition('@')[2]}{path}"  # without password and query, which may be secret
+    url = parse_url(target)
+    origin = target.removesuffix(url.rest)
+    path, mark, query = url.rest.partition("#")[0].partition("?")
+    path = path if path.strip("/") else HEALTH
+    shown = origin.replace(f"{url.userinfo}@", "", 1) + path  # without password and query, which may be secret
     pool = PooledConnectionManager()
-    pool.register_peer(shown, f"{url.scheme}://{url.netloc}", max_retries=1, total_timeout=timeout)
+    pool.register_peer(shown, origin, max_retries=1, total_timeout=timeout)
     try:
-        response = await pool.request_full(shown, "GET", urlunsplit(("", "", path, url.query, "")))
+        response = await pool.request_full(shown, "GET", path + mark + query)
         code, body = response.status, response.content
     except ServerError as error:  # 503: it is unhealthy, and says why
         code, body = error.status, error.body

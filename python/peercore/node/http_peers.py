@@ -13,13 +13,13 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import urlsplit
 
 from peercore import _core
 from peercore.logs import get_logger
 from peercore.node.errors import LinkLost, NodeClosed, NodeError
 from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool.manager import PooledConnectionManager
+from peercore.url import parse_url, scheme_of
 from peercore.waiting import wait_for
 
 logger = get_logger("peercore.node")
@@ -239,7 +239,7 @@ class HttpPeers:
 
 def _from_here(address: str, url: str) -> str:
     """Return where a listener of the machine that `url` leads to is to be dialled."""
-    host = urlsplit(url).hostname if url.startswith(("http://", "https://")) else None
+    host = parse_url(url).host if scheme_of(url) in ("http", "https") else None
     for everywhere in EVERYWHERE if host else ():
         address = address.replace(everywhere, f"//[{host}]:" if ":" in str(host) else f"//{host}:", 1)
     return address

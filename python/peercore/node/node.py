@@ -36,6 +36,7 @@ from peercore.node.peers import Peers
 from peercore.node.posting import Posting, send_rest, send_some
 from peercore.node.spill import Spill
 from peercore.node.turns import Turns
+from peercore.url import HTTP_SCHEMES, scheme_of
 from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -50,7 +51,6 @@ _MOST_POSTING = 1000
 _SHORTEST_S = 0.001
 """Shortest time-out that is passed on when finding the peer has used up the caller's time."""
 _MAX_SPIN_US = 10_000
-_HTTP = ("http://", "https://", "http+unix://")
 
 
 class Node(_core.NodeCalls):
@@ -253,7 +253,7 @@ class Node(_core.NodeCalls):
         """
         check_text(peer_id=peer_id, address=address)
         address = address.strip()
-        if address.lower().startswith(_HTTP):
+        if scheme_of(address) in HTTP_SCHEMES:
             self._http.add(peer_id, address)
             self._added.pop(peer_id, None)
         elif peer_id != self.peer_id:

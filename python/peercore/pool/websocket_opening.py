@@ -15,6 +15,7 @@ from peercore import _core
 from peercore.pool import happy_eyeballs
 from peercore.pool.error_import import import_errors
 from peercore.pool.websocket_connection import WebSocketConnection
+from peercore.url import Url, ascii_url, parse_url
 from peercore.waiting import wait_for
 
 DEFAULT_TIMEOUT_S = 10.0
@@ -74,11 +75,11 @@ async def _follow_redirects(
 ) -> None:
     from peercore.pool.errors import WebSocketError
 
-    handshake = _core.WebSocketHandshake(url, os.urandom(16))
+    handshake = _core.WebSocketHandshake(ascii_url(url), os.urandom(16))
     for _ in range(MAX_HANDSHAKES):
         opening = _Opening(handshake, handshake.request(headers, subprotocols), connection)
         try:
-            await _connected(opening, handshake, ssl)
+            await _connected(opening, parse_url(url), ssl)
         except BaseException as error:
             opening.abort()
             if not (handshake.location and isinstance(error, WebSocketError)):
@@ -103,7 +104,7 @@ def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core
     try:
         # Servers that know the handshake as an HTTP request only, nginx among them, name an http URL.
         url = urljoin(url, re.sub("(?i)^http(?=s?:)", "ws", location))
-        handshake = _core.WebSocketHandshake(url, os.urandom(16))
+        handshake = _core.WebSocketHandshake(ascii_url(url), os.urandom(16))
     except ValueError as error:
         raise WebSocketError(f"cannot follow the redirect to {location}: {error}") from None
     if refused.secure and not handshake.secure:
@@ -117,10 +118,10 @@ def _default_context() -> ssl_module.SSLContext:
     return ssl_module.create_default_context()
 
 
-async def _connected(opening: _Opening, handshake: Any, ssl: ssl_module.SSLContext | None) -> None:
-    context = (ssl or await asyncio.to_thread(_default_context)) if handshake.secure else None
-    connected = await happy_eyeballs.connect(handshake.host, handshake.port)
-    name = None if context is None else handshake.host
+async def _connected(opening: _Opening, url: Url, ssl: ssl_module.SSLContext | None) -> None:
+    context = (ssl or await asyncio.to_thread(_default_context)) if url.scheme == "wss" else None
+    connected = await happy_eyeballs.connect(url.host, url.port)
+    name = None if context is None else url.server_name
     loop = asyncio.get_running_loop()
     await loop.create_connection(lambda: opening, sock=connected, ssl=context, server_hostname=name)
     await opening.done

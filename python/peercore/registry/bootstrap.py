@@ -14,9 +14,9 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 from peercore.registry import json_text
+from peercore.url import parse_url, scheme_of
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
 PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"
@@ -139,11 +139,10 @@ def _endpoint(value: Any) -> str:
     if endpoint.startswith("unix:///"):
         return endpoint
     try:
-        parts = urlsplit(endpoint)
-        complete = bool(parts.scheme and parts.hostname) and parts.port != 0  # the port is checked when it is asked for
+        host = scheme_of(endpoint) and parse_url(endpoint).host
     except ValueError as error:
         raise ValueError(f"endpoint: {endpoint!r} is no URL: {error}") from None
-    if not complete:
+    if not host:
         raise ValueError(f"endpoint must be a URL such as http://host:8000, got {endpoint!r}")
     return endpoint
 
