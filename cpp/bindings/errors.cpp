@@ -55,9 +55,10 @@ PyObject* pool_class(const char* name, PyObject*& kept) noexcept {
 
 PyObject* connection_class(Errc code) noexcept {
   static PyObject *connect, *connect_time, *saturated, *disconnected, *timeout, *tls, *certificate, *bad, *large,
-      *socket;
+      *socket, *not_found;
   switch (code) {
     case Errc::host_not_found:
+      return pool_class("PeerNotFound", not_found);
     case Errc::connect_failed:
       return pool_class("PeerConnectError", connect);
     case Errc::connect_timeout:

@@ -55,7 +55,8 @@ bool Exchange::start() {
     return false;
   }
   const Seconds now = driver_->now();
-  http_.deadlines = {deadline(now, connect_timeout_), deadline(now, total_timeout_)};
+  http_.deadlines.connect_by = deadline(now, connect_timeout_);
+  http_.deadlines.done_by = deadline(now, total_timeout_);
   hold();
   origin_->submit(http_, now);  // may be over already, and then has let go of the reference
   if (receive_spin > Seconds{} && http_.pending() && driver_->under_way() == 1) {
@@ -201,6 +202,8 @@ PySendResult exchange_send(PyObject* object, PyObject* /*value*/, PyObject** res
   if (!waiting) {
     return PYGEN_ERROR;
   }
+  // Cancelling the Task ends the request at once: until its next step a free connection might still send it.
+  set_future_source(waiting.get(), object);
   *result = yield_future(waiting.get());
   return PYGEN_NEXT;
 }
@@ -372,6 +375,16 @@ PyObject* get_complete(PyObject* object, void* /*unused*/) {
 PyObject* get_failed(PyObject* object, void* /*unused*/) {
   return PyBool_FromLong(exchange_of(object).http().error ? 1 : 0);
 }
+PyObject* get_minor_version(PyObject* object, void* /*unused*/) {
+  return PyLong_FromLong(exchange_of(object).http().answer.minor_version);
+}
+PyObject* get_errno(PyObject* object, void* /*unused*/) { return PyLong_FromLong(exchange_of(object).http().os_error); }
+PyObject* get_read_timed_out(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().read_timed_out ? 1 : 0);
+}
+PyObject* get_sets_cookie(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().answer.sets_cookie ? 1 : 0);
+}
 PyObject* get_sent(PyObject* object, void* /*unused*/) {
   return PyBool_FromLong(exchange_of(object).http().sent() ? 1 : 0);
 }
@@ -443,6 +456,10 @@ PyGetSetDef getters[] = {
     {"target", get_target, nullptr, "str: the request target, as sent.", nullptr},
     {"complete", get_complete, nullptr, "bool: the answer is whole, or it failed.", nullptr},
     {"failed", get_failed, nullptr, "bool: `raise_for_failure` would raise.", nullptr},
+    {"minor_version", get_minor_version, nullptr, "int: 0 for HTTP/1.0, 1 for HTTP/1.1.", nullptr},
+    {"errno", get_errno, nullptr, "int: the operating system's reason for its failure, or 0.", nullptr},
+    {"read_timed_out", get_read_timed_out, nullptr, "bool: it failed because `read_timeout` passed.", nullptr},
+    {"sets_cookie", get_sets_cookie, nullptr, "bool: the response has a Set-Cookie field.", nullptr},
     {"sent", get_sent, nullptr, "bool: bytes of the request may have left.", nullptr},
     {"buffered", get_buffered, nullptr, "int: bytes of the request that wait to be sent.", nullptr},
     {"elapsed", get_elapsed, nullptr, "float: seconds from the start to the end.", nullptr},

@@ -64,6 +64,8 @@ bool optional_seconds(PyObject* value, double& seconds) {
   return PyErr_Occurred() == nullptr;
 }
 
+std::optional<Seconds> bound(double seconds) { return seconds > 0.0 ? std::optional(Seconds{seconds}) : std::nullopt; }
+
 // Throws for what is no lease.
 void take_lease(Exchange& exchange, PyObject* lease) {
   if (lease != Py_None) {
@@ -87,16 +89,28 @@ PyObject* peer_connect(PyObject* object, PyObject* args) {
   return made.release();
 }
 
+PyObject* peer_reserve(PyObject* object, PyObject* args) {
+  double connect_s = 0.0, total_s = 0.0;
+  if (PyArg_ParseTuple(args, "dd:reserve", &connect_s, &total_s) == 0) {
+    return nullptr;
+  }
+  net::HttpRequest request;
+  request.placeholder = request.streaming = true;
+  return new_exchange(*as_peer(object)->peer, std::move(request), {}, connect_s, total_s);
+}
+
 PyObject* peer_exchange(PyObject* object, PyObject* args, PyObject* kwargs) {
-  static const char* keywords[] = {"method",          "path",          "params",    "headers",    "body",
-                                   "length",          "upload",        "streaming", "idempotent", "decode",
-                                   "connect_timeout", "total_timeout", "lease",     nullptr};
+  static const char* keywords[] = {"method",          "path",          "params",    "headers",      "body",
+                                   "length",          "upload",        "streaming", "idempotent",   "decode",
+                                   "connect_timeout", "total_timeout", "lease",     "dial_timeout", "read_timeout",
+                                   "redirected",      nullptr};
   PyObject *method = nullptr, *path = nullptr, *params = nullptr, *headers = nullptr, *length = nullptr;
   PyObject *connect_timeout = nullptr, *total_timeout = nullptr, *body = nullptr, *lease = Py_None;
-  int upload = 0, streaming = 0, idempotent = 0, decode = 0;
-  if (PyArg_ParseTupleAndKeywords(args, kwargs, "UU$OOSOppppOOO:exchange", const_cast<char**>(keywords), &method, &path,
-                                  &params, &headers, &body, &length, &upload, &streaming, &idempotent, &decode,
-                                  &connect_timeout, &total_timeout, &lease) == 0) {
+  int upload = 0, streaming = 0, idempotent = 0, decode = 0, redirected = 0;
+  double dial_s = 0.0, read_s = 0.0;
+  if (PyArg_ParseTupleAndKeywords(args, kwargs, "UU$OOSOppppOOOddp:exchange", const_cast<char**>(keywords), &method,
+                                  &path, &params, &headers, &body, &length, &upload, &streaming, &idempotent, &decode,
+                                  &connect_timeout, &total_timeout, &lease, &dial_s, &read_s, &redirected) == 0) {
     return nullptr;
   }
   RequestArguments arguments;
@@ -105,6 +119,7 @@ PyObject* peer_exchange(PyObject* object, PyObject* args, PyObject* kwargs) {
   arguments.body = {PyBytes_AS_STRING(body), static_cast<std::size_t>(PyBytes_GET_SIZE(body))};
   arguments.has_body = !arguments.body.empty();
   arguments.upload = upload != 0;
+  arguments.redirected = redirected != 0;
   arguments.length = length == Py_None ? -1 : PyLong_AsLongLong(length);
   double connect_s = 0.0, total_s = 0.0;
   if (PyErr_Occurred() != nullptr || !optional_seconds(connect_timeout, connect_s) ||
@@ -128,6 +143,8 @@ PyObject* peer_exchange(PyObject* object, PyObject* args, PyObject* kwargs) {
   PyObject* made = new_exchange(*as_peer(object)->peer, std::move(request), std::move(target), connect_s, total_s);
   if (made != nullptr) {
     exchange_of(made).body = Ref::share(body);
+    exchange_of(made).http().deadlines.dial_timeout = bound(dial_s);
+    exchange_of(made).http().deadlines.read_timeout = bound(read_s);
     take_lease(exchange_of(made), lease);
     if (arguments.upload && arguments.length < 0) {
       exchange_of(made).set_chunked();
@@ -136,7 +153,7 @@ PyObject* peer_exchange(PyObject* object, PyObject* args, PyObject* kwargs) {
   return made;
 }
 
-// (url or None when it is the same origin, path)
+// (url or None when it is the same origin, target, the location's userinfo)
 PyObject* peer_redirect(PyObject* object, PyObject* args) {
   const char *target = nullptr, *location = nullptr;
   Py_ssize_t target_size = 0, location_size = 0;
@@ -151,9 +168,9 @@ PyObject* peer_redirect(PyObject* object, PyObject* args) {
   }
   const wire::http::Url& url = to.value().url;
   if (url.same_origin(from)) {
-    return Py_BuildValue("(Os)", Py_None, to.value().target.c_str());
+    return Py_BuildValue("(Oss)", Py_None, to.value().target.c_str(), url.userinfo.c_str());
   }
-  return Py_BuildValue("(ss)", origin_text(url).c_str(), to.value().target.c_str());
+  return Py_BuildValue("(sss)", origin_text(url).c_str(), to.value().target.c_str(), url.userinfo.c_str());
 }
 
 PyObject* peer_counters(PyObject* object, PyObject* /*unused*/) {
@@ -224,11 +241,13 @@ void peer_dealloc(PyObject* object) {
 PyMethodDef methods[] = {
     {"exchange", method(Guarded<peer_exchange>::call), METH_VARARGS | METH_KEYWORDS,
      "exchange(method, path, *, params, headers, body, length, upload, streaming, idempotent, decode, connect_timeout, "
-     "total_timeout, lease) -> HttpExchange: one request, not sent yet."},
+     "total_timeout, lease, dial_timeout, read_timeout, redirected) -> HttpExchange: one request, not sent yet."},
     {"connect", method(Guarded<peer_connect>::call), METH_VARARGS,
      "connect(lease, connect_timeout) -> HttpExchange: done as soon as the lease has a connection."},
+    {"reserve", method(Guarded<peer_reserve>::call), METH_VARARGS,
+     "reserve(connect_timeout, total_timeout) -> HttpExchange: holds one of max_connections until it is cancelled."},
     {"redirect", method(Guarded<peer_redirect>::call), METH_VARARGS,
-     "redirect(target, location) -> (url or None for the same origin, path)"},
+     "redirect(target, location) -> (url or None for the same origin, target, userinfo)"},
     {"counters", method(Guarded<peer_counters>::call), METH_NOARGS,
      "counters() -> dict: `connections` and `latency` of peercore.pool.pool_metrics.SupportsSnapshot."},
     {"retire", peer_retire, METH_NOARGS, "retire(): no connection that exists now is used again."},
@@ -242,6 +261,8 @@ PyGetSetDef getters[] = {{"origin", get_origin, nullptr, "str: the URL without i
 
 PyMemberDef members[] = {
     {"__weaklistoffset__", T_PYSSIZET, offsetof(HttpPeerObject, weak_references), READONLY, nullptr},
+    {"ignores_cookies", T_BOOL, offsetof(HttpPeerObject, ignores_cookies), 0, "Set-Cookie needs no look from Python."},
+    {"has_cookies", T_BOOL, offsetof(HttpPeerObject, has_cookies), 0, "Every request needs a look from Python."},
     {"owner", T_OBJECT, offsetof(HttpPeerObject, owner), READONLY, "The peercore.pool.peer.Peer."},
     {nullptr, 0, 0, 0, nullptr}};
 

@@ -136,7 +136,7 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   const char* method = PyUnicode_Check(call.method) ? PyUnicode_AsUTF8(call.method) : nullptr;
   double connect_s = 0.0, total_s = 0.0;
   net::HttpRequest request;
-  if (breaker == nullptr || method == nullptr || !known_method(method, request.idempotent) ||
+  if (peer->has_cookies || breaker == nullptr || method == nullptr || !known_method(method, request.idempotent) ||
       !timeout_of(peer->config, connect_timeout_, connect_s) || !timeout_of(peer->config, total_timeout_, total_s)) {
     PyErr_Clear();
     return Step::delegate;
@@ -299,8 +299,9 @@ Step finish_call(Exchange& exchange, PyObject** result) {
   const net::HttpExchange& http = exchange.http();
   const int status = http.answer.status;
   PoolCall& call = *exchange.call;
-  if (http.error || status >= 500 || is_redirect(status) ||
-      (status >= 400 && as_peer(call.peer.get())->raise_for_status)) {
+  const HttpPeerObject* peer = as_peer(call.peer.get());
+  if (http.error || status >= 500 || is_redirect(status) || (status >= 400 && peer->raise_for_status) ||
+      (http.answer.sets_cookie && !peer->ignores_cookies)) {
     return Step::delegate;
   }
   const Ref value = Ref::steal(value_of(http.answer));
@@ -310,9 +311,7 @@ Step finish_call(Exchange& exchange, PyObject** result) {
   }
   settle(call, pool::Outcome::success);
   const Ref took = Ref::steal(PyFloat_FromDouble(exchange.elapsed().count() * 1e3));
-  const Ref recorded =
-      took ? Ref::steal(PyObject_CallMethodOneArg(as_peer(call.peer.get())->metrics, record_success_, took.get()))
-           : Ref();
+  const Ref recorded = took ? Ref::steal(PyObject_CallMethodOneArg(peer->metrics, record_success_, took.get())) : Ref();
   if (!recorded) {
     return Step::raised;
   }

@@ -25,6 +25,8 @@ struct HttpPeerObject {
   PyObject* metrics;  // ConnectionMetrics
   std::shared_ptr<HttpPeer>* peer;
   bool raise_for_status;
+  bool ignores_cookies;  // Python need not see responses that set one
+  bool has_cookies;      // Python has to see every request
   bool step_directly;    // whoever awaits an answer is stepped in the turn of the I/O that has it
   Seconds receive_spin;  // how long a lone request is waited for without giving the thread back
 };
@@ -37,18 +39,19 @@ struct HttpPeerObject {
 
 /// What a request is made of, as Python gives it; null where not given.
 struct RequestArguments {
-  PyObject* params = nullptr;   ///< list of (str, str), or a dict of str to str or int
+  PyObject* params = nullptr;   ///< list of (str, str), a dict of str to str or int, or a str
   PyObject* headers = nullptr;  ///< list of (str, str), or a dict of str to str
   PyObject* json = nullptr;
   std::string_view body;
   bool has_body = false;
   bool upload = false;
+  bool redirected = false;   ///< the path is a whole target, quoted already: the peer's prefix does not apply
   std::int64_t length = -1;  ///< of an upload; -1: not known
 
   /// Nothing is given that the request would have to say.
   [[nodiscard]] bool nothing() const noexcept {
     const auto absent = [](PyObject* given) { return given == nullptr || given == Py_None; };
-    return absent(params) && absent(headers) && absent(json) && !has_body && !upload;
+    return absent(params) && absent(headers) && absent(json) && !has_body && !upload && !redirected;
   }
 };
 

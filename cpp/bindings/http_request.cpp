@@ -94,8 +94,14 @@ bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
   });
 }
 
+// Methods for which aiohttp names a content type even without a body.
 bool has_body_by_nature(std::string_view method) noexcept {
   return method == "POST" || method == "PUT" || method == "PATCH";
+}
+
+// Methods for which aiohttp sends no Content-Length without a body.
+bool only_reads(std::string_view method) noexcept {
+  return method == "GET" || method == "HEAD" || method == "OPTIONS" || method == "TRACE";
 }
 
 }  // namespace
@@ -117,7 +123,9 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   std::vector<QueryParameter> params;
   std::vector<Header> fields;
   fields.reserve(16);
-  if (!read_params(arguments.params, params)) {
+  std::string_view query;
+  const bool has_query = arguments.params != nullptr && text_of(arguments.params, query);
+  if (!has_query && !read_params(arguments.params, params)) {
     return Built::unusual;
   }
   const bool readable = each_pair(arguments.headers, [&](PyObject* name, PyObject* value) {
@@ -139,9 +147,9 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
       return Built::unusual;
     }
     body = json;
-    if (!contains(fields, "content-type")) {
-      fields.push_back({"Content-Type", "application/json"});
-    }
+  }
+  if ((has_json || has_body_by_nature(method)) && !contains(fields, "content-type")) {
+    fields.push_back({"Content-Type", has_json ? "application/json" : "application/octet-stream"});
   }
   const std::size_t given = fields.size();
   for (const auto& [name, value] : peer.default_fields()) {
@@ -153,13 +161,15 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
       fields.push_back({name, value});
     }
   }
-  auto quoted = wire::http::request_target(peer.url(), path_text, params);
+  auto quoted = arguments.redirected ? Result<std::string>(std::string(path_text))
+                : has_query          ? wire::http::request_target(peer.url(), path_text, query)
+                                     : wire::http::request_target(peer.url(), path_text, params);
   if (!quoted) {
     raise(quoted.error());
     return Built::failed;
   }
   target = std::move(quoted).value();
-  const bool framed = has_json || arguments.has_body || has_body_by_nature(method);
+  const bool framed = has_json || arguments.has_body || !only_reads(method);
   const Framing framing = arguments.upload ? (arguments.length < 0 ? Framing::chunked : Framing::length)
                           : framed         ? Framing::length
                                            : Framing::none;

@@ -39,7 +39,7 @@ class Dial::Attempt final : private Poller::Handler {
     is_shortcut_ = dial_.is_shortcut(address);
     socket_.reset(calls.socket(address.family(), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
     if (!socket_.is_open()) {
-      return fail(describe_errno(errno));
+      return fail(errno);
     }
     if (is_tcp_) {
       tune_tcp(calls, socket_.get());
@@ -49,7 +49,7 @@ class Dial::Attempt final : private Poller::Handler {
     }
     // Interrupted, it goes on all the same (POSIX).
     if (errno != EINPROGRESS && errno != EINTR) {
-      return fail(describe_errno(errno));
+      return fail(errno);
     }
     auto added = dial_.loop_.poller().add(socket_.get(), EPOLLOUT, *this);
     waits_ = added.ok();
@@ -60,7 +60,7 @@ class Dial::Attempt final : private Poller::Handler {
   State outcome() {
     stop_waiting();
     const int error = dial_.loop_.calls().socket_error(socket_.get());
-    return error == 0 ? check_ends() : fail(describe_errno(error > 0 ? error : errno));
+    return error == 0 ? check_ends() : fail(error > 0 ? error : errno);
   }
 
   [[nodiscard]] const std::string& reason() const noexcept { return reason_; }
@@ -69,13 +69,17 @@ class Dial::Attempt final : private Poller::Handler {
  private:
   State check_ends() {
     if (is_tcp_ && dial_.loop_.calls().is_connected_to_itself(socket_.get()) == 1) {
-      return fail(describe_errno(ECONNREFUSED));
+      return fail(ECONNREFUSED);
     }
     // Anybody may take a name, while a port is taken by whom it is known to belong to.
     if (is_shortcut_ && dial_.loop_.calls().is_same_user(socket_.get()) != 1) {
       return fail("somebody else's");
     }
     return State::connected;
+  }
+  State fail(int os_error) {
+    dial_.os_error_ = os_error;
+    return fail(describe_errno(os_error));
   }
   State fail(std::string reason) {
     reason_ = std::move(reason);

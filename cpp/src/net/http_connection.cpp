@@ -1,8 +1,11 @@
 #include "peercore/net/http_connection.hpp"
 
+#include <linux/sockios.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <charconv>
 #include <limits>
 #include <utility>
@@ -32,6 +35,10 @@ constexpr int kMostReads = 16;
 /// A connection that rested for no longer is taken to be as it was: a look at it would hardly show more than the last
 /// read did. Many answers that came together are all followed by their callers' next requests within that time.
 constexpr Seconds kFresh{1e-3};
+
+/// uvicorn answers an unhandled exception as if it kept the connection, logs it, and only then closes. The status is
+/// this one, or a higher one that the application has chosen.
+constexpr int kInternalServerError = 500;
 
 /// The `timeout` of a Keep-Alive field, less a second so that this side is the one that ends it.
 Seconds keep_for(const ResponseHead& head) {
@@ -75,6 +82,7 @@ void HttpConnection::dial(Seconds deadline) {
 
 void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
   if (!dialed) {
+    exchange_->os_error = dialed.error().code == Errc::connect_failed ? dialing_->os_error() : 0;
     broke(dialed.error());
     return;
   }
@@ -138,6 +146,11 @@ bool HttpConnection::flush() {
     return true;
   }
   HttpExchange& exchange = *exchange_;
+  if (const auto& done_by = exchange.deadlines.done_by;
+      !exchange.sent_ && done_by && *done_by <= origin_.loop_.driver.now()) {
+    return true;  // its timer is due: a request that has timed out must not run
+  }
+  note_activity();
   const std::size_t before = exchange.unsent();
   while (exchange.unsent() > 0) {
     exchange.sent_ = true;
@@ -150,6 +163,7 @@ bool HttpConnection::flush() {
     }
     if (io.kind != Kind::done) {
       // The peer may have answered before it stopped reading: what it said comes first.
+      exchange.os_error = errno;
       write_error_ = stream_->error();
       read();
       return false;
@@ -207,11 +221,33 @@ void HttpConnection::idle_event() {
 }
 
 bool HttpConnection::stale(Seconds now, bool repeatable) {
+  if (last_status_ >= kInternalServerError && !repeatable) {
+    return true;
+  }
   const Seconds rested = now - idle_since_;
   if (rested < kFresh && (repeatable || rested <= Seconds{})) {
     return false;
   }
   return stream_->peek().kind != Kind::would_block;
+}
+
+bool HttpConnection::waits_for_peer() const noexcept {
+  return !reading_paused_ && exchange_->sent_ && exchange_->unsent() == 0 &&
+         (!exchange_->request.upload || exchange_->upload_ended_);
+}
+
+// A FIN acknowledges all that the peer had received when it closed. A reset does not, and proves nothing.
+bool HttpConnection::undelivered() const noexcept {
+  int unacknowledged = 0;
+  return exchange_->written_ == 0 || (peer_closed_ && origin_.settings_.target.unix_path.empty() &&
+                                      ::ioctl(stream_->fd(), SIOCOUTQ, &unacknowledged) == 0 &&
+                                      static_cast<std::size_t>(unacknowledged) >= exchange_->written_);
+}
+
+void HttpConnection::note_activity() noexcept {
+  if (exchange_->deadlines.read_timeout) {
+    exchange_->active_at_ = origin_.loop_.driver.now();
+  }
 }
 
 // The rest of a body that has its own room goes there; everything else into the buffer that all share.
@@ -230,6 +266,7 @@ void HttpConnection::read() {
     const Stream::Io io = stream_->read(into.data(), into.size());
     switch (io.kind) {
       case Kind::done:
+        note_activity();
         if (!feed({into.data(), io.bytes})) {
           return;
         }
@@ -246,6 +283,7 @@ void HttpConnection::read() {
         peer_closed();
         return;
       case Kind::failed:
+        exchange_->os_error = errno;
         broke(stream_->error());
         return;
     }
@@ -300,7 +338,9 @@ bool HttpConnection::take_head() {
   if (exchange_->request.streaming) {
     exchange_->ended_at_ = origin_.loop_.driver.now();
   }
-  answer.status = head.status;
+  answer.status = last_status_ = head.status;
+  answer.minor_version = head.minor_version;
+  answer.sets_cookie = !head.find("set-cookie").empty();
   answer.reason = head.reason;
   if (!head.headers.empty()) {
     const char* const begin = head.headers.front().name.data();
@@ -365,6 +405,7 @@ void HttpConnection::notify() noexcept {
 
 void HttpConnection::resume() {
   if (std::exchange(reading_paused_, false)) {
+    note_activity();
     watch();
     if (stream_->has_buffered()) {
       read();
@@ -387,7 +428,7 @@ void HttpConnection::take_end(bool clean) {
   leftover_.shrink_to_fit();  // an idle connection holds no buffer
   const bool all_sent = exchange_->unsent() == 0 && (!exchange_->request.upload || exchange_->upload_ended_);
   const bool reusable = clean && rest == Kind::would_block && all_sent && !write_error_ && parser_.head().keep_alive &&
-                        !stream_->has_unsent() && !stream_->has_buffered();
+                        !stream_->has_unsent() && !stream_->has_buffered() && last_status_ != kInternalServerError;
   origin_.counters_.unsolicited += clean ? 0U : 1U;
   if (reusable) {
     reading_paused_ = false;
@@ -399,6 +440,7 @@ void HttpConnection::take_end(bool clean) {
 // ---- the end
 
 void HttpConnection::peer_closed() {
+  peer_closed_ = true;
   const auto ended = parser_.end_of_stream();
   if (!ended) {
     broke(ended.error());

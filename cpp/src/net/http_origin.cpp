@@ -32,6 +32,7 @@ void HttpExchange::on_timer(Timer /*timer*/, std::uint64_t /*tag*/) { origin_->t
 void HttpExchange::rewind() noexcept {
   state_ = State::fresh;
   connection_ = nullptr;
+  os_error = 0;
   written_ = 0;
   sent_ = false;
   reused_ = false;
@@ -62,7 +63,7 @@ void HttpTotals::add(const HttpOrigin& origin) noexcept {
 void HttpOrigin::submit(HttpExchange& exchange, Seconds now) {
   exchange.origin_ = this;
   exchange.submitted_at_ = exchange.resent_ ? exchange.submitted_at_ : now;
-  counters_.requests += exchange.request.only_connect || exchange.resent_ ? 0U : 1U;
+  counters_.requests += exchange.request.only_connect || exchange.request.placeholder || exchange.resent_ ? 0U : 1U;
   if (exchange.lease != nullptr && exchange.lease->connection() != nullptr) {
     const HttpConnection& leased = *exchange.lease->connection();
     if (&leased.origin() != this) {
@@ -104,6 +105,12 @@ void HttpOrigin::start_timer(HttpExchange& exchange, const std::optional<Seconds
   }
 }
 
+// Reads do not move the timer: when it fires early it is set anew.
+void HttpOrigin::start_read_timer(HttpExchange& exchange, Seconds silent_since) {
+  const std::optional<Seconds>& timeout = exchange.deadlines.read_timeout;
+  start_timer(exchange, timeout ? std::optional(silent_since + *timeout) : std::nullopt);
+}
+
 void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
   const std::size_t index = PeerSlots::index_of(id);
   if (index >= connections_.size()) {
@@ -112,13 +119,21 @@ void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
   exchange.state_ = HttpExchange::State::connected;
   connections_[index] = std::make_unique<HttpConnection>(*this, id, exchange);
   exchange.connection_ = connections_[index].get();
-  start_timer(exchange, std::nullopt);
-  connections_[index]->dial(exchange.deadlines.connect_by.value_or(loop_.driver.now() + kNever));
+  const Seconds now = loop_.driver.now();
+  start_read_timer(exchange, now);
+  if (exchange.request.placeholder) {
+    slots_.mark_placeholder(id);
+    exchange.head_arrived_ = true;
+    exchange.observer_->on_progress(exchange);
+    return;
+  }
+  const Seconds dial_by = now + exchange.deadlines.dial_timeout.value_or(kNever);
+  connections_[index]->dial(std::min(exchange.deadlines.connect_by.value_or(dial_by), dial_by));
 }
 
 // Validate, use.
 void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
-  if (connection(id).stale(now, exchange.request.idempotent)) {
+  if (exchange.request.placeholder || connection(id).stale(now, exchange.request.idempotent)) {
     destroy(id);
     open(exchange, slots_.replace(id));
     return;
@@ -126,7 +141,7 @@ void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
   exchange.state_ = HttpExchange::State::connected;
   exchange.reused_ = true;
   exchange.connection_ = &connection(id);
-  start_timer(exchange, std::nullopt);
+  start_read_timer(exchange, now);
   connection(id).start(exchange);
 }
 
@@ -174,12 +189,13 @@ void HttpOrigin::put_back(HttpConnection& from, bool reusable, Seconds now, Seco
 
 void HttpOrigin::on_broken(HttpConnection& from, Error error, bool answer_started) {
   HttpExchange* exchange = from.exchange();
+  const bool harmless = exchange != nullptr && (exchange->request.idempotent || from.undelivered());
   from.detach();
   drop(from.id());
   if (exchange == nullptr) {
     return;
   }
-  const bool again = exchange->reused_ && !answer_started && !exchange->resent_ && exchange->request.idempotent &&
+  const bool again = exchange->reused_ && !answer_started && !exchange->resent_ && harmless &&
                      !exchange->request.upload && error.code == Errc::connection_lost;
   if (again) {
     ++counters_.resent;
@@ -225,6 +241,14 @@ void HttpOrigin::timed_out(HttpExchange& exchange) {
   const Seconds now = loop_.driver.now();
   const bool whole = exchange.deadlines.done_by && *exchange.deadlines.done_by <= now;
   const bool waiting = exchange.state_ == HttpExchange::State::waiting;
+  if (const std::optional<Seconds>& timeout = exchange.deadlines.read_timeout; timeout && !whole && !waiting) {
+    const Seconds silent_since = exchange.connection_->waits_for_peer() ? exchange.active_at_ : now;
+    if (silent_since + *timeout > now) {
+      start_read_timer(exchange, silent_since);
+      return;
+    }
+    exchange.read_timed_out = true;
+  }
   cancel(exchange);
   if (whole || !waiting) {
     complete(exchange, Error{Errc::request_timeout, {}});

@@ -26,6 +26,11 @@ Seconds PeerSlots::expiry(const Connection& connection) const noexcept {
   return connection.idle_since + std::min(connection.keep_for, limits_.keepalive_timeout);
 }
 
+Seconds PeerSlots::surplus_expiry() noexcept {
+  return idle() > limits_.max_keepalive ? connections_.find(connections_.front())->idle_since + kSurplusGrace
+                                        : kForever;
+}
+
 PeerSlots::ConnectionId PeerSlots::open() {
   ++counters_.opened;
   return connections_.insert({});
@@ -43,11 +48,11 @@ void PeerSlots::give_up(ConnectionId id, Connection& connection, Eviction why) n
   connections_.unlink(id);
   connection.use = Use::closing;
   ++closing_;
-  ++counters_.evicted[static_cast<std::size_t>(why)];
+  counters_.evicted[static_cast<std::size_t>(why)] += connection.placeholder ? 0U : 1U;
 }
 
 void PeerSlots::update_next_expiry() noexcept {
-  next_expiry_ = kForever;
+  next_expiry_ = surplus_expiry();
   for (ConnectionId id = connections_.front(); id != 0; id = connections_.after(id)) {
     next_expiry_ = std::min(next_expiry_, expiry(*connections_.find(id)));
   }
@@ -87,7 +92,7 @@ PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds 
     why = Eviction::not_reusable;
   } else if (connection->retired || over_limit()) {
     why = Eviction::retired;
-  } else if (waiters_.linked() == 0 && connections_.linked() >= limits_.max_keepalive) {
+  } else if (waiters_.linked() == 0 && limits_.max_keepalive == 0) {
     why = Eviction::idle_limit;
   } else if (waiters_.linked() == 0 && !(until > now)) {
     why = Eviction::expired;
@@ -104,7 +109,7 @@ PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds 
   connection->idle_since = now;
   connection->keep_for = keep_for;
   connections_.link(id);
-  next_expiry_ = std::min(next_expiry_, until);
+  next_expiry_ = std::min({next_expiry_, until, surplus_expiry()});
   return {Released::Kind::kept, {}};
 }
 
@@ -135,6 +140,11 @@ PeerSlots::ConnectionId PeerSlots::replace(ConnectionId id) {
   return open();
 }
 
+void PeerSlots::mark_placeholder(ConnectionId id) noexcept {
+  connections_.find(id)->placeholder = true;
+  --counters_.opened;
+}
+
 bool PeerSlots::cancel(WaiterId id) noexcept {
   if (waiters_.find(id) == nullptr) {
     return false;
@@ -155,6 +165,10 @@ std::vector<PeerSlots::ConnectionId> PeerSlots::expire(Seconds now) {
       old.push_back(id);
     }
     id = next;
+  }
+  while (surplus_expiry() <= now) {
+    old.push_back(connections_.front());
+    give_up(old.back(), *connections_.find(old.back()), Eviction::idle_limit);
   }
   update_next_expiry();
   return old;

@@ -150,6 +150,43 @@ TEST_F(HttpOriginTest, APostIsNotSentTwice) {
   EXPECT_EQ(origin->counters().resent, 0U);
 }
 
+TEST_F(HttpOriginTest, APostThatCrossedThePeersCloseIsSentAgain) {
+  Request first;
+  FileDescriptor server = serve(first, kOk);
+  Request post(Request::post("x"));
+  http.cork();
+  origin->submit(post.exchange);
+  server = FileDescriptor();
+  http.uncork();
+  loop.run_until([&] { return origin->counters().resent == 1; });
+  const FileDescriptor fresh = listener.accept(0);
+  EXPECT_NE(receive(fresh, post), "");
+  send(fresh, kOk);
+  run_until_done(post);
+  EXPECT_FALSE(post.exchange.error);
+}
+
+TEST_F(HttpOriginTest, AfterAServerErrorAPostTakesANewConnection) {
+  Request first;
+  const FileDescriptor server = serve(first, "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n");
+  EXPECT_EQ(origin->slots().idle(), 1U);
+  Request post(Request::post("x"));
+  serve(post, "HTTP/1.1 500 Oops\r\nContent-Length: 0\r\n\r\n");
+  EXPECT_EQ(origin->slots().counters().opened, 2U);
+  EXPECT_EQ(origin->slots().connections(), 0U);
+}
+
+TEST_F(HttpOriginTest, ARequestWhoseTimeIsUpIsNotSent) {
+  Request first;
+  const FileDescriptor server = serve(first, kOk);
+  Request late(Request::post("x"), {std::nullopt, loop.driver->now()});
+  origin->submit(late.exchange);
+  run_until_done(late);
+  ASSERT_TRUE(late.exchange.error);
+  EXPECT_EQ(late.exchange.error->code, Errc::request_timeout);
+  EXPECT_FALSE(late.exchange.sent());
+}
+
 TEST_F(HttpOriginTest, F39_BytesOnAnIdleConnectionEndIt) {
   Request first;
   const FileDescriptor server = serve(first, kOk);

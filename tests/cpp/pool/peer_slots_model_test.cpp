@@ -112,7 +112,7 @@ class SlotsModel : public ::testing::Test {
     }
     account_.used.erase(account_.used.begin() + static_cast<std::ptrdiff_t>(place));
     const bool lasts = std::min(keep_for, limits.keepalive_timeout.count()) > 0;
-    if (usable && account_.idle.size() < limits.max_keepalive && lasts) {
+    if (usable && limits.max_keepalive > 0 && lasts) {
       ASSERT_EQ(released.kind, Release::kept);
       account_.idle.push_back({id, now_, keep_for});
     } else {
@@ -178,6 +178,11 @@ class SlotsModel : public ::testing::Test {
       }
       return expiry(idle) <= now_;
     });
+    while (account_.idle.size() > slots_.limits().max_keepalive &&
+           account_.idle.front().since + PeerSlots::kSurplusGrace.count() <= now_) {
+      gone.push_back(account_.idle.front().id);
+      account_.idle.erase(account_.idle.begin());
+    }
     return gone;
   }
 

@@ -100,12 +100,25 @@ TEST(PeerSlots, F17AWaiterThatGivesUpLeavesNothingBehind) {
   EXPECT_EQ(slots.released(connection, true, kNow).kind, Release::kept);
 }
 
-TEST(PeerSlots, F28NoMoreAreIdleThanMayBe) {
+TEST(PeerSlots, APlaceholderCountsOnlyAgainstTheLimit) {
+  PeerSlots slots({.max_connections = 1});
+  const auto place = open_one(slots);
+  slots.mark_placeholder(place);
+  EXPECT_EQ(slots.counters().opened, 0U);
+  wait(slots);
+  EXPECT_TRUE(slots.closed(place));
+  EXPECT_EQ(evicted(slots, Eviction::failed), 0U);
+}
+
+TEST(PeerSlots, IdleConnectionsBeyondMaxKeepaliveCloseAfterAGracePeriod) {
   PeerSlots slots({.max_keepalive = 1});
   const auto a = open_one(slots);
   const auto b = open_one(slots);
+  EXPECT_EQ(slots.released(b, true, kNow).kind, Release::kept);
   EXPECT_EQ(slots.released(a, true, kNow).kind, Release::kept);
-  EXPECT_EQ(slots.released(b, true, kNow).kind, Release::close);
+  EXPECT_EQ(slots.next_expiry(), kNow + PeerSlots::kSurplusGrace);
+  EXPECT_THAT(slots.expire(kNow + PeerSlots::kSurplusGrace / 2), IsEmpty());
+  EXPECT_THAT(slots.expire(kNow + PeerSlots::kSurplusGrace), ElementsAre(b));
   EXPECT_EQ(slots.connections(), 2U);  // it counts until it is closed
   EXPECT_EQ(slots.in_use(), 0U);
   EXPECT_FALSE(slots.closed(b));

@@ -51,6 +51,9 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   Dial& operator=(const Dial&) = delete;
   ~Dial();
 
+  /// The `errno` of the last address that failed, or 0.
+  [[nodiscard]] int os_error() const noexcept { return os_error_; }
+
  private:
   friend class Dialer;
 
@@ -96,6 +99,7 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   std::optional<ConnectRace> race_;
   std::vector<std::unique_ptr<Attempt>> attempts_;
   std::string reasons_;  ///< of the attempts that failed
+  int os_error_ = 0;
   std::unique_ptr<TlsStream> handshaking_;
 };
 

@@ -48,6 +48,11 @@ class HttpConnection final : private Poller::Handler {
   /// Whether the peer ended it, or sent what nobody asked for, while it rested. A request that can be sent again if
   /// need be is not worth a system call right after the last one.
   [[nodiscard]] bool stale(Seconds now, bool repeatable);
+  /// Whether it is the peer's turn: the request is sent whole, and the response is being read.
+  [[nodiscard]] bool waits_for_peer() const noexcept;
+  /// Whether the peer cannot have received any of the request: nothing was written, or the peer had closed its side
+  /// before the first byte arrived.
+  [[nodiscard]] bool undelivered() const noexcept;
 
   [[nodiscard]] pool::PeerSlots::ConnectionId id() const noexcept { return id_; }
   /// Null while it rests.
@@ -73,6 +78,7 @@ class HttpConnection final : private Poller::Handler {
   void peer_closed();
   void broke(Error error);
   void notify() noexcept;
+  void note_activity() noexcept;
   void watch();
 
   HttpOrigin& origin_;
@@ -86,6 +92,8 @@ class HttpConnection final : private Poller::Handler {
   std::string leftover_;  ///< received, but not enough of it for the parser to go on
   Seconds idle_since_{0.0};
   Seconds keep_for_ = pool::PeerSlots::kForever;
+  int last_status_ = 0;
+  bool peer_closed_ = false;
   bool reading_paused_ = false;
   std::optional<Error> write_error_;  ///< nothing more can be sent; what the peer said before is still read
 };

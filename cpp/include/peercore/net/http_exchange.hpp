@@ -29,11 +29,16 @@ struct HttpRequest {
   bool streaming = false;     ///< the observer is told of the head and of each part; reading stops while nobody takes
   bool decode = true;         ///< undo Content-Encoding
   bool only_connect = false;  ///< nothing is sent: done as soon as there is a connection
+  /// Nothing is sent and nothing connects: it holds one of `max_connections` for another client until it is cancelled.
+  /// `head_arrived` says that it has its place.
+  bool placeholder = false;
 };
 
 /// An answer, owned: it outlives its connection.
 struct HttpAnswer {
   int status = 0;
+  int minor_version = 1;
+  bool sets_cookie = false;
   std::string reason;
   std::string fields;  ///< the lines as the peer sent them, with CRLF between them
   std::string body;    ///< all of it; with `streaming`, what has come and was not taken yet
@@ -57,6 +62,10 @@ struct HttpAnswer {
 struct HttpDeadlines {
   std::optional<Seconds> connect_by;
   std::optional<Seconds> done_by;
+  /// How long making a connection may take, not counting the wait for a free slot.
+  std::optional<Seconds> dial_timeout{};
+  /// How long the peer may be silent once the request has been sent.
+  std::optional<Seconds> read_timeout{};
 };
 
 /// One request and its answer, from `HttpOrigin::submit` to the last call of its observer.
@@ -90,8 +99,10 @@ class HttpExchange final : private TimerHeap::Handler {
   HttpRequest request;
   HttpDeadlines deadlines;
   HttpAnswer answer;
-  std::optional<Error> error;  ///< why it failed, once done
-  HttpLease* lease = nullptr;  ///< whose connection it takes; null: any
+  std::optional<Error> error;   ///< why it failed, once done
+  int os_error = 0;             ///< the `errno` behind `error`, or 0
+  bool read_timed_out = false;  ///< `error` is that `read_timeout` has passed
+  HttpLease* lease = nullptr;   ///< whose connection it takes; null: any
 
   [[nodiscard]] bool done() const noexcept { return state_ == State::done; }
   /// Waiting for a connection, or on one.
@@ -120,6 +131,7 @@ class HttpExchange final : private TimerHeap::Handler {
   Timer timer_;
   Seconds submitted_at_{0.0};
   Seconds ended_at_{0.0};
+  Seconds active_at_{0.0};   // of the last read or write; kept only with a `read_timeout`
   std::size_t written_ = 0;  // of request.bytes and request.body
   State state_ = State::fresh;
   bool sent_ = false;

@@ -100,6 +100,7 @@ class HttpOrigin final : private TimerHeap::Handler {
 
   void on_timer(Timer timer, std::uint64_t tag) override;
   void start_timer(HttpExchange& exchange, const std::optional<Seconds>& when);
+  void start_read_timer(HttpExchange& exchange, Seconds silent_since);
   void timed_out(HttpExchange& exchange);
   /// One that waits if there is any: it would be given the connection of one that is cancelled. Null: none is pending.
   [[nodiscard]] HttpExchange* any_pending() noexcept;

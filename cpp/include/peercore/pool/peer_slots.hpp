@@ -16,7 +16,7 @@ namespace peercore::pool {
 struct SlotLimits {
   /// Connections at once, in use, idle or being closed. 0: no limit, as aiohttp has it.
   std::size_t max_connections = 10;
-  /// Connections kept while nobody uses them; 0 keeps none (fault F28: v1.2 never looks at it).
+  /// Connections that may stay idle for longer than `PeerSlots::kSurplusGrace`; 0 keeps none at all.
   std::size_t max_keepalive = 5;
   /// How long one is kept.
   Seconds keepalive_timeout{30.0};
@@ -24,7 +24,7 @@ struct SlotLimits {
 
 /// Why a connection was given up.
 enum class Eviction {
-  /// As many were idle as may be.
+  /// More than `max_keepalive` were idle.
   idle_limit,
   /// Idle for too long.
   expired,
@@ -52,6 +52,9 @@ class PeerSlots {
   using ConnectionId = std::uint64_t;
   using WaiterId = std::uint64_t;
   static constexpr Seconds kForever{std::numeric_limits<double>::infinity()};
+  /// How long idle connections beyond `max_keepalive` stay open. A busy pool has many idle ones between two requests
+  /// or two bursts, and would reconnect all the time without it.
+  static constexpr Seconds kSurplusGrace{2.0};
 
   [[nodiscard]] static std::uint32_t index_of(std::uint64_t id) noexcept { return static_cast<std::uint32_t>(id); }
 
@@ -120,6 +123,9 @@ class PeerSlots {
   /// user opens the returned one in its place. Precondition: `id` is in use.
   [[nodiscard]] ConnectionId replace(ConnectionId id);
 
+  /// `id`, just opened, only holds a place under `max_connections`: it counts neither as opened nor as evicted.
+  void mark_placeholder(ConnectionId id) noexcept;
+
   /// A waiter no longer wants one. False when it has been given one already (that is to be released then).
   bool cancel(WaiterId id) noexcept;
 
@@ -147,6 +153,7 @@ class PeerSlots {
   struct Connection {
     Use use = Use::in_use;
     bool retired = false;
+    bool placeholder = false;
     Seconds idle_since{0.0};
     Seconds keep_for{0.0};
   };
@@ -160,6 +167,8 @@ class PeerSlots {
   [[nodiscard]] ConnectionId open();
   [[nodiscard]] Grant grant(ConnectionId id, bool open);
   [[nodiscard]] Seconds expiry(const Connection& connection) const noexcept;
+  /// When the oldest idle connection is closed for being beyond `max_keepalive`; `kForever` when none is.
+  [[nodiscard]] Seconds surplus_expiry() noexcept;
   void give_up(ConnectionId id, Connection& connection, Eviction why) noexcept;
   void update_next_expiry() noexcept;
 

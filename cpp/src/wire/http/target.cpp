@@ -203,8 +203,13 @@ Result<std::string> request_target(const Url& url, std::string_view path, std::s
 Result<Redirect> resolve_redirect(const Url& base, std::string_view target, std::string_view location) {
   Redirect redirect{base, {}};
   redirect.url.prefix.clear();
+  redirect.url.userinfo.clear();
   if (has_line_break(location)) {
     return bad_location();
+  }
+  // "http:/path" under the same scheme is relative, as browsers read it (RFC 3986 §5.2.2).
+  if (const std::string own = base.secure() ? "https:" : "http:"; location.starts_with(own)) {
+    location.remove_prefix(own.size());
   }
   if (!has_scheme(location) && !location.starts_with("//")) {
     redirect.target = resolved(target, location);

@@ -27,7 +27,7 @@ using QueryParameter = std::pair<std::string, std::string>;
 
 /// Where a redirect leads.
 struct Redirect {
-  Url url;             ///< with an empty prefix
+  Url url;             ///< with an empty prefix, and only the location's own userinfo
   std::string target;  ///< for the request line
 };
 
