@@ -130,13 +130,6 @@ async def _refusal_class(side: Side) -> Any:
     return issubclass(side.module.CircuitBreakerOpenError, side.module.ConnectionPoolError)
 
 
-async def _redirected_post(side: Side) -> Any:
-    moved = answer(status=302, headers={"Location": "/there"})
-    with ScriptedServer([request(), send(moved), forever(request(), send(WHOLE))]) as server:
-        found = await side.manager(server.url).post(PEER, "/", data=b"x")
-        return [each.method for each in server.requests], found
-
-
 async def _unread_response(side: Side) -> Any:
     with ScriptedServer(FLAWLESS) as server:
         response = await side.manager(server.url).get(PEER, "/", read_response=False)
@@ -376,15 +369,6 @@ DIFFERENCES = [
         v1_2=False,
         native=True,
         compat=True,
-    ),
-    Difference(
-        "POST answered 302",
-        "section 8",
-        "redirects are followed for GET and HEAD only",
-        _redirected_post,
-        v1_2=(["POST", "GET"], OK),
-        native=(["POST"], ""),
-        compat=(["POST", "GET"], OK),
     ),
     Difference(
         "read_response=False",

@@ -2,26 +2,42 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
+import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 import aiohttp
 import pytest
 import pytest_asyncio
+from pool_managers import Delays
 
 from peercore.bench.certificates import Authority, Certificate
 from peercore.bench.http_bodies import SMALL
-from peercore.services.connection_pool import PooledConnectionManager
-from tests.servers.scripted import ScriptedServer, Step, answer, forever, json_answer, request, send, start_tls
+from peercore.services.connection_pool import PeerNotRegisteredError, PooledConnectionManager
+from tests.servers.scripted import (
+    ScriptedServer,
+    Step,
+    answer,
+    forever,
+    hang,
+    json_answer,
+    request,
+    send,
+    start_tls,
+    wait_for,
+)
 
 if TYPE_CHECKING:
     from peercore.bench.nginx import Nginx
 
 PEER = "peer"
 OK = {"ok": True}
-COOKIES: dict[str, Any] = {"cookies": {"a": "b"}}
+COOKIES: dict[str, Any] = {"cookies": {"a": "b"}, "max_headers": 99}
+"""Only aiohttp knows the second."""
 
 
 @pytest_asyncio.fixture
@@ -96,7 +112,7 @@ async def test_a_peer_with_pinned_keys_is_not_asked_through_aiohttp(
         url = f"https://localhost:{server.port}"
         register(pool, url, ca_file=str(authority.ca_file), spki_pins=[certificate.spki_sha256])
         for choice in (True, False, ssl.create_default_context()):
-            with pytest.raises(ValueError, match="cookies needs aiohttp, which cannot check the peer's spki_pins"):
+            with pytest.raises(ValueError, match="max_headers needs aiohttp, which cannot check the peer's spki_pins"):
                 await pool.get(PEER, "/", ssl=choice, **COOKIES)
         assert server.connections == []
 
@@ -118,3 +134,61 @@ async def test_the_bound_on_an_answer(pool: PooledConnectionManager, packed: boo
         assert len(await pool.get(PEER, "/", **COOKIES)) == 1 << 20
         with pytest.raises(aiohttp.ClientPayloadError, match="more than 1048576 bytes"):
             await pool.get(PEER, "/", **COOKIES)
+
+
+async def test_the_connection_limit_is_shared_with_native_requests(pool: PooledConnectionManager) -> None:
+    go = threading.Event()
+    with ScriptedServer(*[[forever(request(), wait_for(go), send(json_answer()))]] * 2) as server:
+        register(pool, server.url, max_connections=1)
+        calls = asyncio.gather(*(pool.get(PEER, "/", **COOKIES) for _ in range(5)))
+        await asyncio.to_thread(server.wait_until, lambda: len(server.requests) == 1)
+        for options in ({}, COOKIES):
+            with pytest.raises(aiohttp.ConnectionTimeoutError, match="busy"):
+                await pool.get(PEER, "/", timeout=aiohttp.ClientTimeout(connect=0.02), **options)
+        go.set()
+        assert await calls == [OK] * 5
+        assert (len(server.connections), len(server.requests)) == (1, 5)
+        counters = pool.snapshot()[PEER]["connections"]
+        assert (counters["in_use"], counters["evicted"]["failed"]) == (0, 0)
+
+
+async def test_an_open_response_is_streamed_and_has_no_bound(pool: PooledConnectionManager) -> None:
+    go = threading.Event()
+    head = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nfirst\n" % (6 + (2 << 20))
+    with ScriptedServer([request(), send(head), wait_for(go), send(bytes(2 << 20))]) as server:
+        register(pool, server.url)
+        async with await pool.get(PEER, "/", read_response=False, **COOKIES) as response:
+            assert await response.content.readline() == b"first\n"
+            go.set()
+            assert len(await response.read()) == 2 << 20
+
+
+async def test_a_post_that_could_not_connect_is_retried_and_opens_the_breaker(
+    pool: PooledConnectionManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delays = Delays()
+    monkeypatch.setattr("peercore.pool.attempts.asyncio", delays)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        register(pool, f"http://127.0.0.1:{closed.getsockname()[1]}", max_retries=2, failure_threshold=1)
+        with pytest.raises(aiohttp.ClientConnectorError):
+            await pool.post(PEER, "/", json={}, **COOKIES)
+    assert (len(delays.waited), await pool.get_circuit_states()) == (1, {PEER: "open"})
+
+
+async def test_unregistering_ends_a_request(pool: PooledConnectionManager) -> None:
+    with ScriptedServer([request(), hang()]) as server:
+        register(pool, server.url, total_timeout=None)
+        call = asyncio.ensure_future(pool.get(PEER, "/", **COOKIES))
+        await asyncio.to_thread(server.wait_until, lambda: len(server.requests) == 1)
+        pool.unregister_peer(PEER)
+        with pytest.raises(PeerNotRegisteredError):
+            await asyncio.wait_for(call, 10)
+
+
+def test_each_loop_has_its_session_and_ends_it(nginx_server: Nginx, caplog: pytest.LogCaptureFixture) -> None:
+    pool = PooledConnectionManager()
+    register(pool, nginx_server.url)
+    for _ in range(2):
+        assert asyncio.run(pool.get(PEER, "/small", **COOKIES)) == SMALL
+    assert "Unclosed" not in caplog.text

@@ -84,7 +84,7 @@ async def test_decision_post_retry(
 ) -> None:
     with ScriptedServer(failing) as server:
         async with manager_for(server.url, of_manager, max_retries=2) as manager:
-            assert await outcome(manager.request(PEER, method, "/")) in ("ServerError", "PeerDisconnected")
+            assert await outcome(manager.request(PEER, method, "/")) in ("ServerError", "PeerReset")
             assert len(server.requests) == sent
 
 
@@ -188,9 +188,8 @@ async def test_decision_path_without_a_slash(of_manager: dict[str, Any]) -> None
     [
         ({}, "GET", {}, ["GET", "GET"]),
         ({}, "HEAD", {}, ["HEAD", "HEAD"]),
-        ({}, "PUT", {}, ["PUT"]),
-        ({}, "POST", {}, ["POST"]),
-        ({}, "POST", {"allow_redirects": True}, ["POST", "GET"]),
+        ({}, "PUT", {}, ["PUT", "PUT"]),
+        ({}, "POST", {}, ["POST", "GET"]),
         ({}, "GET", {"allow_redirects": False}, ["GET"]),
         (V1_2, "POST", {}, ["POST", "GET"]),
         (V1_2, "POST", {"allow_redirects": False}, ["POST"]),

@@ -268,7 +268,7 @@ async def test_f17_waiting_for_a_local_slot_is_no_failure_of_the_peer(delays: De
 
 
 async def test_f18_failures_do_not_dilute_the_average() -> None:
-    with ScriptedServer([request(), send(answer(status=500)), request(), pause(0.05), send(WHOLE)]) as server:
+    with ScriptedServer([request(), send(answer(status=503)), request(), pause(0.05), send(WHOLE)]) as server:
         async with manager_for(server.url) as manager:
             assert await outcome(manager.get(PEER, "/")) == "ServerError"
             assert await manager.get(PEER, "/") == OK
@@ -292,10 +292,10 @@ async def test_f28_no_more_idle_connections_than_max_keepalive() -> None:
         async with manager_for(server.url, max_connections=6, max_keepalive=2) as manager:
             assert await asyncio.gather(*(manager.get(PEER, "/") for _ in range(6))) == [OK] * 6
             assert len(server.connections) == 6
-            assert manager._sessions[PEER].connections == 2
-            await asyncio.to_thread(
+            await asyncio.to_thread(  # after their grace period
                 server.wait_until, lambda: sum(each.client_gone for each in server.connections) == 4
             )
+            assert manager._sessions[PEER].connections == 2
 
 
 async def test_f29_a_peer_that_is_registered_again_has_its_new_settings_and_its_old_statistics() -> None:

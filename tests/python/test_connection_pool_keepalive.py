@@ -1,15 +1,21 @@
-"""A server that ends connections after a few requests and a short rest, as proxies do: no request fails of it."""
+"""Kept connections: they stay open in steady use, and no request fails when the server ends one."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
+import aiohttp
+import pytest
 from pool_managers import PEER, manager_for
 
 from peercore.bench.http_bodies import SMALL
-from peercore.bench.nginx import running
+from peercore.bench.nginx import Nginx, running
+from tests.servers.asgi import AsgiServer
+from tests.servers.scripted import ScriptedServer, forever, json_answer, request, send, wait_for
 
 
 async def test_connections_that_nginx_ends() -> None:
@@ -27,3 +33,33 @@ async def test_connections_that_nginx_ends() -> None:
             counters = manager.snapshot()[PEER]["connections"]
             assert counters["opened"] >= 140 / 3
             assert counters["reused"] >= 70
+
+
+async def test_bursts_beyond_max_keepalive_reuse_their_connections(nginx_server: Nginx) -> None:
+    async with manager_for(nginx_server.url, max_connections=50) as manager:
+        for _ in range(5):
+            await asyncio.gather(*(manager.get(PEER, "/small") for _ in range(50)))
+        assert manager.snapshot()[PEER]["connections"]["opened"] == 50
+
+
+@pytest.mark.parametrize("options", [{}, {"max_headers": 99}], ids=["natively", "through aiohttp"])
+async def test_a_post_after_uvicorns_500(asgi_server: AsgiServer, options: dict[str, Any]) -> None:
+    async with manager_for(asgi_server.url) as manager:
+        for _ in range(3):
+            with pytest.raises(aiohttp.ClientError, match="Server error: 500"):
+                await manager.post(PEER, "/broken", **options)
+            assert (await manager.post(PEER, "/echo", json=1, **options))["body"] == "1"
+
+
+async def test_a_cancelled_request_leaves_the_wait_queue_at_once() -> None:
+    go = threading.Event()
+    with ScriptedServer([forever(request(), wait_for(go), send(json_answer()))]) as server:
+        async with manager_for(server.url, max_connections=1) as manager:
+            first, second = (asyncio.ensure_future(manager.post(PEER, path)) for path in ("/first", "/second"))
+            await asyncio.sleep(0)
+            second.cancel()  # before its Task runs again, a connection may become free
+            assert manager.snapshot()[PEER]["connections"]["waiting"] == 0
+            go.set()
+            await first
+            await manager.post(PEER, "/third")
+            assert [each.target for each in server.requests] == ["/first", "/third"]

@@ -97,7 +97,7 @@ async def test_bodies(pool: PooledConnectionManager, register: Callable[..., Non
 async def test_a_body_of_another_length(pool: PooledConnectionManager, register: Callable[..., None]) -> None:
     class Shrinking(io.BytesIO):
         def read(self, size: int | None = -1, /) -> bytes:
-            return super().read(size)[:1000]
+            return super().read(1000 - self.tell())
 
     with ScriptedServer([request(), hang()]) as server:
         register(server.url, failure_threshold=1)
@@ -206,13 +206,14 @@ async def test_a_deadline_ends_an_attempt(pool: PooledConnectionManager, registe
 # -- redirects
 
 
-async def test_redirects_are_followed_for_get(
+async def test_redirects_are_followed_unless_the_caller_says_no(
     pool: PooledConnectionManager, register: Callable[..., None], asgi_server: AsgiServer
 ) -> None:
     register(asgi_server.url)
-    assert (await pool.get(PEER, "/redirect/302?to=/echo"))["path"] == "/echo"
+    assert (await pool.post(PEER, "/redirect/307", json=[1]))["body"] == "[1]"
     assert (await pool.request_full(PEER, "GET", "/redirect/302", allow_redirects=False)).status == 302
-    assert (await pool.request_full(PEER, "POST", "/redirect/302", json={})).status == 302
+    followed = await pool.request_full(PEER, "POST", "/redirect/302", json={})
+    assert (followed.method, followed.url.path, followed.history[0].status) == ("GET", "/echo", 302)
 
 
 @pytest.mark.parametrize(("status", "method"), [(301, "GET"), (302, "GET"), (303, "GET"), (307, "POST"), (308, "POST")])
@@ -256,11 +257,11 @@ async def test_too_many_redirects(
     pool: PooledConnectionManager, register: Callable[..., None], asgi_server: AsgiServer
 ) -> None:
     register(asgi_server.url)
-    with pytest.raises(aiohttp.ClientError, match="more than 3 redirects"):
+    with pytest.raises(aiohttp.ClientError, match="redirected 3 times"):
         await pool.get(PEER, "/redirect-loop", max_redirects=3)
 
 
-@pytest.mark.parametrize("options", [{}, {"cookies": {"a": "b"}}], ids=["natively", "through aiohttp"])
+@pytest.mark.parametrize("options", [{}, {"max_headers": 99}], ids=["natively", "through aiohttp"])
 @pytest.mark.parametrize("location", ["http://127.0.0.1:1/", "ftp://elsewhere/", "/"])
 async def test_a_post_is_not_repeated_because_of_where_its_answer_leads(
     pool: PooledConnectionManager, register: Callable[..., None], location: str, options: dict[str, Any]
@@ -325,7 +326,7 @@ async def test_a_decompression_bomb(pool: PooledConnectionManager, register: Cal
 @pytest.mark.parametrize("told", [answer(bytes(2 << 20), headers=TEXT), answer(headers=TEXT, content_length=1 << 40)])
 async def test_an_oversized_answer(pool: PooledConnectionManager, register: Callable[..., None], told: bytes) -> None:
     with ScriptedServer([request(), send(told), hang()], FLAWLESS) as server:
-        register(server.url)
+        register(server.url, max_retries=3, failure_threshold=1)  # neither fetched again nor held against the peer
         with pytest.raises(aiohttp.ClientPayloadError):
             await pool.get(PEER, "/")
         assert await pool.get(PEER, "/") == OK
@@ -408,10 +409,10 @@ async def test_what_only_aiohttp_has(pool: PooledConnectionManager, register: Ca
 
     with ScriptedServer([forever(respond(seen))]) as server:
         register(server.url)
-        options: dict[str, Any] = {"cookies": {"a": "b"}, "auth": aiohttp.BasicAuth("me", "x")}
+        options: dict[str, Any] = {"cookies": {"a": "b"}, "auth": aiohttp.BasicAuth("me", "x"), "max_headers": 99}
         found = await pool.get(PEER, "/", headers={"X-One": "1"}, deadline=2.0, **options)
         assert found == {"cookie": "a=b", "authorization": "Basic bWU6eA==", "x-one": "1"}
         assert pool.snapshot()[PEER]["connections"]["through_aiohttp"] == 1
-        assert (await pool.get(PEER, "/", cookies=None))["cookie"] is None
+        assert (await pool.get(PEER, "/", max_headers=None))["cookie"] is None
         assert pool.snapshot()[PEER]["connections"]["through_aiohttp"] == 1
         assert (await pool.get_metrics(PEER))["successful_requests"] == 2

@@ -30,8 +30,10 @@ async def plain_json() -> Any:
 
 
 @app.api_route("/echo", methods=EVERY_METHOD)
-async def echo(request: Request) -> Any:
-    """What arrived. body: as text, bytes above 127 as in Latin-1."""
+async def echo(request: Request, response: Response, cookie: str = "") -> Any:
+    """What arrived. body: as text, bytes above 127 as in Latin-1. cookie: to set."""
+    if cookie:
+        response.headers["Set-Cookie"] = cookie
     body = await request.body()
     return {
         "method": request.method,
@@ -71,9 +73,15 @@ async def slow(seconds: float) -> Any:
 
 
 @app.api_route("/redirect/{status}", methods=EVERY_METHOD)
-async def redirect(status: int, to: str = "/echo") -> Any:
-    """A redirect with this status."""
-    return RedirectResponse(to, status_code=status)
+async def redirect(status: int, to: str = "/echo", cookie: str = "") -> Any:
+    """A redirect with this status. cookie: to set."""
+    return RedirectResponse(to, status_code=status, headers={"Set-Cookie": cookie} if cookie else None)
+
+
+@app.post("/broken")
+async def broken() -> Any:
+    """A bug in a route: uvicorn answers 500, and closes the connection a little later."""
+    raise RuntimeError("a bug in this route")
 
 
 @app.get("/redirect-loop")

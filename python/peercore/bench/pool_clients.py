@@ -59,7 +59,7 @@ async def native(module: ModuleType, target: Target, **options: Any) -> Client:
     """Open the native manager. options: of its constructor."""
     manager = module.PooledConnectionManager(**options)
     tls = {} if target.ca_file is None else {"ca_file": str(target.ca_file)}
-    manager.register_peer(_PEER, target.url, max_connections=IN_FLIGHT, max_keepalive=IN_FLIGHT, **tls)
+    manager.register_peer(_PEER, target.url, max_connections=IN_FLIGHT, **tls)
 
     async def post(path: str, body: Any) -> Any:
         return await manager.post(_PEER, path, json=body)

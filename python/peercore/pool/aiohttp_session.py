@@ -1,39 +1,122 @@
-"""What only aiohttp can do (proxies, cookies, auth helpers, trace contexts) goes through an aiohttp session.
+"""What only aiohttp can do (proxies, compressed requests, middlewares …) goes through an aiohttp session.
 
-As everything did in v1.2, with this pool's breaker, retries and statistics around it (contract section 4), and with
-the peer's own settings. The session lives as long as the attempt: these options are rare, and a kept one would belong
-to one event loop.
+As everything did in v1.2, with this pool's connection limit, breaker, retries and statistics around it, and with the
+peer's own settings and cookies.
 """
 
 from __future__ import annotations
 
 import asyncio
+import io
 import ssl
 import time
+from collections.abc import AsyncGenerator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote, urlsplit
 
-from peercore.pool.call import OWN
+from peercore.pool.call import OWN, SHORTEST
 from peercore.pool.error_import import import_errors
+from peercore.pool.response import PooledResponse, RequestInfo
 
 if TYPE_CHECKING:
+    from peercore import _core
     from peercore.pool.call import Call
     from peercore.pool.peer import Peer
 
+MAX_TLS_SETTINGS = 16
+"""Different TLS settings of one peer whose contexts are kept."""
+
+
+class Sessions:
+    """A peer's aiohttp sessions, one for each event loop, and so their open connections.
+
+    Each is held by an async generator: `asyncio.run` closes those at its end, also when nobody stops the pool.
+    """
+
+    def __init__(self) -> None:
+        self._open: dict[tuple[asyncio.AbstractEventLoop, str, float, bytes], tuple[Any, AsyncGenerator[Any]]] = {}
+        self._ssl: dict[str, ssl.SSLContext] = {}
+
+    async def get(self, peer: Peer, socket_path: str, fingerprint: bytes) -> Any:
+        """Return the session of the running loop. Never suspends."""
+        key = (asyncio.get_running_loop(), socket_path, peer.config.keepalive_timeout, fingerprint)
+        if key not in self._open:
+            for ended in [each for each in list(self._open) if each[0].is_closed()]:
+                self._open.pop(ended, None)
+            holder = _session(*key[1:], peer.cookies.jar)
+            self._open[key] = await anext(holder), holder
+        return self._open[key][0]
+
+    async def ssl_for(self, tls: dict[str, Any]) -> ssl.SSLContext:
+        """Return a context with these settings: always the same object, or no connection would be reused."""
+        key = repr(tls)
+        if (found := self._ssl.get(key)) is None:
+            found = await asyncio.to_thread(_ssl_context, tls)  # which reads files
+            if len(self._ssl) >= MAX_TLS_SETTINGS:
+                self._ssl.clear()
+            found = self._ssl.setdefault(key, found)
+        return found
+
+    def take_own(self) -> list[AsyncGenerator[Any]]:
+        """Give up the sessions of the running loop; the caller closes them with `aclose`."""
+        loop = asyncio.get_running_loop()
+        return [self._open.pop(key)[1] for key in list(self._open) if key[0] is loop]
+
+    def close_soon(self) -> None:
+        """Close every session on its own loop, from any thread."""
+        self._ssl.clear()
+        while self._open:
+            (loop, *_), (_, holder) = self._open.popitem()
+            with suppress(RuntimeError):  # the loop was closed
+                loop.call_soon_threadsafe(lambda each: asyncio.ensure_future(each.aclose()), holder)
+
+
+async def _session(socket_path: str, keepalive_timeout: float, fingerprint: bytes, jar: Any) -> AsyncGenerator[Any]:
+    import aiohttp
+
+    async def note_sent(_session: Any, context: Any, _details: Any) -> None:
+        context.trace_request_ctx.sent = True
+
+    class Response(aiohttp.ClientResponse):
+        async def start(self, connection: Any) -> Any:
+            protocol = connection.protocol
+            await super().start(connection)
+            if self.status >= 500:  # uvicorn closes the connection a moment later, under the next request
+                protocol.force_close()
+                if self.connection is None:
+                    protocol.close()
+            return self
+
+    tracing: Any = aiohttp.TraceConfig()
+    tracing.on_request_headers_sent.append(note_sent)
+    options: dict[str, Any] = {"limit": 0, "keepalive_timeout": keepalive_timeout}  # the native pool has the limit
+    if fingerprint and not socket_path:  # the request has the context, for a client certificate
+        options["ssl"] = aiohttp.Fingerprint(fingerprint)
+    connector = aiohttp.UnixConnector(socket_path, **options) if socket_path else aiohttp.TCPConnector(**options)
+    async with aiohttp.ClientSession(
+        connector=connector, cookie_jar=jar, trace_configs=[tracing], response_class=Response
+    ) as session:
+        yield session
+
 
 class AiohttpExchange:
-    """A finished attempt through aiohttp, in the shape of `_core.HttpExchange`. Its whole body is there."""
+    """An attempt through aiohttp, in the shape of `_core.HttpExchange`."""
 
-    complete = True
+    errno = 0
+    read_timed_out = False
 
     def __init__(self) -> None:
         self.status = 0
         self.reason = ""
+        self.minor_version = 1
         self.headers: list[tuple[str, str]] = []
         self.content_type = ""
         self.elapsed = 0.0
-        self.sent = True
-        self._body = b""
+        self.sent = False
+        self.complete = False
+        self._response: Any = None
+        self._slot: _core.HttpExchange | None = None
+        self._body = bytearray()
         self._error: Exception | None = None
 
     @property
@@ -47,75 +130,113 @@ class AiohttpExchange:
             raise self._error
 
     def take(self) -> bytes:
-        """Return the body, the first time."""
-        body, self._body = self._body, b""
-        return body
+        """Return what has come of the body and was not taken yet."""
+        body, self._body = self._body, bytearray()
+        return bytes(body)
 
     def cancel(self) -> None:
-        """Nothing: the connection is closed already."""
+        """End the attempt. Its connection is kept only if the whole body has arrived."""
+        self.complete = True
+        if self._response is not None:
+            self._response.release()
+        if self._slot is not None:
+            self._slot.cancel()
 
-    async def send(self, peer: Peer, call: Call, total: float | None) -> None:
-        """Make the attempt, within `total` seconds. Its failure is kept, as any.
+    async def progress(self) -> None:
+        """Wait for the next part of the body, its end, or a failure."""
+        content = self._response.content
+        try:
+            self._body += await content.readany()
+        except RuntimeError:  # another Task is reading
+            raise
+        except Exception as error:
+            self._error = error
+        if self.failed or content.at_eof():
+            self.cancel()
 
-        Raises TypeError without aiohttp; ValueError for a peer whose keys are pinned, which aiohttp cannot check, and
-        for certificates that cannot be read."""
-        aiohttp = await _aiohttp(call)
+    async def send(self, peer: Peer, native: _core.HttpPeer, call: Call, total: float | None) -> RequestInfo:
+        """Make the attempt within `total` seconds, in one of `native`'s slots; return the request that was answered.
+
+        Raises what fails before the head of the response; TypeError without aiohttp; ValueError for a peer whose keys
+        are pinned, which aiohttp cannot check, and for certificates that cannot be read."""
+        began = time.monotonic()
+        try:
+            response = await self._request(peer, native, call, total)
+            info = self._take_head(response, tuple(map(_redirect, response.history)))
+            if self._slot is not None:
+                response.content.on_eof(self._slot.cancel)
+            most = peer.options.max_answer_bytes
+            while not self.complete and (call.read_response or response.content.is_eof()):
+                await self.progress()
+                if call.read_response and len(self._body) > most:
+                    raise (await import_errors()).AnswerTooLarge(f"the answer has more than {most} bytes")
+        except BaseException:
+            self.cancel()
+            raise
+        finally:
+            call.sent = call.sent or self.sent
+            peer.note_cookies()
+        self.elapsed = time.monotonic() - began
+        return info
+
+    async def _request(self, peer: Peer, native: _core.HttpPeer, call: Call, total: float | None) -> Any:
+        aiohttp = await require_aiohttp(call.foreign)
         tls = peer.tls_for(call)
         if tls.get("spki_pins"):
             names = ", ".join(sorted(call.foreign))
             raise ValueError(f"request() option {names} needs aiohttp, which cannot check the peer's spki_pins")
         options: dict[str, Any] = {name: value for name, value in call.given.items() if name not in OWN}
-        options["timeout"] = aiohttp.ClientTimeout(total=total, connect=call.timeouts.connect)
+        if isinstance(options.get("data"), io.StringIO):  # read already
+            options["data"] = call.body.data.decode()
         options["allow_redirects"] = call.follow
         if isinstance(call.ssl, ssl.SSLContext):
             options["ssl"] = call.ssl
         elif tls:
-            options["ssl"] = await asyncio.to_thread(_ssl_context, tls)  # which reads files
+            options["ssl"] = await peer.sessions.ssl_for(tls)
+        await peer.cookies.open_jar()
+        if call.lease is None:  # a lease is a place already
+            self._slot = native.reserve(call.timeouts.connect or 0.0, total or 0.0)
+            began = time.monotonic()
+            await self._slot
+            self._slot.raise_for_failure()
+            total = total and max(total - (time.monotonic() - began), SHORTEST)
+        if peer.closed:
+            raise RuntimeError("the connections to this peer were closed")
+        options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
         url, socket_path = _address(peer.config.base_url, call.path)
-        if socket_path:
-            connector = aiohttp.UnixConnector(socket_path)
-        else:
-            fingerprint = tls.get("fingerprint")
-            connector = aiohttp.TCPConnector(ssl=aiohttp.Fingerprint(fingerprint) if fingerprint else True)
-        began = time.monotonic()
-        try:
-            async with (
-                aiohttp.ClientSession(connector=connector) as session,
-                session.request(call.method, url, **options) as answer,
-            ):
-                self.status, self.reason = answer.status, answer.reason or ""
-                self.headers = [(str(name), value) for name, value in answer.headers.items()]
-                self.content_type = answer.headers.get("Content-Type", "")
-                self._body = await _read(answer, peer.options.max_answer_bytes)
-        except (aiohttp.ClientError, asyncio.TimeoutError, OSError) as error:
-            self._error, errors = error, await import_errors()
-            connecting = isinstance(error, (aiohttp.ClientConnectorError, errors.ConnectionTimeoutError))
-            self.sent = call.follow or not connecting  # it may have been led to whom it could not connect to
-        self.elapsed = time.monotonic() - began
+        session = await peer.sessions.get(peer, socket_path, tls.get("fingerprint", b""))
+        return await session.request(call.method, url, trace_request_ctx=self, **options)
+
+    def _take_head(self, response: Any, history: tuple[PooledResponse, ...]) -> RequestInfo:
+        self._response = response
+        self.status, self.reason, self.minor_version = response.status, response.reason or "", response.version.minor
+        self.headers = [(str(name), value) for name, value in response.headers.items()]
+        self.content_type = response.headers.get("Content-Type", "")
+        sent = [(str(name), value) for name, value in response.request_info.headers.items()]
+        return RequestInfo(response.method, str(response.url), sent, history)
 
 
-async def _aiohttp(call: Call) -> Any:
+def _redirect(response: Any) -> PooledResponse:
+    exchange = AiohttpExchange()
+    exchange.complete = True
+    return PooledResponse(exchange, exchange._take_head(response, ()))
+
+
+async def require_aiohttp(options: frozenset[str]) -> Any:
+    """Return the aiohttp module. Raises TypeError, naming the `options` that need it, when it is not installed."""
     await import_errors()
     try:
         import aiohttp
     except ImportError:
-        names = ", ".join(sorted(call.foreign))
+        names = ", ".join(sorted(options))
         raise TypeError(f"request() option {names} needs aiohttp, which is not installed") from None
     return aiohttp
 
 
-async def _read(answer: Any, most: int) -> bytes:
-    """Return the body, decoded. Raises AnswerTooLarge once it has more than `most` bytes."""
-    body = bytearray()
-    async for part in answer.content.iter_any():
-        body += part
-        if len(body) > most:
-            raise (await import_errors()).AnswerTooLarge(f"the answer has more than {most} bytes")
-    return bytes(body)
-
-
 def _address(base_url: str, path: str) -> tuple[str, str]:
     """Return the URL as aiohttp takes it, and the path of the Unix socket, "" for a peer that is not on one."""
+    from urllib.parse import unquote, urlsplit
+
     url = base_url + (path if path.startswith("/") else f"/{path}")
     parts = urlsplit(url)
     if parts.scheme != "http+unix":

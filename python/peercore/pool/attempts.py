@@ -9,35 +9,38 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import re
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from types import AsyncGeneratorType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
+from peercore.pool.aiohttp_session import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
-from peercore.pool.call import Call
+from peercore.pool.call import SHORTEST, Call
 from peercore.pool.error_import import import_errors
+from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
-from peercore.pool.response import FullResponse, Headers, PooledResponse, body_value
+from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
 from peercore.waiting import end_task
 
 if TYPE_CHECKING:
-    from peercore.pool.aiohttp_session import AiohttpExchange
-    from peercore.pool.peer import OverriddenAdmission, Peer
-
     Exchange = _core.HttpExchange | AiohttpExchange
 
 UPLOAD_BUFFER = 1 << 18
 """Bytes of a body that wait to be sent before its source is asked for more."""
 
-SHORTEST = 0.001
-"""Seconds that stand for "no time left": 0 would be no bound at all."""
-
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
 """Fields that another origin does not get."""
 SERVER_ERROR = 500
+
+
+class _Refusal(NamedTuple):
+    """What `raise_for_status` made of a status below 500: the caller's error, but no failure of the peer."""
+
+    error: Exception
 
 
 async def perform(
@@ -59,9 +62,9 @@ async def perform(
             error: Exception
             try:
                 taken_over, first = first, None
-                exchange = await attempt(peer, call, taken_over, ends)
+                exchange, info = await attempt(peer, call, taken_over, ends)
                 await _prepare_to_raise(call, exchange)
-                value = result_of(call, exchange)
+                value = await result_of(call, exchange, info)
             except Exception as failed:
                 await import_errors()
                 error = failed
@@ -70,8 +73,8 @@ async def perform(
                     return None
                 await _settle(admission, "success")
                 peer.metrics.record_success(exchange.elapsed * 1000)
-                if call.raise_for_status and exchange.status >= 400:
-                    PooledResponse(exchange).raise_for_status()
+                if isinstance(value, _Refusal):
+                    raise value.error
                 return value
             delay = _next_delay(schedule, error, call.sent)
             if not await _go_on(peer, admission, error, delay):
@@ -114,6 +117,8 @@ def _next_delay(schedule: _core.HttpRetrySchedule, error: Exception, sent: bool)
     retry_after: str | None = None
     if isinstance(error, errors.ServerError):
         why, retry_after = "server_error", error.headers.get("retry-after")
+    elif isinstance(error, errors.FINAL):
+        why = "final"
     elif isinstance(error, errors.ClientError):
         why = "connection"
     elif isinstance(error, asyncio.TimeoutError):
@@ -135,9 +140,9 @@ async def _go_on(
     """Account a failed attempt; whether there is another: not once the breaker has opened (fault F11)."""
     from peercore.pool import errors
 
-    blameless = isinstance(error, (errors.PoolSaturated, ValueError, TypeError)) and not isinstance(
-        error, (json.JSONDecodeError, UnicodeDecodeError)
-    )
+    ours = (errors.PoolSaturated, errors.AnswerTooLarge, errors.BodyIsGone, ValueError, TypeError)
+    theirs = (json.JSONDecodeError, UnicodeDecodeError, errors.InvalidRedirect)
+    blameless = isinstance(error, ours) and not isinstance(error, theirs)
     outcome = "neutral" if blameless or peer.closed else "failure"
     if peer.options.breaker_per_attempt:
         pending = admission.note(outcome)
@@ -166,65 +171,144 @@ async def admit(peer: Peer) -> _core.Admission | OverriddenAdmission:
 
 async def attempt(
     peer: Peer, call: Call, first: _core.HttpExchange | None = None, ends: float | None = None
-) -> Exchange:
-    """Send the request once, follow where it leads, and return the finished exchange (an open one when the caller reads
-    it by himself), which may have failed. `first`: what came of sending it, when that was done already. `ends`: seconds
-    of the monotonic clock when the attempt is over, if `total_timeout` does not end it before."""
+) -> tuple[Exchange, RequestInfo]:
+    """Send the request once and follow where it leads. Return the last exchange, which may have failed and is open when
+    the caller reads the body, and its request. `first`: what came of sending it, when that was done already. `ends`:
+    seconds of the monotonic clock when the attempt is over, if `total_timeout` does not end it before."""
     ends = _end(call, ends, 0.0 if first is None else first.elapsed)
+    native = await _connections(peer, call)
     if call.foreign:
-        from peercore.pool.aiohttp_session import AiohttpExchange
-
         foreign = AiohttpExchange()
         peer.through_aiohttp += 1
-        await foreign.send(peer, call, _left(ends))
-        call.sent = call.sent or foreign.sent
-        return foreign
-    own = target = peer.native_for(call)
+        return foreign, await foreign.send(peer, native, call, _left(ends))
+    hop = _Hop(peer, call, native)
     if call.only_connect:
         assert call.lease is not None
-        connecting = target.connect(call.lease, call.timeouts.connect)
+        connecting = hop.target.connect(call.lease, call.timeouts.connect)
         await connecting
-        return connecting
-    method, path, headers = call.method, call.path, call.headers
-    params, body = call.params, call.body
-    for _ in range(call.max_redirects + 1):
-        if first is None:
-            exchange = target.exchange(
-                method,
-                path,
-                params=params,
-                headers=headers,
-                body=body.data,
-                length=body.length,
-                upload=body.pieces is not None,
-                streaming=not call.read_response,
-                idempotent=call.idempotent,
-                decode=call.decode,
-                connect_timeout=call.timeouts.connect,
-                total_timeout=_left(ends),
-                lease=call.lease if target is own else None,
-            )
-            if body.pieces is None:
-                await exchange
-            else:
-                call.uploading = await _answer_to_upload(exchange, aiter(body.pieces), body.length)
-        else:
-            exchange, first = first, None
+        return connecting, hop.info(connecting)
+    if hop.cookies:
+        await require_aiohttp(frozenset({"cookies"}))
+        await peer.cookies.open_jar()
+    while True:
+        exchange, first = await hop.send(ends) if first is None else first, None
         call.sent = call.sent or exchange.sent
-        location = Headers(exchange.headers).get("location") if exchange.status in REDIRECTS else None
-        if location is None or not call.follow or exchange.failed:
-            return exchange
-        exchange.cancel()
-        target, path, crossed = peer.redirected(call, target, exchange.target, location)
-        params = []
-        if exchange.status == 303 or (exchange.status in (301, 302) and method == "POST"):
-            method, body = ("HEAD" if method == "HEAD" else "GET"), EMPTY
-            headers = [(name, value) for name, value in headers if not name.lower().startswith("content-")]
-        if body.pieces is not None:
+        info = hop.info(exchange)
+        try:
+            if exchange.sets_cookie and not hop.target.ignores_cookies:
+                fields = Headers(exchange.headers).getall("set-cookie")
+                hop.target.ignores_cookies = not await peer.cookies.store(hop.target.origin + exchange.target, fields)
+                peer.note_cookies()
+            # A redirect is followed even if its unused body is broken.
+            redirects = call.follow and exchange.status in REDIRECTS and not peer.closed
+            if not (redirects and await hop.follow(exchange, info)):
+                return exchange, info
+        except BaseException:
+            exchange.cancel()
+            raise
+        if ends is not None and ends <= time.monotonic():
+            raise asyncio.TimeoutError("request timed out")
+
+
+async def _connections(peer: Peer, call: Call) -> _core.HttpPeer:
+    try:
+        return peer.native_for(call)
+    except ValueError as error:
+        if peer.tls_for(call):  # the certificates may be what is wrong
+            raise
+        raise (await import_errors()).InvalidAddress(str(error), peer.config.base_url) from None
+
+
+class _Hop:
+    """The next request of an attempt: the caller's at first, then what each redirect makes of it."""
+
+    def __init__(self, peer: Peer, call: Call, target: _core.HttpPeer) -> None:
+        self.peer, self.call = peer, call
+        self.own = self.target = target
+        self.method, self.path, self.params = call.method, call.path, call.params
+        self.headers, self.body, self.cookies = call.headers, call.body, call.given.get("cookies")
+        self.history: tuple[PooledResponse, ...] = ()
+
+    def info(self, exchange: _core.HttpExchange) -> RequestInfo:
+        return RequestInfo(self.method, self.target.origin + exchange.target, self.headers, self.history)
+
+    async def send(self, ends: float | None) -> _core.HttpExchange:
+        """Return the exchange once it has its response, or has failed."""
+        exchange = self._exchange(self.headers, ends)
+        if self.cookies or self.peer.cookies.jar:  # they depend on the URL as it is sent
+            url = self.target.origin + exchange.target
+            exchange = self._exchange(self.peer.cookies.added_to(self.headers, url, self.cookies), ends)
+        if self.body.pieces is None:
+            await exchange
+        else:
+            self.call.uploading = await _answer_to_upload(exchange, aiter(self.body.pieces), self.body.length)
+        return exchange
+
+    def _exchange(self, headers: list[tuple[str, str]], ends: float | None) -> _core.HttpExchange:
+        call, body = self.call, self.body
+        return self.target.exchange(
+            self.method,
+            self.path,
+            params=self.params,
+            headers=headers,
+            body=body.data,
+            length=body.length,
+            upload=body.pieces is not None,
+            streaming=not call.read_response,
+            idempotent=call.idempotent or self.method == "GET",
+            decode=call.decode,
+            connect_timeout=call.timeouts.connect,
+            total_timeout=_left(ends),
+            lease=call.lease if self.target is self.own else None,
+            dial_timeout=call.timeouts.sock_connect or 0.0,
+            read_timeout=call.timeouts.sock_read or 0.0,
+            redirected=bool(self.history),
+        )
+
+    async def follow(self, exchange: _core.HttpExchange, info: RequestInfo) -> bool:
+        """Become the request that a redirect asks for, by aiohttp's rules. Return False if it names no location."""
+        headers = Headers(exchange.headers)
+        location = headers.getone("location") or headers.getone("uri")
+        if not location:
+            return False
+        redirect = PooledResponse(exchange, info)
+        redirect.release()
+        self.history += (redirect,)
+        if self.call.uploading is not None:
+            await asyncio.wait((self.call.uploading,))
+            self.call.uploading = None
+        if len(self.history) >= self.call.max_redirects:
+            text = f"redirected {len(self.history)} times, which is max_redirects"
+            error = (await import_errors()).TooManyRedirects(0, text, None, self.history[0].request_info)
+            error.history = self.history
+            raise error
+        status = exchange.status
+        if (status == 303 and self.method != "HEAD") or (status in (301, 302) and self.method == "POST"):
+            self.method, self.body = "GET", EMPTY
+            self._drop_headers(lambda name: name.startswith("content-") or name == "transfer-encoding")
+        elif self.body.consumed:
             raise (await import_errors()).BodyIsGone(f"{location} wants the body again, which can be read only once")
-        if crossed:
-            headers = [(name, value) for name, value in headers if name.lower() not in CREDENTIALS]
-    raise (await import_errors()).TooManyRedirects(f"more than {call.max_redirects} redirects")
+        await self._move_to(location, exchange.target)
+        return True
+
+    async def _move_to(self, location: str, base: str) -> None:
+        try:
+            origin, self.path, userinfo = self.target.redirect(base, location.encode(errors="surrogateescape"))
+        except Exception as error:
+            errors = await import_errors()
+            if re.match(r"(?!https?:)[a-z][a-z0-9+.-]*:", location, re.IGNORECASE):
+                raise errors.NonHttpRedirect(location) from None
+            raise errors.InvalidRedirect(str(error), location) from None
+        self.params = []
+        if origin is not None:
+            self.target, self.cookies = self.peer.native_at(self.call, origin), None
+            self._drop_headers(CREDENTIALS.__contains__)
+        if userinfo:
+            self._drop_headers("authorization".__eq__)
+            self.headers.append(basic_authorization(userinfo))
+
+    def _drop_headers(self, is_dropped: Callable[[str], bool]) -> None:
+        self.headers = [(name, value) for name, value in self.headers if not is_dropped(name.lower())]
 
 
 def _end(call: Call, ends: float | None, spent: float) -> float | None:
@@ -302,20 +386,33 @@ async def _feed(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], leng
             await pieces.aclose()
 
 
-def result_of(call: Call, exchange: Exchange) -> Any:
-    """Return the body object of v1.2, an open response, or (`request_full`) the whole answer. Raises what the exchange
-    failed with, ServerError for a status of 500 or more, and what a body that does not decode raises."""
-    exchange.raise_for_failure()
-    if exchange.status >= SERVER_ERROR:
-        from peercore.pool.errors import ServerError
-
-        content = exchange.take() if call.read_response else b""
+async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
+    """Return the body object of v1.2, an open response, (`request_full`) the whole response, or a `_Refusal`. Raises
+    what the exchange failed with, ServerError for a status of 500 or more, and what a body that does not decode raises.
+    """
+    if exchange.failed:
+        raise (await import_errors()).failure_of(exchange, info)
+    status, check = exchange.status, call.raise_for_status
+    response = PooledResponse(exchange, info, call.uploading) if check or not call.read_response else None
+    if response is not None and check and not call.only_connect:
+        try:
+            if callable(check):
+                await check(response)
+            elif status < SERVER_ERROR:
+                response.raise_for_status()
+        except BaseException as error:
+            response.release()
+            if status >= SERVER_ERROR or not isinstance(error, Exception):
+                raise
+            return _Refusal(error)
+    if not call.read_response and status < SERVER_ERROR:
+        return response
+    content = b"" if not call.read_response else exchange.take() if response is None else await response.read()
+    if status >= SERVER_ERROR:
         exchange.cancel()
-        raise ServerError(exchange.status, dict(Headers(exchange.headers)), content)
-    if not call.read_response:
-        return PooledResponse(exchange, call.uploading)
-    content = exchange.take()
+        errors = await import_errors()
+        kind = errors.ServerStatusError if check and not callable(check) else errors.ServerError
+        raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
     if not call.whole:
         return body_value(content, exchange.content_type)
-    headers = Headers(exchange.headers)
-    return FullResponse(exchange.status, exchange.reason, headers, content, exchange.content_type)
+    return FullResponse(status, exchange.reason, Headers(exchange.headers), content, exchange.content_type, info)

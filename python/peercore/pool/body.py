@@ -9,6 +9,7 @@ import asyncio
 import io
 import json
 import os
+import threading
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -17,15 +18,21 @@ CHUNK = 1 << 16
 
 
 class Body(NamedTuple):
-    """A request body. `pieces` is None when `data` is all of it; it can be walked once, so such a request is sent once.
+    """A request body. `pieces` is None when `data` is all of it; such a request has only one attempt.
 
-    length: bytes in all, or None when nobody knows before the end.
+    length: bytes in all, or None when nobody knows before the end. headers: what an aiohttp payload says of itself.
     """
 
     data: bytes = b""
     pieces: AsyncIterable[bytes] | None = None
     length: int | None = 0
     content_type: str | None = None
+    headers: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def consumed(self) -> bool:
+        """Whether a redirect cannot have it again, once it was sent."""
+        return self.pieces is not None and getattr(self.pieces, "consumed", True)
 
 
 EMPTY = Body()
@@ -35,8 +42,8 @@ def body_of(data: Any, json_value: Any) -> Body:
     """Return the body that `data=` and `json=` ask for.
 
     json_value: anything that `json.dumps` takes, or None for no body. data: bytes-like, str, mapping or pairs of form
-    fields, a file object, an iterable or async iterable of bytes, an aiohttp `FormData`. Raises ValueError for both at
-    once, TypeError for what is none of these (json.dumps's own errors for `json=`).
+    fields, a file object, an iterable or async iterable of bytes, an aiohttp `FormData` or `Payload`. Raises
+    ValueError for both at once, TypeError for what is none of these (json.dumps's own errors for `json=`).
     """
     if json_value is not None:
         if data is not None:
@@ -48,16 +55,21 @@ def body_of(data: Any, json_value: Any) -> Body:
         return _whole(bytes(data), "application/octet-stream")
     if isinstance(data, str):
         return _whole(data.encode(), "text/plain; charset=utf-8")
+    if isinstance(data, io.StringIO):
+        return _whole(data.read().encode(), "text/plain; charset=utf-8")
     if isinstance(data, io.IOBase):
         return _file(data)
+    if _is_aiohttps(data, "Payload"):
+        return _payload(data)
     if isinstance(data, AsyncIterable):
-        return Body(pieces=data, length=None, content_type="application/octet-stream")
-    if _is_form_data(data):
+        stream = data.iter_any() if hasattr(data, "iter_any") else data  # another response's, which would give lines
+        return Body(pieces=stream, length=None, content_type="application/octet-stream")
+    if _is_aiohttps(data, "FormData"):
         return _payload(data())
     if isinstance(data, Mapping):
         return _form(list(data.items()))
-    if isinstance(data, (list, tuple)) and all(isinstance(item, tuple) and len(item) == 2 for item in data):
-        return _form(list(data))
+    if isinstance(data, (list, tuple)) and all(isinstance(item, (tuple, list)) and len(item) == 2 for item in data):
+        return _form([(name, value) for name, value in data])
     if isinstance(data, Iterable):
         return Body(pieces=_each(data), length=None, content_type="application/octet-stream")
     raise TypeError(f"data must be bytes, str, a form, a file or an iterable of bytes, not {type(data).__name__}")
@@ -86,11 +98,22 @@ def _file(file: io.IOBase) -> Body:
     name = getattr(file, "name", None)
     guessed = mimetypes.guess_type(os.path.basename(name))[0] if isinstance(name, str) else None
     text = isinstance(file, io.TextIOBase)
-    content_type = guessed or ("text/plain; charset=utf-8" if text else "application/octet-stream")
-    return Body(pieces=_read(file), length=None if text else _bytes_left(file), content_type=content_type)
+    content_type = "text/plain; charset=utf-8" if text else guessed or "application/octet-stream"
+    length = None if text else _bytes_left(file)
+    if isinstance(file, io.TextIOWrapper) and file.encoding.lower() in ("utf-8", "utf8") and _is_at_start(file):
+        length = _bytes_left(file.buffer)  # many servers take no body without a length
+        return Body(pieces=_FilePieces(file.buffer, length), length=length, content_type=content_type)
+    return Body(pieces=_FilePieces(file, length), length=length, content_type=content_type)
 
 
-def _bytes_left(file: io.IOBase) -> int | None:
+def _is_at_start(file: io.IOBase) -> bool:
+    try:
+        return file.tell() == 0 and file.seek(0) == 0
+    except OSError:
+        return False
+
+
+def _bytes_left(file: Any) -> int | None:
     """Bytes from here to the end of a file, None for what cannot be sought in."""
     try:
         here = file.tell()
@@ -98,13 +121,29 @@ def _bytes_left(file: io.IOBase) -> int | None:
         file.seek(here)
     except (OSError, ValueError):
         return None
-    return max(0, end - here)
+    return int(max(0, end - here))
 
 
-async def _read(file: Any) -> AsyncIterator[bytes]:
-    """Read off the loop: a disk may be slow."""
-    while data := await asyncio.to_thread(file.read, CHUNK):
-        yield data.encode() if isinstance(data, str) else data
+class _FilePieces:
+    """A file, read off the loop: a disk may be slow. One of known length can be sent again."""
+
+    def __init__(self, file: Any, length: int | None) -> None:
+        self.consumed = length is None
+        self._file = file
+        self._start = 0 if self.consumed else file.tell()
+        self._lock = threading.Lock()  # a read for the request before a redirect may still run
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        position = self._start
+        while data := await asyncio.to_thread(self._read, position):
+            position += len(data)
+            yield data.encode() if isinstance(data, str) else data
+
+    def _read(self, position: int) -> Any:
+        with self._lock:
+            if not self.consumed:
+                self._file.seek(position)
+            return self._file.read(CHUNK)
 
 
 async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:
@@ -114,13 +153,15 @@ async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:
         yield bytes(piece)
 
 
-def _is_form_data(data: Any) -> bool:
-    return type(data).__module__.startswith("aiohttp.") and type(data).__name__ == "FormData"
+def _is_aiohttps(data: Any, name: str) -> bool:
+    """Whether `data` is an instance of aiohttp's class `name`, without importing aiohttp."""
+    return any(kind.__name__ == name and kind.__module__.startswith("aiohttp.") for kind in type(data).__mro__)
 
 
 def _payload(payload: Any) -> Body:
-    """What aiohttp makes of a form: it writes itself, piece by piece."""
-    return Body(pieces=_PayloadPieces(payload), length=payload.size, content_type=payload.headers.get("Content-Type"))
+    """A body of aiohttp's: it writes itself, piece by piece."""
+    headers = tuple((str(name), value) for name, value in payload.headers.items())
+    return Body(pieces=_PayloadPieces(payload), length=payload.size, headers=headers)
 
 
 class _PayloadPieces:
@@ -128,6 +169,10 @@ class _PayloadPieces:
 
     def __init__(self, payload: Any) -> None:
         self._payload = payload
+
+    @property
+    def consumed(self) -> bool:
+        return bool(getattr(self._payload, "consumed", True))
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         pieces: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=4)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -17,36 +17,48 @@ IDEMPOTENT = frozenset({"GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"})
 NATIVE = frozenset(
     {
         "json", "data", "headers", "params", "timeout", "allow_redirects", "max_redirects", "ssl", "raise_for_status",
-        "auto_decompress", "deadline", "retry", "verify_ssl", "ssl_context", "fingerprint",
+        "auto_decompress", "deadline", "retry", "verify_ssl", "ssl_context", "fingerprint", "auth", "cookies",
+        "trace_request_ctx", "read_bufsize",
     }
 )  # fmt: skip
-"""Options that this client does by itself."""
+"""Options that this client does by itself. The last two change nothing that a caller of v1.2 could see."""
 
 OWN = frozenset(
     {
         "timeout", "allow_redirects", "raise_for_status", "deadline", "retry", "ssl", "verify_ssl", "ssl_context",
-        "fingerprint",
+        "fingerprint", "trace_request_ctx",
     }
 )  # fmt: skip
 """Options that aiohttp is not handed: they are done around it, or said to it in another way."""
 
 AIOHTTP_ONLY = frozenset(
     {
-        "auth", "cookies", "proxy", "proxy_auth", "proxy_headers", "skip_auto_headers", "compress", "chunked",
-        "expect100", "read_until_eof", "server_hostname", "trace_request_ctx", "read_bufsize", "max_line_size",
-        "max_field_size", "middlewares", "version",
+        "proxy", "proxy_auth", "proxy_headers", "skip_auto_headers", "compress", "chunked", "expect100",
+        "read_until_eof", "server_hostname", "max_line_size", "max_field_size", "max_headers", "middlewares",
+        "upload_tracker",
     }
 )  # fmt: skip
-"""Options that go through an aiohttp session, as everything did in v1.2."""
+"""Options that go through an aiohttp session, as everything did in v1.2, unless they have their default value."""
+
+SHORTEST = 0.001
+"""Seconds that stand for "no time left": 0 would be no bound at all."""
 
 MAX_REDIRECTS = 10
 
+UNLIMITED_REDIRECTS = 1000
+"""For `max_redirects=0`, which is no limit in aiohttp: every redirect stays in the history."""
+
 
 class Timeouts(NamedTuple):
-    """Seconds; None is no bound. `connect` covers waiting for a connection and making one."""
+    """Seconds, named as in aiohttp's ClientTimeout; None is no bound.
+
+    connect: waiting for a connection and making one. sock_connect: only making one. sock_read: the peer's silence.
+    """
 
     total: float | None
-    connect: float | None
+    connect: float | None = None
+    sock_connect: float | None = None
+    sock_read: float | None = None
 
 
 @dataclass(eq=False, repr=False)  # what is not generated need not be compiled at every import
@@ -58,14 +70,14 @@ class Call:
 
     method: str
     path: str
-    params: list[tuple[str, str]]
+    params: list[tuple[str, str]] | str
     headers: list[tuple[str, str]]
     body: Body
     timeouts: Timeouts
     read_response: bool
     follow: bool
     max_redirects: int
-    raise_for_status: bool
+    raise_for_status: bool | Callable[[Any], Awaitable[None]]
     ssl: Any
     decode: bool
     deadline: float | None
@@ -78,10 +90,6 @@ class Call:
     uploading: asyncio.Task[None] | None = None
     sent: bool = False
 
-    def header(self, name: str) -> str | None:
-        """Return the caller's header of that name, in any case."""
-        return next((value for given, value in self.headers if given.lower() == name), None)
-
 
 def read_call(
     method: str,
@@ -90,9 +98,8 @@ def read_call(
     options: dict[str, Any],
     defaults: Timeouts,
     raise_for_status: bool = False,
-    follow_all: bool = False,
 ) -> Call:
-    """Return the call that `options`, the keywords of `request`, describe. follow_all: redirects of every method.
+    """Return the call that `options`, the keywords of `request`, describe.
 
     Raises TypeError for an option nobody knows, or a value of the wrong type; ValueError for a value out of range.
     """
@@ -103,9 +110,12 @@ def read_call(
     _text("path", path)
     headers = _headers(options.get("headers"))
     body = body_of(options.get("data"), options.get("json"))
-    if body.content_type and not any(name.lower() == "content-type" for name, _ in headers):
-        headers.append(("Content-Type", body.content_type))
     given = {name.lower(): value for name, value in headers}
+    of_body = (("Content-Type", body.content_type),) if body.content_type else body.headers
+    headers += [(name, value) for name, value in of_body if name.lower() not in given]
+    if options.get("auth") is not None:
+        headers.append(("Authorization", _authorization(options["auth"], given)))
+    check = options.get("raise_for_status")
     if body.pieces is not None and body.length is None and given.get("content-length", "").isdecimal():
         body = body._replace(length=int(given["content-length"]))
     repeatable = body.pieces is None and (
@@ -119,16 +129,28 @@ def read_call(
         body=body,
         timeouts=_timeouts(options, defaults),
         read_response=read_response,
-        follow=bool(options.get("allow_redirects", follow_all or method in ("GET", "HEAD"))),
-        max_redirects=int(options.get("max_redirects", MAX_REDIRECTS)),
-        raise_for_status=bool(options.get("raise_for_status", raise_for_status)),
+        follow=bool(options.get("allow_redirects", True)),
+        max_redirects=int(options.get("max_redirects", MAX_REDIRECTS) or UNLIMITED_REDIRECTS),
+        raise_for_status=raise_for_status if check is None else check,
         ssl=_ssl(options),
-        decode=bool(options.get("auto_decompress", True)),
+        decode=options.get("auto_decompress") not in (False, 0),
         deadline=_seconds("deadline", options.get("deadline")),
         idempotent=repeatable,
         given=options,
-        foreign=frozenset(name for name, value in options.items() if name in AIOHTTP_ONLY and value is not None),
+        foreign=frozenset(name for name, value in options.items() if name in AIOHTTP_ONLY and _has_effect(name, value)),
     )
+
+
+def _has_effect(name: str, value: Any) -> bool:
+    return not value if name == "read_until_eof" else bool(value)
+
+
+def _authorization(auth: Any, headers: Mapping[str, str]) -> str:
+    if not hasattr(auth, "login"):
+        raise TypeError(f"auth must be an aiohttp.BasicAuth, not {type(auth).__name__}")
+    if "authorization" in headers:
+        raise ValueError("auth= and an Authorization header exclude each other: give one of them")
+    return str(auth.encode())
 
 
 def _ssl(options: dict[str, Any]) -> Any:
@@ -149,12 +171,12 @@ def _headers(given: Any) -> list[tuple[str, str]]:
     return [(_text("a header's name", name), _text("a header's value", value)) for name, value in pairs]
 
 
-def _params(given: Any) -> list[tuple[str, str]]:
-    """Pairs as yarl makes them of what aiohttp's callers give."""
-    if given is None:
+def _params(given: Any) -> list[tuple[str, str]] | str:
+    """Pairs as yarl makes them of what aiohttp's callers give; a str is the query itself."""
+    if not given:
         return []
     if isinstance(given, str):
-        return [_pair(part) for part in given.split("&") if part]
+        return given
     pairs: Iterable[tuple[Any, Any]] = given.items() if isinstance(given, Mapping) else given
     found: list[tuple[str, str]] = []
     for name, value in pairs:
@@ -163,19 +185,14 @@ def _params(given: Any) -> list[tuple[str, str]]:
     return found
 
 
-def _pair(text: str) -> tuple[str, str]:
-    name, _, value = text.replace("+", " ").partition("=")
-    return name, value
-
-
 def _parameter(value: Any) -> str:
     if isinstance(value, str):
         return value
-    if isinstance(value, bool) or not isinstance(value, (int, float)):
+    if isinstance(value, bool) or not (isinstance(value, float) or hasattr(value, "__index__")):
         raise TypeError(f"a parameter must be str, int or float, not {type(value).__name__}")
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"a parameter must be finite, got {value!r}")
-    return str(value)
+    return str(float(value) if isinstance(value, float) else int(value))  # an enum's value, not its name
 
 
 def _text(what: str, value: Any) -> str:
@@ -189,13 +206,9 @@ def _timeouts(options: dict[str, Any], defaults: Timeouts) -> Timeouts:
     if "timeout" not in options:
         return defaults
     given = options["timeout"]
-    if given is None:
-        return Timeouts(None, None)
     if hasattr(given, "total") and hasattr(given, "sock_connect"):
-        connects = [seconds for seconds in (given.connect, given.sock_connect) if seconds]
-        reads = [seconds for seconds in (given.total, given.sock_read) if seconds]
-        return Timeouts(min(reads, default=None), min(connects, default=None))
-    return Timeouts(_seconds("timeout", given) or None, defaults.connect)
+        return Timeouts(*(max(getattr(given, name) or 0, 0) or None for name in Timeouts._fields))
+    return Timeouts(_seconds("timeout", given) or None)
 
 
 def _seconds(name: str, value: Any) -> float | None:

@@ -30,7 +30,7 @@ class WebSocketState(Enum):
 class PeerConnectionPool:
     """How to reach a peer over HTTP. Times in seconds.
 
-    max_connections: most at once. max_keepalive: most kept idle, each for at most keepalive_timeout.
+    max_connections: most at once. max_keepalive: most that stay idle for over 2 s, up to keepalive_timeout.
     connect_timeout: for a connection, or for waiting until one of this side's is free. total_timeout: for one attempt.
     max_retries: attempts in total, 3 is three. failure_threshold, recovery_timeout, half_open_max_calls: of the
     peer's CircuitBreaker.

@@ -6,7 +6,14 @@ half a second to import, so this module is imported when the first request fails
 
 from __future__ import annotations
 
+import errno
+import json
+import os
+import socket
+import ssl
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 if TYPE_CHECKING:
     from peercore.pool import client_errors as base
@@ -18,58 +25,95 @@ else:
 
 ClientError = base.ClientError
 ClientConnectionError = base.ClientConnectionError
-# aiohttp before 3.10 has no class of its own for a connection that took too long.
-ConnectionTimeoutError: Any = getattr(base, "ConnectionTimeoutError", base.ServerTimeoutError)
+ConnectionTimeoutError = base.ConnectionTimeoutError
 
 
 class _Text:
-    """The text is all there is: aiohttp's classes make theirs from a connection key, which is not there."""
+    """Shows the text alone: aiohttp's classes make theirs from objects that are not there, and may show secrets."""
+
+    args: tuple[Any, ...]
 
     def __str__(self) -> str:
-        return str(self.args[0]) if self.args else ""  # type: ignore[attr-defined]
+        return str(self.args[0]) if self.args else ""
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})"
+
+
+class _Connecting(_Text):
+    """The attributes of aiohttp's ClientConnectorError: `host`, `port`, `ssl`, `os_error`, `errno`, `strerror`."""
+
+    host: str | None = None
+    port: int | None = None
+    ssl: Any = True
+    os_error: OSError | None = None
+
+    def __init__(self, text: str = "", url: str = "", number: int = 0) -> None:
+        parts = urlsplit(url)
+        self.args, self._made_from = (text,), (text, url, number)
+        self.host, self.port = parts.hostname, parts.port or {"http": 80, "https": 443}.get(parts.scheme)
+        self.os_error = self._cause(text, number)
+        self.errno, self.strerror = self.os_error.errno, self.os_error.strerror
+
+    def _cause(self, text: str, number: int) -> OSError:
+        return OSError(number, os.strerror(number)) if number else OSError(text)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), self.args  # type: ignore[attr-defined]
+        return type(self), self._made_from
 
 
-def _connector(name: str) -> Any:
-    """Return aiohttp's class of a failed connection, made from a text alone."""
-    plain = getattr(base, name)
-
-    def __init__(self: Any, text: str = "") -> None:
-        OSError.__init__(self, text)
-        self._conn_key = None
-        self._os_error = self._certificate_error = OSError(text)
-
-    return type(name, (_Text, plain), {"__init__": __init__, "__module__": __name__, "os_error": property(_os_error)})
-
-
-def _os_error(self: Any) -> OSError:
-    return self._os_error  # type: ignore[no-any-return]
-
-
-class PeerConnectError(_connector("ClientConnectorError")):  # type: ignore[misc]
+class PeerConnectError(_Connecting, base.ClientConnectorError):
     """No connection to the peer: its name has no address, or none of its addresses took one."""
 
 
-class PeerTlsError(_connector("ClientConnectorSSLError")):  # type: ignore[misc]
+class PeerNotFound(PeerConnectError, base.ClientConnectorDNSError):
+    """The peer's host name has no address."""
+
+    def _cause(self, text: str, number: int) -> OSError:
+        return socket.gaierror(socket.EAI_NONAME, text)
+
+
+class PeerTlsError(_Connecting, base.ClientConnectorSSLError):
     """The peer and this side could not agree on TLS."""
 
+    def _cause(self, text: str, number: int) -> OSError:
+        return ssl.SSLError(ssl.SSL_ERROR_SSL.value, text)
 
-class PeerCertificateError(_connector("ClientConnectorCertificateError")):  # type: ignore[misc]
+
+class PeerCertificateError(_Connecting, base.ClientConnectorCertificateError):
     """The peer's certificate is not one to trust; the text says why."""
 
+    @property
+    def certificate_error(self) -> OSError | None:
+        """An `ssl.SSLCertVerificationError` with the same text."""
+        return self.os_error
 
-class PeerConnectTimeout(ConnectionTimeoutError):  # type: ignore[misc]
+    def _cause(self, text: str, number: int) -> OSError:
+        return ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL.value, text)
+
+
+class PeerConnectTimeout(ConnectionTimeoutError):
     """No connection to the peer came about within `connect_timeout`."""
 
 
-class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
+class PoolSaturated(ConnectionTimeoutError):
     """All of this side's connections to the peer were busy for `connect_timeout`. The peer is not to blame."""
+
+
+class PeerReadTimeout(base.SocketTimeoutError):
+    """The peer was silent for longer than `ClientTimeout.sock_read`."""
 
 
 class PeerDisconnected(base.ServerDisconnectedError):
     """The connection ended before the answer was whole."""
+
+
+class PeerReset(PeerDisconnected, base.ClientOSError):
+    """The operating system ended the connection before the response began; `errno` says why."""
+
+
+class BodyTruncated(PeerDisconnected, base.ClientPayloadError):
+    """The connection ended in the middle of the body."""
 
 
 class BadAnswer(base.ClientPayloadError):
@@ -96,49 +140,125 @@ class WebSocketClosed(WebSocketError):
         return type(self), (self.code, self.reason)
 
 
-class ServerError(base.ClientError):
-    """The peer answered with a status of 500 or more, the last time it was tried.
+class _ResponseError(_Text):
+    """The attributes of aiohttp's ClientResponseError: `status`, `message`, `headers`, `request_info`, `history`."""
 
-    Attributes: `status`: int. `headers`: dict of str to str, names in lower case. `body`: bytes.
-    """
-
-    def __init__(self, status: int, headers: dict[str, str] | None = None, body: bytes = b"") -> None:
-        super().__init__(f"Server error: {status}")
-        self.status = status
-        self.headers = headers or {}
-        self.body = body
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.status, self.headers, self.body)
-
-
-class TooManyRedirects(base.ClientError):
-    """The answer led to another address more often than `max_redirects` allows."""
-
-
-class BodyIsGone(base.ClientError):
-    """A redirect asks for the body at another address; it came from an iterable or a file, and can be read once."""
-
-
-class StatusError(base.ClientResponseError):
-    """The peer answered with a status of 400 or more, and the caller asked for an exception.
-
-    Attributes: `status`: int. `message`: str, the reason phrase. `headers`: dict of str to str.
-    """
-
-    def __init__(self, status: int, message: str = "", headers: dict[str, str] | None = None) -> None:
-        Exception.__init__(self, f"{status} {message}".rstrip())
-        self.request_info = None
-        self.history = ()
+    def __init__(
+        self, status: int, message: str = "", headers: Mapping[str, str] | None = None, request_info: Any = None
+    ) -> None:
         self.status = status
         self.message = message
         self.headers = headers or {}
+        self.request_info = request_info
+        self.history = request_info.history if request_info else ()
+        self.args = (self._text(),)
 
-    def __str__(self) -> str:
-        return str(self.args[0])
-
-    def __repr__(self) -> str:
-        return f"StatusError({self.args[0]!r})"
+    def _text(self) -> str:
+        return self.message
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.status, self.message, self.headers)
+        return type(self), (self.status, self.message, self.headers, self.request_info)
+
+
+class StatusError(_ResponseError, base.ClientResponseError):
+    """The peer answered with a status of 400 or more, and the caller asked for an exception."""
+
+    def _text(self) -> str:
+        return f"{self.status} {self.message}".rstrip()
+
+
+class ServerError(_ResponseError, base.ClientError):
+    """The peer answered with a status of 500 or more, the last time it was tried.
+
+    Attributes: those of aiohttp's ClientResponseError, and `body`: bytes.
+    """
+
+    def __init__(
+        self,
+        status: int,
+        headers: Mapping[str, str] | None = None,
+        body: bytes = b"",
+        message: str = "",
+        request_info: Any = None,
+    ) -> None:
+        super().__init__(status, message, headers, request_info)
+        self.body = body
+
+    def _text(self) -> str:
+        return f"Server error: {self.status}"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.status, self.headers, self.body, self.message, self.request_info)
+
+
+class ServerStatusError(ServerError, StatusError):
+    """A ServerError under `raise_for_status=True`, where aiohttp raises ClientResponseError."""
+
+
+class BadResponseHead(_ResponseError, BadAnswer, base.ClientResponseError):
+    """The status line or a header field is not HTTP/1.1. `status` is 400, as in aiohttp."""
+
+
+class NotJson(_ResponseError, base.ContentTypeError, json.JSONDecodeError):
+    """`json()` was called on a response of another content type, which `message` names."""
+
+    msg, doc, pos, lineno, colno = "Expecting value", "", 0, 1, 1
+
+    def _text(self) -> str:
+        return f"expected JSON, but the response has the content type {self.message!r}"
+
+
+class TooManyRedirects(_ResponseError, base.TooManyRedirects):
+    """The request was redirected `max_redirects` times."""
+
+
+class BodyIsGone(base.ClientPayloadError):
+    """A redirect asks for the body at another address, and its source can be read only once."""
+
+
+class InvalidAddress(_Text, base.InvalidUrlClientError):
+    """The peer's base URL is no URL. Attributes: `url`, `description`."""
+
+    def __init__(self, text: str, url: str = "") -> None:
+        self.args, self._url, self._description = (text,), url, text
+
+
+class InvalidRedirect(InvalidAddress, BadAnswer, base.InvalidUrlRedirectClientError):
+    """A redirect leads to what is no URL."""
+
+
+class NonHttpRedirect(BadAnswer, base.NonHttpUrlRedirectClientError):
+    """A redirect leads to another scheme than http or https."""
+
+
+FINAL = (
+    AnswerTooLarge,
+    BodyIsGone,
+    base.TooManyRedirects,
+    base.InvalidUrlClientError,
+    base.NonHttpUrlRedirectClientError,
+)
+"""Failures that another attempt would only repeat."""
+
+
+def failure_of(exchange: Any, request_info: Any = None) -> Exception:
+    """Return what a failed exchange raises, as the class and with the attributes that aiohttp would give it."""
+    try:
+        exchange.raise_for_failure()
+    except (PeerConnectError, PeerTlsError, PeerCertificateError) as error:
+        return type(error)(str(error), str(request_info.url), exchange.errno)
+    except PeerDisconnected as error:
+        if exchange.status:
+            return BodyTruncated(str(error))
+        if exchange.errno not in (errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT, errno.EHOSTUNREACH):
+            return error
+        reset = PeerReset(str(error))
+        reset.errno = exchange.errno
+        return reset
+    except BadAnswer as error:
+        if exchange.status or isinstance(error, AnswerTooLarge):
+            return error
+        return BadResponseHead(400, str(error), None, request_info)
+    except Exception as error:
+        return PeerReadTimeout("Timeout on reading data from socket") if exchange.read_timed_out else error
+    raise AssertionError("the exchange has not failed")

@@ -130,9 +130,12 @@ class PooledConnectionManager(_core.HttpPool):
         `compat="v1.2"` keeps the statistics. The manager can be used again afterwards.
         """
         metrics = dict(self._metrics) if self._options.v1_2 else {}
+        sessions = [each for peer in self._peers.values() for each in peer.sessions.take_own()]
         for peer_id in list(self._peers):
             self.unregister_peer(peer_id)
         self._metrics.update(metrics)
+        for session in sessions:
+            await session.aclose()
         loop_io.sweep()
         await asyncio.sleep(0)  # those who waited learn of it
 
@@ -215,12 +218,11 @@ class PooledConnectionManager(_core.HttpPool):
 
         path: appended to the peer's URL, after a slash if it has none. read_response: False returns an open
         PooledResponse instead, for the caller to read and release.
-        Keywords: `json`; `data` (bytes, str, form fields, a file, an iterable or async iterable of bytes, an aiohttp
-        FormData); `headers`, `params` (mapping or pairs); `timeout` (seconds or an aiohttp ClientTimeout);
-        `allow_redirects` (True for GET and HEAD), `max_redirects`; `ssl` (False, CA file, aiohttp Fingerprint,
-        SSLContext); `raise_for_status`; `auto_decompress`; `deadline` (seconds for all attempts together); `retry`
-        (True: may be repeated whatever its method). What only aiohttp can do (proxy, cookies, auth, trace contexts …)
-        goes through an aiohttp session when it is installed.
+        Keywords: those of `aiohttp.ClientSession.request`, with its defaults: redirects are followed and the peer's
+        cookies are sent back. `data` may also be an iterable of bytes, and `ssl` a CA file. Besides them: `deadline`
+        (seconds for all attempts together) and `retry` (True: may be repeated whatever its method). Cookies need
+        aiohttp to be installed. So do the rare keywords (`proxy`, `compress`, `middlewares` …), with which the request
+        goes through an aiohttp session.
 
         Raises PeerNotRegisteredError, CircuitBreakerOpenError; aiohttp.ClientError when the last attempt failed (its
         subclass ServerError, with `status`, for 500 and more); TimeoutError when `total_timeout` passed; TypeError and
@@ -328,8 +330,7 @@ class PooledConnectionManager(_core.HttpPool):
         return peer
 
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:
-        own = self._options
-        return read_call(method, path, read_response, options, peer.timeouts(), own.raise_for_status, own.v1_2)
+        return read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
 
     # -- what it tells
 

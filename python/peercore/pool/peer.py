@@ -9,9 +9,11 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import _core
+from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.call import Call, Timeouts
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
+from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
 from peercore.pool.tls import tls_settings
 
@@ -32,6 +34,8 @@ class Peer:
         "closed",
         "through_aiohttp",
         "pauses",
+        "cookies",
+        "sessions",
         "_tls",
         "_variants",
         "_retired",
@@ -54,6 +58,8 @@ class Peer:
         self.closed = False
         self.through_aiohttp = 0  # attempts
         self.pauses: set[asyncio.Future[None]] = set()  # of requests that wait for their next attempt
+        self.cookies = Cookies()
+        self.sessions = Sessions()
         self._tls = tls
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
         self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish what they are at
@@ -97,6 +103,11 @@ class Peer:
     def _natives(self) -> list[_core.HttpPeer]:
         return [each for each in (self.native, *self._variants.values()) if each is not None]
 
+    def note_cookies(self) -> None:
+        """Have every request pass through Python for as long as there are cookies to send."""
+        if self.native is not None:
+            self.native.has_cookies = bool(self.cookies.jar)
+
     def timeouts(self) -> Timeouts:
         """Return the configured bounds; 0 is none, as in aiohttp."""
         return Timeouts(self.config.total_timeout or None, self.config.connect_timeout or None)
@@ -134,17 +145,11 @@ class Peer:
         """Return the peer's TLS settings with what the call's `ssl=` changes."""
         return tls_settings(call.ssl, self._tls)
 
-    def redirected(
-        self, call: Call, target: _core.HttpPeer, path: str, location: str
-    ) -> tuple[_core.HttpPeer, str, bool]:
-        """Return where `location`, answered to `path` at `target`, leads the call: connections, path, and whether they
-        are another origin's. Raises BadAnswer for what is no URL of http or https."""
-        url, path = target.redirect(path, location)
-        if url is None:
-            return target, path, False
-        if self.native is not None and url == self.native.origin:
-            return self.native_for(call), path, True
-        return self._variant(url, self.tls_for(call)), path, True
+    def native_at(self, call: Call, origin: str) -> _core.HttpPeer:
+        """Return the connections to the origin that a redirect leads the call to."""
+        if self.native is not None and origin == self.native.origin:
+            return self.native_for(call)
+        return self._variant(origin, self.tls_for(call))
 
     def _variant(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
         key = (url, tls.get("authorities"), *sorted((name, str(tls[name])) for name in tls if name != "authorities"))
@@ -167,6 +172,7 @@ class Peer:
         while self._variants:
             self._drop_oldest_variant()
         self.native = self._connect(config.base_url, tls)
+        self.note_cookies()
         breaker = self.breaker
         breaker.failure_threshold = config.failure_threshold
         breaker.recovery_timeout = config.recovery_timeout
@@ -183,6 +189,7 @@ class Peer:
             each.close()
         self._variants.clear()
         self._retired.clear()
+        self.sessions.close_soon()
         for pause in list(self.pauses):
             with suppress(RuntimeError):  # its loop was closed
                 pause.get_loop().call_soon_threadsafe(pause.cancel)
@@ -246,11 +253,20 @@ def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:
         ("User-Agent", f"peercore/{_core.__version__}"),
     ]
     if "@" in url:
-        from urllib.parse import unquote, urlsplit  # slow to import, and few addresses have credentials
+        from urllib.parse import urlsplit  # slow to import, and few addresses have credentials
 
         if userinfo := urlsplit(url).netloc.rpartition("@")[0]:
-            fields.append(("Authorization", "Basic " + base64.b64encode(unquote(userinfo).encode()).decode()))
+            fields.append(basic_authorization(userinfo))
     return fields
+
+
+def basic_authorization(userinfo: str) -> tuple[str, str]:
+    """Return the header field for the `user:password` of a URL. Latin-1 where it fits, as aiohttp sends it."""
+    from urllib.parse import unquote
+
+    text = unquote(userinfo if ":" in userinfo else f"{userinfo}:")
+    credentials = text.encode("latin-1" if max(text) <= "\xff" else "utf-8")
+    return "Authorization", "Basic " + base64.b64encode(credentials).decode()
 
 
 def merged_counters(each: list[dict[str, Any]]) -> dict[str, Any]:

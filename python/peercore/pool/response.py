@@ -1,53 +1,182 @@
-"""Answers: an open one that its caller reads and releases, and a whole one (contract section 8, the first two rows)."""
+"""Responses: an open one that its caller reads and releases, and a whole one. Attributes are named as in aiohttp."""
 
 from __future__ import annotations
 
 import asyncio
+import codecs
 import json
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import cached_property
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
 
+if TYPE_CHECKING:
+    from http.cookies import SimpleCookie
 
-class Headers(Mapping[str, str]):
-    """The header fields of an answer by name, in any case of letters. A repeated field's values are joined by ", ".
 
-    `raw`: list of (name, value) pairs as the peer sent them.
+class Headers(dict[str, str]):
+    """Header fields by name, in any case of letters. A repeated field's values are joined by ", ".
+
+    `raw`: list of (name, value) pairs as they were sent.
     """
 
-    __slots__ = ("raw", "_values")
+    __slots__ = ("raw",)
 
     def __init__(self, raw: list[tuple[str, str]]) -> None:
         self.raw = raw
-        self._values: dict[str, str] = {}
+        values: dict[str, str] = {}
         for name, value in raw:
             key = name.lower()
-            self._values[key] = f"{self._values[key]}, {value}" if key in self._values else value
+            values[key] = f"{values[key]}, {value}" if key in values else value
+        super().__init__(values)
 
     def __getitem__(self, name: str) -> str:
-        return self._values[name.lower()]
+        return super().__getitem__(name.lower())
 
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._values)
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and super().__contains__(name.lower())
 
-    def __len__(self) -> int:
-        return len(self._values)
+    def get(self, name: str, default: Any = None) -> Any:
+        """Return the value of that name, or `default`."""
+        return super().get(name.lower(), default)
 
-    def getall(self, name: str) -> list[str]:
+    def getall(self, name: str, default: Any = ()) -> list[str]:
         """Return every value of the fields of that name, in order: Set-Cookie must not be joined."""
-        return [value for given, value in self.raw if given.lower() == name.lower()]
+        found = [value for given, value in self.raw if given.lower() == name.lower()]
+        return found if found or default == () else default
+
+    def getone(self, name: str, default: Any = None) -> Any:
+        """Return the first value of that name, or `default`."""
+        return self.getall(name, [default])[0]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.raw,)
+
+
+class HttpVersion(NamedTuple):
+    """The protocol version of a response."""
+
+    major: int
+    minor: int
+
+
+class RequestInfo:
+    """The request that a response belongs to. `method`: str. `history`: the redirects that led to it."""
+
+    def __init__(
+        self, method: str, url: str, headers: list[tuple[str, str]], history: tuple[PooledResponse, ...] = ()
+    ) -> None:
+        self.method = method
+        self.history = history
+        self._url = url
+        self._headers = headers
+
+    @property
+    def url(self) -> Any:
+        """A `yarl.URL` where aiohttp is installed, else a str."""
+        try:
+            from yarl import URL
+        except ImportError:
+            return self._url
+        return URL(self._url, encoded=True)
+
+    real_url = url
+
+    @property
+    def headers(self) -> Headers:
+        """The request's own header fields, without those that the pool adds to every request."""
+        return Headers(self._headers)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.method, self._url, self._headers)
 
     def __repr__(self) -> str:
-        return f"Headers({self._values!r})"
+        return f"<RequestInfo {self.method}>"  # URL and headers may hold secrets
+
+
+class _ResponseHead:
+    """What the status line, the header fields and the request tell."""
+
+    status: int
+    headers: Headers
+    request_info: RequestInfo
+
+    @property
+    def ok(self) -> bool:
+        """Whether the status is below 400."""
+        return self.status < 400
+
+    @property
+    def method(self) -> str:
+        """The method of the last request, which a redirect may have changed."""
+        return self.request_info.method
+
+    @property
+    def url(self) -> Any:
+        """The URL of the last request, as `RequestInfo.url`."""
+        return self.request_info.url
+
+    real_url = url
+
+    @property
+    def history(self) -> tuple[PooledResponse, ...]:
+        """The redirects that were followed, oldest first."""
+        return self.request_info.history
+
+    @property
+    def raw_headers(self) -> tuple[tuple[bytes, bytes], ...]:
+        """The header fields as they were sent."""
+        return tuple((name.encode(), value.encode(errors="surrogateescape")) for name, value in self.headers.raw)
+
+    @property
+    def content_length(self) -> int | None:
+        """The Content-Length field, or None."""
+        length = self.headers.getone("content-length", "")
+        return int(length) if length.isdecimal() else None
+
+    @property
+    def charset(self) -> str | None:
+        """The charset that the Content-Type field names, or None."""
+        return _named_charset(self.headers.get("content-type", ""))
+
+    @property
+    def cookies(self) -> SimpleCookie:
+        """The cookies that this response sets."""
+        from http.cookies import CookieError, SimpleCookie
+
+        cookies = SimpleCookie()
+        for value in self.headers.getall("set-cookie"):
+            with suppress(CookieError):
+                cookies.load(value)
+        return cookies
+
+    @property
+    def links(self) -> Any:
+        """The Link fields by `rel`, as aiohttp reads them. Needs aiohttp."""
+        return self._read_by_aiohttp("links")
+
+    @property
+    def content_disposition(self) -> Any:
+        """The Content-Disposition field as aiohttp reads it, or None. Needs aiohttp."""
+        return self._read_by_aiohttp("content_disposition")
+
+    def _read_by_aiohttp(self, name: str) -> Any:
+        from types import SimpleNamespace
+
+        from aiohttp import ClientResponse
+
+        head = SimpleNamespace(headers=self.headers, _headers=self.headers, url=self.url, _cache={})
+        return vars(ClientResponse)[name].__get__(head, SimpleNamespace)
 
 
 @dataclass(frozen=True)
-class FullResponse:
-    """A whole answer, as `request_full` returns it.
+class FullResponse(_ResponseHead):
+    """A whole response, as `request_full` returns it.
 
     status: int. headers: Headers. content: bytes, without Content-Encoding. content_type: str, as sent.
     """
@@ -57,15 +186,11 @@ class FullResponse:
     headers: Headers
     content: bytes
     content_type: str
-
-    @property
-    def ok(self) -> bool:
-        """Whether the status is below 400."""
-        return self.status < 400
+    request_info: RequestInfo = field(default=RequestInfo("", "", []), compare=False, repr=False)
 
     @property
     def body(self) -> Any:
-        """What `request` returns for this answer: parsed JSON (None when empty) or text, by the content type."""
+        """What `request` returns for this response: parsed JSON (None when empty) or text, by the content type."""
         return body_value(self.content, self.content_type)
 
     def json(self) -> Any:
@@ -73,92 +198,97 @@ class FullResponse:
         return json.loads(self.content.decode(charset_of(self.content_type)))
 
 
-class PooledResponse:
-    """An open answer, from `request(..., read_response=False)`: its head is there, its body is still to be read.
+class _Done:
+    """May be awaited or dropped, as the result of aiohttp's `release()`."""
+
+    def __await__(self) -> Generator[None]:
+        yield from ()
+
+
+class PooledResponse(_ResponseHead):
+    """An open response, from `request(..., read_response=False)`: its head is there, its body is still to be read.
 
     The caller owns it: read it to the end, or `release()` it, or use it with `async with`. Until then it keeps its
-    connection; one that nobody refers to any more is released. Attributes: `status` (int), `reason` (str), `headers`
-    (Headers), `content_type` (str).
+    connection; one that nobody refers to any more is released. Attributes and methods are those of aiohttp's
+    `ClientResponse`.
     """
 
-    def __init__(self, exchange: Any, uploading: asyncio.Task[None] | None = None) -> None:
+    def __init__(self, exchange: Any, request_info: RequestInfo, uploading: asyncio.Task[None] | None = None) -> None:
         self._exchange = exchange  # _core.HttpExchange, or AiohttpExchange
-        self._uploading = uploading  # sends the rest of the request's body
-        self._loop = asyncio.get_running_loop()
+        self._source = _Source(exchange, uploading)
+        self.request_info = request_info
         self.status: int = exchange.status
         self.reason: str = exchange.reason
+        self.version = HttpVersion(1, exchange.minor_version)
         self.headers = Headers(exchange.headers)
-        self._parts: list[bytes] = []  # that `read` has got: it may be given up, and called again
-        self._content: bytes | None = None
-        self._cut = False  # released before its end
+        self._body: bytes | None = None
 
     @property
     def content_type(self) -> str:
         """The media type without its parameters, in lower case; "application/octet-stream" when there is none."""
-        return self.headers.get("content-type", "application/octet-stream").partition(";")[0].strip().lower()
-
-    @property
-    def ok(self) -> bool:
-        """Whether the status is below 400."""
-        return self.status < 400
+        return str(self.headers.get("content-type", "application/octet-stream")).partition(";")[0].strip().lower()
 
     @property
     def closed(self) -> bool:
         """Whether the connection was given back, after the whole body or without it."""
         return bool(self._exchange.complete)
 
-    async def iter_chunks(self) -> AsyncIterator[bytes]:
+    @cached_property
+    def content(self) -> BodyReader:
+        """The body as a stream, with the methods of aiohttp's `StreamReader`."""
+        return BodyReader(self._source.next_part)
+
+    def iter_chunks(self) -> AsyncIterator[bytes]:
         """Yield the body in parts as they arrive, decoded. The peer is slowed down when nobody takes them.
 
-        Raises aiohttp.ClientConnectionError when the answer was released before its end, RuntimeError while another
+        Raises aiohttp.ClientConnectionError when the response was released before its end, RuntimeError while another
         Task waits for a part, and what the source of the request's body raises while that is still being sent."""
-        exchange = self._exchange
-        while True:
-            if self._cut:
-                raise (await import_errors()).ClientConnectionError("the answer was released before its end")
-            if part := exchange.take():
-                yield part
-            elif exchange.complete:
-                if exchange.failed:
-                    await import_errors()
-                exchange.raise_for_failure()
-                if self._uploading is not None:
-                    await asyncio.wait((self._uploading,))
-                    self._uploading.result()
-                return
-            else:
-                await exchange.progress()
+        return self.content.iter_any()
 
     async def read(self) -> bytes:
         """Return the whole body, as decoded. May be called again."""
-        if self._content is None:
-            async for part in self.iter_chunks():
-                self._parts.append(part)
-            self._content = b"".join(self._parts)
-            self._parts.clear()
-        return self._content
+        if self._body is None:
+            self._body = await self.content.read()
+        return self._body
 
-    async def text(self, encoding: str | None = None) -> str:
+    def get_encoding(self) -> str:
+        """Return the name of the codec that `text` uses by default."""
+        return codecs.lookup(charset_of(self.headers.get("content-type", ""))).name
+
+    async def text(self, encoding: str | None = None, errors: str = "strict") -> str:
         """Return the body as text: in `encoding`, or the charset of the content type, or UTF-8."""
-        return (await self.read()).decode(encoding or charset_of(self.headers.get("content-type", "")))
+        return (await self.read()).decode(encoding or self.get_encoding(), errors)
 
-    async def json(self) -> Any:
-        """Parse the body as JSON, whatever its content type; an empty one is None. Raises json.JSONDecodeError."""
-        content = await self.read()
-        return json.loads(await self.text()) if content.strip() else None
+    async def json(
+        self, *, encoding: str | None = None, loads: Callable[[str], Any] = json.loads, content_type: str | None = None
+    ) -> Any:
+        """Parse the body as JSON; an empty one is None.
 
-    def release(self) -> None:
+        Raises json.JSONDecodeError. It is also an aiohttp.ContentTypeError when the response does not claim to be JSON,
+        or is not of `content_type`, if that is given."""
+        text = (await self.text(encoding)).strip()
+        is_json = self.content_type.endswith(("/json", "+json"))
+        if not content_type or content_type in self.content_type or (is_json and content_type == "application/json"):
+            try:
+                return loads(text) if text else None
+            except json.JSONDecodeError:
+                if is_json:
+                    raise
+        raise (await import_errors()).NotJson(self.status, self.content_type, self.headers, self.request_info)
+
+    def release(self) -> _Done:
         """Give the connection back, or end it when not all was read. May be called again."""
-        self._cut = self._cut or not self._exchange.complete
+        self._source.cut = self._source.cut or not self._exchange.complete
         self._exchange.cancel()
+        return _Done()
 
-    close = release
+    def close(self) -> None:
+        """As `release`."""
+        self.release()
 
-    def __del__(self) -> None:
-        """Release it later: this may run in any thread, and amid anything that its own thread is at."""
-        if not self._exchange.complete:
-            with suppress(RuntimeError):  # the loop was closed, and the connection with it
-                self._loop.call_soon_threadsafe(self._exchange.cancel)
+    async def wait_for_close(self) -> None:
+        """As `release`."""
+        self.release()
 
     def raise_for_status(self) -> None:
         """Raise aiohttp's ClientResponseError (or ours of that name) for a status of 400 or more."""
@@ -166,7 +296,7 @@ class PooledResponse:
             self.release()
             from peercore.pool.errors import StatusError
 
-            raise StatusError(self.status, self.reason, dict(self.headers))
+            raise StatusError(self.status, self.reason, self.headers, self.request_info)
 
     async def __aenter__(self) -> PooledResponse:
         return self
@@ -180,18 +310,55 @@ class PooledResponse:
         return f"<PooledResponse {self.status} {self.reason} {'closed' if self.closed else 'open'}>"
 
 
-def charset_of(content_type: str) -> str:
-    """Return the charset that a Content-Type field names, or "utf-8", also for one that Python does not know."""
+class _Source:
+    """The parts of a body. Shared by a response and its `content`: the connection goes when both are dropped."""
+
+    def __init__(self, exchange: Any, uploading: asyncio.Task[None] | None) -> None:
+        self.cut = False  # released before its end
+        self._exchange = exchange
+        self._uploading = uploading  # sends the rest of the request's body
+        self._loop = asyncio.get_running_loop()
+
+    async def next_part(self) -> bytes:
+        """Return what has arrived, waiting if nothing has; b"" at the end."""
+        exchange = self._exchange
+        while not self.cut:
+            part: bytes = exchange.take()
+            if part:
+                return part
+            if exchange.complete:
+                if exchange.failed:
+                    raise (await import_errors()).failure_of(exchange)
+                if self._uploading is not None:
+                    await asyncio.wait((self._uploading,))
+                    self._uploading.result()
+                return b""
+            await exchange.progress()
+        raise (await import_errors()).ClientConnectionError("the answer was released before its end")
+
+    def __del__(self) -> None:
+        """Release it later: this may run in any thread, and amid anything that its own thread is at."""
+        if not self._exchange.complete:
+            with suppress(RuntimeError):  # the loop was closed, and the connection with it
+                self._loop.call_soon_threadsafe(self._exchange.cancel)
+
+
+def _named_charset(content_type: str) -> str | None:
     for parameter in content_type.split(";")[1:]:
         name, _, value = parameter.partition("=")
         if name.strip().lower() == "charset":
-            charset = value.strip().strip('"')
-            try:
-                "".encode(charset)
-            except (LookupError, ValueError):
-                break
-            return charset
-    return "utf-8"
+            return value.strip().strip('"')
+    return None
+
+
+def charset_of(content_type: str) -> str:
+    """Return the charset that a Content-Type field names, or "utf-8", also for one that Python does not know."""
+    charset = _named_charset(content_type) or "utf-8"
+    try:
+        "".encode(charset)
+    except (LookupError, ValueError):
+        return "utf-8"
+    return charset
 
 
 def body_value(content: bytes, content_type: str) -> Any:
