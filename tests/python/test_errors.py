@@ -39,7 +39,7 @@ def test_every_core_error_has_a_message_and_an_exception_of_its_own_kind() -> No
         "payload too large": PayloadTooLarge,
         "OpenSSL refused": RuntimeError,
         "request refused": ValueError,
-        "host not found": errors.PeerConnectError,
+        "host not found": errors.PeerNotFound,
         "cannot connect": errors.PeerConnectError,
         "connecting took too long": errors.PeerConnectTimeout,
         "all connections to the peer are busy": errors.PoolSaturated,

@@ -273,6 +273,7 @@ class _Hop:
             return False
         redirect = PooledResponse(exchange, info)
         redirect.release()
+        exchange.take()  # the history keeps no bodies
         self.history += (redirect,)
         if self.call.uploading is not None:
             await asyncio.wait((self.call.uploading,))

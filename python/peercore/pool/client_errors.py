@@ -22,10 +22,6 @@ class ClientConnectorError(ClientOSError):
     """No connection came about."""
 
 
-class ClientConnectorDNSError(ClientConnectorError):
-    """The host name has no address."""
-
-
 class ClientSSLError(ClientConnectorError):
     """Something about TLS."""
 
@@ -54,10 +50,6 @@ class ConnectionTimeoutError(ServerTimeoutError):
     """Connecting took too long."""
 
 
-class SocketTimeoutError(ServerTimeoutError):
-    """The server was silent for too long."""
-
-
 class ClientPayloadError(ClientError):
     """The answer's body is not whole, or not what its head says."""
 
@@ -74,13 +66,5 @@ class TooManyRedirects(ClientResponseError):
     """Redirects went on for too long."""
 
 
-class InvalidUrlClientError(ClientError, ValueError):
+class InvalidURL(ClientError, ValueError):
     """A URL is none."""
-
-
-class InvalidUrlRedirectClientError(InvalidUrlClientError):
-    """A redirect leads to what is no URL."""
-
-
-class NonHttpUrlRedirectClientError(ClientError):
-    """A redirect leads to another scheme than http or https."""

@@ -25,7 +25,19 @@ else:
 
 ClientError = base.ClientError
 ClientConnectionError = base.ClientConnectionError
-ConnectionTimeoutError = base.ConnectionTimeoutError
+
+
+def _newer(name: str, parent: type) -> Any:
+    """Return a class that came with aiohttp 3.10, or a stand-in where an older aiohttp is installed."""
+    return getattr(base, name, None) or type(name, (parent,), {})
+
+
+ConnectionTimeoutError: Any = getattr(base, "ConnectionTimeoutError", base.ServerTimeoutError)
+_DnsError: Any = _newer("ClientConnectorDNSError", base.ClientConnectorError)
+_SocketTimeout: Any = _newer("SocketTimeoutError", base.ServerTimeoutError)
+_InvalidUrl: Any = _newer("InvalidUrlClientError", base.InvalidURL)
+_InvalidRedirect: Any = _newer("InvalidUrlRedirectClientError", _InvalidUrl)
+_NonHttpRedirect: Any = _newer("NonHttpUrlRedirectClientError", ClientError)
 
 
 class _Text:
@@ -66,7 +78,7 @@ class PeerConnectError(_Connecting, base.ClientConnectorError):
     """No connection to the peer: its name has no address, or none of its addresses took one."""
 
 
-class PeerNotFound(PeerConnectError, base.ClientConnectorDNSError):
+class PeerNotFound(PeerConnectError, _DnsError):  # type: ignore[misc]
     """The peer's host name has no address."""
 
     def _cause(self, text: str, number: int) -> OSError:
@@ -92,15 +104,15 @@ class PeerCertificateError(_Connecting, base.ClientConnectorCertificateError):
         return ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL.value, text)
 
 
-class PeerConnectTimeout(ConnectionTimeoutError):
+class PeerConnectTimeout(ConnectionTimeoutError):  # type: ignore[misc]
     """No connection to the peer came about within `connect_timeout`."""
 
 
-class PoolSaturated(ConnectionTimeoutError):
+class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
     """All of this side's connections to the peer were busy for `connect_timeout`. The peer is not to blame."""
 
 
-class PeerReadTimeout(base.SocketTimeoutError):
+class PeerReadTimeout(_SocketTimeout):  # type: ignore[misc]
     """The peer was silent for longer than `ClientTimeout.sock_read`."""
 
 
@@ -216,28 +228,24 @@ class BodyIsGone(base.ClientPayloadError):
     """A redirect asks for the body at another address, and its source can be read only once."""
 
 
-class InvalidAddress(_Text, base.InvalidUrlClientError):
-    """The peer's base URL is no URL. Attributes: `url`, `description`."""
+class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
+    """The peer's base URL is no URL. Attribute: `url`."""
+
+    url = ""
 
     def __init__(self, text: str, url: str = "") -> None:
-        self.args, self._url, self._description = (text,), url, text
+        self.args, self.url, self._description = (text,), url, text
 
 
-class InvalidRedirect(InvalidAddress, BadAnswer, base.InvalidUrlRedirectClientError):
+class InvalidRedirect(InvalidAddress, BadAnswer, _InvalidRedirect):  # type: ignore[misc]
     """A redirect leads to what is no URL."""
 
 
-class NonHttpRedirect(BadAnswer, base.NonHttpUrlRedirectClientError):
+class NonHttpRedirect(BadAnswer, _NonHttpRedirect):  # type: ignore[misc]
     """A redirect leads to another scheme than http or https."""
 
 
-FINAL = (
-    AnswerTooLarge,
-    BodyIsGone,
-    base.TooManyRedirects,
-    base.InvalidUrlClientError,
-    base.NonHttpUrlRedirectClientError,
-)
+FINAL = (AnswerTooLarge, BodyIsGone, base.TooManyRedirects, base.InvalidURL, _NonHttpRedirect)
 """Failures that another attempt would only repeat."""
 
 
@@ -246,7 +254,7 @@ def failure_of(exchange: Any, request_info: Any = None) -> Exception:
     try:
         exchange.raise_for_failure()
     except (PeerConnectError, PeerTlsError, PeerCertificateError) as error:
-        return type(error)(str(error), str(request_info.url), exchange.errno)
+        return type(error)(str(error), str(request_info.url) if request_info else "", exchange.errno)
     except PeerDisconnected as error:
         if exchange.status:
             return BodyTruncated(str(error))

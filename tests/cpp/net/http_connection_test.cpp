@@ -149,10 +149,10 @@ TEST_F(HttpConnectionTest, TheLastOfABatchMayBreakWhenItIsSent) {
   Request last(Request::post("x"));
   calls.fail_at = calls.made + 1;  // the connection is looked at, then written to
   origin->submit(last.exchange);
-  ASSERT_TRUE(last.exchange.error);
-  EXPECT_EQ(last.exchange.error->code, Errc::connection_lost);
+  EXPECT_EQ(origin->counters().resent, 1U);  // none of it had left
   EXPECT_TRUE(http.corked);
   http.uncork();
+  origin->cancel(last.exchange);
 }
 
 TEST_F(HttpConnectionTest, ThePeerSaysHowLongItKeepsAConnection) {

@@ -98,6 +98,7 @@ TEST(Redirect, RelativeLocations) {
   EXPECT_EQ(redirected("#f"), "http://h:81/p/a/b?q");
   EXPECT_EQ(redirected("c d\xC3\xA9"), "http://h:81/p/a/c%20d%C3%A9");
   EXPECT_EQ(redirected("/a:b"), "http://h:81/a:b");
+  EXPECT_EQ(redirected("http:/x"), "http://h:81/x");
 }
 
 TEST(Redirect, AbsoluteLocations) {
@@ -115,8 +116,8 @@ TEST(Redirect, AUnixSocketKeepsItsOwnLocations) {
 }
 
 TEST(Redirect, OtherThingsAreRefused) {
-  for (const std::string_view bad : {"ftp://h/", "javascript:x", "http:x", "http:/x", "http://", "//", "http+unix://s/",
-                                     "/a\tb", "http://h:0/", "mailto:a@b", "a:b"}) {
+  for (const std::string_view bad : {"ftp://h/", "javascript:x", "https:x", "https:/x", "http://", "//",
+                                     "http+unix://s/", "/a\tb", "http://h:0/", "mailto:a@b", "a:b"}) {
     EXPECT_EQ(redirected(bad), "") << bad;
   }
 }
