@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <cctype>
+#include <cmath>
 #include <cstddef>
 
 #include "circuit_breaker.hpp"
@@ -24,6 +25,7 @@ namespace {
 PyTypeObject* type_ = nullptr;
 PyObject *continue_ = nullptr, *record_success_ = nullptr, *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
 PyObject *get_ = nullptr, *post_ = nullptr;
+PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
 OverrideGuard guard_;
@@ -97,6 +99,7 @@ struct Call {
   PyObject* json;
   PyObject* headers;
   PyObject* params;
+  PyObject* timeout;
 };
 
 /// Methods whose name may be sent as it stands, and whether they may be sent twice.
@@ -116,10 +119,25 @@ bool timeout_of(PyObject* config, PyObject* name, double& seconds) {
   return true;
 }
 
+// The call's `timeout=`, or else the peer's. False when Python has to read it, or a sock_* field is set.
+bool timeouts_of(PyObject* given, PyObject* config, double& connect_s, double& total_s) {
+  if (given == nullptr) {
+    return timeout_of(config, connect_timeout_, connect_s) && timeout_of(config, total_timeout_, total_s);
+  }
+  if (PyFloat_CheckExact(given) || PyLong_CheckExact(given)) {
+    total_s = PyFloat_AsDouble(given);
+    return total_s >= 0.0 && std::isfinite(total_s);
+  }
+  double dial_s = 0.0, read_s = 0.0;
+  return timeout_of(given, total_, total_s) && timeout_of(given, connect_, connect_s) &&
+         timeout_of(given, sock_connect_, dial_s) && timeout_of(given, sock_read_, read_s) && dial_s <= 0.0 &&
+         read_s <= 0.0;
+}
+
 Ref options_of(const Call& call) {
   Ref options = Ref::steal(PyDict_New());
-  for (const auto& [name, value] :
-       {std::pair("json", call.json), std::pair("headers", call.headers), std::pair("params", call.params)}) {
+  for (const auto& [name, value] : {std::pair("json", call.json), std::pair("headers", call.headers),
+                                    std::pair("params", call.params), std::pair("timeout", call.timeout)}) {
     if (options && value != nullptr && PyDict_SetItemString(options.get(), name, value) < 0) {
       return {};
     }
@@ -137,7 +155,7 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   double connect_s = 0.0, total_s = 0.0;
   net::HttpRequest request;
   if (peer->has_cookies || breaker == nullptr || method == nullptr || !known_method(method, request.idempotent) ||
-      !timeout_of(peer->config, connect_timeout_, connect_s) || !timeout_of(peer->config, total_timeout_, total_s)) {
+      !timeouts_of(call.timeout, peer->config, connect_s, total_s)) {
     PyErr_Clear();
     return Step::delegate;
   }
@@ -164,7 +182,9 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   state->peer = Ref::share(reinterpret_cast<PyObject*>(peer));
   state->method = Ref::share(call.method);
   state->path = Ref::share(call.path);
-  state->options = call.json == nullptr && call.headers == nullptr && call.params == nullptr ? Ref() : options_of(call);
+  state->options = call.json == nullptr && call.headers == nullptr && call.params == nullptr && call.timeout == nullptr
+                       ? Ref()
+                       : options_of(call);
   *result = new_exchange(*peer->peer, std::move(request), std::move(target), connect_s, total_s);
   if (*result == nullptr) {
     settle(*state, pool::Outcome::neutral);
@@ -178,11 +198,8 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
 }
 
 Step run_request(PyObject* const* arguments, PyObject** result) {
-  PyObject* read_response = arguments[7];
-  if (read_response != nullptr && read_response != Py_True) {
-    return Step::delegate;
-  }
-  return begin(arguments[0], {arguments[1], arguments[2], arguments[3], arguments[4], arguments[5], arguments[6]},
+  return begin(arguments[0],
+               {arguments[1], arguments[2], arguments[3], arguments[4], arguments[5], arguments[6], arguments[7]},
                result);
 }
 
@@ -204,7 +221,8 @@ Step run_by_method(PyObject* method, PyObject* const* arguments, PyObject** resu
   if (!guard_.pristine(Py_TYPE(arguments[0]), as_pool(arguments[0])->dict)) {
     return Step::delegate;
   }
-  return begin(arguments[0], {arguments[1], method, arguments[2], arguments[3], arguments[4], arguments[5]}, result);
+  return begin(arguments[0],
+               {arguments[1], method, arguments[2], arguments[3], arguments[4], arguments[5], arguments[6]}, result);
 }
 
 Step run_get(PyObject* const* arguments, PyObject** result) { return run_by_method(get_, arguments, result); }
@@ -214,7 +232,7 @@ constexpr NativeOperation kRequest{
     .name = "http_pool.request",
     .run = Guarded<run_request, Step::raised>::call,
     .self_type = http_pool_type,
-    .parameters = {"peer_id", "method", "path", "json", "headers", "params", "read_response"},
+    .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
     .required = 3,
     .positional = 3,
 };
@@ -222,7 +240,7 @@ constexpr NativeOperation kSubmit{
     .name = "http_pool.submit",
     .run = Guarded<run_submit, Step::raised>::call,
     .self_type = http_pool_type,
-    .parameters = {"peer_id", "method", "path", "json", "headers", "params", "read_response"},
+    .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
     .required = 3,
     .positional = 3,
     .plain = true,
@@ -231,7 +249,7 @@ constexpr NativeOperation kGet{
     .name = "http_pool.get",
     .run = Guarded<run_get, Step::raised>::call,
     .self_type = http_pool_type,
-    .parameters = {"peer_id", "path", "json", "headers", "params"},
+    .parameters = {"peer_id", "path", "json", "headers", "params", "timeout"},
     .required = 2,
     .positional = 2,
 };
@@ -239,7 +257,7 @@ constexpr NativeOperation kPost{
     .name = "http_pool.post",
     .run = Guarded<run_post, Step::raised>::call,
     .self_type = http_pool_type,
-    .parameters = {"peer_id", "path", "json", "headers", "params"},
+    .parameters = {"peer_id", "path", "json", "headers", "params", "timeout"},
     .required = 2,
     .positional = 2,
 };
@@ -335,6 +353,10 @@ bool register_http_pool(PyObject* module) {
   record_success_ = PyUnicode_InternFromString("record_success");
   connect_timeout_ = PyUnicode_InternFromString("connect_timeout");
   total_timeout_ = PyUnicode_InternFromString("total_timeout");
+  total_ = PyUnicode_InternFromString("total");
+  connect_ = PyUnicode_InternFromString("connect");
+  sock_connect_ = PyUnicode_InternFromString("sock_connect");
+  sock_read_ = PyUnicode_InternFromString("sock_read");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
   add_operation(kRequest);

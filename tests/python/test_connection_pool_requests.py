@@ -184,6 +184,15 @@ async def test_no_timeout(pool: PooledConnectionManager, register: Callable[...,
         assert await pool.get(PEER, "/", timeout=timeout) == OK
 
 
+async def test_a_calls_timeout_holds_after_a_redirect(
+    pool: PooledConnectionManager, register: Callable[..., None]
+) -> None:
+    with ScriptedServer([request(), send(answer(status=307, headers={"Location": "/"})), request(), hang()]) as server:
+        register(server.url, total_timeout=None)
+        with pytest.raises(asyncio.TimeoutError):
+            await pool.post(PEER, "/", json={}, timeout=0.1)
+
+
 async def test_a_deadline_bounds_all_attempts(pool: PooledConnectionManager, register: Callable[..., None]) -> None:
     with ScriptedServer([forever(request(), send(answer(status=503)))], [request(), hang()]) as server:
         register(server.url, max_retries=9)

@@ -207,7 +207,8 @@ def _timeouts(options: dict[str, Any], defaults: Timeouts) -> Timeouts:
         return defaults
     given = options["timeout"]
     if hasattr(given, "total") and hasattr(given, "sock_connect"):
-        return Timeouts(*(max(getattr(given, name) or 0, 0) or None for name in Timeouts._fields))
+        fields = (given.total, given.connect, given.sock_connect, given.sock_read)
+        return Timeouts(*[seconds if seconds and seconds > 0 else None for seconds in fields])
     return Timeouts(_seconds("timeout", given) or None)
 
 
