@@ -174,7 +174,7 @@ class HttpPeers:
         body = _core.json_body(envelope)
         try:
             answer = await self._connections().request_full(
-                peer_id, "POST", PATH, data=body, headers={"Content-Type": "application/json"}
+                peer_id, "POST", PATH, data=body, headers={"Content-Type": "application/json"}, allow_redirects=False
             )
         except Exception as error:  # of the network, of HTTP, or of the circuit breaker: the pool has many
             self.counts["http_failed"] += 1

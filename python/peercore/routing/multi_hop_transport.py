@@ -89,7 +89,7 @@ class HopTransport:
         if self._urls.get(peer) != url:
             self._pool.register_peer(peer, url, **_SETTINGS)
             self._urls[peer] = url
-        return await self._pool.request_full(peer, "POST", PATH, data=body, headers=_HEADERS)
+        return await self._pool.request_full(peer, "POST", PATH, data=body, headers=_HEADERS, allow_redirects=False)
 
     def _read(self, hop: str, answer: Any, count: int) -> list[str]:
         """Return what the hop says of each message: nothing, if it does not know several in one request."""
