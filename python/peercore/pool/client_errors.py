@@ -56,3 +56,15 @@ class ClientPayloadError(ClientError):
 
 class ClientResponseError(ClientError):
     """The answer says that the request failed."""
+
+
+class ContentTypeError(ClientResponseError):
+    """The body is not of the expected type."""
+
+
+class TooManyRedirects(ClientResponseError):
+    """Redirects went on for too long."""
+
+
+class InvalidURL(ClientError, ValueError):
+    """A URL is none."""
