@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import contextlib
 import os
+import re
 import stat
 from typing import Any, NoReturn, TypeVar
 
@@ -17,7 +17,27 @@ PUBLIC_KEY_BYTES = 32
 _PEM_BEGIN, _PEM_END = "-----BEGIN PRIVATE KEY-----", "-----END PRIVATE KEY-----"
 _PKCS8_HEAD = bytes.fromhex("302e020100300506032b657004220420")
 """What stands before the seed in PKCS #8 (RFC 8410): version 0, Ed25519, 32 bytes."""
-_LARGEST_FILE = 4096
+_MAX_FILE_BYTES = 2**20
+_PEM_BLOCK = re.compile(f"{_PEM_BEGIN}([^-]*){_PEM_END}")
+_MAKE_ONE = "make an Ed25519 key with `openssl genpkey -algorithm ed25519 -out FILE`"
+_OTHER_CONTENT = {
+    "BEGIN ENCRYPTED PRIVATE": "the key is encrypted; remove its password with `openssl pkey -in FILE -out NEW`",
+    "BEGIN OPENSSH PRIVATE": "the key is in OpenSSH's format; convert it to PKCS #8 (`load_ssh_private_key` and "
+    f"`private_bytes` of the cryptography package), or {_MAKE_ONE}",
+    "BEGIN RSA PRIVATE": f"it is an RSA key; {_MAKE_ONE}",
+    "BEGIN EC PRIVATE": f"it is an EC key; {_MAKE_ONE}",
+    "BEGIN DSA PRIVATE": f"it is a DSA key; {_MAKE_ONE}",
+    "BEGIN PRIVATE KEY": f"the key is cut off or damaged before {_PEM_END}; restore the file from a copy",
+    r"BEGIN (\w+ )?PUBLIC KEY|^(ssh|ecdsa)-": "it is a public key; name the file of the private key",
+    "BEGIN CERTIFICATE": "it is a certificate; name the file of the private key",
+}
+_OTHER_ALGORITHMS = {
+    "06092a864886f70d0101": "RSA",
+    "06072a8648ce3d0201": "EC",
+    "06032b656e": "X25519",
+    "06032b6571": "Ed448",
+}
+"""By the object identifier in a PKCS #8 key."""
 
 _Self = TypeVar("_Self", bound="Identity")
 
@@ -65,8 +85,10 @@ class Identity:
     def load(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
         """Return the identity in a file: PEM, PKCS #8, as `save` and `openssl genpkey -algorithm ed25519` write it.
 
+        Text and certificates around the key are ignored, and DER is read too.
+
         Raises OSError when it cannot be read, PermissionError when others than the owner may read or write it,
-        ValueError when it holds no Ed25519 key. No error shows any of the content.
+        ValueError with the cause when it holds no Ed25519 key. No error shows any of the content.
         """
         name = os.fspath(path)
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -77,13 +99,13 @@ class Identity:
             if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
                 mode = stat.S_IMODE(status.st_mode)
                 raise PermissionError(f"{name} is open to others than its owner (mode {mode:04o}): chmod 600 {name}")
-            text = os.read(descriptor, _LARGEST_FILE)
+            content = os.read(descriptor, _MAX_FILE_BYTES + 1)
         finally:
             os.close(descriptor)
-        seed = _seed_in(text)
-        if seed is None:
-            raise ValueError(f"{name} holds no Ed25519 private key in PEM form (PKCS #8)")
-        return cls.from_seed(seed)
+        try:
+            return cls.from_seed(_seed_in(content))
+        except ValueError as error:
+            raise ValueError(f"{name} holds no Ed25519 private key that can be read: {error}") from None
 
     # -- keeping
 
@@ -173,17 +195,29 @@ def _pem_of(seed: bytes) -> bytes:
     return f"{_PEM_BEGIN}\n{body}\n{_PEM_END}\n".encode("ascii")
 
 
-def _seed_in(text: bytes) -> bytes | None:
-    lines = text.decode("ascii", "replace").split()
-    begin, end = _PEM_BEGIN.split(), _PEM_END.split()
-    if lines[: len(begin)] != begin or lines[-len(end) :] != end:
-        return None
+def _seed_in(content: bytes) -> bytes:
+    """Return the private key in a file's content; raises ValueError with the cause, which quotes none of it."""
+    if len(content) > _MAX_FILE_BYTES:
+        raise ValueError(f"it is longer than {_MAX_FILE_BYTES} bytes")
+    text = content.replace(b"\0", b"").decode("ascii", "replace")  # without zeros, UTF-16 reads as ASCII
+    keys = _PEM_BLOCK.findall(text)
+    if len(keys) > 1:
+        raise ValueError(f"it has {len(keys)} private keys; keep one")
+    if not keys and not content.startswith(b"\x30"):  # DER begins so
+        causes = (cause for pattern, cause in _OTHER_CONTENT.items() if re.search(pattern, text))
+        raise ValueError(next(causes, f"it has no complete block from {_PEM_BEGIN} to {_PEM_END}"))
     try:
-        key = base64.b64decode("".join(lines[len(begin) : -len(end)]), validate=True)
-    except binascii.Error:
-        return None
-    whole = len(_PKCS8_HEAD) + SEED_BYTES
-    return key[len(_PKCS8_HEAD) :] if len(key) == whole and key.startswith(_PKCS8_HEAD) else None
+        key = base64.b64decode("".join(keys[0].split()), validate=True) if keys else content
+    except ValueError:
+        raise ValueError("the text between BEGIN and END is not base64; restore the file from a copy") from None
+    # RFC 5958 allows attributes and the public key behind the seed, which changes the length and the version.
+    found = re.fullmatch(rb"\x30\x81?(.)(\x02\x01[\0\1]%b(.{32}).*)" % re.escape(_PKCS8_HEAD[5:]), key, re.DOTALL)
+    if found and found[1][0] == len(found[2]):
+        return found[3]
+    for oid, algorithm in _OTHER_ALGORITHMS.items():
+        if bytes.fromhex(oid) in key[:24]:
+            raise ValueError(f"it is an {algorithm} key; {_MAKE_ONE}")
+    raise ValueError(f"the key is damaged or of another kind; {_MAKE_ONE}")
 
 
 def _write_private(name: str, content: bytes) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import os
 import stat
 from pathlib import Path
@@ -105,8 +106,28 @@ def test_other_content_is_refused_without_showing_it(tmp_path: Path, text: str) 
     assert caught.value.__cause__ is None
 
 
-def test_white_space_around_the_lines_does_not_matter(tmp_path: Path) -> None:
-    path = written(tmp_path / "key.pem", PUBLISHED.replace("\n", "\r\n") + "\n")
+CERTIFICATE = "-----BEGIN CERTIFICATE-----\n" + "QUJD\n" * 2000 + "-----END CERTIFICATE-----\n"
+# RFC 8410, section 10.3: the same key with an attribute and its public key.
+WITH_PUBLIC_KEY = """-----BEGIN PRIVATE KEY-----
+MHICAQEwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC
+oB8wHQYKKoZIhvcNAQkJFDEPDA1DdXJkbGUgQ2hhaXJzgSEAGb9ECWmEzf6FQbrB
+Z9w7lshQhqowtrbLDFw4rXAxZuE=
+-----END PRIVATE KEY-----"""
+FORMS = {
+    "CRLF": PUBLISHED.replace("\n", "\r\n").encode(),
+    "BOM": PUBLISHED.encode("utf-8-sig"),
+    "UTF-16": PUBLISHED.encode("utf-16"),
+    "text around": f"Bag Attributes\n  clé\n{PUBLISHED}ED25519 Private-Key:\npriv:\n  d4:ee\n".encode(),
+    "certificates": (CERTIFICATE + PUBLISHED + CERTIFICATE).encode(),
+    "with public key": WITH_PUBLIC_KEY.encode(),
+    "DER": base64.b64decode(PUBLISHED.split("\n")[1]),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_the_key_is_found_however_the_file_was_saved(tmp_path: Path, form: str) -> None:
+    path = written(tmp_path / "key.pem", "")
+    path.write_bytes(FORMS[form])
     assert Identity.load(path).public_key == PUBLISHED_PUBLIC_KEY
 
 

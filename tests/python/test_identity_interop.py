@@ -7,8 +7,10 @@ from pathlib import Path
 import nacl.exceptions
 import nacl.signing
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, rsa, x25519
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
     Encoding,
     NoEncryption,
     PrivateFormat,
@@ -79,3 +81,27 @@ def test_their_keys_sign_entries() -> None:
         assert signing_identity(key) == Identity.from_seed(SEED)
         signed = EntrySignatureValidator().sign_entry(entry(), key)
         assert (signed.signature, signed.public_key) == (SIGNATURE, PUBLIC_KEY)
+
+
+ED25519, EC = Ed25519PrivateKey.generate(), ec.generate_private_key(ec.SECP256R1())
+RSA = rsa.generate_private_key(65537, 1024)
+OTHER_FILES = {
+    "encrypted": ED25519.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")),
+    "OpenSSH": ED25519.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()),
+    "public key": ED25519.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo),
+    "a public key": ED25519.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH),
+    "RSA key": RSA.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
+    "an RSA key": RSA.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()),
+    "EC key": EC.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
+    "an EC key": EC.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()),
+    "X25519": x25519.X25519PrivateKey.generate().private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()),
+}
+
+
+@pytest.mark.parametrize("cause", OTHER_FILES)
+def test_other_key_files_are_refused_with_the_cause(tmp_path: Path, cause: str) -> None:
+    path = tmp_path / "key"
+    path.touch(0o600)
+    path.write_bytes(OTHER_FILES[cause])
+    with pytest.raises(ValueError, match=f"can be read: .*{cause}"):
+        Identity.load(path)
