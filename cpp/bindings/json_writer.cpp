@@ -389,8 +389,16 @@ bool append_json(std::string& out, PyObject* value) {
   const char* const text = dumped ? PyUnicode_AsUTF8AndSize(dumped.get(), &size) : nullptr;
   if (text != nullptr) {
     out.append(text, static_cast<std::size_t>(size));
+  } else {
+    report_depth_as_value_error();
   }
   return text != nullptr;
+}
+
+void report_depth_as_value_error() {
+  if (PyErr_ExceptionMatches(PyExc_RecursionError) != 0) {
+    PyErr_SetString(PyExc_ValueError, "payload is nested too deep, or contains itself; keep it within 500 levels");
+  }
 }
 
 }  // namespace peercore::bindings

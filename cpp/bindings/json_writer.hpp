@@ -25,9 +25,12 @@ namespace peercore::bindings {
 [[nodiscard]] Ref json_text(PyObject* value);
 
 /// Appends the JSON text of any `value`, as aiohttp sends `json=`: what json.dumps writes, in UTF-8. False, with the
-/// error of json.dumps set (TypeError, ValueError, RecursionError …) and nothing appended, when there is none.
+/// error of json.dumps set (TypeError, ValueError; that too for deep nesting) and nothing appended, when there is none.
 ///
 /// Asks json.dumps where `write_json` does not know better, so Python code may run.
 [[nodiscard]] bool append_json(std::string& out, PyObject* value);
+
+/// Replaces a RecursionError that is set with the ValueError of a payload that is nested too deep.
+void report_depth_as_value_error();
 
 }  // namespace peercore::bindings

@@ -210,16 +210,18 @@ py::list messages_of(HopForwarding& self) {
   return found;
 }
 
-py::bytes stored_messages(HopForwarding& self) {
-  std::string text;
-  self.core().append_messages(text);
-  return py::bytes(text);
+py::list message_ids(HopForwarding& self) {
+  py::list found;
+  for (const HopMessage* message : self.core().messages()) {
+    found.append(message->id);
+  }
+  return found;
 }
 
-std::string stored_message(HopForwarding& self, std::string_view id) {
+py::bytes stored_message(HopForwarding& self, std::string_view id) {
   std::string text;
   self.core().append_message(id, text);
-  return text;
+  return py::bytes(text);
 }
 
 py::dict passed(HopForwarding& self) {
@@ -449,9 +451,9 @@ void register_multi_hop(py::module_& module) {
       .def("messages", &messages_of,
            "Return the fields of v1.2's QueuedMessage for each message, the oldest first. The payload is a JSON text, "
            "times are microseconds since the epoch.")
-      .def("stored", &stored_messages, "Return all messages as the storage file has them: a JSON array, in bytes.")
+      .def("message_ids", &message_ids, "Return the ids of all messages, the oldest first.")
       .def("stored_message", &stored_message,
-           R"(Return one message as `stored` has it: a JSON object; "" for an unknown id.)")
+           "Return one message as the storage file has it: a JSON object, in bytes; empty for an unknown id.")
       .def("passed", &passed, "Return a dict: id -> epoch seconds at which the message passed.")
       .def("confirmations", &confirmations,
            "Return (id, delivered, reason) of the messages that have ended since the last call.")

@@ -67,16 +67,17 @@ bool read_integer(PyObject* value, Integer& number) {
 }
 
 template <class Text>
-bool read_names(PyObject* value, std::vector<Text>& names) {
+bool read_names(PyObject* value, std::vector<Text>& names, std::size_t max_count = Forwarding::kLongestPath,
+                std::size_t max_length = Forwarding::kLongestId) {
   names.clear();
   if (value == nullptr) {
     return true;
   }
-  if (!PyList_Check(value) || static_cast<std::size_t>(PyList_GET_SIZE(value)) > Forwarding::kLongestPath) {
+  if (!PyList_Check(value) || static_cast<std::size_t>(PyList_GET_SIZE(value)) > max_count) {
     return false;
   }
   for (Py_ssize_t i = 0; i < PyList_GET_SIZE(value); ++i) {
-    if (names.emplace_back(text_of(PyList_GET_ITEM(value, i))).empty()) {
+    if (names.emplace_back(text_of(PyList_GET_ITEM(value, i), max_length)).empty()) {
       return false;
     }
   }
@@ -119,10 +120,10 @@ bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_by
 }  // namespace
 
 [[gnu::noinline]] std::optional<std::string_view> payload_text(PyObject* payload, std::string& spill) {
-  constexpr std::size_t kMostSpare = 1 << 16;
+  constexpr std::size_t kMostSpare = 1 << 17;
   static std::string room;  // used under the GIL, by nothing that runs Python code
   const auto written = write_json_over(room, payload, false);
-  if (room.size() > kMostSpare) [[unlikely]] {
+  if (room.capacity() > kMostSpare) [[unlikely]] {
     spill.swap(room);  // the characters stay where they are
   }
   if (written) [[likely]] {
@@ -175,8 +176,11 @@ PyObject* destination_of(PyObject* forward) {
 
 // The payload comes first: writing it may run Python code, after which nothing that was borrowed could be relied on.
 [[gnu::flatten]] bool HopForwarding::read(PyObject* sender, PyObject* data, ReadMessage& message, From from) {
-  const std::size_t most_bytes = from == From::file ? std::string::npos : max_payload_bytes_;
-  if (!PyDict_Check(data) || !read_payload(items_named(data, part_names_).back(), from, most_bytes, message)) {
+  // The limits are for others' messages. The file also holds this node's own, and paths that end with this node.
+  const auto limit = [from](std::size_t of_others) { return from == From::file ? std::string::npos : of_others; };
+  const std::size_t max_id = limit(Forwarding::kLongestId);
+  if (!PyDict_Check(data) ||
+      !read_payload(items_named(data, part_names_).back(), from, limit(max_payload_bytes_), message)) {
     return false;
   }
   const HopParts parts(data);
@@ -185,14 +189,14 @@ PyObject* destination_of(PyObject* forward) {
   }
   const auto [original_sender, destination, path, hop_count, max_hops, ttl, expires_at, via, signature] =
       items_named(parts.forward, forward_names_);
-  if (!read_names(path, path_)) {
+  if (!read_names(path, path_, limit(Forwarding::kLongestPath), max_id)) {
     return false;
   }
   message.path = path_;
   message.ttl_s = default_ttl_s();
   message.max_hops = routing::ForwardingConfig{}.max_hops;
-  return read_text(parts.id, message.id) && read_text(destination, message.final_destination) &&
-         read_text(original_sender != nullptr ? original_sender : sender, message.original_sender) &&
+  return read_text(parts.id, message.id) && read_text(destination, message.final_destination, max_id) &&
+         read_text(original_sender != nullptr ? original_sender : sender, message.original_sender, max_id) &&
          read_integer(ttl, message.ttl_s) && read_integer(hop_count, message.hop_count) && message.hop_count >= 0 &&
          read_integer(max_hops, message.max_hops) &&
          (expires_at == nullptr || read_deadline(expires_at, message.expires_us)) &&

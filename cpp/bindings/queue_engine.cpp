@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "errors.hpp"
+#include "peercore/queue/json_text.hpp"
 #include "queue_messages.hpp"
 
 namespace peercore::bindings {
@@ -180,13 +181,13 @@ void define_changes(Class& type) {
              return engine.write(inbox, loop, bool_from, py::none(),
                                  [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now); });
            });
-  type.def("mark_failed",
-           [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& id, const std::string& error,
-              const std::string& owner, const MaybeTime& at, double chance, bool as_text) {
-             return engine.write(
-                 inbox, loop, as_text ? failure_from : retried_from, py::none(),
-                 [=, now = instant_of(at)](Queue& queue) { return queue.mark_failed(id, error, owner, now, chance); });
-           });
+  type.def("mark_failed", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& id,
+                             const std::string& error, const std::string& owner, const MaybeTime& at, double chance,
+                             bool as_text, bool give_up) {
+    return engine.write(
+        inbox, loop, as_text ? failure_from : retried_from, py::none(),
+        [=, now = instant_of(at)](Queue& queue) { return queue.mark_failed(id, error, owner, now, chance, give_up); });
+  });
   type.def("take_due", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
                           const py::object& limit, bool include_offline, const std::string& owner, double lease_s,
                           const MaybeTime& at) {
@@ -233,9 +234,9 @@ void define_delivery(Class& type) {
                                  [request, now = instant_of(at)](Queue& queue) { return queue.claim(request, now); });
            });
   type.def("renew", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& owner,
-                       const std::vector<std::string>& ids, double lease_s, const MaybeTime& at) {
+                       const std::vector<std::string>& ids, double lease_s, const MaybeTime& at, bool alone) {
     return engine.write(inbox, loop, strings_from, py::none(), [=, now = instant_of(at)](Queue& queue) {
-      return queue.renew(owner, ids, duration_of(lease_s), now);
+      return queue.renew(owner, ids, duration_of(lease_s), now, alone);
     });
   });
   type.def("release", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& owner,
@@ -322,9 +323,9 @@ void register_queue_engine(py::module_& module) {
   type.def("resume", [](const Engine& engine) { engine.usable()->resume(); });
   module.def("new_message_id", new_message_id,
              "Return a new UUID4 as lower-case text; ids made one after the other are neighbours in order.");
-  module.def(
-      "is_stored_time", [](const std::string& text) { return queue::parse_instant(text).has_value(); }, py::arg("text"),
-      "Return whether a text is a time as a queue's file holds it.");
+  module.def("is_readable_payload", queue::is_json, py::arg("text"),
+             "Return whether a text is JSON that the queue reads back.");
+  module.attr("WORKER_DIED") = Queue::kWorkerDied;
   module.attr("QUEUE_COUNTERS") = py::tuple(counters_of({}, {}));
   py::list columns;
   for (const char* name : queue::kRecordColumns) {

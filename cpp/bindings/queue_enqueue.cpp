@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "json_writer.hpp"
-#include "peercore/queue/json_text.hpp"
 #include "python_api.hpp"
 #include "queue_engine.hpp"
 
@@ -57,27 +56,19 @@ std::string message_id_of(const EnqueueRules& rules, PyObject* value) {
 
 std::string payload_of(const EnqueueRules& rules, PyObject* value) {
   std::string text;
-  if (!write_json(value, rules.compact_json, text)) {
-    const char* encoder = rules.compact_json ? "encode_compact_json" : "encode_json";
-    text = rules.codec.attr(encoder)(py::handle(value)).cast<std::string>();
-    if (!queue::is_json(text)) {
-      fail({Errc::invalid_argument, "payload is nested deeper than " + std::to_string(queue::kMaxJsonDepth) +
-                                        ", or has a number too long to read"});
-    }
-  }
-  return text;
+  return write_json(value, rules.compact_json, text)
+             ? std::move(text)
+             : rules.codec.attr("payload_text")(py::handle(value), rules.compact_json).cast<std::string>();
 }
 
-std::optional<std::int64_t> integer_of(const EnqueueRules& rules, PyObject* value, const char* name) {
-  if (value == Py_None) {
-    return std::nullopt;
-  }
+// `name`: of the argument, and of the codec's function for it.
+std::optional<queue::Scalar> scalar_of(const EnqueueRules& rules, PyObject* value, const char* name) {
   int overflow = 0;
-  const long long small = PyLong_CheckExact(value) ? PyLong_AsLongLongAndOverflow(value, &overflow) : 0;
+  const std::int64_t small = PyLong_CheckExact(value) ? PyLong_AsLongLongAndOverflow(value, &overflow) : 0;
   if (PyLong_CheckExact(value) && overflow == 0) {
     return small;
   }
-  return ask_codec(rules, "integer", value, name).cast<std::optional<std::int64_t>>();
+  return rules.codec.attr(name)(py::handle(value)).cast<std::optional<queue::Scalar>>();
 }
 
 microseconds ttl_of(const EnqueueRules& rules, PyObject* value) {
@@ -102,8 +93,8 @@ PyObject* enqueue(Engine& engine, PyObject* const* arguments) {
                             text_of(rules, arguments[at_recipient], "messages.recipient_id"),
                             text_of(rules, arguments[at_type], "messages.message_type"),
                             payload_of(rules, arguments[at_payload]),
-                            integer_of(rules, arguments[at_priority], "priority"),
-                            integer_of(rules, arguments[at_retries], "max_retries"),
+                            scalar_of(rules, arguments[at_priority], "priority"),
+                            scalar_of(rules, arguments[at_retries], "max_retries"),
                             now + ttl};
   const py::str id(message.message_id);
   auto& inbox = *py::handle(arguments[at_inbox]).cast<LoopInbox*>();

@@ -26,8 +26,12 @@ PyObject* text_of(const std::string& bytes) {
 PyObject* none() { return Py_NewRef(Py_None); }
 PyObject* boolean(bool value) { return Py_NewRef(value ? Py_True : Py_False); }
 
-PyObject* number_of(const std::optional<std::int64_t>& number) {
-  return number ? PyLong_FromLongLong(*number) : none();
+PyObject* scalar_of(const queue::Scalar& value) {
+  if (const auto* integer = std::get_if<std::int64_t>(&value)) {
+    return PyLong_FromLongLong(*integer);
+  }
+  const auto* real = std::get_if<double>(&value);
+  return real != nullptr ? PyFloat_FromDouble(*real) : text_of(std::get<std::string>(value));
 }
 
 PyObject* datetime_of(queue::Instant instant) {
@@ -110,12 +114,12 @@ PyObject* message_of(const MessageFactory& factory, const Message& message) {
       Ref::steal(text_of(message.recipient_id)),
       Ref::steal(text_of(message.message_type)),
       Ref::steal(message.readable ? payload_of(factory, message.payload) : checked_payload_of(message.payload)),
-      Ref::steal(number_of(message.priority)),
+      Ref::steal(message.priority ? scalar_of(*message.priority) : none()),
       Ref::steal(time_of(message.created_at, as_text)),
       Ref::steal(time_of(message.expires_at, as_text)),
       Ref::steal(status_of(factory, message.status)),
       Ref::steal(PyLong_FromLongLong(message.retry_count)),
-      Ref::steal(PyLong_FromLongLong(message.max_retries.value_or(queue::kDefaultMaxRetries))),
+      Ref::steal(scalar_of(message.max_retries.value_or(queue::kDefaultMaxRetries))),
       Ref::steal(time_of(message.next_retry_at, as_text)),
   };
   constexpr std::size_t kFields = std::size(fields);
@@ -261,10 +265,13 @@ PyObject* claim_from(Answer& answer, PyObject* context) {
     const std::chrono::duration<double> seconds = instant->time_since_epoch();
     next_due = Ref::steal(PyFloat_FromDouble(seconds.count()));
   }
-  if (!messages || !cursor || !next_due || !unreadable) {
+  const Ref suspects = Ref::steal(list_of(claim.suspects, [](const auto& suspect) {
+    return Py_BuildValue("(NN)", text_of(suspect.first), boolean(suspect.second));
+  }));
+  if (!messages || !cursor || !next_due || !unreadable || !suspects) {
     return nullptr;
   }
-  return PyTuple_Pack(4, messages.get(), cursor.get(), next_due.get(), unreadable.get());
+  return PyTuple_Pack(5, messages.get(), cursor.get(), next_due.get(), unreadable.get(), suspects.get());
 }
 
 PyObject* stats_from(Answer& answer, PyObject* context) {

@@ -1,4 +1,5 @@
 #include "dict_items.hpp"
+#include "json_writer.hpp"
 #include "python_api.hpp"
 #include "registration.hpp"
 
@@ -58,7 +59,13 @@ PyObject* copy_of(PyObject* value) {
   return copy;
 }
 
-PyObject* snapshot(PyObject* /*module*/, PyObject* value) { return copy_of(value); }
+PyObject* snapshot(PyObject* /*module*/, PyObject* value) {
+  PyObject* copy = copy_of(value);
+  if (copy == nullptr) {
+    report_depth_as_value_error();
+  }
+  return copy;
+}
 
 }  // namespace
 

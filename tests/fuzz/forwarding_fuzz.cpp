@@ -242,12 +242,12 @@ class Run {
     std::set<std::string_view> ids;
     for (const HopMessage* message : forwarding_.messages()) {
       require(ids.insert(message->id).second && forwarding_.find(message->id) == message, "each is found by its id");
+      std::string stored;
+      forwarding_.append_message(message->id, stored);
+      require(stored.starts_with('{') && stored.ends_with('}'), "each is stored as an object");
     }
     require(ids.size() == forwarding_.size(), "messages are counted");
     require(forwarding_.passed().size() <= 8, "what is remembered is bounded");
-    std::string stored;
-    forwarding_.append_messages(stored);
-    require(stored.front() == '[' && stored.back() == ']', "the file is a list");
     static_cast<void>(forwarding_.gone());
   }
 

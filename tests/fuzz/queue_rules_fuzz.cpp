@@ -40,6 +40,10 @@ std::string text(bool value) { return value ? "yes" : "no"; }
 std::string text(std::int64_t value) { return std::to_string(value); }
 std::string text(const std::string& value) { return "'" + value + "'"; }
 std::string text(queue::Failure value) { return std::to_string(static_cast<int>(value)); }
+std::string text(double value) { return std::to_string(value); }
+std::string text(const queue::Scalar& value) {
+  return std::visit([](const auto& held) { return text(held); }, value);
+}
 std::string text(const Message& message);
 template <class T>
 std::string text(const std::optional<T>& value) {
@@ -47,7 +51,10 @@ std::string text(const std::optional<T>& value) {
 }
 template <class T>
 std::string text(const std::vector<T>& values);
-std::string text(const std::pair<std::string, std::int64_t>& entry) { return entry.first + text(entry.second); }
+template <class T>
+std::string text(const std::pair<std::string, T>& entry) {
+  return entry.first + text(entry.second);
+}
 
 std::string text(const Message& message) {
   return text(message.message_id) + text(message.sender_id) + text(message.recipient_id) + text(message.payload) +
@@ -56,7 +63,8 @@ std::string text(const Message& message) {
          text(message.max_retries) + text(message.readable) + "\n";
 }
 std::string text(const Claim& claim) {
-  return text(claim.messages) + text(claim.unreadable) + text(claim.cursor) + text(claim.next_due);
+  return text(claim.messages) + text(claim.unreadable) + text(claim.suspects) + text(claim.cursor) +
+         text(claim.next_due);
 }
 std::string text(const queue::Attempt& attempt) {
   return text(attempt.attempted_at) + text(attempt.success) + text(attempt.error);

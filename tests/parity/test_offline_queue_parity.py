@@ -442,3 +442,19 @@ async def test_a_file_goes_on_under_the_other_side(offline_queue: Side, writer: 
     assert dataclasses.astuple(stats) == (3, 1, 1, 1, {"bob": 1})
     assert ids(await other.made[-1].mark_peer_online("bob")) == [sent[2]]
     await other.close()
+
+
+async def test_priorities_of_any_type_are_kept_and_ordered_as_sqlite_does(offline_queue: Side) -> None:
+    queue = offline_queue.queue()
+    for priority in ("high", 2.0, 1.5, " 1", True, None, float("-inf"), "1e1"):
+        await put(queue, priority=priority)
+    found = [message.priority for message in await queue.mark_peer_online("bob")]
+    assert repr(found) == repr([None, float("-inf"), 1, 1, 1.5, 2, 10, "high"])
+
+
+@pytest.mark.parametrize(("given", "kept", "retries"), [("3", 3, 2), (2.5, 2.5, 2), (float("inf"), float("inf"), 8)])
+async def test_max_retries_of_any_numeric_type(offline_queue: Side, given: Any, kept: Any, retries: int) -> None:
+    queue = offline_queue.queue()
+    message_id = await put(queue, max_retries=given)
+    assert (await queue.mark_peer_online("bob"))[0].max_retries == kept
+    assert sum([await queue.mark_failed(message_id, "no answer") for _ in range(8)]) == retries

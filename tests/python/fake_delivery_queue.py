@@ -45,6 +45,7 @@ class FakeClaim:
     cursor: str
     next_due: float | None
     corrupt: list[str] = field(default_factory=list)
+    suspects: tuple = ()
 
 
 class FakeDeliveryQueue:
@@ -160,7 +161,7 @@ class FakeDeliveryQueue:
         await asyncio.sleep(0)
         return row is not None
 
-    async def _fail(self, message_id, error, owner):
+    async def _fail(self, message_id, error, owner, give_up=False):
         await self._turn("fail")
         answer = self._failed(message_id, error, owner)
         await asyncio.sleep(0)

@@ -70,6 +70,11 @@ def test_ls_as_json_has_every_column_as_stored(capsys, file):
         (["--older-than", "7d"], ["d1", "f1"]),
         (["--older-than", "2w", "--limit", "1"], ["d1"]),
         (["--older-than", "36500d"], []),
+        (["--older-than", " 1.5 Days"], ["d1", "f1"]),
+        (["--older-than", "1h 30min"], ["d1", "f1"]),
+        (["--older-than", "1s5000w"], []),
+        (["--status", "FAILED"], ["f1", "f2"]),
+        (["--status", "dead"], ["f1", "f2"]),
         (["--limit", "0"], []),
         (["--limit", "4"], ["p1", "p2", "d1", "f1"]),
     ],
@@ -104,7 +109,7 @@ def test_age_is_what_sql_makes_of_the_text_so_that_purge_deletes_what_ls_lists(c
     assert [row[0] for row in rows(file)] == ["words", "none", "blob"]
 
 
-@pytest.mark.parametrize("age", ["", "7", "d", "-1d", "7 d", "1y", "1.5d", "99999999999d", "٣d"])
+@pytest.mark.parametrize("age", ["", "7", "d", "-1d", "1M", "1y", "1,5d", "1h30", "99999999999d", "٣d"])
 def test_an_age_that_makes_no_sense_is_wrong_usage(age, capsys, file):
     assert call("ls", file, "--older-than", age) == 2
     assert capsys.readouterr().out == ""

@@ -236,7 +236,7 @@ def test_import_refuses_other_content_under_a_known_id(options, capsys, file, tm
     "wrong",
     [
         "{",
-        "[]",
+        "[1]",
         '"text"',
         "{}",
         '{"message_id": 5}',
@@ -281,25 +281,135 @@ def test_import_of_a_missing_file_fails_and_makes_no_queue(capsys, tmp_path):
     assert not (tmp_path / "new.db").exists()
 
 
-@pytest.mark.parametrize("column", ["created_at", "expires_at"])
-@pytest.mark.parametrize("value", [12.5, b"\x00\xff"], ids=["number", "bytes"])
-def test_a_time_that_is_no_text_is_exported_and_refused_by_import(capsys, tmp_path, column, value):
-    """A number in a column of times is earlier than every time there is (contract A5): nobody may write one."""
-    path = make_file(tmp_path / "queue.db", {"message_id": "m", column: value})
+@pytest.mark.parametrize(
+    "odd",
+    [
+        {"expires_at": 12.5},
+        {"created_at": b"\x00\xff"},
+        {"payload": b"\x00\xff"},
+        {"payload": "{broken"},
+        {"sender_id": b"alice"},
+        {"status": None},
+        {"priority": "high", "max_retries": float("inf")},
+    ],
+    ids=str,
+)
+def test_import_takes_whatever_export_writes(capsys, tmp_path, odd):
+    path = make_file(tmp_path / "queue.db", {"message_id": "m", **odd})
     source = tmp_path / "lines.jsonl"
     source.write_text(exported(capsys, path))
-    assert json.loads(source.read_text())[column] == (value if isinstance(value, float) else {"$hex": "00ff"})
-    assert call("import", tmp_path / "copy.db", source) == 1
-    assert column in capsys.readouterr().err
+    assert call("import", tmp_path / "copy.db", source) == 0
+    assert rows(tmp_path / "copy.db", "*") == rows(path, "*")
 
 
-def test_a_payload_that_is_no_text_is_exported_and_refused_by_import(capsys, tmp_path):
-    path = make_file(tmp_path / "queue.db", {"message_id": "m", "payload": b"\x00\xff"})
-    source = tmp_path / "lines.jsonl"
-    source.write_text(exported(capsys, path))
-    assert json.loads(source.read_text())["payload"] == {"$hex": "00ff"}
-    assert call("import", tmp_path / "copy.db", source) == 1
-    assert "payload" in capsys.readouterr().err
+TYPED = {"message_id": "m", "sender_id": "alice", "recipient_id": "bob", "message_type": "note", "payload": "{}"}
+NOON = "2031-01-31 12:00:00+00:00"
+
+
+@pytest.mark.parametrize(
+    ("column", "typed", "stored"),
+    [
+        ("expires_at", "2031-01-31T12:00:00Z", NOON),
+        ("expires_at", "2031-01-31 07:00:00-05:00", NOON),
+        ("expires_at", "2031-01-31t17:30+0530", NOON),
+        ("expires_at", "2031-01-31 12:00:00 UTC", NOON),
+        ("expires_at", "2031-01-31T12:00:00.123456789Z", "2031-01-31 12:00:00.123456+00:00"),
+        ("expires_at", 1927627200, NOON),
+        ("expires_at", "1927627200000", NOON),
+        ("expires_at", 1927627200.5, "2031-01-31 12:00:00.500000+00:00"),
+        ("expires_at", "", None),
+        ("created_at", "2031-01-31", "2031-01-31 00:00:00+00:00"),
+        ("status", " Pending", "pending"),
+        ("status", "DEAD", "failed"),
+        ("priority", "1", 1),
+        ("priority", 1.5, 1.5),
+        ("retry_count", "2.0", 2),
+        ("payload", {"é": [1]}, '{"\\u00e9": [1]}'),
+        ("recipient_id", 7, "7"),
+    ],
+    ids=str,
+)
+def test_import_stores_a_value_as_it_was_meant(tmp_path, column, typed, stored):
+    (tmp_path / "lines").write_text(json.dumps({**TYPED, column: typed}))
+    assert call("import", tmp_path / "queue.db", tmp_path / "lines") == 0
+    assert rows(tmp_path / "queue.db", column) == [(stored,)]
+
+
+def test_import_gives_columns_that_are_left_out_their_defaults(tmp_path):
+    (tmp_path / "lines").write_text(json.dumps(TYPED))
+    assert call("import", tmp_path / "queue.db", tmp_path / "lines") == 0
+    columns = "priority, status, retry_count, max_retries, length(created_at), expires_at"
+    assert rows(tmp_path / "queue.db", columns) == [(5, "pending", 0, 5, 19, None)]
+
+
+@pytest.mark.parametrize(
+    ("column", "typed"),
+    [
+        ("expires_at", "01/02/2031"),
+        ("expires_at", "2031-02-30 00:00:00"),
+        ("expires_at", "2031-01-31 12:00:00 EST"),
+        ("expires_at", 20310131),
+        ("expires_at", 72),
+        ("expires_at", False),
+        ("status", "pendng"),
+        ("priority", True),
+        ("priority", float("nan")),
+        ("priority", "1,5"),
+        ("retry_count", 1.5),
+        ("payload", "hello"),
+        ("message_id", "first"),
+    ],
+    ids=str,
+)
+def test_import_refuses_a_value_with_its_line_and_takes_nothing(capsys, tmp_path, monkeypatch, column, typed):
+    monkeypatch.setattr("peercore.cli.queue_lines._BATCH_ROWS", 1)
+    records = [{**TYPED, "message_id": "first", "sender_id": "eve"}, {**TYPED, column: typed}]
+    (tmp_path / "lines").write_text("\n\n".join(map(json.dumps, records)))
+    assert call("import", tmp_path / "queue.db", tmp_path / "lines") == 1
+    said = capsys.readouterr().err
+    assert f"line 3: {column}" in said
+    assert repr(typed) in said
+    assert not (tmp_path / "queue.db").exists()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("form", ["lines", "array", "indented"])
+def test_import_reads_files_as_editors_and_tools_save_them(tmp_path, monkeypatch, encoding, form):
+    monkeypatch.setattr("peercore.json_stream._CHUNK_BYTES", 7)
+    records = [{**TYPED, "message_id": name, "priority": 12345} for name in ("é", "😀")]
+    parts = [records] if form == "array" else records
+    text = "\n\n".join(json.dumps(part, ensure_ascii=False, indent=2 if form == "indented" else None) for part in parts)
+    (tmp_path / "lines").write_text(f"\n{text}\n", encoding, newline="\r\n")
+    assert call("import", tmp_path / "queue.db", tmp_path / "lines") == 0
+    assert rows(tmp_path / "queue.db", "message_id, priority") == [("é", 12345), ("😀", 12345)]
+
+
+def test_an_import_that_is_cut_short_says_so_and_can_be_run_again(capsys, tmp_path):
+    path = make_file(tmp_path / "queue.db")
+    (tmp_path / "lines").write_text(json.dumps([{**TYPED, "message_id": f"m{number}"} for number in range(10)]))
+    with database(path) as connection:
+        connection.execute(
+            "CREATE TRIGGER t BEFORE INSERT ON messages WHEN new.message_id = 'm9' BEGIN SELECT raise(FAIL, 'x'); END"
+        )
+    assert call("import", path, tmp_path / "lines") == 1
+    stored = len(rows(path))
+    assert f"stopped after at least {stored} messages" in capsys.readouterr().err
+    with database(path) as connection:
+        connection.execute("DROP TRIGGER t")
+    assert answer(capsys, "import", path, tmp_path / "lines")["added"] == 10 - stored
+
+
+@pytest.mark.parametrize("command", ["ls", "export", "purge"])
+def test_a_status_that_does_not_exist_is_wrong_usage(capsys, file, command):
+    assert call(command, file, "--status", "faild") == 2
+    assert "'faild' is no status" in capsys.readouterr().err
+
+
+def test_replay_names_the_ids_that_it_skips(capsys, file):
+    assert call("replay", file, "--id", "f1", "--id", "p1", "--id", "f1,f2") == 0
+    first, second = capsys.readouterr().err.splitlines()
+    assert first.endswith("skipped 'p1': it is pending, not failed")
+    assert second.endswith("skipped 'f1,f2': there is no such message")
 
 
 def test_what_was_imported_is_delivered_by_v1_2_readers(capsys, file, tmp_path):

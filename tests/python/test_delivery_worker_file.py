@@ -318,6 +318,47 @@ async def test_what_a_killed_worker_was_sending_is_sent_again(open_queue, queue_
     assert live_leases(queue_path) == []
 
 
+POISONED = """
+    import asyncio, os, sys, time
+    from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
+
+    async def send(message):
+        if message.payload["fatal"]:
+            await asyncio.sleep(0)
+            {exit}(70)
+        await asyncio.sleep(0.02)
+        return True
+
+    async def main(path, order, start):
+        async with PersistentOfflineQueue(path, clock=lambda: time.time() + 100 * int(start)) as queue:
+            dead = lambda message, error: print(message.message_id, error)
+            async with DeliveryWorker(queue, send, order=order, on_dead=dead) as worker:
+                await worker.idle()
+
+    asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize(("order", "exit_"), [("recipient", "os._exit"), ("none", "os._exit"), ("none", "sys.exit")])
+async def test_a_message_that_kills_its_worker_is_given_up_and_no_other(open_queue, queue_path, order, exit_):
+    queue = open_queue(clock=None)
+    await put(queue, "a", {"fatal": False}, max_retries=1)
+    poison = await put(queue, "b", {"fatal": True}, max_retries=2)
+    for recipient in "bc":
+        await put(queue, recipient, {"fatal": False}, max_retries=1)
+    code = textwrap.dedent(POISONED.format(exit=exit_))
+    ends = []
+    for start in range(4):  # with the others, twice alone, and not again
+        command = [sys.executable, "-c", code, str(queue_path), order, str(start)]
+        process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+        printed, _ = await process.communicate()
+        ends.append(process.returncode)
+    assert ends == [70, 70, 70, 0]
+    assert printed.decode() == f"{poison} the worker died or hung while sending this message\n"
+    assert [row["status"] for row in rows_of(queue_path)] == ["delivered", "failed", "delivered", "delivered"]
+    assert len(await queue.attempts(poison)) == 2
+
+
 @pytest.mark.parametrize("everything", [False, True], ids=["one task", "every task"])
 def test_a_cancellation_at_any_turn_leaves_no_lease_in_the_file(tmp_path, everything):
     async def scenario(queue, turn, chance):

@@ -451,3 +451,16 @@ def check_invariants(schedule, flying, returning):
         ]
         assert line == sorted(line)
         assert all(int(first.message.message_id[1:]) < later for later in waiting)
+
+
+def test_a_suspect_is_sent_alone_but_a_send_that_hangs_stops_nobody():
+    schedule = make()
+    schedule.begin_claim()
+    found = messages(a=1, b=1, c=1)
+    schedule.claimed(found, owner="me", cursor="", next_due=None, until=NOW + 30, now=NOW, suspects=[("b1", False)])
+    (first,) = start(schedule)
+    assert start(schedule) == []
+    schedule.finished(first, Outcome.DONE)
+    assert ids(start(schedule)) == ["b1"]
+    assert start(schedule, NOW + 9) == []
+    assert ids(start(schedule, NOW + 10)) == ["c1"]

@@ -73,8 +73,9 @@ def outcome(write: Callable[[object], bytes], value: object) -> tuple[str, str]:
     try:
         return "bytes", repr(write(value))
     except (TypeError, ValueError, RecursionError) as error:
-        text = "" if isinstance(error, RecursionError) else str(error)
-        return type(error).__name__, text
+        if (isinstance(error, RecursionError) and write is not json_body) or "nested too deep" in str(error):
+            return "ValueError", "nested too deep"
+        return type(error).__name__, str(error)
 
 
 def circular() -> list[object]:

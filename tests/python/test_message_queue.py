@@ -237,10 +237,20 @@ async def test_a_payload_with_tuples_arrives_as_it_was(value):
     assert repr(got) == repr([{"v": value}])
 
 
-async def test_a_payload_that_cannot_be_copied_is_refused():
-    queue = MessageQueue()
-    with pytest.raises(TypeError):
-        await queue.enqueue("t", "m", {"generator": (each for each in ())})
+async def test_a_value_that_cannot_be_copied_is_sent_as_it_is():
+    queue, got, generator = MessageQueue(), [], (each for each in ())
+    await queue.enqueue("t", "m", {"generator": generator})
+    await queue._process_queue(lambda *arguments: got.append(arguments[2]))
+    assert got == [{"generator": generator}]
+
+
+@pytest.mark.parametrize("wrap", [lambda inner: {"a": inner}, lambda inner: (inner,)], ids=["dicts", "tuples"])
+async def test_a_payload_nested_too_deep_is_a_value_error(wrap):
+    queue, payload = MessageQueue(), {}
+    for _ in range(100_000):
+        payload = wrap(payload)
+    with pytest.raises(ValueError, match="nested too deep"):
+        await queue.enqueue("t", "m", payload)
     assert queue.get_stats()["queued"] == 0
 
 

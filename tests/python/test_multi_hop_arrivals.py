@@ -115,7 +115,7 @@ async def test_what_is_passed_on_natively_fares_as_if_python_had_seen_it(odd: An
             results = await arrivals.take([json.dumps(message).encode() for message in messages], arrivals.read)
         else:
             results = await arrivals.take(messages)
-        return results, router.get_stats(), router._forwarding.stored()
+        return results, router.get_stats(), list(map(router._forwarding.stored_message, router._message_queue))
 
     natively = await fate()
     assert natively == await fate(trace=10)

@@ -401,3 +401,47 @@ async def _sends(router: MultiHopRouter) -> bool:
     await asyncio.sleep(0.1)
     await router.stop()
     return bool(wire.sent)
+
+
+async def test_a_backlog_is_saved_and_loaded_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peercore.routing.multi_hop_file._SLICE_S", -1)  # one message a slice
+    path = str(tmp_path / "hops.json")
+    router = MultiHopRouter("a", path)
+    router.add_route("d", "d", 1, [], True)
+    sent = [await router.send_message("d", {"n": number}) for number in range(50)]
+    stopping, turns = asyncio.ensure_future(router.stop()), 0
+    with patch.object(HopFile, "_keep_backup", lambda _: seen.append(turns)):
+        seen: list[int] = []
+        while not stopping.done():
+            turns += 1
+            await asyncio.sleep(0)
+    assert seen[0] >= 50
+
+    await MultiHopRouter("a", path).stop()  # must not save the part that it has read
+    assert MultiHopRouter("a", path).get_stats()["queue_size"] == 50
+    again = MultiHopRouter("a", path)
+    assert len(again._forwarding.message_ids()) == 1
+    again.add_route("d", "d", 1, [], True)
+    sent.append(await again.send_message("d", {}))
+    assert list(again._message_queue) == sent
+
+
+async def test_what_is_beyond_the_limits_for_others_is_read_back(tmp_path: Path) -> None:
+    path, far = str(tmp_path / "hops.json"), "d" * 600
+    router = MultiHopRouter("b", path)
+    for destination in ("d", far):
+        router.add_route(destination, "c", 2, ["c", destination])
+    await router.send_message(far, {})
+    await router.handle_incoming_message("a", forwarded("long", "d", path=[f"n{number}" for number in range(64)]))
+    await router.stop()
+    assert len(MultiHopRouter("b", path)._message_queue) == 2
+
+
+@pytest.mark.parametrize("options", [{}, {"trace": 1}], ids=["native", "python"])
+async def test_a_payload_is_a_value_error_at_any_excessive_depth(options: dict[str, Any]) -> None:
+    router, payload = MultiHopRouter("a", **options), {}
+    router.add_route("d", "d", 1, [], True)
+    for _ in range(100_000):
+        payload = {"k": payload}
+    with pytest.raises(ValueError, match="nested"):
+        await router.send_message("d", payload)

@@ -81,10 +81,10 @@ def test_options_out_of_range(queue_path, name, value):
         ("message_type", None, sqlite3.IntegrityError),
         ("recipient_id", ["bob"], (TypeError, sqlite3.Error)),
         ("recipient_id", "\ud800", UnicodeEncodeError),
-        ("priority", "high", TypeError),
+        ("priority", [1], TypeError),
         ("priority", 2**63, OverflowError),
         ("priority", -(2**63) - 1, OverflowError),
-        ("max_retries", "5", TypeError),
+        ("max_retries", "many", ValueError),
         ("max_retries", 2**63, OverflowError),
         ("ttl_hours", 0, ValueError),
         ("ttl_hours", float("nan"), ValueError),
@@ -118,7 +118,7 @@ async def test_payload_that_contains_itself_or_is_too_deep(queue, queue_path):
     deep = {}
     for _ in range(100_000):
         deep = {"k": deep}
-    with pytest.raises((RecursionError, ValueError)):
+    with pytest.raises(ValueError, match="nested deeper than 500"):
         await put(queue, payload=deep)
     while deep:  # taken apart by hand: the collector of old Pythons would recurse
         deep = deep["k"]

@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import json
 import random
 import sqlite3
 
 import pytest
 from queue_files import create_file, insert_rows, put
 from resident_memory import resident_bytes, slope
+from stack_process import run_code
 
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -112,3 +114,27 @@ def test_iterating_over_a_long_backlog_keeps_a_batch_and_the_order_only(shared, 
     before = resident_bytes()
     # All of it would be 40 MB. The second reader may open its connection only now, with a page cache of 16 MB.
     assert asyncio.run(most_while_iterating()) - before < 20 << 20
+
+
+@pytest.mark.rss
+def test_import_and_compact_need_less_memory_than_the_file_has(queue_path, tmp_path):
+    record = {"sender_id": "a", "recipient_id": "b", "message_type": "t", "payload": {"text": "x" * 100_000}}
+    with (tmp_path / "lines").open("w") as lines:
+        json.dump([{"message_id": str(number), **record} for number in range(1200)], lines)
+    code = f"""
+        from peercore import cli
+        import peercore.cli.queue
+
+        def peak():
+            with open("/proc/self/status") as status:
+                return next(int(line.split()[1]) << 10 for line in status if line.startswith("VmHWM"))
+
+        before = peak()
+        for command in (["import", {str(tmp_path / "lines")!r}], ["purge", "--status", "failed", "--yes", "--compact"]):
+            try:
+                cli.main(["queue", command[0], {str(queue_path)!r}, *command[1:]])
+            except SystemExit as end:
+                assert not end.code
+        print(peak() - before)
+    """
+    assert int(run_code(code).split()[-1]) < queue_path.stat().st_size

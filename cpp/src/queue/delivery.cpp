@@ -1,4 +1,5 @@
 // The part of the queue's rules that serves workers: claims and leases.
+#include <algorithm>
 #include <chrono>
 #include <utility>
 
@@ -106,6 +107,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     return messages.error();
   }
   bool served = false;
+  const std::size_t suspects = claim.suspects.size();
   for (Message& message : messages.value()) {
     if (!message.readable) {
       const MessageState broken{message.row, message.status, message.recipient_id, 0, {}, message.payload.size()};
@@ -118,6 +120,12 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     if (!at_once && !is_due(message, text)) {
       break;
     }
+    // In order a recipient is sent one message at a time: those behind the first suspect were only waiting.
+    if (!request.in_order || claim.suspects.size() == suspects) {
+      if (auto noted = note_suspect(message, now, claim); !noted) {
+        return noted.error();
+      }
+    }
     if (auto leased = store_.set_lease(message.row, recipient, lease); !leased) {
       return leased.error();
     }
@@ -127,9 +135,38 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
   return served;
 }
 
+// A lease that is still there has run out. Any of the messages that its worker held may have killed it, so that counts
+// against a message only if it was sent alone. The wait for the lease's end stands for the back-off.
+Result<void> Queue::note_suspect(Message& message, Instant now, Claim& claim) {
+  const auto expired = store_.lease(message.row);
+  if (!expired || !expired.value()) {
+    return expired ? Result<void>() : expired.error();
+  }
+  bool& give_up = claim.suspects.emplace_back(message.message_id, false).second;
+  if (!expired.value()->is_alone()) {
+    return {};
+  }
+  const auto attempts = store_.attempts(message.message_id);
+  if (!attempts) {
+    return attempts.error();
+  }
+  const auto deaths = 1 + std::count_if(attempts.value().begin(), attempts.value().end(),
+                                        [](const Attempt& attempt) { return attempt.error == kWorkerDied; });
+  give_up = deaths >= kMaxWorkerDeaths || !config_.retry.next_attempt(message.retry_count, message.max_retries, now, 0);
+  if (give_up) {
+    return {};
+  }
+  message.next_retry_at = to_text(now);
+  if (auto set = store_.set_retry(message.row, ++message.retry_count, *message.next_retry_at); !set) {
+    return set;
+  }
+  ++unsettled_.retried;
+  return store_.add_attempt(message.message_id, to_text(now), kWorkerDied);
+}
+
 Result<std::vector<std::string>> Queue::renew(const std::string& owner, const std::vector<std::string>& ids,
-                                              std::chrono::microseconds duration, Instant now) {
-  const Lease renewed{owner, to_text(now + duration)};
+                                              std::chrono::microseconds duration, Instant now, bool alone) {
+  const std::string until = to_text(now + duration);
   std::vector<std::string> held;
   for (const std::string& id : ids) {
     const auto state = held_by(owner, id);
@@ -139,7 +176,9 @@ Result<std::vector<std::string>> Queue::renew(const std::string& owner, const st
     if (!state.value()) {
       continue;
     }
-    if (auto set = store_.set_lease(state.value()->row, state.value()->recipient_id, renewed); !set) {
+    const auto& [message, lease] = *state.value();
+    const Lease renewed{alone ? owner + std::string(Lease::kAlone) : lease.owner, until};
+    if (auto set = store_.set_lease(message.row, message.recipient_id, renewed); !set) {
       return set.error();
     }
     held.push_back(id);
@@ -157,7 +196,7 @@ Result<std::int64_t> Queue::release(const std::string& owner, const std::vector<
     if (!state.value()) {
       continue;
     }
-    if (auto dropped = store_.drop_lease(state.value()->row); !dropped) {
+    if (auto dropped = store_.drop_lease(state.value()->message.row); !dropped) {
       return dropped.error();
     }
     ++released;
@@ -166,17 +205,17 @@ Result<std::int64_t> Queue::release(const std::string& owner, const std::vector<
 }
 
 // A lease that ran out is still its owner's as long as nobody else has taken it.
-Result<std::optional<MessageState>> Queue::held_by(const std::string& owner, const std::string& message_id) {
+Result<std::optional<Queue::HeldLease>> Queue::held_by(const std::string& owner, const std::string& message_id) {
+  using Found = std::optional<HeldLease>;
   auto state = store_.state(message_id, false);
   if (!state || !state.value() || state.value()->status != Status::pending) {
-    return state ? Result<std::optional<MessageState>>(std::nullopt) : state;
+    return state ? Result<Found>(std::nullopt) : state.error();
   }
-  const auto lease = store_.lease(state.value()->row);
-  if (!lease) {
-    return lease.error();
+  auto lease = store_.lease(state.value()->row);
+  if (!lease || !lease.value() || !lease.value()->belongs_to(owner)) {
+    return lease ? Result<Found>(std::nullopt) : lease.error();
   }
-  return lease.value() && lease.value()->owner == owner ? std::move(state)
-                                                        : Result<std::optional<MessageState>>(std::nullopt);
+  return Found({*std::move(state).value(), *std::move(lease).value()});
 }
 
 }  // namespace peercore::queue

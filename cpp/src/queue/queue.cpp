@@ -240,7 +240,7 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now) {
 }
 
 Result<Failure> Queue::mark_failed(const std::string& message_id, const std::string& error, const std::string& owner,
-                                   Instant now, double chance) {
+                                   Instant now, double chance, bool give_up) {
   const auto found = store_.state(message_id, config_.quota.counts_bytes());
   if (!found) {
     return found.error();
@@ -258,12 +258,12 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
       return lease.error();
     }
     // Without a lease this attempt was recorded before, by a call whose outcome its caller did not learn.
-    if (!lease.value() || (lease.value()->owner != owner && lease.value()->until > to_text(now))) {
+    if (!lease.value() || (!lease.value()->belongs_to(owner) && lease.value()->until > to_text(now))) {
       return Failure::unchanged;
     }
   }
   const auto next = config_.retry.next_attempt(state.retry_count, state.max_retries, now, chance);
-  if (!next) {
+  if (!next || give_up) {
     const auto failed = fail(state, message_id, error, now);
     return failed ? Result<Failure>(Failure::dead) : failed.error();
   }

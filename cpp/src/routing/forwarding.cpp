@@ -304,16 +304,6 @@ std::vector<const HopMessage*> Forwarding::messages() const {
   return found;
 }
 
-void Forwarding::append_messages(std::string& out) const {
-  std::string_view separator = "[";
-  for (const Held* held : in_order()) {
-    out += separator;
-    append_stored(held->message, own_id_, wire_id(*held), out);
-    separator = ",\n";
-  }
-  out += held_.size() == 0 ? "[]" : "]";
-}
-
 void Forwarding::append_message(std::string_view id, std::string& out) const {
   if (const Held* const held = this->held(id); held != nullptr) {
     append_stored(held->message, own_id_, wire_id(*held), out);

@@ -227,9 +227,12 @@ Result<void> QueueConnection::compact() {
   if (auto ready = ensure_open(); !ready) {
     return ready;
   }
-  // Has the file to itself, and goes through all of it.
-  auto done = open_->database.execute("PRAGMA cache_spill = 1; VACUUM");
-  const auto set = open_->wal ? Result<void>() : open_->database.execute(kSpillLate);
+  // Has the file to itself, and goes through all of it. VACUUM's copy of the file must not be made in memory.
+  auto done = open_->database.execute("PRAGMA temp_store = FILE; PRAGMA cache_spill = 1; VACUUM");
+  auto set = open_->database.execute("PRAGMA temp_store = MEMORY");
+  if (set && !open_->wal) {
+    set = open_->database.execute(kSpillLate);
+  }
   return done ? set : done;
 }
 

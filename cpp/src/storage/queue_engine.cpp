@@ -335,15 +335,16 @@ void QueueEngine::Core::close_all() {
   const bool was_open = writer_.is_open();
   writer_.close();
   leave_work(was_open, writer_);
-  answered.clear();
+  std::vector<JobPtr> waiting;
   {
     const MutexLock lock(mutex_);
     closed_ = true;
-    for (JobPtr& job : std::exchange(close_jobs_, {})) {
-      answered.push_back({std::move(job), Answer{}});
-    }
+    waiting = std::exchange(close_jobs_, {});
   }
-  hand_out(std::move(answered));
+  for (const JobPtr& job : waiting) {
+    job->answer(Answer{});
+    job->sink().flush();
+  }
 }
 
 // ---- readers

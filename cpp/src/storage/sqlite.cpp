@@ -219,6 +219,19 @@ std::optional<std::string> Statement::optional_text(int column) const {
   return is_null(column) ? std::nullopt : std::optional(text(column));
 }
 
+std::optional<queue::Scalar> Statement::optional_scalar(int column) const {
+  switch (sqlite3_column_type(handle_, column)) {
+    case SQLITE_NULL:
+      return std::nullopt;
+    case SQLITE_INTEGER:
+      return integer(column);
+    case SQLITE_FLOAT:
+      return sqlite3_column_double(handle_, column);
+    default:
+      return text(column);
+  }
+}
+
 queue::RawValue Statement::raw(int column) const {
   using Kind = queue::RawValue::Kind;
   switch (sqlite3_column_type(handle_, column)) {
@@ -255,6 +268,16 @@ void Statement::bind(int index, std::string_view text) noexcept {
 void Statement::bind(int index, std::int64_t number) noexcept {
   const int status = sqlite3_bind_int64(handle_, index, number);
   status_ = status != SQLITE_OK ? status : status_;
+}
+
+void Statement::bind(int index, const queue::Scalar& value) noexcept {
+  if (const auto* number = std::get_if<std::int64_t>(&value)) {
+    bind(index, *number);
+  } else if (const auto* real = std::get_if<double>(&value)) {
+    sqlite3_bind_double(handle_, index, *real);
+  } else {
+    bind(index, *std::get_if<std::string>(&value));
+  }
 }
 
 void Statement::bind(int index, const queue::RawValue& value) noexcept {

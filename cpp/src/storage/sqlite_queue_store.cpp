@@ -43,13 +43,13 @@ Message message_of(const Statement& row) {
   message.recipient_id = row.text(3);
   message.message_type = row.text(4);
   message.payload = row.text(5);
-  message.priority = row.optional_integer(6);
+  message.priority = row.optional_scalar(6);
   message.created_at = row.optional_text(7);
   message.expires_at = row.optional_text(8);
   message.next_retry_at = row.optional_text(9);
   message.status = status_of(row.text(10));
   message.retry_count = row.integer(11);
-  message.max_retries = row.optional_integer(12);
+  message.max_retries = row.optional_scalar(12);
   message.readable = queue::is_json(message.payload) && is_time(message.created_at) && is_time(message.expires_at) &&
                      is_time(message.next_retry_at);
   return message;
@@ -146,8 +146,8 @@ Result<std::optional<MessageState>> SqliteQueueStore::state(std::string_view mes
   const auto ran = statement(sql + " FROM messages WHERE message_id = ?")
                        .for_each(
                            [&](Statement& row) {
-                             found = MessageState{row.integer(0), status_of(row.text(1)),  row.text(2),
-                                                  row.integer(3), row.optional_integer(4), {}};
+                             found = MessageState{row.integer(0), status_of(row.text(1)), row.text(2),
+                                                  row.integer(3), row.optional_scalar(4), {}};
                              found->payload_bytes = static_cast<std::size_t>(row.integer(5));
                            },
                            message_id);

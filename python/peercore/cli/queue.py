@@ -16,14 +16,14 @@ import typer
 
 from peercore.cli import PROGRAM, queue_lines
 from peercore.cli import queue_view as view
-from peercore.cli.failures import reported
+from peercore.cli.failures import complain, reported
 from peercore.cli.queue_file import (
     DEFAULT_FILE,
     Filter,
     QueueFileError,
     moment_before,
     opened,
-    record_of,
+    resolved,
     stream,
 )
 from peercore.logs import printable
@@ -48,11 +48,11 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 
-_EXPECTED = (QueueFileError, sqlite3.Error)
+_EXPECTED = (QueueFileError, sqlite3.Error, UnicodeEncodeError)  # the last: an argument that is not UTF-8
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 File = Annotated[Path, typer.Argument(metavar="FILE", help="Queue file.", show_default=False)]
-Status = Annotated[Optional[str], typer.Option(help="Only this status: pending, delivered, failed.")]  # noqa: UP045
+Status = Annotated[Optional[str], typer.Option(help="Only this status: pending, delivered, failed (or dead).")]  # noqa: UP045
 Recipient = Annotated[Optional[str], typer.Option(help="Only messages for this recipient.")]  # noqa: UP045
 _AGE = typer.Option(metavar="AGE", help="Only what was created longer ago: 90s, 30m, 12h, 7d, 2w.")
 OlderThan = Annotated[Optional[str], _AGE]  # noqa: UP045
@@ -103,10 +103,11 @@ def export(
     """Write messages as lines of JSON, for import.
 
     Every column as the file stores it, to standard output. Messages put in while it runs may be left out.
+    A damaged row gets "verbatim": true, so that import copies it instead of refusing it.
     """
     wanted = Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue export", *_EXPECTED):
-        asyncio.run(_each(file, wanted, _print_json))
+        asyncio.run(_each(file, wanted, lambda record: _print_json(queue_lines.exported(record))))
 
 
 def _print_json(record: dict[str, Any]) -> None:
@@ -139,10 +140,10 @@ def inspect(
 
 async def _message(file: Path, message_id: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     async with opened(file, read_only=True) as source:
-        record = await record_of(source, message_id)
-        if record is None:
+        records = await source.records(message_ids=[message_id])
+        if not records:
             raise QueueFileError(f"no message {message_id!r} in {file}")
-        return record, await source.attempts(message_id)
+        return records[0], await source.attempts(message_id)
 
 
 @app.command()
@@ -198,6 +199,11 @@ def replay(
 
 async def _replay(file: Path, ids: list[str] | None, recipient: str | None, dry_run: bool) -> int:
     async with opened(file, read_only=dry_run) as target:
+        for message_id in ids or ():
+            records = await target.records(message_ids=[message_id])
+            if not records or records[0]["status"] != "failed":
+                why = f"it is {records[0]['status']}, not failed" if records else "there is no such message"
+                complain("queue replay", f"skipped {message_id!r}: {why}")
         count: int = await target.replay(message_ids=ids, recipient_id=recipient, dry_run=dry_run)
     return count
 
@@ -233,6 +239,7 @@ def purge(
 
 async def _purge(file: Path, wanted: Filter, dry_run: bool, compact: bool = False) -> dict[str, int]:
     async with opened(file, read_only=dry_run) as target:
+        wanted = await resolved(target, wanted)
         counts: dict[str, int] = await target.purge(
             status=wanted.status, recipient_id=wanted.recipient, older_than=wanted.before, dry_run=dry_run
         )
@@ -253,9 +260,10 @@ def import_(
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Put in what export wrote: all of it, or nothing.
+    """Put in what export wrote, or a JSON array of such records. If a single one is wrong, none is put in.
 
-    Nothing if a single line is wrong. Messages that are already there are left as they are; the same id with other
+    Times may be ISO 8601 (UTC without an offset) or Unix time. Records wait in $TMPDIR until all are checked.
+    Messages that are already there are left as they are; the same id with other
     content is an error. A queue file that does not exist is made.
     """
     file, lines = _file_and(words, "LINES")

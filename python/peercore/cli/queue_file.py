@@ -6,18 +6,21 @@ import re
 from collections.abc import AsyncIterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import typer
 
 from peercore.queue.offline_queue import PersistentOfflineQueue
+from peercore.queue.records import STATUSES, Record, pages
 
 DEFAULT_FILE = Path("data/offline_queue.db")
-Record = dict[str, Any]
 
-_PAGE = 500  # rows read at once: few enough to hold the file's read lock only briefly
-_AGE = re.compile(r"(\d+)([smhdw])", re.ASCII)
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+_AGE_PART = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]+)\s*", re.ASCII)
+_UNITS = {
+    word: unit
+    for unit, short in {"seconds": "sec", "minutes": "min", "hours": "hr", "days": "d", "weeks": "wk"}.items()
+    for word in (unit[0], short, short + "s", unit[:-1], unit)
+}
 
 
 class QueueFileError(Exception):
@@ -56,44 +59,39 @@ def opened(path: Path, *, read_only: bool = False) -> PersistentOfflineQueue:
     return PersistentOfflineQueue(str(path), read_only=read_only)
 
 
+async def resolved(queue: PersistentOfflineQueue, wanted: Filter) -> Filter:
+    """Return the filter with its status as the file spells it; raises typer.BadParameter for an unknown one."""
+    status = wanted.status
+    if status is None or status in STATUSES.values() or await queue.records(status=status, limit=1):
+        return wanted  # other programs may have statuses of their own
+    if (word := status.strip().lower()) not in STATUSES:
+        raise typer.BadParameter(f"{status!r} is no status; write pending, delivered or failed", param_hint="--status")
+    return wanted._replace(status=STATUSES[word])
+
+
 async def stream(queue: PersistentOfflineQueue, wanted: Filter) -> AsyncIterator[Record]:
     """Yield the wanted records in the order of their insertion, page by page; between pages nothing is locked."""
-    after_id, left = 0, wanted.limit
-    while left is None or left > 0:
-        page = await queue.records(status=wanted.status, recipient_id=wanted.recipient, after_id=after_id, limit=_PAGE)
+    wanted, count = await resolved(queue, wanted), 0
+    if wanted.limit == 0:
+        return
+    async for page in pages(queue, status=wanted.status, recipient_id=wanted.recipient):
         for record in filter(wanted.admits, page):
             yield record
-            if left is not None:
-                left -= 1
-                if left == 0:
-                    return
-        if len(page) < _PAGE:
-            return
-        after_id = page[-1]["id"]
-
-
-async def record_of(queue: PersistentOfflineQueue, message_id: str) -> Record | None:
-    """Return the record of one message, or None; a message that cannot be read as such is looked for row by row."""
-    try:
-        message = await queue.find(message_id)
-    except (ValueError, RecursionError):  # not readable
-        message = None
-    near = Filter() if message is None else Filter(message.status.value, message.recipient_id)
-    for wanted in dict.fromkeys((near, Filter())):  # the second look: its state changed after the first
-        async for record in stream(queue, wanted):
-            if record["message_id"] == message_id:
-                return record
-    return None
+            count += 1
+            if count == wanted.limit:
+                return
 
 
 def moment_before(age: str | None) -> datetime | None:
-    """Return the moment that lies `age` (``90s``, ``30m``, ``12h``, ``7d``, ``2w``) back; raises typer.BadParameter."""
+    """Return the moment that lies `age` (``90s``, ``1h30m``, ``1.5 days``) back; raises typer.BadParameter."""
     if age is None:
         return None
-    found = _AGE.fullmatch(age)
-    if found is None:
-        raise typer.BadParameter(f"{age!r} is no age; write 90s, 30m, 12h, 7d or 2w")
+    parts = _AGE_PART.findall(age)
+    # "M" means months to some and minutes to others.
+    if not parts or _AGE_PART.sub("", age) or any(unit == "M" or unit.lower() not in _UNITS for _, unit in parts):
+        raise typer.BadParameter(f"{age!r} is no age; write 90s, 30m, 12h, 7d, 2w or 1h30m", param_hint="--older-than")
     try:
-        return datetime.now(timezone.utc) - timedelta(**{_UNITS[found[2]]: int(found[1])})
+        length = sum((timedelta(**{_UNITS[unit.lower()]: float(number)}) for number, unit in parts), timedelta())
+        return datetime.now(timezone.utc) - length
     except OverflowError:
-        raise typer.BadParameter(f"{age!r} lies before the beginning of time") from None
+        raise typer.BadParameter(f"{age!r} lies before the year 1", param_hint="--older-than") from None

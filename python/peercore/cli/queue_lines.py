@@ -1,98 +1,117 @@
-"""Records as lines of JSON text: what ``queue export`` writes and ``queue import`` reads."""
+"""Records as JSON text: what ``queue export`` writes and ``queue import`` reads."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import sqlite3
+import contextlib
+import reprlib
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
-from peercore.cli.queue_file import Filter, QueueFileError, Record, opened, stream
+from peercore.cli.failures import complain
+from peercore.cli.queue_file import QueueFileError
+from peercore.json_stream import JsonStream
 from peercore.queue.offline_queue import PersistentOfflineQueue
+from peercore.queue.records import VERBATIM, Record, normalized, pages
+
+_BATCH_ROWS, _BATCH_BYTES = 5000, 2**22  # of one transaction: bounds memory, and how long services wait for the file
+_CONTENT = ("sender_id", "recipient_id", "message_type", "payload")  # what makes two messages of one id the same
+
+
+def exported(record: Record) -> Record:
+    """Return a record as `export` writes it: marked if it is a damaged or foreign row, which `import` would refuse."""
+    try:
+        normalized(record)
+    except ValueError:
+        return {**record, VERBATIM: True}
+    return record
 
 
 def take_in(file: Path, lines: str, dry_run: bool) -> tuple[int, int]:
     """Put the records of `lines` (a file, ``-`` for standard input) into `file`; return numbers of new and known ones.
 
-    All or nothing. Raises QueueFileError for a line that is no record, sqlite3.IntegrityError for a known id with other
-    content.
+    Every record is checked before the first is stored. Raises QueueFileError that names the line of a wrong one.
     """
-    with _opened(lines) as source:
-        records = records_in(source, "standard input" if lines == "-" else lines)
-        try:
-            if dry_run:
-                return asyncio.run(_rehearsed(file if file.exists() else None, list(records)))
-            return asyncio.run(_added(file, records))
-        except (TypeError, ValueError, OverflowError) as error:
-            raise QueueFileError(f"{lines}: {error}") from None
+    with contextlib.nullcontext(sys.stdin.buffer) if lines == "-" else Path(lines).open("rb") as source:
+        return asyncio.run(_import(file, source, "standard input" if lines == "-" else lines, dry_run))
 
 
-async def _added(file: Path, records: Iterable[Record]) -> tuple[int, int]:
-    target = PersistentOfflineQueue(str(file))  # makes no file before the records are known to be some
+async def _import(file: Path, source: IO[bytes], name: str, dry_run: bool) -> tuple[int, int]:
+    async with contextlib.AsyncExitStack() as stack:
+        # Checked records wait in a queue file of their own, which also finds ids that occur twice.
+        folder = stack.enter_context(tempfile.TemporaryDirectory())
+        staged = await stack.enter_async_context(PersistentOfflineQueue(f"{folder}/staged.db"))
+        target = None
+        if file.exists() and file.stat().st_size:  # noqa: ASYNC240  # the loop has nothing else to do
+            target = await stack.enter_async_context(PersistentOfflineQueue(str(file), read_only=dry_run))
+        total = new = 0
+        for batch in _batches(source, name):
+            total += len(batch)
+            new += await _stage(batch, staged, target, name)
+        if new and not dry_run:
+            new = await _copy(staged, target or await stack.enter_async_context(PersistentOfflineQueue(str(file))))
+        return new, total - new
+
+
+async def _stage(
+    batch: list[tuple[int, Record]], staged: PersistentOfflineQueue, target: PersistentOfflineQueue | None, name: str
+) -> int:
+    """Stage the records whose ids are new; return how many. Raises QueueFileError for a known id with other content."""
+    ids = [record["message_id"] for _, record in batch if isinstance(record["message_id"], str)]
+    known: dict[Any, Record] = {}
+    for queue in filter(None, (staged, target)):
+        known |= {record["message_id"]: record for record in await queue.records(message_ids=ids, limit=len(batch))}
+    new = []
+    for line, record in batch:
+        other = known.setdefault(record["message_id"], record)
+        if other is record:
+            new.append(record)
+        elif column := next((column for column in _CONTENT if other[column] != record[column]), None):
+            raise QueueFileError(
+                f"{name}, line {line}: message_id {record['message_id']!r} is taken by a message with another "
+                f"{column}, {reprlib.repr(other[column])}; nothing was imported"
+            )
+    return (await staged._insert(new))[0]
+
+
+async def _copy(staged: PersistentOfflineQueue, target: PersistentOfflineQueue) -> int:
+    added = 0
     try:
-        counts: tuple[int, int] = await target.import_records(records)
-    finally:
-        await target.close()
-    return counts
+        async for page in pages(staged, max_rows=_BATCH_ROWS):
+            added += (await target._insert(page))[0]
+    except BaseException:  # a full disk, a lock, Ctrl-C
+        complain("queue import", f"stopped after at least {added} messages; run it again to add the rest")
+        raise
+    return added
 
 
-async def _rehearsed(file: Path | None, records: list[Record]) -> tuple[int, int]:
-    """Say what `_added` would: put the records into a new file, where what is wrong with them shows, and compare."""
-    with tempfile.TemporaryDirectory() as folder:
-        new, known = await _added(Path(folder, "rehearsal.db"), records)
-    if file is None:
-        return new, known
-    contents = {record["message_id"]: _content(record) for record in records}
-    async with opened(file, read_only=True) as target:
-        async for there in stream(target, Filter()):
-            content = contents.get(there["message_id"])
-            if content is None:
-                continue
-            if content != _content(there):
-                raise sqlite3.IntegrityError(f"message id {there['message_id']} is taken by another message")
-            new, known = new - 1, known + 1
-    return new, known
-
-
-def _content(record: Record) -> tuple[Any, ...]:
-    """Return what makes two messages of one id the same message."""
-    return tuple(record.get(name) for name in ("sender_id", "recipient_id", "message_type", "payload"))
-
-
-def records_in(lines: Iterable[bytes], source: str) -> Iterator[Record]:
-    """Yield the record on each line, blank ones left out; raises QueueFileError that names the line."""
-    for number, line in enumerate(lines, 1):
-        if not line.strip():
-            continue
-        try:
-            record = json.loads(line)
-        except (ValueError, RecursionError) as error:
-            raise QueueFileError(f"{source}, line {number}: not JSON: {error}") from None
-        if not isinstance(record, dict) or not isinstance(record.get("message_id"), str):
-            raise QueueFileError(f"{source}, line {number}: not a record: an object with a message_id is expected")
-        try:
-            values = {name: _value(value) for name, value in record.items()}
-        except ValueError as error:
-            raise QueueFileError(f"{source}, line {number}: {error}") from None
-        yield values
+def _batches(source: IO[bytes], name: str) -> Iterator[list[tuple[int, Record]]]:
+    """Yield the normalized records with their line numbers. The text is a sequence of objects, or arrays of them."""
+    stream = JsonStream(source)
+    batch, size, line = [], 0, None
+    try:
+        while first := stream.peek():
+            for _ in stream.members("[", "]") if first == "[" else (None,):
+                begun, value = stream.line, stream.value()
+                line = begun
+                if not isinstance(value, dict):
+                    raise ValueError(f"expected an object with a message's columns, got {reprlib.repr(value)}")
+                record = normalized({column: _value(each) for column, each in value.items()})
+                batch.append((begun, record))
+                size, line = size + len(str(record["payload"])), None
+                if len(batch) == _BATCH_ROWS or size >= _BATCH_BYTES:
+                    yield batch
+                    batch, size = [], 0
+    except ValueError as error:
+        raise QueueFileError(f"{name}, line {line or stream.line}: {error}; nothing was imported") from None
+    yield batch
 
 
 def _value(value: Any) -> Any:
-    """Undo what `json_text` does to bytes; a stored value itself is never an object."""
-    if isinstance(value, dict) and isinstance(value.get("$hex"), str):
+    """Undo what `json_text` does to bytes."""
+    if isinstance(value, dict) and len(value) == 1 and isinstance(value.get("$hex"), str):
         return bytes.fromhex(value["$hex"])
     return value
-
-
-@contextmanager
-def _opened(name: str) -> Iterator[Iterable[bytes]]:
-    if name == "-":
-        yield sys.stdin.buffer
-        return
-    with Path(name).open("rb") as lines:
-        yield lines

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+import math
+import re
 import sqlite3
 import sys
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-encode_json = json.JSONEncoder(allow_nan=False).encode
-"""Payload to text, exactly as v1.2 wrote it; ValueError for NaN and infinities (fault P29)."""
-encode_compact_json = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
+from peercore import _core
+
+_encode_json = json.JSONEncoder(allow_nan=False).encode
+_encode_compact_json = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
+_NUMBER = re.compile(r"\s*[+-]?(?:(\d{1,19})|(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*", re.ASCII)
 
 
 def _long_integer(digits: str) -> int:
@@ -40,6 +44,7 @@ _CannotBind = sqlite3.InterfaceError if sys.version_info < (3, 11) else sqlite3.
 
 def text(value: Any, column: str) -> str:
     """The text that SQLite would store. IntegrityError for None, as v1.2's NOT NULL columns answered."""
+    value = _adapted(value)
     if isinstance(value, str):
         if not value.isascii():
             value.encode()  # UnicodeEncodeError for lone surrogates, as sqlite3 raises it
@@ -51,15 +56,50 @@ def text(value: Any, column: str) -> str:
     raise _CannotBind(f"{column}: type {type(value).__name__!r} is not supported")
 
 
-def integer(value: Any, name: str) -> int | None:
-    """An int that fits into a column, or None. OverflowError beyond 64 bits, TypeError for anything else."""
+def _adapted(value: Any) -> Any:
+    """What sqlite3 would bind: applications register adapters for types such as UUID and Decimal."""
+    return value if type(value) is str else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
+
+
+def payload_text(value: Any, compact: bool = False) -> str:
+    """A payload's JSON as v1.2 wrote it. ValueError for NaN, infinities and what could not be read back."""
+    try:
+        encoded = _encode_compact_json(value) if compact else _encode_json(value)
+    except RecursionError:
+        encoded = ""
+    if not _core.is_readable_payload(encoded):
+        raise ValueError("payload is nested deeper than 500, or has a number too long to read")
+    return encoded
+
+
+def priority(value: Any, name: str = "priority") -> int | float | str | None:
+    """What SQLite keeps of a value in an INTEGER column: "1" and 1.0 become 1, NaN None; 1.5 and "high" stay.
+
+    OverflowError for an int beyond 64 bits, TypeError for what is neither number nor text.
+    """
+    value = _adapted(value)
+    if isinstance(value, str):
+        found = _NUMBER.fullmatch(value)
+        if found is None:
+            return text(value, name)
+        value = int(value) if found[1] and abs(int(value)) < 2**63 else float(value)
+    if isinstance(value, float):
+        return None if math.isnan(value) else int(value) if value.is_integer() and abs(value) < 2**63 else value
     if value is None:
         return None
-    if not isinstance(value, int):
-        raise TypeError(f"{name} must be an int, not {type(value).__name__}")
-    if not -(2**63) <= value < 2**63:
+    if not hasattr(value, "__index__"):
+        raise TypeError(f"{name} must be a number, not {type(value).__name__}")
+    if not -(2**63) <= int(value) < 2**63:
         raise OverflowError("Python int too large to convert to SQLite INTEGER")
-    return value
+    return int(value)
+
+
+def max_retries(value: Any) -> int | float | None:
+    """As `priority`, but ValueError for text that is no number: v1.2 stores it, and raises at the first failure."""
+    number = priority(value, "max_retries")
+    if isinstance(number, str):
+        raise ValueError(f"max_retries must be a number, got {value!r}")
+    return number
 
 
 def ttl_us(hours: Any, accept_past: bool) -> int:

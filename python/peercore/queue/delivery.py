@@ -50,6 +50,10 @@ class DeliveryWorker:
     `message.message_id` is the same every time, and receivers use it to recognise what they have had already. A plain
     `send` that is cut off, by `send_timeout` or by `stop`, goes on in its thread and may overlap with the next attempt.
 
+    A message that kills its worker ends as a dead letter. Those that a dead worker may have been sending are sent again
+    one at a time, and nothing else meanwhile (for up to 10 s each). Only a death during such a send counts as a failed
+    attempt; the fifth is the last, whatever `max_retries` says.
+
     Errors of the queue (file locked, disk full) are logged once as they begin and once as they end; the worker tries
     again meanwhile. Corrupt rows are dead-lettered by the queue and counted here.
 

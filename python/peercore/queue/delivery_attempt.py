@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+from peercore import _core
 from peercore.logs import get_logger
 from peercore.queue.delivery_changes import Changes, GaveUp
 from peercore.queue.delivery_schedule import Held, Outcome, Phase
@@ -72,6 +73,8 @@ class Attempts:
 
     async def _attempt(self, held: Held) -> tuple[Outcome, str]:
         """Call `send`. DONE: delivered; RETRY: failed, with the reason; LOST or GIVEN_BACK: cancelled for that."""
+        if held.give_up:
+            return Outcome.RETRY, _core.WORKER_DIED
         seconds = self._settings.send_timeout
         timer: asyncio.TimerHandle | None = None
 
@@ -81,6 +84,10 @@ class Attempts:
                 timer = asyncio.get_running_loop().call_later(seconds, self.cancel, held, Outcome.RETRY)
 
         try:
+            if held.suspect:
+                marking = self._queue._renew(held.owner, [held.message.message_id], self._settings.lease_seconds, True)
+                if await self._changes.once("renew leases", marking) == []:
+                    return Outcome.LOST, ""
             result = await self._send(held.message, None if seconds is None else begun)
             return (Outcome.DONE, "") if result else (Outcome.RETRY, refused(result))
         except asyncio.CancelledError as error:
@@ -92,7 +99,10 @@ class Attempts:
             if is_cancelled():
                 return Outcome.GIVEN_BACK, ""  # whoever cancels every task of a loop does not mean this message
             return Outcome.RETRY, raised(error)
-        except (KeyboardInterrupt, SystemExit, GeneratorExit):
+        except SystemExit:
+            held.outcome = Outcome.LOST  # the lease runs out as after a crash; released, nobody would count this
+            raise
+        except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # a panic in a Rust extension is no Exception
             return Outcome.RETRY, raised(error)
@@ -115,7 +125,9 @@ class Attempts:
 
     async def _report(self, held: Held, error: str) -> tuple[Outcome, _Hook | None]:
         message_id = held.message.message_id
-        what = await self._changes.insist("record a failure", lambda: self._queue._fail(message_id, error, held.owner))
+        what = await self._changes.insist(
+            "record a failure", lambda: self._queue._fail(message_id, error, held.owner, held.give_up)
+        )
         if what == "retry":
             self._counters.retried += 1
             return Outcome.RETRY, (self._settings.on_failed, held.message, error)

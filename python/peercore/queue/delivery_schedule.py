@@ -30,6 +30,8 @@ class Phase(enum.Enum):
 _LEASED = (Phase.WAITING, Phase.SENDING, Phase.SETTLING)
 _MOST_NAMED = 1000
 """Recipients that one claim names: bounds how long it keeps others from the file."""
+_MAX_ALONE_S = 10.0
+"""How long a suspect waits for other sends to end, and others wait for it: one send that hangs must not stop all."""
 
 
 class Outcome(enum.Enum):
@@ -49,10 +51,23 @@ class Held:
     """A message this worker holds the lease of. Compared by identity: a message claimed again is another one.
 
     owner: name the lease is held under, of one claim alone, so that what is late for an earlier one of the same message
-    cannot touch a later one.
+    cannot touch a later one. suspect: a worker died with it, so it is sent alone. give_up: it is not sent again.
     """
 
-    __slots__ = ("cancelled_for", "expires", "lost", "message", "outcome", "owner", "phase", "started", "task", "until")
+    __slots__ = (
+        "cancelled_for",
+        "expires",
+        "give_up",
+        "lost",
+        "message",
+        "outcome",
+        "owner",
+        "phase",
+        "started",
+        "suspect",
+        "task",
+        "until",
+    )
 
     def __init__(self, message: QueuedMessage, owner: str, until: float, now: float) -> None:
         self.message = message
@@ -63,7 +78,7 @@ class Held:
         self.expires = expires if expires is not None and expires > now else None
         self.phase = Phase.WAITING
         self.started = 0
-        self.lost = False
+        self.lost = self.suspect = self.give_up = False
         self.outcome: Outcome | None = None
         self.cancelled_for: Outcome | None = None
         self.task: DeliveryTask | None = None
@@ -144,6 +159,8 @@ class DeliverySchedule:
         self._cursor = ""
         self._ends_to_reach = 1  # of the recipients in the file, before everything has been looked at
         self._next_due: float | None = None
+        self._last_start = 0.0
+        self._alone: Held | None = None  # the suspect in flight, if nothing was started after it
 
     # -- what happens outside
 
@@ -196,10 +213,15 @@ class DeliverySchedule:
         next_due: float | None,
         until: float,
         now: float,
+        suspects: Iterable[tuple[str, bool]] = (),
     ) -> int:
         """Take in what a claim brought, under its own `owner`; how many messages that is. until: when leases end."""
         request = self._end_claim()
         count = self._hold(messages, request.news, owner, until, now)
+        for message_id, give_up in suspects:
+            held = self._latest.get(message_id)
+            if held is not None and held.phase is Phase.WAITING:
+                held.suspect, held.give_up = not give_up, give_up
         if next_due is not None and (self._next_due is None or next_due < self._next_due):
             self._next_due = next_due
         self._news_had_turn = bool(request.news)
@@ -230,9 +252,12 @@ class DeliverySchedule:
         give_back: list[Held] = []
         expired = 0
         while self._ready and self.in_flight < self.concurrency:
-            recipient_id, _ = self._ready.popitem(last=False)
+            recipient_id = next(iter(self._ready))
             recipient = self._recipients[recipient_id]
             held = recipient.waiting[0]
+            if (held.suspect or self._alone) and self.in_flight and 0 <= now - self._last_start < _MAX_ALONE_S:
+                break
+            del self._ready[recipient_id]
             if held.until <= now:
                 self._note(recipient_id)
                 give_back.extend(self._take_back(recipient, list(recipient.waiting)))
@@ -245,6 +270,7 @@ class DeliverySchedule:
                 self.in_flight += 1
                 held.phase = Phase.SENDING
                 held.started = self._marks
+                self._last_start, self._alone = now, held if held.suspect else None
                 send.append(held)
                 self._make_ready(recipient_id, recipient)
         return Turns(send, give_back, expired)
@@ -255,6 +281,8 @@ class DeliverySchedule:
         recipient = self._recipients[recipient_id]
         recipient.in_flight -= 1
         self.in_flight -= 1
+        if held is self._alone:
+            self._alone = None
         give_back: list[Held] = []
         if outcome is Outcome.GIVEN_BACK:
             held.phase = Phase.RETURNING

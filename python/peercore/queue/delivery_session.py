@@ -256,7 +256,13 @@ class DeliverySession:
             self._look_s = self.loop.time() - begun + (self._look_s if request.after else 0.0)
         until = now + self._settings.lease_seconds
         self._counters.claimed += self.schedule.claimed(
-            batch.messages, owner=owner, cursor=batch.cursor, next_due=batch.next_due, until=until, now=now
+            batch.messages,
+            owner=owner,
+            cursor=batch.cursor,
+            next_due=batch.next_due,
+            until=until,
+            now=now,
+            suspects=batch.suspects,
         )
         if batch.corrupt:
             self._counters.corrupt += len(batch.corrupt)
@@ -281,6 +287,7 @@ class DeliverySession:
         while True:
             await asyncio.sleep(self._settings.poll_interval)
             self.schedule.poll()
+            self._advance()  # a wait for a suspect may have timed out
             self._ring()
 
     def _ring(self) -> None:

@@ -8,9 +8,10 @@ from datetime import datetime, timezone
 from typing import Any
 
 from peercore import _core
-from peercore.queue.codec import US_PER_HOUR, integer
+from peercore.queue.codec import US_PER_HOUR, text
 from peercore.queue.handle import QueueHandle
 from peercore.queue.messages import QueuedMessage
+from peercore.queue.records import IMPORTED, Record, normalized
 
 _REPLAY_US = 72 * US_PER_HOUR
 
@@ -117,39 +118,29 @@ class QueueInspection(QueueHandle):
     async def import_records(self, records: Iterable[Mapping[str, Any]]) -> tuple[int, int]:
         """Add rows as `records()` gives them, under new row ids: (added, already there). All or nothing.
 
-        Raises MessageIdConflict when an id is there with other content, ValueError for unknown columns or missing
-        ones, TypeError for values that no file holds.
+        Times in any ISO 8601 form or as Unix time, statuses in any case, numbers as text and payloads as objects are
+        converted; columns that are left out get the table's defaults. A record with `"verbatim": True` keeps values
+        that would be refused. Raises MessageIdConflict when an id is there with other content, ValueError for a column
+        that is unknown, missing or unreadable.
         """
-        rows = [dict(record) for record in records]
+        return await self._insert([normalized(record) for record in records])
+
+    async def _insert(self, rows: list[Record]) -> tuple[int, int]:
+        """Store normalized records in one transaction."""
         if not rows:
             return 0, 0
-        columns = [name for name in _core.RECORD_COLUMNS if name not in ("id", "lease_owner", "lease_until")]
-        for row in rows:
-            _check_columns(row)
-        values = [[row.get(name) for name in columns] for row in rows]
-        added, there = await self._change("import_records", columns, values)
+        values = [[row[name] for name in IMPORTED] for row in rows]
+        added, there = await self._change("import_records", list(IMPORTED), values)
         if added:
             self._notify(None, False)
         return added, there
 
     async def compact(self) -> None:
-        """Give the space of deleted rows back to the file system (VACUUM). Needs free space of the file's size."""
+        """Give the space of deleted rows back to the file system (VACUUM).
+
+        Needs free space of the file's size beside it, and as much in SQLite's temporary folder (`SQLITE_TMPDIR`).
+        """
         await self._change("compact")
-
-
-def _check_columns(row: Mapping[str, Any]) -> None:
-    unknown = set(row) - set(_core.RECORD_COLUMNS)
-    if unknown:
-        raise ValueError(f"a record has no column {sorted(unknown)[0]!r}")
-    for name in ("message_id", "sender_id", "recipient_id", "message_type", "payload", "status"):
-        if not isinstance(row.get(name), str):
-            raise ValueError(f"a record needs a text in column {name!r}")
-    for name in ("priority", "retry_count", "max_retries"):
-        integer(row.get(name), name)
-    for name in ("created_at", "expires_at", "next_retry_at", "delivered_at", "failed_at"):
-        value = row.get(name)
-        if value is not None and not (isinstance(value, str) and _core.is_stored_time(value)):
-            raise ValueError(f"a record needs a time or None in column {name!r}, got {value!r}")
 
 
 def _filter(
@@ -164,8 +155,8 @@ def _filter(
         aware = older_than if older_than.tzinfo is not None else older_than.replace(tzinfo=timezone.utc)
         before = round(aware.timestamp() * 1e6)
     return {
-        "status": status,
-        "recipient_id": recipient_id,
+        "status": None if status is None else text(status, "status"),
+        "recipient_id": None if recipient_id is None else text(recipient_id, "recipient_id"),
         "created_before": before,
-        "message_ids": list(dict.fromkeys(message_ids or ())),
+        "message_ids": [text(each, "message_id") for each in dict.fromkeys(message_ids or ())],
     }

@@ -37,9 +37,12 @@ class QueueLeases(QueueHandle):
             self._tell_unreadable()
         return claim
 
-    async def _renew(self, owner: str, message_ids: list[str], lease_s: float) -> list[str]:
-        """Prolong what `owner` still holds of these messages; the ids of those."""
-        held: list[str] = await self._change("renew", owner, list(message_ids), lease_s, self._now())
+    async def _renew(self, owner: str, message_ids: list[str], lease_s: float, alone: bool = False) -> list[str]:
+        """Prolong what `owner` still holds of these messages; the ids of those.
+
+        alone: the worker sends nothing else, so if the lease runs out, that counts as a failed attempt.
+        """
+        held: list[str] = await self._change("renew", owner, list(message_ids), lease_s, self._now(), alone)
         return held
 
     async def _release(self, owner: str, message_ids: list[str]) -> int:
@@ -52,9 +55,9 @@ class QueueLeases(QueueHandle):
         known: bool = await self._change("mark_delivered", message_id, self._now())
         return known
 
-    async def _fail(self, message_id: str, error: str, owner: str) -> str:
+    async def _fail(self, message_id: str, error: str, owner: str, give_up: bool = False) -> str:
         """Record a failed attempt: "retry", "dead", or "lost" when the message is no longer the owner's to judge."""
         outcome: str = await self._change(
-            "mark_failed", message_id, codec.reason(error), owner, self._now(), random.random(), True
+            "mark_failed", message_id, codec.reason(error), owner, self._now(), random.random(), True, give_up
         )
         return outcome

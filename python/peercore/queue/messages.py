@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
@@ -62,10 +63,11 @@ class Claim(NamedTuple):
 
     messages: leased to it. cursor: where to go on the next time; "" once all recipients were looked at. next_due: epoch
     seconds of the earliest retry that is not due yet, or None. corrupt: ids of messages that were given up because
-    their row cannot be read.
+    their row cannot be read. suspects: (id, give up) of messages that a worker may have been sending when it died.
     """
 
     messages: list[QueuedMessage]
     cursor: str
     next_due: float | None
     corrupt: list[str]
+    suspects: Sequence[tuple[str, bool]] = ()

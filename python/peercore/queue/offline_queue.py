@@ -55,10 +55,11 @@ class PersistentOfflineQueue(QueueInspection, QueueLeases):
     ) -> str:
         """Store a message; its id. When it returns, the message is on disk.
 
-        payload: any JSON value. priority: lower comes first. ttl_hours: positive, may be a float. max_retries: number
-        of failures until it is given up for good; 0 counts as 1. message_id: the caller's own (1 to 255 characters;
-        default: a new UUID4). The same id with the same content again stores nothing and succeeds, so a call whose
-        outcome is not known can be repeated. A cancelled call leaves the message wholly in or wholly out: `find` tells.
+        payload: any JSON value. priority: lower comes first; any number, also as text. ttl_hours: positive, may be a
+        float. max_retries: number of failures until it is given up for good; 0 counts as 1, infinity has no limit.
+        message_id: the caller's own (1 to 255 characters; default: a new UUID4). The same id with the same content
+        again stores nothing and succeeds, so a call whose outcome is not known can be repeated. A cancelled call leaves
+        the message wholly in or wholly out: `find` tells.
 
         Raises TypeError for a payload that is no JSON, ValueError for NaN or more than 500 levels in it and for
         ttl_hours <= 0, PayloadTooLarge, QueueFull, MessageIdConflict, OverflowError for a time beyond the year 9999,
@@ -123,7 +124,7 @@ class PersistentOfflineQueue(QueueInspection, QueueLeases):
         attempt (`attempts`). Source: contract A3.
         """
         name, reason, chance = codec.known_id(message_id), codec.reason(error), random.random()
-        retried: bool = await self._change("mark_failed", name, reason, "", self._now(), chance, False)
+        retried: bool = await self._change("mark_failed", name, reason, "", self._now(), chance, False, False)
         return retried
 
     async def get_messages_for_retry(

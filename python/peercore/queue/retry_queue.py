@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Optional
@@ -97,9 +98,9 @@ class MessageQueue(RetryState):
     async def enqueue(self, target_id: str, message_type: str, payload: dict) -> None:  # type: ignore[type-arg]
         """Append a message, with a copy of its payload, and wake the processor. Does not wait.
 
-        Raises asyncio.QueueFull under `on_full="error"`, TypeError for a payload that cannot be copied.
+        Raises asyncio.QueueFull under `on_full="error"`, ValueError for a payload that is nested too deep.
         """
-        message = QueuedMessage(target_id, message_type, _core.snapshot(payload))
+        message = QueuedMessage(target_id, message_type, _copy(payload))
         with self._guard:
             _, letter = self._put(message)
         if self._run is not None:
@@ -125,7 +126,7 @@ class MessageQueue(RetryState):
         ``await self._queue.send_or_queue(send_once, target_id, message_type, payload)`` with its single-attempt sender,
         or `enqueue` where that one returns something falsy. Errors as `enqueue`; those of `send_func` are failures.
         """
-        message = QueuedMessage(target_id, message_type, _core.snapshot(payload))
+        message = QueuedMessage(target_id, message_type, _copy(payload))
         owner = asyncio.current_task() or object()  # by which `stop_retry_processor` knows a call from `send_func`
         with self._guard:
             entry, letter = self._put(message)
@@ -295,6 +296,13 @@ class MessageQueue(RetryState):
 
 
 _OWN_PROCESSING = MessageQueue._process_queue
+
+
+def _copy(payload: Any) -> Any:
+    try:
+        return _core.snapshot(payload)
+    except (TypeError, copy.Error):  # it holds a lock, a socket or a generator: v1.2 takes that, and copies nothing
+        return copy.copy(payload) if isinstance(payload, dict) else payload
 
 
 def _check_least(name: str, value: Any, least: int) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 from peercore import _core
 from peercore.logs import get_logger
 from peercore.queue.errors import MessageIdConflict
+from peercore.queue.records import pages
 from peercore.routing.multi_hop_dispatch import HopDispatcher
 from peercore.routing.multi_hop_stored import restore
 
@@ -82,10 +83,9 @@ class Backlog:
 
     async def load(self, max_retries: int) -> None:
         """Take back what was stored and has not gone on."""
-        self._loading, last = True, 0
+        self._loading = True
         try:
-            while rows := await self._queue.records(status="pending", after_id=last, limit=_BATCH):
-                last = rows[-1]["id"]
+            async for rows in pages(self._queue, status="pending"):
                 self._gone.update(self._forwarding.gone())
                 for row in rows:
                     if row["message_type"] == MESSAGE_TYPE and row["message_id"] not in self._gone:
@@ -94,11 +94,7 @@ class Backlog:
             self._loading = False
 
     def _restore(self, row: dict[str, Any], max_retries: int) -> None:
-        try:
-            taken = restore(self._forwarding, json.loads(row["payload"]), max_retries)
-        except (KeyError, TypeError, AttributeError, ValueError, OverflowError):
-            taken = False
-        if not taken:
+        if not restore(self._forwarding, row["payload"], max_retries):
             logger.error(
                 "Message %s of the queue cannot be read and is left there",
                 row["message_id"],

@@ -8,64 +8,83 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
+import io
+import math
 import os
+import threading
+import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from peercore import _core
+from peercore.json_stream import JsonStream
 from peercore.logs import get_logger
 from peercore.registry.registry_file import RegistryFile
 from peercore.routing.multi_hop_stored import restore
 
 logger = get_logger("services.multi_hop_router")
 
-MAX_FILE_BYTES = 2**30
-"""A longer file is not read."""
+_SLICE_S = 0.005
+"""How long reading or serializing the backlog may keep the event loop at a time."""
 
 
 class HopFile:
-    """Keeps a forwarding queue in a file."""
+    """Keeps a forwarding queue in a file.
 
-    def __init__(self, path: str | os.PathLike[str], forwarding: _core.HopForwarding) -> None:
+    The file is read here. On a running event loop only its beginning is, and `load` reads the rest in slices.
+    """
+
+    def __init__(self, path: str | os.PathLike[str], forwarding: _core.HopForwarding, max_retries: int) -> None:
         self.path = Path(path)
         self._backup = self.path.with_name(f"{self.path.name}.bak")
         self._forwarding = forwarding
         self._damage: str | None = None
         self._saved: int | None = None
+        self._direct, forwarding.direct = forwarding.direct, False  # new messages wait for the stored ones
+        self._reading = threading.Lock()  # metrics ask from threads of their own
+        self._steps = self._restore_all(max_retries)
+        self.loaded = False
+        self.load_now(math.inf if asyncio._get_running_loop() is None else 4 * _SLICE_S)
 
     # -- reading
 
-    def load(self, max_retries: int) -> None:
-        """Take back what was stored. What cannot be read is logged, and kept aside before the next save."""
-        messages = self._messages(self.path)
-        if messages is None and self._damage is not None and self._backup.exists():
-            messages = self._messages(self._backup)
-        unreadable = 0
-        for stored in messages or ():
+    async def load(self) -> None:
+        """Take back what is still unread, and let the loop run in between."""
+        while not self.load_now(_SLICE_S):  # noqa: ASYNC110  # work, not polling
+            await asyncio.sleep(0)
+
+    def load_now(self, seconds: float = math.inf) -> bool:
+        """Take back what is still unread, for at most so much processor time; return whether that was all."""
+        if not self.loaded:
+            end = time.thread_time() + seconds
+            with self._reading:
+                if any(time.thread_time() > end for _ in self._steps):
+                    return False
+            self.loaded, self._forwarding.direct = True, self._direct
+        return True
+
+    def _restore_all(self, max_retries: int) -> Iterator[None]:
+        """Yield after each message. What cannot be read is logged, and kept aside before the next save."""
+        for path in (self.path, self._backup):
             try:
-                taken = restore(self._forwarding, stored, max_retries)
-            except (KeyError, TypeError, AttributeError, ValueError, OverflowError):
-                taken = False
-            unreadable += not taken
+                yield from self._restore(path, max_retries)
+            except FileNotFoundError:
+                pass
+            except (OSError, ValueError) as error:
+                self._damage = self._damage or str(error)
+                logger.error("%s cannot be read: %s", path, error)
+                continue
+            return
+
+    def _restore(self, path: Path, max_retries: int) -> Iterator[None]:
+        unreadable = 0
+        for stored in _entries(path):
+            unreadable += not restore(self._forwarding, stored, max_retries)
+            yield
         if unreadable:
             self._damage = self._damage or f"{unreadable} entries are no messages"
-            logger.error("%s: %d entries are no messages and are left out", self.path, unreadable)
-
-    def _messages(self, path: Path) -> list[Any] | None:
-        try:
-            if path.stat().st_size > MAX_FILE_BYTES:
-                raise ValueError(f"longer than {MAX_FILE_BYTES} bytes")
-            messages = json.loads(path.read_bytes())["messages"]
-            if not isinstance(messages, list):
-                raise TypeError("`messages` is no list")
-            return messages
-        except FileNotFoundError:
-            return None
-        except (OSError, ValueError, TypeError, KeyError, RecursionError) as error:
-            self._damage = self._damage or repr(error)
-            logger.error("%s cannot be read: %r", path, error)
-            return None
+            logger.error("%s: %d entries are no messages and are left out", path, unreadable)
 
     # -- writing
 
@@ -78,8 +97,9 @@ class HopFile:
 
     async def save(self) -> None:
         """Write what the queue holds now. An error is logged; the next save tries again."""
+        await self.load()
         version = self._forwarding.version()
-        text = b'{"messages": ' + self._forwarding.stored() + b"}\n"
+        text = await self._serialize()
         writing = asyncio.get_running_loop().run_in_executor(None, self._write, text)
         try:
             await asyncio.shield(writing)
@@ -90,6 +110,20 @@ class HopFile:
             logger.error("%s cannot be written: %s", self.path, error)
             return
         self._saved = version
+
+    async def _serialize(self) -> bytes:
+        """Return the file's text. What changes between two slices changes the version too, and is saved next time."""
+        text, separator, end = io.BytesIO(), b"", time.monotonic() + _SLICE_S
+        text.write(b'{"messages": [')
+        for message_id in self._forwarding.message_ids():
+            if stored := self._forwarding.stored_message(message_id):
+                text.writelines((separator, stored))
+                separator = b",\n"
+            if time.monotonic() > end:
+                await asyncio.sleep(0)
+                end = time.monotonic() + _SLICE_S
+        text.write(b"]}\n")
+        return text.getvalue()
 
     def _write(self, text: bytes) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)
@@ -108,3 +142,23 @@ class HopFile:
                 os.unlink(link)
             os.link(self.path, link)
             os.replace(link, self._backup)
+
+
+def _entries(path: Path) -> Iterator[Any]:
+    """Yield the entries of a file's `messages`. Raises OSError, and ValueError that names the line."""
+    with path.open("rb") as file:
+        stream, found = JsonStream(file), False
+        try:
+            for _ in stream.members("{", "}"):
+                key = stream.value()
+                stream.take(":")
+                if key != "messages":
+                    stream.value()
+                    continue
+                found = True
+                for _ in stream.members("[", "]"):
+                    yield stream.value()
+            if stream.peek() or not found:
+                raise ValueError('expected one object with a list "messages"')
+        except ValueError as error:
+            raise ValueError(f"line {stream.line}: {error}") from None

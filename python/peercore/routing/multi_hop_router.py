@@ -49,8 +49,8 @@ _LONGEST_TTL = 10**10  # seconds; beyond any calendar
 class MultiHopRouter(_core.HopRouter):
     """Sends messages to peers that only other peers can reach, and forwards those of others.
 
-    storage_path: JSON file of the queue, read here and saved while the router runs. default_ttl: seconds, also the
-    longest life that others' messages are granted.
+    storage_path: JSON file of the queue, read here (a large one, on a running loop, by `start` in slices) and saved
+    while the router runs. default_ttl: seconds, also the longest life that others' messages are granted.
 
     transport: a `peercore.Node`, whose links carry the messages to the next hops that it has links with; `entity_id` is
     its peer id. The others are reached by HTTP. privacy: "onion" sends every message over relays that do not know both
@@ -105,9 +105,8 @@ class MultiHopRouter(_core.HopRouter):
         if storage_path:  # few routers have one, and pathlib is slow to import
             from peercore.routing.multi_hop_file import HopFile
 
-            self._file = HopFile(storage_path, self._forwarding)
+            self._file = HopFile(storage_path, self._forwarding, chosen.max_retries or 1)
             self.storage_path = self._file.path
-            self._file.load(chosen.max_retries or 1)
 
     # -- life
 
@@ -116,6 +115,8 @@ class MultiHopRouter(_core.HopRouter):
         async with self._one_at_a_time():
             if self._transport is None or not self._dispatcher.running:
                 self._stopped = False
+                if self._file is not None:
+                    await self._file.load()
                 if self._backlog is not None:
                     await self._backlog.load(self._options.max_retries or 1)
                 if not self._stopped:  # meanwhile
@@ -236,6 +237,8 @@ class MultiHopRouter(_core.HopRouter):
     async def _submit(
         self, destination: str, payload: Any, ttl: Any, confirmation: DeliveryConfirmation | None
     ) -> tuple[str | None, str | None]:
+        if self._file is not None:
+            await self._file.load()
         given = ttl if ttl is not None and (ttl or not self._options.v1_2) else self.default_ttl
         seconds = max(min(math.ceil(given), _LONGEST_TTL), 0)
         reason, text = "no_route", b""
@@ -282,6 +285,8 @@ class MultiHopRouter(_core.HopRouter):
         True also for what is dropped; `get_stats` counts the reasons (fault B-F6). Raises nothing for any content.
         Source: contract B3.
         """
+        if self._file is not None:
+            await self._file.load()
         return await HopArrivals(self).receive(sender, message_data) not in ("", "malformed")
 
     def register_handler(self, message_type: str, handler: Handler) -> None:
@@ -299,7 +304,7 @@ class MultiHopRouter(_core.HopRouter):
         With `learn_routes` also `learning`: a dict with the numbers of neighbours, of destinations that they told of,
         and of lines that were refused.
         """
-        stats: dict[str, Any] = self._forwarding.stats()
+        stats: dict[str, Any] = self._loaded().stats()
         stats["messages_refused"] += self._refused
         if self._learner is not None:
             stats["learning"] = self._learner.stats()
@@ -349,6 +354,12 @@ class MultiHopRouter(_core.HopRouter):
 
     # -- inside
 
+    def _loaded(self) -> _core.HopForwarding:
+        """Return the decider with all of the storage file in it, for callers that cannot wait."""
+        if self._file is not None:
+            self._file.load_now()
+        return self._forwarding
+
     def _warn_refused(self, destination: str, reason: str) -> None:
         """Log that a message of this node's own was not taken. Also called by the native methods."""
         logger.warning(
@@ -360,6 +371,8 @@ class MultiHopRouter(_core.HopRouter):
         may_start = not self._dispatcher.running and asyncio._get_running_loop() is not None
         if may_start and self._overrides("_send_to_peer"):
             self._dispatcher.start(HopSending(self).serve, self._settled)  # the caller's own transport needs no `start`
+            if self._file is not None and not self._file.loaded:
+                self._dispatcher.own(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())
         self._dispatcher.wake()
 
     def _settled(self) -> None:
@@ -425,7 +438,7 @@ class MultiHopRouter(_core.HopRouter):
 
     @property
     def _message_queue(self) -> dict[str, QueuedMessage]:
-        return {fields[0]: message_of(fields) for fields in self._forwarding.messages()}
+        return {fields[0]: message_of(fields) for fields in self._loaded().messages()}
 
     @property
     def _routing_table(self) -> dict[str, RoutingEntry]:
@@ -433,7 +446,7 @@ class MultiHopRouter(_core.HopRouter):
 
     @property
     def _forwarded_messages(self) -> dict[str, datetime]:
-        passed = self._forwarding.passed()
+        passed = self._loaded().passed()
         return {message_id: datetime.fromtimestamp(at, timezone.utc) for message_id, at in passed.items()}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import datetime, timezone
 from typing import Any
 
@@ -9,10 +10,14 @@ from peercore import _core
 
 
 def restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> bool:
-    """Give the decider back an entry of the storage file (contract B4); False if it is no message.
+    """Give the decider back an entry of the storage file or its JSON text; False if it is no message."""
+    try:
+        return _restore(forwarding, json.loads(stored) if isinstance(stored, str) else stored, max_retries)
+    except (KeyError, TypeError, AttributeError, ValueError, OverflowError, RecursionError):
+        return False
 
-    Raises KeyError, TypeError, AttributeError, ValueError or OverflowError where a part is missing or of another type.
-    """
+
+def _restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> bool:
     forward = {
         "original_sender": stored["original_sender"],
         "final_destination": stored["final_destination"],

@@ -15,6 +15,7 @@ using ::testing::ElementsAre;
 using testing::FakeStore;
 using ::testing::IsEmpty;
 using testing::kNow;
+using ::testing::Pair;
 
 class Delivery : public ::testing::Test {
  protected:
@@ -290,6 +291,40 @@ TEST_F(Delivery, ALeaseNearTheEndOfTimeDoesNotWrap) {
   request_at_the_end.lease = std::chrono::hours{24 * 365};
   EXPECT_THAT(ids(claim(request_at_the_end, kLatest - 1h)), ElementsAre("a"));
   EXPECT_EQ(store_.leases[1].until, to_text(kLatest));
+}
+
+// ---- workers that die
+
+TEST_F(Delivery, AnExpiredLeaseMakesASuspectOfWhatMayHaveBeenInFlight) {
+  put("a");
+  put("b");
+  put("other", "carol");
+  EXPECT_THAT(claim(request("me")).suspects, IsEmpty());
+  EXPECT_THAT(claim(request("you"), kNow + 60s).suspects, ElementsAre(Pair("a", false), Pair("other", false)));
+  ClaimRequest any = request("they");
+  any.in_order = false;
+  EXPECT_EQ(claim(any, kNow + 120s).suspects.size(), 3U);
+  EXPECT_THAT(store_.tried, IsEmpty()) << "none of them was sent alone";
+}
+
+TEST_F(Delivery, DyingOnAMessageThatWasSentAloneIsAFailedAttempt) {
+  put("a");
+  Instant now = kNow;
+  for (const auto& [max_retries, deaths] : {std::pair{2, 2}, {1000, 5}}) {
+    store_.tried.clear();
+    store_.leases.clear();
+    store_.row("a").retry_count = 0;
+    store_.row("a").max_retries = max_retries;
+    claim(request("me"), now);
+    for (int death = 1; death <= deaths; ++death) {
+      ASSERT_THAT(queue_.renew("me", {"a"}, 60s, now, true).value(), ElementsAre("a"));
+      ASSERT_THAT(queue_.renew("me", {"a"}, 60s, now).value(), ElementsAre("a")) << "and it stays alone";
+      now += 60s;
+      EXPECT_THAT(claim(request("me"), now).suspects, ElementsAre(Pair("a", death == deaths)));
+    }
+    EXPECT_EQ(store_.row("a").retry_count, deaths - 1);
+  }
+  EXPECT_EQ(queue_.mark_failed("a", Queue::kWorkerDied, "me", kNow, 0.0, true).value(), Failure::dead);
 }
 
 }  // namespace

@@ -194,7 +194,7 @@ TEST(Forwarding, WhatWasStoredGoesOn) {
   const std::string id = before.send(0, true);
   static_cast<void>(before.taken("c", 0));
   std::string stored;
-  before.append_messages(stored);
+  before.append_message(id, stored);
   EXPECT_THAT(stored, HasSubstr(id + "~0"));
   Node after;
   const std::string stored_id = id + "~0";

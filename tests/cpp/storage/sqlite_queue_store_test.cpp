@@ -80,12 +80,12 @@ TEST_F(SqliteQueueStoreTest, RowsOfV12ComeBackAsTheyAre) {
   EXPECT_EQ(message.sender_id, "alice");
   EXPECT_EQ(message.recipient_id, "bob");
   EXPECT_EQ(message.payload, "{}");
-  EXPECT_EQ(message.priority, 5);
+  EXPECT_EQ(message.priority, queue::Scalar{5});
   EXPECT_EQ(message.created_at, "2027-01-15 08:00:00");
   EXPECT_EQ(message.expires_at, "2027-01-18 08:00:00+00:00");
   EXPECT_EQ(message.next_retry_at, "2027-01-15 08:00:01.250000+00:00");
   EXPECT_EQ(message.retry_count, 1);
-  EXPECT_EQ(message.max_retries, 5);
+  EXPECT_EQ(message.max_retries, queue::Scalar{5});
   EXPECT_EQ(message.status, Status::pending);
   EXPECT_TRUE(message.readable);
 }

@@ -6,6 +6,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <variant>
 #include <vector>
 
 #include "peercore/queue/timestamp.hpp"
@@ -15,6 +16,9 @@ namespace peercore::queue {
 /// `other` stands for any text but v1.2's three: such rows are counted in the total and left alone.
 enum class Status : std::uint8_t { pending, delivered, failed, other };
 
+/// What `priority` and `max_retries` hold. v1.2 hands them to SQLite as given, so 1.5, infinity and "high" occur.
+using Scalar = std::variant<std::int64_t, double, std::string>;
+
 /// A message to be stored. Strings are UTF-8; the payload is JSON text.
 struct NewMessage {
   std::string message_id;
@@ -22,8 +26,8 @@ struct NewMessage {
   std::string recipient_id;
   std::string message_type;
   std::string payload;
-  std::optional<std::int64_t> priority;
-  std::optional<std::int64_t> max_retries;
+  std::optional<Scalar> priority;
+  std::optional<Scalar> max_retries;
   Instant expires_at;
 };
 
@@ -35,13 +39,13 @@ struct Message {
   std::string recipient_id;
   std::string message_type;
   std::string payload;
-  std::optional<std::int64_t> priority;
+  std::optional<Scalar> priority;
   std::optional<std::string> created_at;
   std::optional<std::string> expires_at;
   std::optional<std::string> next_retry_at;
   Status status = Status::pending;
   std::int64_t retry_count = 0;
-  std::optional<std::int64_t> max_retries;
+  std::optional<Scalar> max_retries;
   bool readable = true;  ///< false: the payload is not JSON, or a column holds what it must not
 };
 
@@ -51,7 +55,7 @@ struct MessageState {
   Status status = Status::pending;
   std::string recipient_id;
   std::int64_t retry_count = 0;
-  std::optional<std::int64_t> max_retries;
+  std::optional<Scalar> max_retries;
   std::size_t payload_bytes = 0;  ///< 0 unless the store was asked for it
 };
 

@@ -4,6 +4,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "peercore/base/result.hpp"
@@ -55,6 +56,9 @@ struct Claim {
   std::vector<std::string> unreadable;  ///< ids of messages that were given up because their row cannot be read
   std::string cursor;                   ///< `after` of the next claim; empty once all recipients were looked at
   std::optional<std::string> next_due;  ///< when the earliest message that is not due yet will be
+  /// Ids of those of `messages` that a worker may have been sending when it died: each is to be sent alone, after
+  /// `renew(…, alone)`. True: it has used up its attempts that way, and is to be given up unsent.
+  std::vector<std::pair<std::string, bool>> suspects;
 };
 
 /// The rules of the offline queue (contract part A and E), over whatever store it is given.
@@ -70,6 +74,10 @@ class Queue {
   static constexpr std::size_t kMaxExpired = 1000;
   /// Rows that are counted in a millisecond or two.
   static constexpr std::size_t kQuicklyCounted = 100'000;
+  /// Workers that one message may kill while it is sent alone, however many retries it is allowed.
+  static constexpr std::ptrdiff_t kMaxWorkerDeaths = 5;
+  /// The error of such an attempt.
+  static constexpr const char* kWorkerDied = "the worker died or hung while sending this message";
 
   Queue(QueueStore& store, const Config& config) : store_(store), config_(config) {}
 
@@ -88,9 +96,9 @@ class Queue {
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
   [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now);
   /// `owner` (may be empty) is who tried; without a lease, or with another owner's live one, the failure is none of its
-  /// business: telling it again counts once.
+  /// business: telling it again counts once. `give_up`: no retry, whatever `max_retries` says.
   [[nodiscard]] Result<Failure> mark_failed(const std::string& message_id, const std::string& error,
-                                            const std::string& owner, Instant now, double chance);
+                                            const std::string& owner, Instant now, double chance, bool give_up = false);
   /// Messages whose retry is due, leased when a lease is given.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now);
@@ -108,9 +116,11 @@ class Queue {
 
   // -- delivery
   [[nodiscard]] Result<Claim> claim(const ClaimRequest& request, Instant now);
-  /// Prolongs what `owner` still holds of these; returns those.
+  /// Prolongs what `owner` still holds of these; returns those. `alone`: it sends nothing else meanwhile, so
+  /// if the lease runs out, that counts as a failed attempt.
   [[nodiscard]] Result<std::vector<std::string>> renew(const std::string& owner, const std::vector<std::string>& ids,
-                                                       std::chrono::microseconds lease, Instant now);
+                                                       std::chrono::microseconds lease, Instant now,
+                                                       bool alone = false);
   [[nodiscard]] Result<std::int64_t> release(const std::string& owner, const std::vector<std::string>& ids);
 
   // -- looking
@@ -135,6 +145,10 @@ class Queue {
 
  private:
   enum class Room : std::uint8_t { enough, none, none_for_recipient };
+  struct HeldLease {
+    MessageState message;
+    Lease lease;
+  };
 
   [[nodiscard]] Result<void> same_content(const NewMessage& message);
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
@@ -146,7 +160,8 @@ class Queue {
   [[nodiscard]] Result<void> claim_next(const ClaimRequest& request, const Lease& lease, Instant now, Claim& claim);
   [[nodiscard]] Result<bool> claim_recipient(const std::string& recipient, bool at_once, const ClaimRequest& request,
                                              const Lease& lease, Instant now, Claim& claim);
-  [[nodiscard]] Result<std::optional<MessageState>> held_by(const std::string& owner, const std::string& message_id);
+  [[nodiscard]] Result<void> note_suspect(Message& message, Instant now, Claim& claim);
+  [[nodiscard]] Result<std::optional<HeldLease>> held_by(const std::string& owner, const std::string& message_id);
   [[nodiscard]] Selection selection(std::string_view recipient, std::size_t limit, std::string_view now) const noexcept;
 
   QueueStore& store_;

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <optional>
 
+#include "peercore/queue/message.hpp"
 #include "peercore/queue/timestamp.hpp"
 
 namespace peercore::queue {
@@ -25,7 +26,7 @@ struct RetryPolicy {
 
   /// When to try again after a failure of a message that had failed `retry_count` times before; nothing when that was
   /// the last time: `max_retries` counts failures until then, so 0 and 1 both give up at once (fault P25).
-  [[nodiscard]] std::optional<Instant> next_attempt(std::int64_t retry_count, std::optional<std::int64_t> max_retries,
+  [[nodiscard]] std::optional<Instant> next_attempt(std::int64_t retry_count, const std::optional<Scalar>& max_retries,
                                                     Instant now, double chance) const noexcept;
 };
 

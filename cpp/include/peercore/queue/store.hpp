@@ -37,8 +37,16 @@ struct Filter {
 };
 
 struct Lease {
+  /// Ends `owner` while the message is the only one that its worker is sending.
+  static constexpr std::string_view kAlone = "/alone";
+
   std::string owner;
   std::string until;
+
+  [[nodiscard]] bool is_alone() const noexcept { return owner.ends_with(kAlone); }
+  [[nodiscard]] bool belongs_to(std::string_view name) const noexcept {
+    return std::string_view(owner).substr(0, owner.size() - (is_alone() ? kAlone.size() : 0)) == name;
+  }
 };
 
 /// What may stand in the way of delivering to a recipient.

@@ -186,9 +186,7 @@ class Forwarding {
   [[nodiscard]] const HopMessage* find(std::string_view id) const;
   /// In the order in which they came.
   [[nodiscard]] std::vector<const HopMessage*> messages() const;
-  /// What `restore` takes, as the storage file has it: a JSON array.
-  void append_messages(std::string& out) const;
-  /// One of them; nothing for an unknown id.
+  /// What `restore` takes, as the storage file has it: a JSON object. Nothing for an unknown id.
   void append_message(std::string_view id, std::string& out) const;
   [[nodiscard]] std::size_t size() const noexcept { return held_.size(); }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }

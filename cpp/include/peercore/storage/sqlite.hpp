@@ -111,6 +111,7 @@ class Statement {
   [[nodiscard]] std::optional<std::int64_t> optional_integer(int column) const noexcept;
   [[nodiscard]] std::string text(int column) const;
   [[nodiscard]] std::optional<std::string> optional_text(int column) const;
+  [[nodiscard]] std::optional<queue::Scalar> optional_scalar(int column) const;
   [[nodiscard]] queue::RawValue raw(int column) const;
   [[nodiscard]] int columns() const noexcept;
   [[nodiscard]] std::string column_name(int column) const;
@@ -122,6 +123,7 @@ class Statement {
   void bind(int index, const std::string& text) noexcept { bind(index, std::string_view(text)); }
   void bind(int index, const char* text) noexcept { bind(index, std::string_view(text)); }
   void bind(int index, std::int64_t number) noexcept;
+  void bind(int index, const queue::Scalar& value) noexcept;
   void bind(int index, const queue::RawValue& value) noexcept;
   template <class Value>
   void bind(int index, const std::optional<Value>& value) noexcept {

@@ -1,0 +1,97 @@
+"""Reads JSON text from a file one value at a time, so that memory does not grow with the size of the file."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+from collections.abc import Iterator
+from typing import IO, Any
+
+_CHUNK_BYTES = 2**18
+_LOOKAHEAD = 32  # characters; closer to the end of the buffer, a token may be cut off
+_TOKEN = re.compile(r"[^ \t\r\n\ufeff]")  # files that were concatenated have a byte order mark each
+_decode = json.JSONDecoder().raw_decode
+
+
+class JsonStream:
+    """JSON values in UTF-8, UTF-16 or UTF-32. Methods raise ValueError for anything else, and `line` says where."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.line = 1
+        self._file = file
+        self._head = file.read(4)
+        self._decoder = codecs.getincrementaldecoder(json.detect_encoding(self._head))("surrogatepass")
+        self._text = ""
+        self._position = 0
+        self._ended = False
+
+    def peek(self) -> str:
+        """Return the next character that is not white space; "" at the end of the file."""
+        while not (found := _TOKEN.search(self._text, self._position)):
+            self._move_to(len(self._text))
+            if not self._read_more():
+                return ""
+        self._move_to(found.start())
+        return found[0]
+
+    def take(self, *expected: str) -> str:
+        """Consume and return the next character, which must be one of `expected`."""
+        found = self.peek()
+        if found not in expected:
+            seen = repr(found) if found else "the end of the file"
+            raise ValueError(f"not JSON: expected {' or '.join(map(repr, expected))}, got {seen}")
+        self._position += 1
+        return found
+
+    def value(self) -> Any:
+        """Consume and return the next value."""
+        self.peek()
+        while True:
+            try:
+                value, end = _decode(self._text, self._position)
+            except RecursionError:
+                raise ValueError("nested too deep") from None
+            except json.JSONDecodeError as error:
+                cut_off = error.pos + _LOOKAHEAD > len(self._text) or error.msg.startswith("Unterminated")
+                if not (cut_off and self._read_more()):
+                    where = f" in line {self.line + lines}" if (lines := self._lines_to(error.pos)) else ""
+                    raise ValueError(f"not JSON: {error.msg.removesuffix(' at')}{where}") from None
+            else:
+                if end + _LOOKAHEAD <= len(self._text) or not self._read_more():
+                    self._move_to(end)
+                    return value
+
+    def members(self, opening: str, closing: str) -> Iterator[None]:
+        """Step through an array or object: yields before each member, which the caller consumes."""
+        self.take(opening)
+        if self.peek() == closing:
+            self.take(closing)
+            return
+        while True:
+            self.peek()
+            yield
+            if self.take(",", closing) == closing:
+                return
+
+    def _lines_to(self, position: int) -> int:
+        return self._text.count("\n", self._position, position)
+
+    def _move_to(self, position: int) -> None:
+        self.line += self._lines_to(position)
+        self._position = position
+
+    def _read_more(self) -> bool:
+        if self._ended:
+            return False
+        rest = self._text[self._position :]
+        data = self._file.read(max(_CHUNK_BYTES, 3 * len(rest)))  # a long value is parsed a few times only
+        self._ended = not data
+        try:
+            more = self._decoder.decode(self._head + data, self._ended)
+        except UnicodeDecodeError as error:
+            self.line += rest.count("\n") + error.object.count(b"\n", 0, error.start)
+            byte = error.object[error.start]
+            raise ValueError(f"byte 0x{byte:02x} is not valid {error.encoding}; save the file as UTF-8") from None
+        self._text, self._position, self._head = rest + more, 0, b""
+        return True

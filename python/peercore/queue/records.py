@@ -1,0 +1,143 @@
+"""Records, the rows of a queue file as dicts: read in pages, and normalized from what people and programs write."""
+
+from __future__ import annotations
+
+import re
+import reprlib
+from collections.abc import AsyncIterator, Callable, Mapping
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Any
+
+from peercore import _core
+from peercore.queue import codec
+
+Record = dict[str, Any]
+
+VERBATIM = "verbatim"
+"""Key of a record that is stored as it is, though no reader could use it: a copy of a damaged or foreign row."""
+STATUSES = {"pending": "pending", "delivered": "delivered", "failed": "failed", "dead": "failed"}
+"""The words for each status. The metrics call failed messages dead."""
+
+_PAGE_ROWS = 500  # few enough to hold the file's read lock only briefly
+_PAGE_BYTES = 2**22
+_REQUIRED = ("message_id", "sender_id", "recipient_id", "message_type", "payload")
+_DEFAULTS = {"priority": 5, "status": "pending", "retry_count": 0, "max_retries": 5}
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+# datetime.fromisoformat reads few of these forms before Python 3.11.
+_ISO_TIME = re.compile(
+    r"(\d{4})[-/](\d\d)[-/](\d\d)"
+    r"(?:[T ](\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)? ?(?:Z|UTC|GMT|([+-])(\d\d)(?::?([0-5]\d))?)?)?",
+    re.ASCII | re.IGNORECASE,
+)
+_EPOCH_TIME = re.compile(r"[1-9]\d{9}((?:\d{3}){0,3})(?:\.\d+)?", re.ASCII)  # s, ms, µs or ns of the years 2001 to 2286
+
+
+async def pages(queue: Any, max_rows: int = _PAGE_ROWS, **filters: Any) -> AsyncIterator[list[Record]]:
+    """Yield what `queue.records(**filters)` selects, in pages of a few megabytes. Between pages nothing is locked."""
+    after_id, limit = 0, 4
+    while page := await queue.records(**filters, after_id=after_id, limit=limit):
+        yield page
+        if len(page) < limit:
+            return
+        largest = max(len(record["payload"]) for record in page)
+        after_id, limit = page[-1]["id"], min(4 * limit, max_rows, 1 + _PAGE_BYTES // (1 + largest))
+
+
+def normalized(record: Mapping[str, Any]) -> Record:
+    """Return a record with every column of `IMPORTED`, in the form that the file needs.
+
+    Raises
+    ------
+    ValueError
+        For a column that is unknown, missing, or has a value that cannot be read; it names column, value and cause.
+    """
+    for name in record:
+        if name not in _core.RECORD_COLUMNS and name != VERBATIM:
+            raise ValueError(f"unknown column {reprlib.repr(name)}; the columns are {', '.join(IMPORTED)}")
+    for name in _REQUIRED:
+        if record.get(name) is None:
+            raise ValueError(f"{name} is missing; a record needs {', '.join(_REQUIRED)}")
+    row = {**_DEFAULTS, **record}
+    if "created_at" not in row:
+        row["created_at"] = f"{datetime.now(timezone.utc):%Y-%m-%d %H:%M:%S}"
+    result, verbatim = {}, record.get(VERBATIM) is True
+    for name, read in IMPORTED.items():
+        value = row.get(name)
+        try:
+            result[name] = None if value is None and name != "status" else read(value)
+        except (TypeError, ValueError, OverflowError) as error:
+            if not (verbatim and (value is None or isinstance(value, (str, bytes, float)) or _is_int64(value))):
+                raise ValueError(f"{name} is {reprlib.repr(value)}: {error}") from None
+            result[name] = value
+    return result
+
+
+def _is_int64(value: Any) -> bool:
+    return isinstance(value, int) and -(2**63) <= value < 2**63
+
+
+def _text(value: Any) -> str:
+    if not isinstance(value, str) and type(value) is not int:
+        raise TypeError("expected text")
+    return codec.text(value, "")
+
+
+def _payload(value: Any) -> str:
+    if not isinstance(value, str):
+        return codec.payload_text(value)
+    if not _core.is_readable_payload(codec.text(value, "")):
+        raise ValueError("expected an object, or JSON text of up to 500 levels (a plain string needs its own quotes)")
+    return value
+
+
+def _number(value: Any) -> int | float:
+    number = codec.priority(value) if isinstance(value, (str, int, float)) and not isinstance(value, bool) else "?"
+    if number is None or isinstance(number, str):
+        raise ValueError("expected a number such as 5 or 1.5")
+    return number
+
+
+def _count(value: Any) -> int:
+    number = _number(value)
+    if not isinstance(number, int) or number < 0:
+        raise ValueError("expected a whole number, 0 or more")
+    return number
+
+
+def _status(value: Any) -> str:
+    word = value.strip().lower() if isinstance(value, str) else ""
+    if word not in STATUSES:
+        raise ValueError("expected pending, delivered or failed")
+    return STATUSES[word]
+
+
+def _time(value: Any) -> str | None:
+    """Times are compared as text, so only UTC in the file's own forms sorts correctly. No offset means UTC."""
+    text = str(value).strip() if isinstance(value, (str, int, float, datetime)) else "?"
+    if not text:
+        return None
+    if found := _ISO_TIME.fullmatch(text):
+        *fields, fraction, sign, hours, minutes = found.groups("0")
+        year, month, day, hour, minute, second = map(int, fields)
+        offset = timedelta(hours=int(hours), minutes=int(minutes))
+        zone = timezone(-offset if sign == "-" else offset)
+        time = datetime(year, month, day, hour, minute, second, int(fraction[:6].ljust(6, "0")), zone)
+    elif found := _EPOCH_TIME.fullmatch(text):
+        time = _EPOCH + timedelta(microseconds=int(Decimal(text).scaleb(6 - len(found[1]))))
+    else:
+        raise ValueError("expected a time such as 2026-01-31T12:00:00Z, Unix time such as 1769860800, or null")
+    stored = time.astimezone(timezone.utc).isoformat(" ")
+    return text if text == stored[:19] else stored  # the short form is that of SQLite's CURRENT_TIMESTAMP
+
+
+IMPORTED: dict[str, Callable[[Any], Any]] = {
+    **dict.fromkeys(("message_id", "sender_id", "recipient_id", "message_type", "error_message"), _text),
+    "payload": _payload,
+    "priority": _number,
+    "status": _status,
+    "retry_count": _count,
+    "max_retries": _number,
+    **dict.fromkeys(("created_at", "expires_at", "next_retry_at", "delivered_at", "failed_at"), _time),
+}
+"""The columns that an import stores, each with what reads its value. Row ids and leases are not carried over."""
