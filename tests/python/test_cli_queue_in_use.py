@@ -26,6 +26,7 @@ async def main(path):
         while not done.done() or len(ids) < 50:
             ids += await asyncio.gather(*(queue.enqueue("alice", "bob", "note", {"n": n}) for n in range(10)))
             await queue.mark_delivered(ids[len(ids) // 2])
+            await asyncio.sleep(0.005)  # or the file grows faster than a command can list it
             if len(ids) == 10:
                 print("running", flush=True)
         print(json.dumps(ids))

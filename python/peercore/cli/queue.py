@@ -52,7 +52,7 @@ _EXPECTED = (QueueFileError, sqlite3.Error, UnicodeEncodeError)  # the last: an 
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 File = Annotated[Path, typer.Argument(metavar="FILE", help="Queue file.", show_default=False)]
-Status = Annotated[Optional[str], typer.Option(help="Only this status: pending, delivered, failed (or dead).")]  # noqa: UP045
+Status = Annotated[Optional[str], typer.Option(help="Only this status: pending, delivered, failed.")]  # noqa: UP045
 Recipient = Annotated[Optional[str], typer.Option(help="Only messages for this recipient.")]  # noqa: UP045
 _AGE = typer.Option(metavar="AGE", help="Only what was created longer ago: 90s, 30m, 12h, 7d, 2w.")
 OlderThan = Annotated[Optional[str], _AGE]  # noqa: UP045

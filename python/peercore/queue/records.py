@@ -22,8 +22,10 @@ STATUSES = {"pending": "pending", "delivered": "delivered", "failed": "failed", 
 _PAGE_ROWS = 500  # few enough to hold the file's read lock only briefly
 _PAGE_BYTES = 2**22
 _REQUIRED = ("message_id", "sender_id", "recipient_id", "message_type", "payload")
+_KNOWN = {*_core.RECORD_COLUMNS, VERBATIM}
 _DEFAULTS = {"priority": 5, "status": "pending", "retry_count": 0, "max_retries": 5}
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_STORED_TIME = re.compile(r"\d{4}-\d\d-\d\d (?!24)\d\d:\d\d:\d\d(?:(?:\.\d{6})?\+00:00)?", re.ASCII)
 # datetime.fromisoformat reads few of these forms before Python 3.11.
 _ISO_TIME = re.compile(
     r"(\d{4})[-/](\d\d)[-/](\d\d)"
@@ -52,9 +54,8 @@ def normalized(record: Mapping[str, Any]) -> Record:
     ValueError
         For a column that is unknown, missing, or has a value that cannot be read; it names column, value and cause.
     """
-    for name in record:
-        if name not in _core.RECORD_COLUMNS and name != VERBATIM:
-            raise ValueError(f"unknown column {reprlib.repr(name)}; the columns are {', '.join(IMPORTED)}")
+    if unknown := record.keys() - _KNOWN:
+        raise ValueError(f"unknown column {reprlib.repr(unknown.pop())}; the columns are {', '.join(IMPORTED)}")
     for name in _REQUIRED:
         if record.get(name) is None:
             raise ValueError(f"{name} is missing; a record needs {', '.join(_REQUIRED)}")
@@ -78,6 +79,8 @@ def _is_int64(value: Any) -> bool:
 
 
 def _text(value: Any) -> str:
+    if type(value) is str and value.isascii():
+        return value
     if not isinstance(value, str) and type(value) is not int:
         raise TypeError("expected text")
     return codec.text(value, "")
@@ -92,6 +95,8 @@ def _payload(value: Any) -> str:
 
 
 def _number(value: Any) -> int | float:
+    if type(value) is int and _is_int64(value):
+        return value
     number = codec.priority(value) if isinstance(value, (str, int, float)) and not isinstance(value, bool) else "?"
     if number is None or isinstance(number, str):
         raise ValueError("expected a number such as 5 or 1.5")
@@ -117,6 +122,9 @@ def _time(value: Any) -> str | None:
     text = str(value).strip() if isinstance(value, (str, int, float, datetime)) else "?"
     if not text:
         return None
+    if _STORED_TIME.fullmatch(text):
+        datetime.fromisoformat(text)  # there is no February 30
+        return text
     if found := _ISO_TIME.fullmatch(text):
         *fields, fraction, sign, hours, minutes = found.groups("0")
         year, month, day, hour, minute, second = map(int, fields)
@@ -127,8 +135,7 @@ def _time(value: Any) -> str | None:
         time = _EPOCH + timedelta(microseconds=int(Decimal(text).scaleb(6 - len(found[1]))))
     else:
         raise ValueError("expected a time such as 2026-01-31T12:00:00Z, Unix time such as 1769860800, or null")
-    stored = time.astimezone(timezone.utc).isoformat(" ")
-    return text if text == stored[:19] else stored  # the short form is that of SQLite's CURRENT_TIMESTAMP
+    return time.astimezone(timezone.utc).isoformat(" ")
 
 
 IMPORTED: dict[str, Callable[[Any], Any]] = {
