@@ -6,6 +6,7 @@ from typing import Any
 
 from peercore.logs import get_logger
 from peercore.pool.error_import import import_errors
+from peercore.url import parse_url
 
 logger = get_logger(__name__)
 
@@ -36,9 +37,8 @@ class Cookies:
     async def store(self, url: str, fields: list[str]) -> bool:
         """Keep the Set-Cookie `fields` of a response from `url`. Return False if none from that host is ever kept."""
         from http.cookies import CookieError, SimpleCookie
-        from urllib.parse import urlsplit
 
-        host = urlsplit(url).hostname or ""
+        host = parse_url(url).host
         if ":" in host or host.replace(".", "").isdigit():  # the jar takes none from an IP address
             return False
         jar = await self.open_jar()

@@ -12,8 +12,10 @@ import os
 import socket
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
+
+from peercore.url import parse_url
 
 if TYPE_CHECKING:
     from peercore.pool import client_errors as base
@@ -61,9 +63,10 @@ class _Connecting(_Text):
     os_error: OSError | None = None
 
     def __init__(self, text: str = "", url: str = "", number: int = 0) -> None:
-        parts = urlsplit(url)
         self.args, self._made_from = (text,), (text, url, number)
-        self.host, self.port = parts.hostname, parts.port or {"http": 80, "https": 443}.get(parts.scheme)
+        with suppress(ValueError):
+            parts = parse_url(url)
+            self.host, self.port = parts.host, parts.port or None
         self.os_error = self._cause(text, number)
         self.errno, self.strerror = self.os_error.errno, self.os_error.strerror
 
