@@ -4,7 +4,7 @@
 #   make FUZZ_S=600 fuzz           seconds per fuzzer
 #   make SOAK_S=600 soak           seconds of the whole product under load and faults
 #   make PYTEST_ARGS="-k overlay" test
-#   make SANITIZED=tests/python sanitize      where the Python tests are that run under ASAN
+#   make SANITIZED=tests/python/node sanitize-python
 
 PYTHON ?= python3
 CLANG ?= 14
@@ -12,7 +12,8 @@ FUZZ_S ?= 60
 SOAK_S ?= 1800
 JOBS ?= $(shell nproc)
 PYTEST_ARGS ?=
-SANITIZED ?= tests
+# Not the parity tests nor those of whole programs: the tests of the components make the same native calls in more ways.
+SANITIZED ?= $(addprefix tests/python/,base crypto metrics node onion pool queue ratelimit registry routing wire)
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 
@@ -33,7 +34,7 @@ STAMPS := build/stamps
 VENV_PYTHON := $(VENV)/bin/python
 CLANGXX := clang++-$(CLANG)
 
-PACKAGE_SOURCES := $(shell find python cpp -type f -not -name '*.pyc' -not -path 'cpp/doc/*') \
+PACKAGE_SOURCES := $(shell find python cpp -type f -not -name '*.pyc') \
   CMakeLists.txt README.md LICENSE
 CXX_SOURCES := $(shell find cpp tests benchmarks -name '*.cpp')
 CXX_HEADERS := $(shell find cpp tests benchmarks -name '*.hpp')
@@ -63,6 +64,9 @@ KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE=
 # number of their tests, the slowest would come last.
 WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder
 ctest_run = ctest --test-dir $(1) --no-tests=error --output-on-failure -j $(JOBS)
+# Of each simulation only the first block of seeds, and crash images of the default journal mode alone.
+QUICK_CTEST := -E '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
+RELEASED_COMMIT := 95972f4
 
 # Installs the packages of its argument that are missing; silent, quick and offline when none is.
 define install_debian
@@ -91,8 +95,8 @@ define venv_on_top
   $(VENV_PYTHON) -c "$$site" >"$$(build/$(1)/venv/bin/python -c "$$site")/base.pth"
 endef
 
-.PHONY: help demo test test-cpp test-python soak bench sanitize sanitize-address sanitize-thread coverage fuzz lint \
-        format deps deps-bench deps-check package cpp-tests dist clean FORCE
+.PHONY: help demo test test-cpp test-python test-all released soak bench sanitize sanitize-address sanitize-thread \
+        sanitize-python coverage fuzz lint format deps deps-bench deps-check package cpp-tests dist clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -102,17 +106,32 @@ demo: package  ## all services at work: abuse, sleep, killed processes, private 
 	$(VENV_PYTHON) -m peercore demo $(DEMO_ARGS)
 
 # pip has work for one core only: it installs what pytest needs while the C++ tests run.
-test:  ## test-cpp, then test-python
+test:  ## every component, in a few minutes: test-cpp, then test-python
 	@$(MAKE) -j $(JOBS) $(STAMPS)/extra-test test-cpp
 	@$(MAKE) test-python
 
 test-cpp: cpp-tests  ## C++ unit tests, simulations and fuzz regressions
 	$(call step,C++ unit tests and fuzz regressions)
-	$(call ctest_run,build/unit)
+	$(call ctest_run,build/unit) $(QUICK_CTEST)
 
 test-python: package  ## pytest over tests/
 	$(call step,Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
+
+test-all: package cpp-tests released  ## with the slow tests too, then the Python tests under sanitizers
+	$(call step,All C++ tests)
+	$(call ctest_run,build/unit)
+	$(call step,All Python tests)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) -m "not soak" $(PYTEST_ARGS)
+	@$(MAKE) sanitize-python
+
+released: build/released/site/peercore
+build/released/site/peercore: | $(STAMPS)/venv
+	$(call step,Building release $(RELEASED_COMMIT): its nodes have to understand ours)
+	@rm -rf build/released && mkdir -p build/released/source
+	@git archive $(RELEASED_COMMIT) | tar -x -C build/released/source
+	@$(call watched,released,$(VENV_PYTHON) -m pip install -v --disable-pip-version-check --no-build-isolation \
+	  --no-deps --target build/released/site ./build/released/source)
 
 soak: package cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
@@ -185,7 +204,7 @@ bench: deps-bench $(STAMPS)/package $(STAMPS)/bench-venv  ## the benchmark; repo
 
 # --- checking ---------------------------------------------------------------------------------------------------------
 
-sanitize: sanitize-address sanitize-thread  ## C++ tests and pytest under ASAN + UBSAN, C++ tests under TSAN
+sanitize: sanitize-address sanitize-thread sanitize-python  ## C++ tests under ASAN + UBSAN and TSAN, pytest under ASAN
 
 # In build/$(1)/venv only the package, built with the settings $(2), is its own.
 define instrumented_package
@@ -201,12 +220,16 @@ $(STAMPS)/asan-package: $(STAMPS)/package | deps-check
 	$(call instrumented_package,asan,cmake.build-type=RelWithDebInfo cmake.define.PEERCORE_SANITIZE=address \
 	  cmake.define.CMAKE_CXX_COMPILER=$(CLANGXX))
 
-# Left out: by their marker, tests that measure memory, because a sanitizer's own memory would be measured with it; a
-# test that starts `python -I`, which ignores PYTHONMALLOC: LeakSanitizer does not see into CPython's own allocator and
-# takes what is referenced only from there for lost, with and without this package; and the tests with other packages'
-# keys, because cffi and pyo3 leave memory behind at the end of the process.
-NOT_SANITIZED := -m "not rss and not soak" \
-  --deselect tests/python/test_run.py::test_isolated_interpreter_gets_no_folder_of_a_script
+sanitize-address: | deps-check
+	$(call step,C++ tests under ASAN and UBSAN)
+	@$(call cmake_configure,build/asan/cpp,-DCMAKE_CXX_COMPILER=$(CLANGXX) -DCMAKE_BUILD_TYPE=RelWithDebInfo \
+	  -DPEERCORE_SANITIZE=address -DPEERCORE_PYTHON=OFF)
+	@cmake --build build/asan/cpp
+	$(call ctest_run,build/asan/cpp) $(QUICK_CTEST)
+
+# Left out: tests that measure memory, because a sanitizer's own memory would be measured with it; and, below, the tests
+# with other packages' keys, because cffi and pyo3 leave memory behind at the end of the process.
+NOT_SANITIZED := -m "not rss and not slow and not soak"
 sanitized_pytest = LD_PRELOAD=$$(clang-$(CLANG) -print-file-name=libclang_rt.asan-$$(uname -m).so) PYTHONMALLOC=malloc \
   ASAN_OPTIONS=detect_leaks=1 UBSAN_OPTIONS=print_stacktrace=1 \
   LSAN_OPTIONS=suppressions=$(CURDIR)/tests/leak_suppressions.txt:print_suppressions=0 \
@@ -215,12 +238,7 @@ sanitized_pytest = LD_PRELOAD=$$(clang-$(CLANG) -print-file-name=libclang_rt.asa
 # the workers of pytest-xdist do not live to see theirs. pytest ends with 5 when a filter left nothing of its files.
 # LeakSanitizer itself can fail when a thread ends while it looks: then the same files run again, five times at most.
 # What failed is printed once more at the end, because the other process goes on after it.
-sanitize-address: $(STAMPS)/asan-package
-	$(call step,C++ tests under ASAN and UBSAN)
-	@$(call cmake_configure,build/asan/cpp,-DCMAKE_CXX_COMPILER=$(CLANGXX) -DCMAKE_BUILD_TYPE=RelWithDebInfo \
-	  -DPEERCORE_SANITIZE=address -DPEERCORE_PYTHON=OFF)
-	@cmake --build build/asan/cpp
-	$(call ctest_run,build/asan/cpp)
+sanitize-python: $(STAMPS)/asan-package
 	$(call step,Python tests under ASAN and UBSAN with leak check)
 	@rm -f build/log/sanitize-failed
 	@find $(SANITIZED) -name 'test_*.py' -not -name test_identity_interop.py | sort | xargs -P $(JOBS) -n 12 bash -c \
@@ -231,7 +249,7 @@ sanitize-address: $(STAMPS)/asan-package
 	  [[ $$code == [05] ]] || { tail -n 40 <<<"$$output" >>build/log/sanitize-failed; exit 1; }' - \
 	  || { cat build/log/sanitize-failed; exit 1; }
 
-# Components that know threads; the others are deciders, which tests/python/test_shape.py keeps free of them.
+# Components that know threads; the others are deciders, which tests/python/project/test_shape.py keeps free of them.
 THREADED := base crypto net storage
 space := $(subst ,, )
 sanitize-thread: | deps-check
@@ -285,7 +303,7 @@ lint: $(STAMPS)/package $(STAMPS)/extra-lint | deps-check  ## clang-format, clan
 	$(call step,mypy)
 	@$(VENV)/bin/mypy
 	$(call step,Shape of the tree)
-	@$(VENV_PYTHON) -m pytest -q tests/python/test_shape.py
+	@$(VENV_PYTHON) -m pytest -q tests/python/project/test_shape.py
 	$(call step,clang-tidy (files that did not change are not looked at again))
 	@$(call cmake_configure,build/tidy,-DCMAKE_CXX_COMPILER=$(CLANGXX) -DPEERCORE_BENCHMARKS=ON -DPEERCORE_WERROR=OFF \
 	  -DPEERCORE_UNITY=OFF -DCMAKE_DISABLE_PRECOMPILE_HEADERS=ON -DPython_EXECUTABLE=$(CURDIR)/$(VENV_PYTHON))
@@ -294,7 +312,7 @@ lint: $(STAMPS)/package $(STAMPS)/extra-lint | deps-check  ## clang-format, clan
 # Headers of others are most of what clang-tidy reads. It takes no precompiled headers, but keeps modules. They hide a
 # forgotten include, which for cpp/src the sanitizers' build finds; the plain sources of cpp/bindings do without them.
 TIDY_MODULES := tests/lint/module.modulemap
-PYBIND_SOURCES = $(shell grep -l '"bindings.hpp"' cpp/bindings/*.cpp)
+PYBIND_SOURCES = $(shell grep -l '"base/bindings.hpp"' cpp/bindings/*.cpp cpp/bindings/*/*.cpp)
 tidy_module = $(if $(filter cpp/src/%,$<),core,$(if $(filter tests/cpp/%,$<),tests,$(if \
   $(filter $(PYBIND_SOURCES),$<),bindings)))
 tidy_flags = $(if $(tidy_module),-fmodules -fmodules-cache-path=$(CURDIR)/build/tidy/modules \

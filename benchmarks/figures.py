@@ -1,7 +1,7 @@
 """Puts measured figures into the documents: ``python benchmarks/figures.py [build/bench/report.json]``.
 
 `figures.json` keeps the rows of a report that the README shows, each with its conditions. With a report, those that it
-has are taken over first, and cpp/doc/measurements.md gets a new table for each of its components: there they stand
+has are taken over first, and docs/measurements.md gets a new table for each of its components: there they stand
 behind `<!-- component -->`. Then the README's table is written anew. What the text says about the figures has to be
 read again by whoever ran the benchmark.
 """
@@ -22,7 +22,7 @@ from peercore.bench.table import figure, ratio
 ROOT = Path(__file__).parents[1]
 FIGURES = Path("benchmarks/figures.json")
 README = Path("README.md")
-MEASUREMENTS = Path("cpp/doc/measurements.md")
+MEASUREMENTS = Path("docs/measurements.md")
 HEADING = "| Work | v1.2 | peercore | Ratio (quartiles) |\n|---|---|---|---|\n"
 _COLUMNS = "| Work | Against | There | peercore | Ratio (quartiles) | Goal |\n|---|---|---|---|---|---|\n"
 _IDENTITY = ("component", "name", "opponent")

@@ -1,5 +1,5 @@
-#include "bindings.hpp"
-#include "registration.hpp"
+#include "base/bindings.hpp"
+#include "base/registration.hpp"
 
 namespace pc = peercore::bindings;
 

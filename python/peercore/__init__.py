@@ -16,7 +16,7 @@ import contextlib
 import importlib
 from typing import TYPE_CHECKING, Any
 
-from peercore import submodules
+from peercore.base import submodules
 from peercore.overlay import OverlayError, install, installed, uninstall
 
 # A wheel brings a SQLite for a Python that has none. Where Python has one, both have to use that, or they undo each

@@ -67,7 +67,7 @@ def run(result: Any) -> Any:
 
 
 @per_method("entry")
-def test_g3_coroutine_functions_are_known_as_such(entry: tuple[Service, Class, Method], implementation: str) -> None:
+def test_coroutine_functions_are_known_as_such(entry: tuple[Service, Class, Method], implementation: str) -> None:
     service, class_, method = entry
     instance = class_.make(service.module(implementation))
     for found in (getattr(type(instance), method.name), getattr(instance, method.name)):
@@ -79,13 +79,13 @@ def test_g3_coroutine_functions_are_known_as_such(entry: tuple[Service, Class, M
 
 
 @per_function("entry")
-def test_g3_functions(entry: tuple[Service, Method], implementation: str) -> None:
+def test_functions(entry: tuple[Service, Method], implementation: str) -> None:
     service, function = entry
     assert inspect.iscoroutinefunction(getattr(service.module(implementation), function.name)) is function.is_async
 
 
 @per_class("entry")
-def test_g3_mocks_made_from_the_class(entry: tuple[Service, Class], implementation: str) -> None:
+def test_mocks_made_from_the_class(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     cls = getattr(service.module(implementation), class_.name)
     plain, strict, awaited = (
@@ -107,7 +107,7 @@ def test_g3_mocks_made_from_the_class(entry: tuple[Service, Class], implementati
 
 
 @per_method("entry")
-def test_g4_method_signatures(entry: tuple[Service, Class, Method], implementation: str) -> None:
+def test_method_signatures(entry: tuple[Service, Class, Method], implementation: str) -> None:
     service, class_, method = entry
     instance = class_.make(service.module(implementation))
     assert v1_2_signature(getattr(type(instance), method.name)) == method.signature
@@ -116,19 +116,19 @@ def test_g4_method_signatures(entry: tuple[Service, Class, Method], implementati
 
 
 @per_class("entry")
-def test_g4_constructor_signatures(entry: tuple[Service, Class], implementation: str) -> None:
+def test_constructor_signatures(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     assert v1_2_signature(getattr(service.module(implementation), class_.name)) == class_.signature
 
 
 @per_function("entry")
-def test_g4_function_signatures(entry: tuple[Service, Method], implementation: str) -> None:
+def test_function_signatures(entry: tuple[Service, Method], implementation: str) -> None:
     service, function = entry
     assert v1_2_signature(getattr(service.module(implementation), function.name)) == function.signature
 
 
 @per_method("entry")
-def test_g4_keyword_calls(entry: tuple[Service, Class, Method], implementation: str) -> None:
+def test_keyword_calls(entry: tuple[Service, Class, Method], implementation: str) -> None:
     service, class_, method = entry
     module = service.module(implementation)
     by_position = run(getattr(class_.make(module), method.name)(*method.args))
@@ -140,7 +140,7 @@ def test_g4_keyword_calls(entry: tuple[Service, Class, Method], implementation: 
 
 
 @per_method("entry")
-def test_g4_wrong_arguments_raise_type_error_at_the_call(
+def test_wrong_arguments_raise_type_error_at_the_call(
     entry: tuple[Service, Class, Method], implementation: str
 ) -> None:
     service, class_, method = entry
@@ -159,7 +159,7 @@ def test_g4_wrong_arguments_raise_type_error_at_the_call(
 
 
 @per_class("entry")
-def test_g4_help(entry: tuple[Service, Class], implementation: str) -> None:
+def test_help(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     text = pydoc.plain(pydoc.render_doc(getattr(service.module(implementation), class_.name)))
     for method in class_.methods:
@@ -171,7 +171,7 @@ def test_g4_help(entry: tuple[Service, Class], implementation: str) -> None:
 
 
 @per_method("entry")
-def test_g5_subclasses_override_and_call_super(entry: tuple[Service, Class, Method], implementation: str) -> None:
+def test_subclasses_override_and_call_super(entry: tuple[Service, Class, Method], implementation: str) -> None:
     service, class_, method = entry
     base = type(class_.make(service.module(implementation)))
     calls = []
@@ -192,7 +192,7 @@ def test_g5_subclasses_override_and_call_super(entry: tuple[Service, Class, Meth
 
 @per_method("entry")
 @pytest.mark.parametrize("target", ["instance", "class"])
-def test_g5_patched_methods(entry: tuple[Service, Class, Method], implementation: str, target: str) -> None:
+def test_patched_methods(entry: tuple[Service, Class, Method], implementation: str, target: str) -> None:
     service, class_, method = entry
     instance = class_.make(service.module(implementation))
     before = inspect.getattr_static(type(instance), method.name)
@@ -218,7 +218,7 @@ def outcome(instance: Any, call: SelfCall) -> bool:
 
 
 @per_self_call("entry")
-def test_g5_overrides_are_honoured_where_v1_2_calls_through_self(
+def test_overrides_are_honoured_where_v1_2_calls_through_self(
     entry: tuple[Service, SelfCall], implementation: str
 ) -> None:
     service, call = entry
@@ -236,7 +236,7 @@ def test_g5_overrides_are_honoured_where_v1_2_calls_through_self(
 
 @per_self_call("entry")
 @pytest.mark.parametrize("on_class", [False, True], ids=["instance", "class"])
-def test_g5_patches_are_honoured_and_end(entry: tuple[Service, SelfCall], implementation: str, on_class: bool) -> None:
+def test_patches_are_honoured_and_end(entry: tuple[Service, SelfCall], implementation: str, on_class: bool) -> None:
     service, call = entry
     module = service.module(implementation)
     instance, other = getattr(module, call.class_name)(), getattr(module, call.class_name)()
@@ -255,7 +255,7 @@ def test_g5_patches_are_honoured_and_end(entry: tuple[Service, SelfCall], implem
     NATIVE_CALLS,
     ids=[f"{call.class_name}.{call.outer.name}-{call.inner}" for _, call in NATIVE_CALLS],
 )
-def test_g5_the_native_path_is_back_after_a_patch(entry: tuple[Service, SelfCall]) -> None:
+def test_the_native_path_is_back_after_a_patch(entry: tuple[Service, SelfCall]) -> None:
     service, call = entry
     instance = getattr(service.module(NATIVE), call.class_name)()
     target = target_of(instance, call)
@@ -289,7 +289,7 @@ def python_functions_run(make: Callable[[], Any]) -> list[str]:
 
 
 @per_class("entry")
-def test_g5_attributes_and_weak_references(entry: tuple[Service, Class], implementation: str) -> None:
+def test_attributes_and_weak_references(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     instance = class_.make(service.module(implementation))
     instance.note = "the caller's own"
@@ -304,7 +304,7 @@ def test_g5_attributes_and_weak_references(entry: tuple[Service, Class], impleme
 
 
 @per_class("entry")
-def test_g5_diamonds_and_mixins(entry: tuple[Service, Class], implementation: str) -> None:
+def test_diamonds_and_mixins(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     base = getattr(service.module(implementation), class_.name)
 
@@ -325,7 +325,7 @@ def test_g5_diamonds_and_mixins(entry: tuple[Service, Class], implementation: st
 
 
 @per_dataclass("entry")
-def test_g6_dataclasses_are_real(entry: tuple[Service, Dataclass], implementation: str) -> None:
+def test_dataclasses_are_real(entry: tuple[Service, Dataclass], implementation: str) -> None:
     service, dataclass = entry
     one = dataclass.make(service.module(implementation))
     names = [field.name for field in dataclasses.fields(one)]
@@ -348,7 +348,7 @@ def plain(value: Any, convert: Callable[[Any], Any] = dataclasses.asdict) -> Any
 
 
 @per_dataclass("entry")
-def test_g6_copies_replacements_and_pickles(entry: tuple[Service, Dataclass], implementation: str) -> None:
+def test_copies_replacements_and_pickles(entry: tuple[Service, Dataclass], implementation: str) -> None:
     service, dataclass = entry
     one = dataclass.make(service.module(implementation))
     one.extra = "the caller's own"
@@ -364,7 +364,7 @@ def test_g6_copies_replacements_and_pickles(entry: tuple[Service, Dataclass], im
 
 
 @per_dataclass("entry")
-def test_g6_pickles_written_by_v1_2_load_in_place(
+def test_pickles_written_by_v1_2_load_in_place(
     entry: tuple[Service, Dataclass], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     service, dataclass = entry
@@ -398,7 +398,7 @@ def stand_in(monkeypatch: pytest.MonkeyPatch, spelling: str, module: ModuleType)
 
 
 @per_class("entry")
-def test_g7_objects_are_truthy(entry: tuple[Service, Class], implementation: str) -> None:
+def test_objects_are_truthy(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     instance = class_.make(service.module(implementation))
     assert instance
@@ -407,7 +407,7 @@ def test_g7_objects_are_truthy(entry: tuple[Service, Class], implementation: str
 
 
 @per_dataclass("entry")
-def test_g7_dataclasses_are_truthy(entry: tuple[Service, Dataclass], implementation: str) -> None:
+def test_dataclasses_are_truthy(entry: tuple[Service, Dataclass], implementation: str) -> None:
     service, dataclass = entry
     assert dataclass.make(service.module(implementation))
     assert dataclass.make_plain(service.module(implementation))
@@ -417,7 +417,7 @@ def test_g7_dataclasses_are_truthy(entry: tuple[Service, Dataclass], implementat
 
 
 @per_class("entry")
-def test_g10_repr_names_the_class(entry: tuple[Service, Class], implementation: str) -> None:
+def test_repr_names_the_class(entry: tuple[Service, Class], implementation: str) -> None:
     service, class_ = entry
     base = getattr(service.module(implementation), class_.name)
     assert class_.name in repr(class_.make(service.module(implementation)))
@@ -425,7 +425,7 @@ def test_g10_repr_names_the_class(entry: tuple[Service, Class], implementation: 
 
 
 @per_method("entry")
-def test_g10_repr_does_not_show_what_callers_passed(entry: tuple[Service, Class, Method]) -> None:
+def test_repr_does_not_show_what_callers_passed(entry: tuple[Service, Class, Method]) -> None:
     service, class_, method = entry
     instance = class_.make(service.module(NATIVE))
     secrets = [f"s3cret-{argument}" if isinstance(argument, str) else argument for argument in method.args]
@@ -435,7 +435,7 @@ def test_g10_repr_does_not_show_what_callers_passed(entry: tuple[Service, Class,
 
 
 @per_method("entry")
-def test_g10_names(entry: tuple[Service, Class, Method], implementation: str) -> None:
+def test_names(entry: tuple[Service, Class, Method], implementation: str) -> None:
     service, class_, method = entry
     cls = getattr(service.module(implementation), class_.name)
     found = getattr(cls, method.name)
@@ -444,7 +444,7 @@ def test_g10_names(entry: tuple[Service, Class, Method], implementation: str) ->
 
 
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
-def test_g10_everything_public_has_a_docstring(service: Service) -> None:
+def test_everything_public_has_a_docstring(service: Service) -> None:
     module = service.module(NATIVE)
     undocumented = []
     for name in module.__all__:

@@ -89,7 +89,7 @@ def suspending(request: pytest.FixtureRequest, implementation: str) -> Suspendin
 # -- G1
 
 
-def test_g1_is_a_coroutine(make: Make) -> None:
+def test_is_a_coroutine(make: Make) -> None:
     coroutine = make()
     assert asyncio.iscoroutine(coroutine)
     assert inspect.iscoroutine(coroutine)
@@ -100,7 +100,7 @@ def test_g1_is_a_coroutine(make: Make) -> None:
     coroutine.close()
 
 
-async def test_g1_await_and_tasks(make: Make) -> None:
+async def test_await_and_tasks(make: Make) -> None:
     expected = type(await make())
     loop = asyncio.get_running_loop()
     results = [
@@ -116,7 +116,7 @@ async def test_g1_await_and_tasks(make: Make) -> None:
 
 
 @pytest.mark.parametrize("policy", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def test_g1_run_until_complete(make: Make, policy: Callable[[], asyncio.AbstractEventLoop]) -> None:
+def test_run_until_complete(make: Make, policy: Callable[[], asyncio.AbstractEventLoop]) -> None:
     loop = policy()
     try:
         first = loop.run_until_complete(make())
@@ -137,11 +137,11 @@ async def cancel_everything() -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def test_g1_asyncio_run_and_debug_mode(make: Make) -> None:
+def test_asyncio_run_and_debug_mode(make: Make) -> None:
     assert type(asyncio.run(make())) is type(asyncio.run(make(), debug=True))
 
 
-def test_g1_anyio_run_and_task_group(make: Make) -> None:
+def test_anyio_run_and_task_group(make: Make) -> None:
     async def main() -> Any:
         async with anyio.create_task_group() as group:
             group.start_soon(make)
@@ -151,14 +151,14 @@ def test_g1_anyio_run_and_task_group(make: Make) -> None:
     assert type(anyio.run(main)) is type(anyio.run(make))
 
 
-async def test_g1_run_coroutine_threadsafe(make: Make) -> None:
+async def test_run_coroutine_threadsafe(make: Make) -> None:
     loop = asyncio.get_running_loop()
     expected = type(await make())
     submitted = await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(make(), loop))
     assert type(await asyncio.wrap_future(submitted)) is expected
 
 
-async def test_g1_task_group_and_eager_tasks_where_python_has_them(make: Make) -> None:
+async def test_task_group_and_eager_tasks_where_python_has_them(make: Make) -> None:
     expected = type(await make())
     tasks = []
     if group_type := getattr(asyncio, "TaskGroup", None):
@@ -175,7 +175,7 @@ async def test_g1_task_group_and_eager_tasks_where_python_has_them(make: Make) -
     assert len(tasks) == (sys.version_info >= (3, 11)) + (sys.version_info >= (3, 12))
 
 
-async def test_g1_second_await_is_an_error(make: Make) -> None:
+async def test_second_await_is_an_error(make: Make) -> None:
     coroutine = make()
     await coroutine
     with pytest.raises(RuntimeError, match="cannot reuse already awaited coroutine"):
@@ -187,7 +187,7 @@ async def test_g1_second_await_is_an_error(make: Make) -> None:
     coroutine.close()
 
 
-def test_g1_first_value_sent_must_be_none(make: Make) -> None:
+def test_first_value_sent_must_be_none(make: Make) -> None:
     coroutine = make()
     with pytest.raises(TypeError, match="just-started"):
         coroutine.send(1)
@@ -196,7 +196,7 @@ def test_g1_first_value_sent_must_be_none(make: Make) -> None:
 
 @pytest.mark.parametrize("arguments", [(KeyError("k"),), (KeyError,), (KeyError, KeyError("k"), None)])
 @pytest.mark.filterwarnings("ignore:the \\(type, exc, tb\\):DeprecationWarning")
-def test_g1_throw_before_the_start(make: Make, arguments: Any) -> None:
+def test_throw_before_the_start(make: Make, arguments: Any) -> None:
     coroutine = make()
     with pytest.raises(KeyError) as raised:
         coroutine.throw(*arguments)
@@ -205,14 +205,14 @@ def test_g1_throw_before_the_start(make: Make, arguments: Any) -> None:
         coroutine.send(None)
 
 
-async def test_g1_cancelled_before_the_start(make: Make) -> None:
+async def test_cancelled_before_the_start(make: Make) -> None:
     task = asyncio.create_task(make())
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
 
 
-async def test_g1_suspends_inside_and_comes_back(suspending: SuspendingCall) -> None:
+async def test_suspends_inside_and_comes_back(suspending: SuspendingCall) -> None:
     gate = asyncio.Event()
     coroutine = suspending(gate.wait)()
     task = asyncio.create_task(coroutine)
@@ -226,7 +226,7 @@ async def test_g1_suspends_inside_and_comes_back(suspending: SuspendingCall) -> 
     assert coroutine.cr_frame is None
 
 
-async def test_g1_awaited_twice_while_suspended(suspending: SuspendingCall) -> None:
+async def test_awaited_twice_while_suspended(suspending: SuspendingCall) -> None:
     gate = asyncio.Event()
     coroutine = suspending(gate.wait)()
     task = asyncio.create_task(coroutine)
@@ -237,7 +237,7 @@ async def test_g1_awaited_twice_while_suspended(suspending: SuspendingCall) -> N
     await task
 
 
-async def test_g1_a_running_one_cannot_be_stepped(suspending: SuspendingCall) -> None:
+async def test_a_running_one_cannot_be_stepped(suspending: SuspendingCall) -> None:
     errors = []
 
     async def body() -> None:
@@ -252,7 +252,7 @@ async def test_g1_a_running_one_cannot_be_stepped(suspending: SuspendingCall) ->
     assert len(errors) == 3
 
 
-async def test_g1_timeout_reaches_a_suspended_one(suspending: SuspendingCall) -> None:
+async def test_timeout_reaches_a_suspended_one(suspending: SuspendingCall) -> None:
     ended = []
 
     async def body() -> None:
@@ -266,7 +266,7 @@ async def test_g1_timeout_reaches_a_suspended_one(suspending: SuspendingCall) ->
     assert ended == [True]
 
 
-async def test_g1_closing_a_suspended_one_runs_its_clean_up(suspending: SuspendingCall) -> None:
+async def test_closing_a_suspended_one_runs_its_clean_up(suspending: SuspendingCall) -> None:
     seen = []
 
     async def body() -> None:
@@ -283,7 +283,7 @@ async def test_g1_closing_a_suspended_one_runs_its_clean_up(suspending: Suspendi
     assert coroutine.cr_frame is None
 
 
-async def test_g1_closing_one_that_goes_on_is_an_error(suspending: SuspendingCall) -> None:
+async def test_closing_one_that_goes_on_is_an_error(suspending: SuspendingCall) -> None:
     async def body() -> None:
         try:
             await asyncio.Event().wait()
@@ -296,7 +296,7 @@ async def test_g1_closing_one_that_goes_on_is_an_error(suspending: SuspendingCal
         coroutine.close()
 
 
-async def test_g1_stop_iteration_inside_is_a_runtime_error(suspending: SuspendingCall) -> None:
+async def test_stop_iteration_inside_is_a_runtime_error(suspending: SuspendingCall) -> None:
     async def body() -> None:
         raise StopIteration(1)
 
@@ -304,7 +304,7 @@ async def test_g1_stop_iteration_inside_is_a_runtime_error(suspending: Suspendin
         await suspending(body)()
 
 
-async def test_g1_results_and_exceptions_survive_every_way(suspending: SuspendingCall) -> None:
+async def test_results_and_exceptions_survive_every_way(suspending: SuspendingCall) -> None:
     async def body() -> None:
         await asyncio.sleep(0)
 
@@ -321,7 +321,7 @@ async def test_g1_results_and_exceptions_survive_every_way(suspending: Suspendin
 # -- G2
 
 
-def test_g2_nothing_happens_before_the_first_step(subject: Subject) -> None:
+def test_nothing_happens_before_the_first_step(subject: Subject) -> None:
     before = subject.class_.state(subject.instance)
     coroutine = subject.make()
     assert subject.class_.state(subject.instance) == before
@@ -329,7 +329,7 @@ def test_g2_nothing_happens_before_the_first_step(subject: Subject) -> None:
     assert subject.class_.state(subject.instance) == before
 
 
-def test_g2_dropping_it_unawaited_warns(subject: Subject) -> None:
+def test_dropping_it_unawaited_warns(subject: Subject) -> None:
     # The second one would be silent if its object had been taken from a free list after being finalised.
     name = f"{subject.class_.name}.{subject.method.name}"
     for _ in range(3):
@@ -337,7 +337,7 @@ def test_g2_dropping_it_unawaited_warns(subject: Subject) -> None:
             subject.make()
 
 
-def test_g2_closed_or_awaited_ones_do_not_warn(make: Make) -> None:
+def test_closed_or_awaited_ones_do_not_warn(make: Make) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         make().close()
@@ -345,7 +345,7 @@ def test_g2_closed_or_awaited_ones_do_not_warn(make: Make) -> None:
         gc.collect()
 
 
-def test_g2_origin_tracking(make: Make) -> None:
+def test_origin_tracking(make: Make) -> None:
     sys.set_coroutine_origin_tracking_depth(2)
     try:
         coroutine = make()
@@ -360,7 +360,7 @@ def test_g2_origin_tracking(make: Make) -> None:
     untracked.close()
 
 
-def test_g2_weak_references_and_arguments_are_let_go(make: Make) -> None:
+def test_weak_references_and_arguments_are_let_go(make: Make) -> None:
     coroutine = make()
     gone = weakref.ref(coroutine)
     coroutine.close()
@@ -371,7 +371,7 @@ def test_g2_weak_references_and_arguments_are_let_go(make: Make) -> None:
 # -- G8
 
 
-async def test_g8_context_and_current_task_are_the_callers(suspending: SuspendingCall) -> None:
+async def test_context_and_current_task_are_the_callers(suspending: SuspendingCall) -> None:
     variable: contextvars.ContextVar[str] = contextvars.ContextVar("variable")
     seen = []
 
@@ -386,7 +386,7 @@ async def test_g8_context_and_current_task_are_the_callers(suspending: Suspendin
     assert variable.get() == "callee"
 
 
-async def test_g8_cancellation_reaches_the_callee(suspending: SuspendingCall) -> None:
+async def test_cancellation_reaches_the_callee(suspending: SuspendingCall) -> None:
     reached = asyncio.Event()
     seen = []
 
@@ -407,7 +407,7 @@ async def test_g8_cancellation_reaches_the_callee(suspending: SuspendingCall) ->
     assert seen == ["cancelled"]
 
 
-async def test_g8_traceback_shows_every_frame(suspending: SuspendingCall) -> None:
+async def test_traceback_shows_every_frame(suspending: SuspendingCall) -> None:
     async def body_that_fails() -> None:
         await asyncio.sleep(0)
         raise LookupError("deep")
@@ -424,7 +424,7 @@ async def test_g8_traceback_shows_every_frame(suspending: SuspendingCall) -> Non
     assert names.index(name) < names.index(override) < names.index("body_that_fails")
 
 
-async def test_g8_task_repr_and_stack_name_the_method(suspending: SuspendingCall) -> None:
+async def test_task_repr_and_stack_name_the_method(suspending: SuspendingCall) -> None:
     gate = asyncio.Event()
     coroutine = suspending(gate.wait)()
     task = asyncio.create_task(coroutine)

@@ -99,7 +99,7 @@ def code(*parts: str) -> str:
 
 
 @pytest.mark.parametrize("how", IMPORTS)
-def test_g9_importing_is_silent_and_starts_nothing(service: Service, how: str, path: list[str]) -> None:
+def test_importing_is_silent_and_starts_nothing(service: Service, how: str, path: list[str]) -> None:
     names = {"name": service.name, "v1_2_name": service.v1_2_name, "install": service.install}
     line = f"sys.path[:0] = {path!r}; {IMPORTS[how].format(**names, folder=str(BASELINE_FOLDER))}"
     if how == "baseline":  # FastAPI and aiohttp, which some of v1.2 imports, are not on trial
@@ -109,7 +109,7 @@ def test_g9_importing_is_silent_and_starts_nothing(service: Service, how: str, p
     assert json.loads(run("-c", code(WATCH, line, REPORT), environ=environ)) == NOTHING
 
 
-def test_g9_both_names_give_the_same_in_either_order(service: Service, path: list[str]) -> None:
+def test_both_names_give_the_same_in_either_order(service: Service, path: list[str]) -> None:
     name, class_ = service.v1_2_name, service.classes[0].name
     for first, second in ((f"services.{name}", name), (name, f"services.{name}")):
         printed = run(
@@ -128,7 +128,7 @@ def test_g9_both_names_give_the_same_in_either_order(service: Service, path: lis
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_g9_workers(service: Service, method: str, path: list[str], tmp_path: Path) -> None:
+def test_workers(service: Service, method: str, path: list[str], tmp_path: Path) -> None:
     class_, arguments = service.classes[0].name, ", ".join(map(repr, service.classes[0].arguments))
     script = tmp_path / "main.py"
     script.write_text(
@@ -158,7 +158,7 @@ def test_g9_workers(service: Service, method: str, path: list[str], tmp_path: Pa
     assert run(script, cwd=tmp_path) == "True\n"
 
 
-def test_g6_pickles_written_by_a_v1_2_process_load_after_install(service: Service, tmp_path: Path) -> None:
+def test_pickles_written_by_a_v1_2_process_load_after_install(service: Service, tmp_path: Path) -> None:
     path = stack_of(service, tmp_path / "workspace")
     made = ", ".join(f"module.{each.name}({each.plain})" for each in service.dataclasses)
     written = tmp_path / "v1_2.pickle"

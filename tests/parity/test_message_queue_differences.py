@@ -1,10 +1,9 @@
 """The list of known differences is true: every scenario gives what the list says, on each side."""
 
 import pytest
+import virtual_time
 from message_queue_differences import DIFFERENCES, Difference
 from message_queue_sides import BASELINE, NATIVE, NATIVE_V1_2, Side
-
-from tests.python import virtual_time
 
 
 @pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda difference: difference.topic)

@@ -15,9 +15,8 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import pytest
+import virtual_time
 from message_queue_sides import SIDES, Clock, Peer, Side, numbers, side
-
-from tests.python import virtual_time
 
 FIELDS = ("target_id", "message_type", "payload", "retry_count", "created_at", "next_retry_at")
 ZEROES = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}

@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hop_nodes import collector
 from multi_hop_sides import BASELINE, Side, incoming, outcome, settled
-
-from tests.python.hop_nodes import collector
 
 V1_2_STATS = [
     "messages_forwarded",

@@ -23,9 +23,9 @@ from rich.text import Text
 
 import peercore
 from peercore import services
+from peercore.base.logs import printable
 from peercore.cli import sqlite_copies, usage
 from peercore.cli.queue_view import console as stdout_console
-from peercore.logs import printable
 from peercore.overlay import catalog
 
 _OPTIONAL = ("starlette", "fastapi", "uvicorn", "typer", "rich")

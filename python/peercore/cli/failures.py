@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 
 import typer
 
+from peercore.base.logs import printable
 from peercore.cli import PROGRAM
-from peercore.logs import printable
 
 _FAILED, _INTERRUPTED = 1, 130
 

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Optional
 
 import typer
 
+from peercore.base.logs import printable
 from peercore.cli import PROGRAM, queue_lines
 from peercore.cli import queue_view as view
 from peercore.cli.failures import complain, reported
@@ -26,7 +27,6 @@ from peercore.cli.queue_file import (
     resolved,
     stream,
 )
-from peercore.logs import printable
 
 _EPILOG = f"""\b
 FILE is a queue file; where it may be left out, {DEFAULT_FILE}.

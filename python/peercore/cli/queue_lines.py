@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
+from peercore.base.json_stream import JsonStream
 from peercore.cli.failures import complain
 from peercore.cli.queue_file import QueueFileError
-from peercore.json_stream import JsonStream
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import VERBATIM, Record, normalized, pages
 

@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from peercore.logs import printable
+from peercore.base.logs import printable
 
 _WIDE = 200  # columns of a table that does not go to a terminal
 _LONGEST = 1000  # characters of a payload, which may be megabytes, that are looked at for a line

@@ -11,9 +11,9 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from peercore.base.logs import printable
 from peercore.cli.queue_view import json_text
 from peercore.cli.registry_source import Agent, Snapshot
-from peercore.logs import printable
 
 _GAP = "  "
 # Columns of `ls`, with the most that each may take of the width.

@@ -8,11 +8,11 @@ from pathlib import Path
 
 from rich.console import Console
 
+from peercore.base.logs import printable
 from peercore.cli import registry_view as view
 from peercore.cli.failures import reader_watch
 from peercore.cli.queue_view import json_text
 from peercore.cli.registry_source import Agent, Filter, Snapshot, SourceError, Stamp, is_stream, now, read, stamp_of
-from peercore.logs import printable
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 

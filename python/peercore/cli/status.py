@@ -11,15 +11,15 @@ import typer
 from rich.table import Table
 
 from peercore import Node, _core
+from peercore.base.logs import printable
+from peercore.base.url import HTTP_SCHEMES, parse_url
 from peercore.cli.node import KeyFile, PeerId, identity_in, run_async
 from peercore.cli.queue_view import console, json_text
-from peercore.logs import printable
 from peercore.metrics.asgi import HEALTH
 from peercore.metrics.health import DEGRADED, HEALTHY, state_named
 from peercore.node.errors import RequestFailed
 from peercore.pool.errors import ServerError
 from peercore.pool.manager import PooledConnectionManager
-from peercore.url import HTTP_SCHEMES, parse_url
 
 _TYPE = "status"
 

@@ -1,6 +1,6 @@
 """When a component is not well: rules over its figures, each of which says why in a sentence.
 
-`cpp/doc/operations.md` has them as a table, which a test compares with the rules here.
+`docs/operations.md` has them as a table, which a test compares with the rules here.
 """
 
 from __future__ import annotations

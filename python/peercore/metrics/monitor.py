@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.metrics.components import COMPONENTS, Component, kinds_of
 from peercore.metrics.health import HEALTHY, STATES, UNHEALTHY, Growth, reasons
 

@@ -11,8 +11,8 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.eager_task import start_eagerly
-from peercore.logs import get_logger
+from peercore.base.eager_task import start_eagerly
+from peercore.base.logs import get_logger
 from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
 from peercore.node.message import HttpMessage
 from peercore.node.turns import Turns

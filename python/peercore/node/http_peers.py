@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
+from peercore.base.url import parse_url, scheme_of
+from peercore.base.waiting import wait_for
 from peercore.node.errors import LinkLost, NodeClosed, NodeError
 from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool.manager import PooledConnectionManager
-from peercore.url import parse_url, scheme_of
-from peercore.waiting import wait_for
 
 logger = get_logger("peercore.node")
 

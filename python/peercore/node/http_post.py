@@ -9,7 +9,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.asgi import PATH
-from peercore.logs import printable
+from peercore.base.logs import printable
 from peercore.node.errors import LinkLost, RequestFailed
 from peercore.node.message import VALUE, WRAPPED
 from peercore.pool.config import CircuitState

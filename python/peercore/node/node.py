@@ -11,9 +11,11 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import _core
+from peercore.base.loop_io import io_of, sweep
+from peercore.base.native import native
+from peercore.base.url import HTTP_SCHEMES, scheme_of
+from peercore.base.waiting import wait_for
 from peercore.identity import Identity
-from peercore.loop_io import io_of, sweep
-from peercore.native import native
 from peercore.node.arguments import (
     BLOCK,
     NORMAL,
@@ -36,8 +38,6 @@ from peercore.node.peers import Peers
 from peercore.node.posting import Posting, send_rest, send_some
 from peercore.node.spill import Spill
 from peercore.node.turns import Turns
-from peercore.url import HTTP_SCHEMES, scheme_of
-from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
     from peercore.onion.router import OnionRouter

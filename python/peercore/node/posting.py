@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Coroutine
 from typing import Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.node.turns import Turn, Turns
 
 logger = get_logger("peercore.node")

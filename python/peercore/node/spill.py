@@ -15,11 +15,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore import cbor
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.delivery_send import refused
-from peercore.waiting import wait_for
 
 logger = get_logger("peercore.node")
 

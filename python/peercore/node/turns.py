@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from peercore import _core
+from peercore.base.waiting import wait_for
 from peercore.node.errors import SendQueueFull
-from peercore.waiting import wait_for
 
 _Result = TypeVar("_Result")
 

@@ -14,13 +14,13 @@ from types import TracebackType
 from typing import Any, NamedTuple
 
 from peercore import _core
+from peercore.base.loop_io import io_of
+from peercore.base.waiting import wait_for
 from peercore.cbor import encode
-from peercore.loop_io import io_of
 from peercore.node.arguments import read_timeout
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, Unconfirmed
 from peercore.onion.contents import LONGEST_MESSAGE
 from peercore.onion.inbox import ANSWER, RECEIPT, read_answer
-from peercore.waiting import wait_for
 
 CELL: str = _core.CELL_TYPE
 """Type of the messages between nodes that carry a cell, or the id of a circuit that has ended."""

@@ -13,10 +13,10 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from peercore import _core
+from peercore.base.url import parse_url, scheme_of
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.node.http_peers import EVERYWHERE
 from peercore.onion.cards import CARD_LIFETIME_S, PREFIX, RELAY, Card
-from peercore.url import parse_url, scheme_of
 
 if TYPE_CHECKING:
     from peercore.registry.distributed import DistributedRegistry

@@ -13,6 +13,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.base.url import HTTP_SCHEMES, scheme_of
+from peercore.base.waiting import wait_for
 from peercore.cbor import encode
 from peercore.node.arguments import read_timeout
 from peercore.node.errors import NodeClosed, NodeError, SendQueueFull, TooFewRelays, Unconfirmed, UnknownPeer
@@ -27,8 +29,6 @@ from peercore.onion.losses import MARK, Losses
 from peercore.onion.losses import TYPE as LOST
 from peercore.onion.pace import Pace
 from peercore.onion.sending import Awaited, Sending, Way, hop_of
-from peercore.url import HTTP_SCHEMES, scheme_of
-from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
     from peercore.identity import Identity

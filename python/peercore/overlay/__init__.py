@@ -3,7 +3,7 @@
 A replaced service has two spellings, ``services.<name>`` and the bare ``<name>``; both give the one module object
 ``peercore.services.<name>``. One whose names stand inside another v1.2 module (a graft, in peer_service) is
 put in their place there, on request. Nothing native is loaded before a service is imported. Design and reasons:
-cpp/doc/decisions/0003-overlay.md.
+docs/decisions/0003-overlay.md.
 """
 
 from __future__ import annotations

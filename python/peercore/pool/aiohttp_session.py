@@ -14,10 +14,10 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.url import parse_url
 from peercore.pool.call import OWN, SHORTEST
 from peercore.pool.error_import import import_errors
 from peercore.pool.response import PooledResponse, RequestInfo
-from peercore.url import parse_url
 
 if TYPE_CHECKING:
     from peercore import _core

@@ -16,6 +16,8 @@ from types import AsyncGeneratorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
+from peercore.base.url import ascii_url
+from peercore.base.waiting import end_task
 from peercore.pool.aiohttp_session import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
 from peercore.pool.call import SHORTEST, Call
@@ -23,8 +25,6 @@ from peercore.pool.error_import import import_errors
 from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
-from peercore.url import ascii_url
-from peercore.waiting import end_task
 
 if TYPE_CHECKING:
     Exchange = _core.HttpExchange | AiohttpExchange

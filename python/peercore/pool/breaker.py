@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
+from peercore.base.native import native
 from peercore.compat import V1_2, check_compat
-from peercore.native import native
 from peercore.pool.config import CircuitState
 
 _ATTRIBUTES = (

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
+from peercore.base.url import parse_url
 from peercore.pool.error_import import import_errors
-from peercore.url import parse_url
 
 logger = get_logger(__name__)
 

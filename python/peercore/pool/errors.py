@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from peercore.url import parse_url
+from peercore.base.url import parse_url
 
 if TYPE_CHECKING:
     from peercore.pool import client_errors as base

@@ -9,8 +9,9 @@ from contextlib import asynccontextmanager
 from dataclasses import fields
 from typing import Any
 
-from peercore import _core, loop_io
-from peercore.native import native
+from peercore import _core
+from peercore.base import loop_io
+from peercore.base.native import native
 from peercore.pool.attempts import perform
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.call import Call, read_call

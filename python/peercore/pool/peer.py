@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import _core
+from peercore.base.url import ascii_url, parse_url
 from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.call import Call, Timeouts
@@ -16,7 +17,6 @@ from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnection
 from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
 from peercore.pool.tls import tls_settings
-from peercore.url import ascii_url, parse_url
 
 MAX_VARIANTS = 16
 """Other addresses and other TLS settings that calls led to, whose connections are kept, per peer."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 
 logger = get_logger("services.connection_pool")
 

@@ -7,7 +7,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.pool.websocket_link import LIVE, QUEUED, Heartbeat, Line, Link, cancel, running_loop
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any
 
-from peercore.logs import get_logger
-from peercore.waiting import wait_for
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
 
 logger = get_logger("services.connection_pool")
 

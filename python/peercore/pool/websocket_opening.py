@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from peercore import _core
+from peercore.base.url import Url, ascii_url, parse_url
+from peercore.base.waiting import wait_for
 from peercore.pool import happy_eyeballs
 from peercore.pool.error_import import import_errors
 from peercore.pool.websocket_connection import WebSocketConnection
-from peercore.url import Url, ascii_url, parse_url
-from peercore.waiting import wait_for
 
 DEFAULT_TIMEOUT_S = 10.0
 DEFAULT_MAX_MESSAGE_BYTES = 1 << 20

@@ -6,7 +6,7 @@ import asyncio
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.pool.config import WebSocketState
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.websocket_link import Link, Reopen, goes_on

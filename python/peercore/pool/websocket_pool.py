@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from ssl import SSLContext
 from typing import Any, Optional
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.pool import websocket_flush, websocket_outgoing, websocket_upkeep
 from peercore.pool.config import WebSocketState
 from peercore.pool.websocket_link import FAILED, Heartbeat, Link, cancel, goes_on, running_loop

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Optional
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.pool_metrics import breaker_figures

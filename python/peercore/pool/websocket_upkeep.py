@@ -7,9 +7,9 @@ import time
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
 from peercore.pool.websocket_link import Heartbeat, Link
-from peercore.waiting import wait_for
 
 if TYPE_CHECKING:
     from peercore.pool.websocket_pool import WebSocketConnectionPool

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.queue.delivery_changes import Changes, GaveUp
 from peercore.queue.delivery_schedule import Held, Outcome, Phase
 from peercore.queue.delivery_send import Sender, call_hook, is_cancelled, raised, refused

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 
 logger = get_logger("services.persistent_offline_queue")
 

@@ -15,7 +15,7 @@ import functools
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.queue.delivery_attempt import Attempts
 from peercore.queue.delivery_changes import Changes, GaveUp, pause
 from peercore.queue.delivery_outage import retry_delay_s

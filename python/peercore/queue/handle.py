@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.queue import completion, engines
 from peercore.queue.codec import scan, text
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats

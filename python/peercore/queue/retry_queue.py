@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Optional
 
 from peercore import _core
+from peercore.base.waiting import end_task
 from peercore.compat import check_compat
 from peercore.queue import handover
 from peercore.queue.backoff import ExponentialBackoff
@@ -16,7 +17,6 @@ from peercore.queue.retry_messages import DeadLetter, QueuedMessage
 from peercore.queue.retry_sending import RetryRun, Sender, SendFunc, attempt, logger, process_due
 from peercore.queue.retry_state import RetryState
 from peercore.queue.retry_view import WaitingView
-from peercore.waiting import end_task
 
 if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 
 if TYPE_CHECKING:
     from peercore.queue.retry_messages import QueuedMessage

@@ -9,7 +9,7 @@ import time
 import weakref
 from collections.abc import Callable
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 
 logger = get_logger("services.rate_limiter")
 

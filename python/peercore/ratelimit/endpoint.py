@@ -8,8 +8,8 @@ import weakref
 from typing import Any
 
 from peercore import _core
+from peercore.base.native import native
 from peercore.compat import check_compat
-from peercore.native import native
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
 from peercore.ratelimit.paths import is_template, matching_template

@@ -9,14 +9,14 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.base.native import native
+from peercore.base.waiting import end_task
 from peercore.compat import check_compat
-from peercore.logs import get_logger
-from peercore.native import native
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.settings import flag, seconds
 from peercore.ratelimit.turns import limiters, wait_in_line
 from peercore.ratelimit.views import BucketsView, StatsView, replace_contents
-from peercore.waiting import end_task
 
 if TYPE_CHECKING:
     from peercore.ratelimit.endpoint import EndpointRateLimiter

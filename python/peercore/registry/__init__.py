@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from peercore import submodules
+from peercore.base import submodules
 
 __getattr__ = partial(submodules.load, __name__)
 __dir__ = partial(submodules.names, __name__)

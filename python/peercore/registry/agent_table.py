@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.registry.agent_index import AgentIndex
 from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.registry_file import Document, RegistryFile, Stamp

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.marked_lock import MarkedLock
 

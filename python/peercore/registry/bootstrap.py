@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from peercore.base.url import parse_url, scheme_of
 from peercore.registry import json_text
-from peercore.url import parse_url, scheme_of
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
 PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"

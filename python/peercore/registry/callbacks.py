@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.registry.under_way import UnderWay
 
 logger = get_logger("services.distributed_registry")

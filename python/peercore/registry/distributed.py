@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
-from peercore.native import native
+from peercore.base.native import native
 from peercore.originals import Originals
 from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.registry import json_text
 from peercore.registry.service_info import ServiceInfo, entry_problem, moment
 

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Coroutine
 from typing import Any
 
-from peercore.waiting import wait_for
+from peercore.base.waiting import wait_for
 
 LONGEST_S = 60.0
 """After which what is under way is cancelled."""

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Optional, Set, TypeVar  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
+from peercore.base.logs import get_logger
 from peercore.compat import check_compat
 from peercore.identity import Identity
-from peercore.logs import get_logger
 from peercore.originals import Originals
 from peercore.registry.key_manager import signing_identity, text_of
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.queue.errors import QueueFull
 from peercore.routing.multi_hop_learning import ADVERTISEMENT
 

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.records import pages
 from peercore.routing.multi_hop_dispatch import HopDispatcher

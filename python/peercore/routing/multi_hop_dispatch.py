@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from peercore import _core
-from peercore.eager_task import start_eagerly
-from peercore.logs import get_logger
+from peercore.base.eager_task import start_eagerly
+from peercore.base.logs import get_logger
 
 logger = get_logger("services.multi_hop_router")
 

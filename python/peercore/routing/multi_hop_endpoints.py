@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.registry import moves
 from peercore.routing.multi_hop_options import HopOptions, Resolver
 from peercore.routing.stack import find_peer_service, find_registry

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from peercore import _core
-from peercore.json_stream import JsonStream
-from peercore.logs import get_logger
+from peercore.base.json_stream import JsonStream
+from peercore.base.logs import get_logger
 from peercore.registry.registry_file import RegistryFile
 from peercore.routing.multi_hop_stored import restore
 

@@ -12,8 +12,8 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.logs import get_logger
-from peercore.waiting import wait_for
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
 
 if TYPE_CHECKING:
     from peercore.routing.multi_hop_router import MultiHopRouter

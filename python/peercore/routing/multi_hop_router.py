@@ -9,8 +9,8 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
-from peercore.logs import get_logger
-from peercore.native import native
+from peercore.base.logs import get_logger
+from peercore.base.native import native
 from peercore.originals import Originals
 from peercore.queue.errors import QueueFull
 from peercore.routing.multi_hop_arrivals import HopArrivals

@@ -16,7 +16,7 @@ import json
 from typing import Any
 
 from peercore import _core
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.routing.multi_hop_options import Signer, Verifier
 
 logger = get_logger("services.multi_hop_router")

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from peercore.asgi import PATH
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.routing.multi_hop_endpoints import Endpoints
 
 if TYPE_CHECKING:

@@ -9,13 +9,13 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Optional
 
 from peercore import _core
-from peercore.logs import get_logger
-from peercore.native import native
+from peercore.base.logs import get_logger
+from peercore.base.native import native
+from peercore.base.waiting import wait_for
 from peercore.routing import delivery, fan_out, stack
 from peercore.routing.delivery import Delivery
 from peercore.routing.options import RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
-from peercore.waiting import wait_for
 
 logger = get_logger("services.message_router")
 

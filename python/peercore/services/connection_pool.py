@@ -9,7 +9,7 @@ import threading
 from importlib.util import find_spec
 from typing import Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import (
     CircuitState,

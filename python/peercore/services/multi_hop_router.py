@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.routing.multi_hop_router import MultiHopRouter
 from peercore.routing.multi_hop_types import (
     DeliveryConfirmation,

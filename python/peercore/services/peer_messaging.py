@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.node.errors import LinkLost
 from peercore.node.http_post import HANDLING_FAILED, MessageRefused, envelope, post
 from peercore.pool.manager import PooledConnectionManager

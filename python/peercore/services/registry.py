@@ -9,7 +9,7 @@ import os
 import threading
 from typing import Optional
 
-from peercore.logs import get_logger
+from peercore.base.logs import get_logger
 from peercore.registry.service_info import ServiceInfo
 from peercore.registry.service_registry import ServiceRegistry
 

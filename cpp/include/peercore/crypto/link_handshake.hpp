@@ -22,7 +22,7 @@ struct LinkPeer {
   NoiseCipher receive;
 };
 
-/// One side of the handshake that begins every link (cpp/doc/wire_format.md): bytes in, bytes out.
+/// One side of the handshake that begins every link (docs/wire_format.md): bytes in, bytes out.
 ///
 /// Not thread-safe. Holds about 3 KB, and never more than one message of the peer, whatever is sent. Time limits are
 /// the caller's. A handshake costs each side 250 us, and 150 more when the peer's identity is new.

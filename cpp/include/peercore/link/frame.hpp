@@ -10,7 +10,7 @@
 
 namespace peercore::link {
 
-/// First byte of a frame (cpp/doc/wire_format.md). The lane is added where one is meant.
+/// First byte of a frame (docs/wire_format.md). The lane is added where one is meant.
 enum class FrameKind : std::uint8_t {
   greeting = 0x01,   ///< size, greeting
   ping = 0x02,       ///< number

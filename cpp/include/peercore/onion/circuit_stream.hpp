@@ -11,7 +11,7 @@
 
 namespace peercore::onion {
 
-/// What goes over a circuit as its ends see it: a row of frames, each a number and a body (cpp/doc/onion.md), cut into
+/// What goes over a circuit as its ends see it: a row of frames, each a number and a body (docs/onion.md), cut into
 /// cells at one end and put together at the other. Not thread-safe, move-only.
 class CircuitStream {
  public:

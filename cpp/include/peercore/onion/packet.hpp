@@ -8,7 +8,7 @@
 
 #include "peercore/crypto/x25519.hpp"
 
-/// Messages over several relays, of which none knows both who speaks and who listens (cpp/doc/onion.md).
+/// Messages over several relays, of which none knows both who speaks and who listens (docs/onion.md).
 namespace peercore::onion {
 
 /// A peer id as bytes: SHA-256 of the node's public key.

@@ -13,7 +13,7 @@ std::string target(std::string_view base, std::string_view path, const std::vect
   return made.ok() ? made.value() : made.error().message();
 }
 
-// tests/python/test_http_targets.py compares many more with yarl.
+// tests/python/wire/test_http_targets.py compares many more with yarl.
 TEST(Target, PathsFollowThePrefix) {
   EXPECT_EQ(target("http://h", ""), "/");
   EXPECT_EQ(target("http://h", "/"), "/");

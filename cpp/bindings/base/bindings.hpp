@@ -1,0 +1,67 @@
+#pragma once
+
+// The one includer of pybind11; what does without it is in registration.hpp.
+#include <pybind11/pybind11.h>
+#include <pybind11/stl.h>
+
+#include <utility>
+
+#include "base/byte_view.hpp"
+#include "base/errors.hpp"
+#include "peercore/base/result.hpp"
+
+namespace peercore::bindings {
+
+/// The core's error as a Python exception.
+[[noreturn]] inline void throw_error(const Error& error) {
+  raise(error);
+  throw pybind11::error_already_set();
+}
+
+template <class Value>
+Value value_or_raise(Result<Value> result) {
+  if (!result) {
+    throw_error(result.error());
+  }
+  return std::move(result).value();
+}
+
+inline void check(const Result<void>& done) {
+  if (!done) {
+    throw_error(done.error());
+  }
+}
+
+/// Raises TypeError for what is not bytes-like.
+inline ByteView view_of(const pybind11::handle& object) {
+  ByteView view(object.ptr());
+  if (!view.ok()) {
+    throw pybind11::error_already_set();
+  }
+  return view;
+}
+
+void register_runtime(pybind11::module_& module);
+void register_completion(pybind11::module_& module);
+void register_http_parser(pybind11::module_& module);
+void register_queue_messages(pybind11::module_& module);
+void register_queue_engine(pybind11::module_& module);
+void register_identity(pybind11::module_& module);
+void register_entry_batch(pybind11::module_& module);
+void register_entry_table(pybind11::module_& module);
+void register_websocket_handshake(pybind11::module_& module);
+/// After all classes are there.
+void refuse_pickling(pybind11::module_& module);
+
+void register_loop_io(pybind11::module_& module);
+void register_http_peer(pybind11::module_& module);
+void register_http_retry(pybind11::module_& module);
+
+void register_multi_hop(pybind11::module_& module);
+void register_node(pybind11::module_& module);
+void register_route_learning(pybind11::module_& module);
+void register_onion(pybind11::module_& module);
+void register_link_handshake(pybind11::module_& module);
+void register_relay(pybind11::module_& module);
+
+}  // namespace peercore::bindings

@@ -1,0 +1,493 @@
+#include "base/coroutine.hpp"
+
+#include <structmember.h>
+
+#include <cstddef>
+#include <utility>
+
+#include "base/coroutine_object.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+PyTypeObject* type_ = nullptr;
+
+// Objects are kept for reuse, except those whose finaliser ran: CPython runs it once per allocation, so a recycled one
+// would lose its "never awaited" warning. The pool is those that are free and those in use to which nothing unusual has
+// happened, so the usual call need not count.
+constexpr int kPoolSize = 64;
+Coroutine* first_free_ = nullptr;
+int pool_size_ = 0;
+
+void join_pool(Coroutine* self) noexcept {
+  self->pooled = pool_size_ < kPoolSize && !self->finalised;
+  pool_size_ += self->pooled ? 1 : 0;
+}
+
+void leave_pool(Coroutine* self) noexcept { pool_size_ -= std::exchange(self->pooled, false) ? 1 : 0; }
+
+[[gnu::always_inline]] inline void drop_arguments(Coroutine* self) {
+  const std::size_t given = self->given;
+#pragma GCC unroll 8
+  for (std::size_t i = 0; i < kMaxArguments - 1; ++i) {
+    if (i > 0 && i == given) {
+      break;
+    }
+    Py_CLEAR(self->arguments[i]);
+  }
+  if (self->arguments.back() != nullptr) [[unlikely]] {
+    Py_CLEAR(self->arguments.back());
+  }
+}
+
+// ---- stepping
+
+[[gnu::cold]] PySendResult fail(PyObject* exception, const char* message) {
+  PyErr_SetString(exception, message);
+  return PYGEN_ERROR;
+}
+
+PySendResult finish(Coroutine* self, PySendResult outcome) {
+  if (outcome == PYGEN_NEXT) {
+    self->state = State::suspended;
+    if (!self->tracked) {
+      leave_pool(self);
+      self->tracked = true;
+      PyObject_GC_Track(self);
+    }
+  } else {
+    self->state = State::done;
+    Py_CLEAR(self->inner);
+  }
+  return outcome;
+}
+
+// PyIter_Send, without its detour for a coroutine.
+PySendResult send_to(PyObject* inner, PyObject* value, PyObject** result) {
+  if (PyCoro_CheckExact(inner)) [[likely]] {
+    return PyCoro_Type.tp_as_async->am_send(inner, value, result);
+  }
+  // Native coroutines may await each other with no Python frame in between, whose depth the interpreter would count.
+  if (Py_EnterRecursiveCall(" while awaiting") != 0) {
+    return PYGEN_ERROR;
+  }
+  const PySendResult outcome = PyIter_Send(inner, value, result);
+  Py_LeaveRecursiveCall();
+  return outcome;
+}
+
+// What was awaited has ended, with `*result` or the error that is set. The operation goes on, perhaps with something
+// else to await.
+PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
+  while (outcome != PYGEN_NEXT) {
+    const Ref value = Ref::steal(std::exchange(*result, nullptr));
+    const Step step = self->method->operation->resume(self->arguments.data(), value.get(), result);
+    if (step != Step::await) [[likely]] {
+      if (step == Step::raised) {
+        add_frame(self);
+      }
+      drop_arguments(self);
+      return step == Step::returned ? PYGEN_RETURN : PYGEN_ERROR;
+    }
+    Py_XSETREF(self->inner, std::exchange(*result, nullptr));
+    outcome = send_to(self->inner, Py_None, result);
+  }
+  return outcome;
+}
+
+PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
+  self->state = State::running;
+  const PySendResult outcome = send_to(self->inner, value, result);
+  return finish(self, self->resumes ? resume(self, outcome, result) : outcome);
+}
+
+// The operation's first step has not given the result.
+[[gnu::noinline]] [[gnu::flatten]] PySendResult go_on(Coroutine* self, Step step, PyObject** result) {
+  const NativeMethod& method = *self->method;
+  if (step == Step::raised) [[unlikely]] {
+    add_frame(self);
+    drop_arguments(self);
+    return finish(self, PYGEN_ERROR);
+  }
+  if (step == Step::await) [[likely]] {
+    self->inner = std::exchange(*result, nullptr);
+    self->resumes = method.operation->resume != nullptr;
+    if (self->resumes) {
+      const PySendResult outcome = finish(self, resume(self, send_to(self->inner, Py_None, result), result));
+      if (outcome == PYGEN_NEXT && method.operation->suspended != nullptr) {
+        method.operation->suspended(self->arguments.data());
+      }
+      return outcome;
+    }
+  } else {
+    self->inner = call_function(method, self->arguments.data());
+  }
+  drop_arguments(self);
+  return self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
+}
+
+// Any step but a proper first one.
+[[gnu::noinline]] PySendResult send_later(Coroutine* self, PyObject* value, PyObject** result) {
+  switch (self->state) {
+    case State::created:
+      return fail(PyExc_TypeError, "can't send non-None value to a just-started coroutine");
+    case State::suspended:
+      return step_inner(self, value, result);
+    case State::running:
+      return fail(PyExc_ValueError, "coroutine already executing");
+    case State::done:
+      break;
+  }
+  return fail(PyExc_RuntimeError, "cannot reuse already awaited coroutine");
+}
+
+// What is rare has functions of its own, so that this one has few registers to save.
+PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result) {
+  Coroutine* self = as_coroutine(object);
+  *result = nullptr;
+  if (self->state != State::created || value != Py_None) [[unlikely]] {
+    return send_later(self, value, result);
+  }
+  self->state = State::running;
+  if (const Step step = self->method->operation->run(self->arguments.data(), result); step != Step::returned) {
+    return go_on(self, step, result);
+  }
+  drop_arguments(self);  // a finished Task keeps this object, which the garbage collector does not know
+  self->state = State::done;
+  return PYGEN_RETURN;
+}
+
+PyObject* coroutine_next(PyObject* object) {
+  PyObject* result = nullptr;
+  const PySendResult outcome = coroutine_send(object, Py_None, &result);
+  if (outcome == PYGEN_RETURN) {
+    if (result == Py_None) {
+      Py_DECREF(result);
+      return nullptr;  // tp_iternext's own way to end with None
+    }
+    if (raise_kept_stop_iteration(result)) [[likely]] {
+      return nullptr;
+    }
+    raise_stop_iteration(result);
+    Py_CLEAR(result);
+  }
+  return result;
+}
+
+PyObject* method_send(PyObject* object, PyObject* value) {
+  PyObject* result = nullptr;
+  if (coroutine_send(object, value, &result) == PYGEN_RETURN) {
+    raise_stop_iteration(result);
+    Py_CLEAR(result);
+  }
+  return result;
+}
+
+// ---- throw and close
+
+// A method that an iterator need not have to be awaited. Nothing, with no error set, if it is missing.
+Ref optional_method(PyObject* iterator, const char* name) {
+  Ref found = Ref::steal(PyObject_GetAttrString(iterator, name));
+  if (!found && PyErr_ExceptionMatches(PyExc_AttributeError) != 0) {
+    PyErr_Clear();
+  }
+  return found;
+}
+
+PyObject* throw_into_inner(Coroutine* self, PyObject* const* args, Py_ssize_t count) {
+  self->state = State::running;
+  PyObject* result = nullptr;
+  PySendResult outcome = PYGEN_ERROR;
+  const Ref throw_method = optional_method(self->inner, "throw");
+  if (throw_method) {
+    result = PyObject_Vectorcall(throw_method.get(), args, static_cast<std::size_t>(count), nullptr);
+    outcome = result != nullptr ? PYGEN_NEXT : fetch_result(&result);
+  } else if (PyErr_Occurred() == nullptr) {
+    raise_thrown(args, count);
+  }
+  outcome = finish(self, self->resumes ? resume(self, outcome, &result) : outcome);
+  if (outcome == PYGEN_RETURN) {
+    raise_stop_iteration(result);
+    Py_CLEAR(result);
+  }
+  return result;
+}
+
+PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count) {
+  Coroutine* self = as_coroutine(object);
+  if (count < 1 || count > 3) {
+    return PyErr_Format(PyExc_TypeError, "throw() takes 1 to 3 arguments (%zd given)", count);
+  }
+  switch (self->state) {
+    case State::created:
+      raise_thrown(args, count);
+      add_frame(self);
+      drop_arguments(self);
+      finish(self, PYGEN_ERROR);
+      return nullptr;
+    case State::suspended:
+      return throw_into_inner(self, args, count);
+    case State::running:
+      fail(PyExc_ValueError, "coroutine already executing");
+      return nullptr;
+    case State::done:
+      break;
+  }
+  fail(PyExc_RuntimeError, "cannot reuse already awaited coroutine");
+  return nullptr;
+}
+
+// Lets the operation release what it holds, as the `finally` of a coroutine that is closed would. Keeps an error that
+// is set.
+void abandon(Coroutine* self) {
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  PyErr_SetNone(PyExc_GeneratorExit);
+  PyObject* result = nullptr;
+  static_cast<void>(resume(self, PYGEN_ERROR, &result));
+  Py_XDECREF(result);
+  PyErr_Restore(type, value, traceback);
+}
+
+PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
+  Coroutine* self = as_coroutine(object);
+  if (self->state == State::running) {
+    fail(PyExc_ValueError, "coroutine already executing");
+    return nullptr;
+  }
+  Ref closed = Ref::share(Py_None);
+  if (self->state == State::suspended) {
+    self->state = State::running;
+    const Ref close = optional_method(self->inner, "close");
+    if (close || PyErr_Occurred() != nullptr) {
+      closed = close ? Ref::steal(PyObject_CallNoArgs(close.get())) : Ref();
+    }
+    if (self->resumes) {
+      abandon(self);
+    }
+  }
+  drop_arguments(self);
+  finish(self, PYGEN_RETURN);
+  return closed ? Py_NewRef(Py_None) : nullptr;
+}
+
+PyObject* coroutine_await(PyObject* object) {
+  const Coroutine* self = as_coroutine(object);
+  if (self->state == State::running || self->state == State::suspended) {
+    fail(PyExc_RuntimeError, "coroutine is being awaited already");
+    return nullptr;
+  }
+  return Py_NewRef(object);
+}
+
+// For `yield from coroutine.__await__()`, which needs an iterable. The coroutine itself is none, or a loop over a call
+// whose `await` was forgotten would run it.
+PyObject* method_await(PyObject* object, PyObject* /*unused*/) {
+  const Ref module = Ref::steal(PyImport_ImportModule("peercore.base.native"));
+  return module ? PyObject_CallMethod(module.get(), "steps_of", "O", object) : nullptr;
+}
+
+// ---- life
+
+// One that was never started warns; one that its operation has to finish is closed. Others leave it to `inner`.
+bool needs_finalizer(const Coroutine* self) noexcept {
+  return self->state == State::created || (self->state == State::suspended && self->resumes);
+}
+
+// Called by the collector too, for one that was suspended in a cycle.
+void coroutine_finalize(PyObject* object) {
+  leave_pool(as_coroutine(object));
+  as_coroutine(object)->finalised = true;
+  if (!needs_finalizer(as_coroutine(object))) {
+    return;
+  }
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  if (as_coroutine(object)->state == State::suspended) {
+    const Ref closed = Ref::steal(method_close(object, nullptr));
+    if (!closed) {
+      PyErr_WriteUnraisable(object);
+    }
+    PyErr_Restore(type, value, traceback);
+    return;
+  }
+  const Ref warnings = Ref::steal(PyImport_ImportModule("warnings"));
+  const Ref warned =
+      warnings ? Ref::steal(PyObject_CallMethod(warnings.get(), "_warn_unawaited_coroutine", "O", object)) : Ref();
+  if (!warned) {
+    PyErr_WriteUnraisable(object);
+  }
+  PyErr_Restore(type, value, traceback);
+}
+
+int coroutine_traverse(PyObject* object, visitproc visit, void* arg) {
+  Coroutine* self = as_coroutine(object);
+  for (PyObject* argument : self->arguments) {
+    Py_VISIT(argument);
+  }
+  Py_VISIT(reinterpret_cast<PyObject*>(self->method));
+  Py_VISIT(self->inner);
+  Py_VISIT(self->origin);
+  Py_VISIT(Py_TYPE(object));
+  return 0;
+}
+
+int coroutine_clear(PyObject* object) {
+  Coroutine* self = as_coroutine(object);
+  drop_arguments(self);
+  Py_CLEAR(self->inner);
+  Py_CLEAR(self->origin);
+  return 0;
+}
+
+void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_free_, self); }
+
+[[gnu::noinline]] void take_apart(PyObject* object) {
+  Coroutine* self = as_coroutine(object);
+  if (needs_finalizer(self)) [[unlikely]] {
+    if (PyObject_CallFinalizerFromDealloc(object) < 0) {
+      return;  // the warning's handler kept it
+    }
+  }
+  leave_pool(self);
+  if (self->tracked) {
+    self->tracked = false;
+    PyObject_GC_UnTrack(object);
+  }
+  if (self->weak_references != nullptr) {
+    PyObject_ClearWeakRefs(object);
+  }
+  empty_kept_stop_iteration();
+  if (self->state != State::done) {
+    drop_arguments(self);
+  }
+  Py_CLEAR(self->method);
+  Py_CLEAR(self->inner);
+  Py_CLEAR(self->origin);
+  join_pool(self);
+  if (self->pooled) {
+    recycle(self);
+  } else {
+    PyObject_GC_Del(self);
+    Py_DECREF(type_);
+  }
+}
+
+// Most have ended in their first step, unseen by anybody, and hold nothing but their method.
+void coroutine_dealloc(PyObject* object) {
+  Coroutine* self = as_coroutine(object);
+  if (self->state != State::done || !self->pooled || self->weak_references != nullptr) [[unlikely]] {
+    take_apart(object);
+    return;
+  }
+  const Ref method = Ref::steal(reinterpret_cast<PyObject*>(self->method));
+  recycle(self);
+  empty_kept_stop_iteration();
+}
+
+PyMethodDef methods[] = {
+    {"send", method_send, METH_O, "send(value): resume, or start with None. Raises StopIteration with the result."},
+    {"throw", method(method_throw), METH_FASTCALL, "throw(type[, value[, traceback]]): raise inside the coroutine."},
+    {"close", method_close, METH_NOARGS, "close(): end the coroutine without running it further."},
+    {"__await__", method_await, METH_NOARGS | METH_COEXIST, "Return an iterator that runs the coroutine."},
+    {nullptr, nullptr, 0, nullptr}};
+
+PyMemberDef members[] = {{"__weaklistoffset__", T_PYSSIZET, offsetof(Coroutine, weak_references), READONLY, nullptr},
+                         {nullptr, 0, 0, 0, nullptr}};
+
+PyType_Slot slots[] = {{Py_tp_dealloc, slot(coroutine_dealloc)},
+                       {Py_tp_traverse, slot(coroutine_traverse)},
+                       {Py_tp_clear, slot(coroutine_clear)},
+                       {Py_tp_finalize, slot(coroutine_finalize)},
+                       {Py_tp_repr, slot(coroutine_repr)},
+                       {Py_tp_iternext, slot(coroutine_next)},
+                       {Py_am_await, slot(coroutine_await)},
+                       {Py_am_send, slot(coroutine_send)},
+                       {Py_tp_getset, coroutine_getters},
+                       {Py_tp_methods, methods},
+                       {Py_tp_members, members},
+                       {0, nullptr}};
+
+PyType_Spec spec = {
+    "peercore._core.NativeCoroutine", sizeof(Coroutine), 0,
+    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
+
+[[gnu::cold]] [[gnu::noinline]] PyObject* note_origin(Coroutine* self, int depth) {
+  leave_pool(self);
+  self->origin = collect_origin(depth);
+  return reinterpret_cast<PyObject*>(self);
+}
+
+[[gnu::cold]] [[gnu::noinline]] Coroutine* allocate() {
+  Coroutine* self = PyObject_GC_New(Coroutine, type_);
+  if (self != nullptr) {
+    self->arguments.fill(nullptr);
+    self->inner = self->origin = self->weak_references = nullptr;
+    self->tracked = self->finalised = false;
+    join_pool(self);
+  }
+  return self;
+}
+
+template <bool Gaps>
+[[gnu::always_inline]] inline PyObject* fill(Coroutine* self, NativeMethod& method,
+                                             std::span<PyObject* const> arguments) {
+  Py_INCREF(&method);
+  self->method = &method;
+  self->given = arguments.size();
+  self->arguments[0] = Py_NewRef(arguments[0]);
+#pragma GCC unroll 8
+  for (std::size_t i = 1; i < kMaxArguments; ++i) {
+    if (i == arguments.size()) {
+      break;
+    }
+    self->arguments[i] = Gaps ? Py_XNewRef(arguments[i]) : Py_NewRef(arguments[i]);
+  }
+  self->state = State::created;
+  self->resumes = false;
+  if (method.operation->expect != nullptr) [[unlikely]] {
+    method.operation->expect(self->arguments.data());
+  }
+  const int depth = PyThreadState_GET()->coroutine_origin_tracking_depth;
+  return depth > 0 ? note_origin(self, depth) : reinterpret_cast<PyObject*>(self);
+}
+
+Coroutine* reuse() noexcept {
+  Coroutine* self = std::exchange(first_free_, first_free_->next_free);
+  revive(reinterpret_cast<PyObject*>(self));
+  return self;
+}
+
+}  // namespace
+
+[[gnu::noinline]] PyObject* new_coroutine_with_gaps(NativeMethod& method, std::span<PyObject* const> arguments) {
+  Coroutine* self = first_free_ != nullptr ? reuse() : allocate();
+  return self != nullptr ? fill<true>(self, method, arguments) : nullptr;
+}
+
+PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> arguments) {
+  if (first_free_ == nullptr) [[unlikely]] {
+    return new_coroutine_with_gaps(method, arguments);
+  }
+  return fill<false>(reuse(), method, arguments);
+}
+
+int init_coroutine_type() {
+  if (!init_stop_iteration()) {
+    return -1;
+  }
+  type_ = reinterpret_cast<PyTypeObject*>(PyType_FromSpec(&spec));
+  return type_ != nullptr ? 0 : -1;
+}
+
+PyObject* stop_iteration(PyObject* value) {
+  const Ref result = Ref::steal(value);
+  if (value != Py_None) {
+    raise_stop_iteration(value);
+  }
+  return nullptr;
+}
+
+PyTypeObject* coroutine_type() noexcept { return type_; }
+
+}  // namespace peercore::bindings

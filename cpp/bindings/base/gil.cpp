@@ -1,0 +1,31 @@
+#include "base/gil.hpp"
+
+#include <unistd.h>
+#include <unwind.h>
+
+// A daemon thread that asks for the GIL once the interpreter shuts down does not get it. From CPython 3.14 on it stands
+// still there. Older versions end it by unwinding its stack: that would run destructors, which drop references without
+// the GIL, and end the process at the first `noexcept` function. So here such a thread stands still in every version,
+// wherever it asks: native code that took the GIL back, or Python code that native code has called.
+//
+// The unwinder asks the "personality" of each C++ function on the stack what there is to clean up. The linker puts the
+// function below in the place of the compiler's own (--wrap in CMakeLists.txt); exceptions are left to that.
+
+extern "C" {
+
+// NOLINTBEGIN(bugprone-reserved-identifier,readability-identifier-naming): the linker's names
+_Unwind_Reason_Code __real___gxx_personality_v0(int version, _Unwind_Action actions, _Unwind_Exception_Class kind,
+                                                _Unwind_Exception* exception, _Unwind_Context* context);
+
+_Unwind_Reason_Code __wrap___gxx_personality_v0(int version, _Unwind_Action actions, _Unwind_Exception_Class kind,
+                                                _Unwind_Exception* exception, _Unwind_Context* context) {
+  if ((actions & _UA_FORCE_UNWIND) != 0) {
+    for (;;) {
+      ::pause();
+    }
+  }
+  return __real___gxx_personality_v0(version, actions, kind, exception, context);
+}
+// NOLINTEND(bugprone-reserved-identifier,readability-identifier-naming)
+
+}  // extern "C"

@@ -1,0 +1,446 @@
+#include "base/loop_future.hpp"
+
+#include <structmember.h>
+
+#include <array>
+#include <cstddef>
+#include <utility>
+
+#include "base/coroutine.hpp"
+#include "base/registration.hpp"
+#include "base/wakeups.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+PyTypeObject* type_ = nullptr;
+PyObject* context_name_ = nullptr;
+
+enum class State : unsigned char { pending, finished, failed, cancelled };
+
+struct LoopFuture {
+  PyObject_HEAD
+  PyObject* weak_references;
+  PyObject* loop;
+  PyObject* wakeups;
+  PyObject* value;     // the result, the exception, or the message of the cancellation
+  PyObject* callback;  // the first one and its context: most have no other
+  PyObject* context;
+  PyObject* more;  // list of (callback, context), or null
+  PyObject* source;
+  State state;
+  char blocking;
+  bool direct;
+  bool unseen;  // it failed, and nobody has asked yet
+  bool finalised;
+};
+
+LoopFuture* as_future(PyObject* object) noexcept { return reinterpret_cast<LoopFuture*>(object); }
+
+// Futures are as many as requests: their memory is kept, except that of those whose finaliser ran. CPython runs it once
+// per allocation, so a recycled one would keep its failure to itself.
+constexpr std::size_t kFreeListSize = 128;
+std::array<LoopFuture*, kFreeListSize> free_list_;
+std::size_t free_count_ = 0;
+
+/// A class of asyncio.exceptions, borrowed; null with a Python error set.
+PyObject* asyncio_exception(PyObject*& kept, const char* name) {
+  if (kept == nullptr) {
+    const Ref module = Ref::steal(PyImport_ImportModule("asyncio.exceptions"));
+    kept = module ? PyObject_GetAttrString(module.get(), name) : nullptr;
+  }
+  return kept;
+}
+
+PyObject* refuse(const char* message) {
+  static PyObject* invalid_state = nullptr;
+  if (PyObject* type = asyncio_exception(invalid_state, "InvalidStateError")) {
+    PyErr_SetString(type, message);
+  }
+  return nullptr;
+}
+
+// ---- completion
+
+void wake(LoopFuture* self, PyObject* callback, PyObject* context) noexcept {
+  Wakeup wakeup{Ref::share(callback), Ref::share(context), Ref::share(reinterpret_cast<PyObject*>(self))};
+  (self->direct ? wake_directly : wake_soon)(self->wakeups, self->loop, std::move(wakeup));
+}
+
+// Takes over `value`.
+void complete(LoopFuture* self, State state, PyObject* value) noexcept {
+  self->state = state;
+  self->value = value;
+  const Ref source = Ref::steal(std::exchange(self->source, nullptr));
+  const Ref callback = Ref::steal(std::exchange(self->callback, nullptr));
+  const Ref context = Ref::steal(std::exchange(self->context, nullptr));
+  const Ref more = Ref::steal(std::exchange(self->more, nullptr));
+  if (callback) {
+    wake(self, callback.get(), context.get());
+  }
+  for (Py_ssize_t i = 0; more && i < PyList_GET_SIZE(more.get()); ++i) {
+    PyObject* pair = PyList_GET_ITEM(more.get(), i);
+    wake(self, PyTuple_GET_ITEM(pair, 0), PyTuple_GET_ITEM(pair, 1));
+  }
+}
+
+PyObject* cancelled_error(LoopFuture* self) {
+  static PyObject* cancelled = nullptr;
+  PyObject* type = asyncio_exception(cancelled, "CancelledError");
+  const bool plain = self->value == nullptr || self->value == Py_None;
+  return type == nullptr ? nullptr : plain ? PyObject_CallNoArgs(type) : PyObject_CallOneArg(type, self->value);
+}
+
+// Null with the error set, or with nothing set when there is none.
+PyObject* failure(LoopFuture* self) {
+  switch (self->state) {
+    case State::pending:
+      return refuse("Result is not set.");
+    case State::cancelled: {
+      const Ref error = Ref::steal(cancelled_error(self));
+      if (error) {
+        PyErr_SetObject(PyExceptionInstance_Class(error.get()), error.get());
+      }
+      return nullptr;
+    }
+    case State::failed:
+      self->unseen = false;
+      return Py_NewRef(self->value);
+    default:
+      return nullptr;
+  }
+}
+
+PyObject* method_result(PyObject* object, PyObject* /*unused*/) {
+  LoopFuture* self = as_future(object);
+  if (self->state == State::finished) [[likely]] {
+    return Py_NewRef(self->value);
+  }
+  if (const Ref error = Ref::steal(failure(self))) {
+    PyErr_SetObject(PyExceptionInstance_Class(error.get()), error.get());
+  }
+  return nullptr;
+}
+
+PyObject* method_exception(PyObject* object, PyObject* /*unused*/) {
+  PyObject* error = failure(as_future(object));
+  return error != nullptr || PyErr_Occurred() != nullptr ? error : Py_NewRef(Py_None);
+}
+
+PyObject* method_done(PyObject* object, PyObject* /*unused*/) {
+  return PyBool_FromLong(is_future_done(object) ? 1 : 0);
+}
+
+PyObject* method_cancelled(PyObject* object, PyObject* /*unused*/) {
+  return PyBool_FromLong(as_future(object)->state == State::cancelled ? 1 : 0);
+}
+
+PyObject* method_cancel(PyObject* object, PyObject* args, PyObject* kwargs) {
+  static const char* keywords[] = {"msg", nullptr};
+  PyObject* message = Py_None;
+  if (PyArg_ParseTupleAndKeywords(args, kwargs, "|O:cancel", const_cast<char**>(keywords), &message) == 0) {
+    return nullptr;
+  }
+  LoopFuture* self = as_future(object);
+  if (self->state != State::pending) {
+    Py_RETURN_FALSE;
+  }
+  const Ref source = Ref::steal(std::exchange(self->source, nullptr));
+  complete(self, State::cancelled, Py_NewRef(message));
+  const Ref told = source ? Ref::steal(PyObject_CallMethod(source.get(), "cancel", nullptr)) : Ref::share(Py_True);
+  return told ? Py_NewRef(Py_True) : nullptr;
+}
+
+PyObject* method_set_result(PyObject* object, PyObject* value) {
+  if (is_future_done(object)) {
+    return refuse("invalid state");
+  }
+  set_future_result(object, value);
+  Py_RETURN_NONE;
+}
+
+PyObject* method_set_exception(PyObject* object, PyObject* given) {
+  if (is_future_done(object)) {
+    return refuse("invalid state");
+  }
+  const Ref error = PyExceptionClass_Check(given) ? Ref::steal(PyObject_CallNoArgs(given)) : Ref::share(given);
+  if (!error) {
+    return nullptr;
+  }
+  if (!PyExceptionInstance_Check(error.get()) || PyErr_GivenExceptionMatches(error.get(), PyExc_StopIteration) != 0) {
+    PyErr_SetString(PyExc_TypeError, "a future needs an exception, and no StopIteration");
+    return nullptr;
+  }
+  set_future_exception(object, error.get());
+  Py_RETURN_NONE;
+}
+
+// ---- callbacks
+
+// Takes `context=` out of a call's keywords; null with a Python error set for any other.
+Ref read_context(PyObject* const* args, Py_ssize_t count, PyObject* names) {
+  const Py_ssize_t given = names == nullptr ? 0 : PyTuple_GET_SIZE(names);
+  if (count != 1 || given > 1 || (given == 1 && PyUnicode_Compare(PyTuple_GET_ITEM(names, 0), context_name_) != 0)) {
+    PyErr_SetString(PyExc_TypeError, "add_done_callback(callback, *, context=None)");
+    return {};
+  }
+  return given == 1 && args[1] != Py_None ? Ref::share(args[1]) : Ref::steal(PyContext_CopyCurrent());
+}
+
+PyObject* method_add_done_callback(PyObject* object, PyObject* const* args, Py_ssize_t count, PyObject* names) {
+  LoopFuture* self = as_future(object);
+  Ref context = read_context(args, count, names);
+  if (!context) {
+    return nullptr;
+  }
+  if (self->state != State::pending) {
+    wake(self, args[0], context.get());
+  } else if (self->callback == nullptr && self->more == nullptr) [[likely]] {
+    self->callback = Py_NewRef(args[0]);
+    self->context = context.release();
+  } else {
+    self->more = self->more != nullptr ? self->more : PyList_New(0);
+    const Ref pair = Ref::steal(PyTuple_Pack(2, args[0], context.get()));
+    if (self->more == nullptr || !pair || PyList_Append(self->more, pair.get()) < 0) {
+      return nullptr;
+    }
+  }
+  Py_RETURN_NONE;
+}
+
+PyObject* method_remove_done_callback(PyObject* object, PyObject* callback) {
+  LoopFuture* self = as_future(object);
+  long removed = 0;
+  if (self->callback != nullptr) {
+    const int same = PyObject_RichCompareBool(self->callback, callback, Py_EQ);
+    if (same < 0) {
+      return nullptr;
+    }
+    if (same == 1) {
+      Py_CLEAR(self->callback);
+      Py_CLEAR(self->context);
+      ++removed;
+    }
+  }
+  const Ref more = Ref::share(self->more);  // comparing may run code that completes the future
+  for (Py_ssize_t i = more ? PyList_GET_SIZE(more.get()) : 0; i-- > 0;) {
+    const Ref known = Ref::share(PyTuple_GET_ITEM(PyList_GET_ITEM(more.get(), i), 0));
+    const int same = PyObject_RichCompareBool(known.get(), callback, Py_EQ);
+    if (same < 0 || (same == 1 && PyList_SetSlice(more.get(), i, i + 1, nullptr) < 0)) {
+      return nullptr;
+    }
+    removed += same;
+  }
+  return PyLong_FromLong(removed);
+}
+
+PyObject* method_get_loop(PyObject* object, PyObject* /*unused*/) { return Py_NewRef(as_future(object)->loop); }
+
+PyObject* method_make_cancelled_error(PyObject* object, PyObject* /*unused*/) {
+  return cancelled_error(as_future(object));
+}
+
+PyObject* get_cancel_message(PyObject* object, void* /*unused*/) {
+  const LoopFuture* self = as_future(object);
+  return Py_NewRef(self->state == State::cancelled ? self->value : Py_None);
+}
+
+PyObject* get_none(PyObject* /*object*/, void* /*unused*/) { Py_RETURN_NONE; }
+
+// ---- awaiting: a future is its own iterator, since it has nothing to remember for whoever steps it
+
+PySendResult future_send(PyObject* object, PyObject* /*value*/, PyObject** result) {
+  if (!is_future_done(object)) {
+    *result = yield_future(object);
+    return PYGEN_NEXT;
+  }
+  *result = method_result(object, nullptr);
+  return *result != nullptr ? PYGEN_RETURN : PYGEN_ERROR;
+}
+
+PyObject* future_next(PyObject* object) {
+  PyObject* result = nullptr;
+  return future_send(object, Py_None, &result) == PYGEN_RETURN ? stop_iteration(result) : result;
+}
+
+PyObject* future_await(PyObject* object) { return Py_NewRef(object); }
+
+PyObject* future_repr(PyObject* object) {
+  static constexpr std::array<const char*, 4> kStates{"pending", "finished", "failed", "cancelled"};
+  const LoopFuture* self = as_future(object);
+  return PyUnicode_FromFormat("<%s %s>", "LoopFuture", kStates.at(static_cast<std::size_t>(self->state)));
+}
+
+// ---- life
+
+// As asyncio's: a failure that nobody asked for is told to the loop's exception handler.
+void future_finalize(PyObject* object) {
+  LoopFuture* self = as_future(object);
+  self->finalised = true;  // the collector finalises those in cycles, whatever became of them
+  if (!std::exchange(self->unseen, false)) {
+    return;
+  }
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  const Ref context = Ref::steal(Py_BuildValue("{sssOsO}", "message", "LoopFuture exception was never retrieved",
+                                               "exception", self->value, "future", object));
+  const Ref told =
+      context ? Ref::steal(PyObject_CallMethod(self->loop, "call_exception_handler", "O", context.get())) : Ref();
+  if (!told) {
+    PyErr_WriteUnraisable(object);
+  }
+  PyErr_Restore(type, value, traceback);
+}
+
+int future_traverse(PyObject* object, visitproc visit, void* arg) {
+  LoopFuture* self = as_future(object);
+  for (PyObject* each :
+       {self->loop, self->wakeups, self->value, self->callback, self->context, self->more, self->source}) {
+    Py_VISIT(each);
+  }
+  Py_VISIT(Py_TYPE(object));
+  return 0;
+}
+
+int future_clear(PyObject* object) {
+  LoopFuture* self = as_future(object);
+  for (PyObject** each :
+       {&self->loop, &self->wakeups, &self->value, &self->callback, &self->context, &self->more, &self->source}) {
+    Py_CLEAR(*each);
+  }
+  return 0;
+}
+
+void future_dealloc(PyObject* object) {
+  LoopFuture* self = as_future(object);
+  if (self->unseen && PyObject_CallFinalizerFromDealloc(object) < 0) {
+    return;  // the exception handler kept it
+  }
+  PyObject_GC_UnTrack(object);
+  if (self->weak_references != nullptr) {
+    PyObject_ClearWeakRefs(object);
+  }
+  static_cast<void>(future_clear(object));
+  if (!self->finalised && free_count_ < kFreeListSize) {
+    free_list_[free_count_++] = self;
+  } else {
+    PyObject_GC_Del(object);
+    Py_DECREF(type_);
+  }
+}
+
+PyMethodDef methods[] = {
+    {"result", method_result, METH_NOARGS, "result(): the result, or the exception raised."},
+    {"exception", method_exception, METH_NOARGS, "exception(): the exception, or None."},
+    {"done", method_done, METH_NOARGS, "done() -> bool"},
+    {"cancelled", method_cancelled, METH_NOARGS, "cancelled() -> bool"},
+    {"cancel", method(method_cancel), METH_VARARGS | METH_KEYWORDS, "cancel(msg=None) -> bool: give it up."},
+    {"set_result", method_set_result, METH_O, "set_result(result)"},
+    {"set_exception", method_set_exception, METH_O, "set_exception(exception)"},
+    {"add_done_callback", method(method_add_done_callback), METH_FASTCALL | METH_KEYWORDS,
+     "add_done_callback(callback, *, context=None): call it with this future, on the loop, once it is done."},
+    {"remove_done_callback", method_remove_done_callback, METH_O, "remove_done_callback(callback) -> int: how many."},
+    {"get_loop", method_get_loop, METH_NOARGS, "get_loop(): the event loop."},
+    {"_make_cancelled_error", method_make_cancelled_error, METH_NOARGS, "For asyncio.gather."},
+    {nullptr, nullptr, 0, nullptr}};
+
+PyGetSetDef getters[] = {{"_cancel_message", get_cancel_message, nullptr, "For asyncio.gather.", nullptr},
+                         {"_source_traceback", get_none, nullptr, "For asyncio.shield.", nullptr},
+                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+
+PyMemberDef members[] = {{"_asyncio_future_blocking", T_BOOL, offsetof(LoopFuture, blocking), 0, "For asyncio.Task."},
+                         {"_loop", T_OBJECT, offsetof(LoopFuture, loop), READONLY, "What get_loop() returns."},
+                         {"__weaklistoffset__", T_PYSSIZET, offsetof(LoopFuture, weak_references), READONLY, nullptr},
+                         {nullptr, 0, 0, 0, nullptr}};
+
+PyType_Slot slots[] = {{Py_tp_dealloc, slot(future_dealloc)},
+                       {Py_tp_finalize, slot(future_finalize)},
+                       {Py_tp_traverse, slot(future_traverse)},
+                       {Py_tp_clear, slot(future_clear)},
+                       {Py_tp_repr, slot(future_repr)},
+                       {Py_tp_iter, slot(future_await)},
+                       {Py_tp_iternext, slot(future_next)},
+                       {Py_am_await, slot(future_await)},
+                       {Py_am_send, slot(future_send)},
+                       {Py_tp_methods, methods},
+                       {Py_tp_getset, getters},
+                       {Py_tp_members, members},
+                       {0, nullptr}};
+
+PyType_Spec spec = {
+    "peercore._core.LoopFuture", sizeof(LoopFuture), 0,
+    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
+
+LoopFuture* allocate() {
+  if (free_count_ > 0) {
+    LoopFuture* self = free_list_[--free_count_];
+#ifdef Py_TRACE_REFS
+    _Py_NewReference(reinterpret_cast<PyObject*>(self));
+#else
+    Py_SET_REFCNT(reinterpret_cast<PyObject*>(self), 1);
+#endif
+    return self;
+  }
+  return PyObject_GC_New(LoopFuture, type_);
+}
+
+}  // namespace
+
+PyObject* new_loop_future(PyObject* loop, PyObject* wakeups, bool direct) {
+  LoopFuture* self = allocate();
+  if (self == nullptr) {
+    return nullptr;
+  }
+  self->weak_references = nullptr;
+  self->loop = Py_NewRef(loop);
+  self->wakeups = Py_NewRef(wakeups);
+  self->value = nullptr;
+  self->callback = nullptr;
+  self->context = nullptr;
+  self->more = nullptr;
+  self->source = nullptr;
+  self->state = State::pending;
+  self->blocking = 0;
+  self->direct = direct;
+  self->unseen = false;
+  self->finalised = false;
+  PyObject_GC_Track(self);
+  return reinterpret_cast<PyObject*>(self);
+}
+
+void set_future_result(PyObject* future, PyObject* value) noexcept {
+  if (!is_future_done(future)) {
+    complete(as_future(future), State::finished, Py_NewRef(value));
+  }
+}
+
+void set_future_exception(PyObject* future, PyObject* exception) noexcept {
+  if (!is_future_done(future)) {
+    as_future(future)->unseen = true;
+    complete(as_future(future), State::failed, Py_NewRef(exception));
+  }
+}
+
+void set_future_source(PyObject* future, PyObject* source) noexcept {
+  if (!is_future_done(future)) {
+    Py_XSETREF(as_future(future)->source, Py_NewRef(source));
+  }
+}
+
+PyObject* source_of(PyObject* future) noexcept { return as_future(future)->source; }
+
+bool is_future_done(PyObject* future) noexcept { return as_future(future)->state != State::pending; }
+
+PyObject* loop_of(PyObject* future) noexcept { return as_future(future)->loop; }
+
+PyObject* yield_future(PyObject* future) noexcept {
+  as_future(future)->blocking = 1;
+  return Py_NewRef(future);
+}
+
+bool register_loop_future(PyObject* module) {
+  context_name_ = PyUnicode_InternFromString("context");
+  return add_type(module, spec, type_);
+}
+
+}  // namespace peercore::bindings

@@ -1,0 +1,353 @@
+#include "base/loop_io.hpp"
+
+#include <algorithm>
+#include <utility>
+
+#include "base/bindings.hpp"
+#include "base/errors.hpp"
+#include "base/gil.hpp"
+#include "base/loop_future.hpp"
+#include "peercore/net/io_thread.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+constexpr std::size_t kMostEvents = 64;
+// How long a nested run of the loop may wait for what the batch around it holds back. A busy loop pays one empty turn
+// in this time.
+constexpr Seconds kNestingDelay{5e-3};
+
+// Python functions that are fetched when they are first needed, and kept for good.
+PyObject* get_running_loop_ = nullptr;
+PyObject* io_of_ = nullptr;
+
+// The driver used last: nearly always that of the running loop. A weak reference, or a loop's sockets would outlive it.
+std::weak_ptr<LoopIo> last_;
+
+/// Puts a copy in the place of the current context, while it lives. The loop enters the reader callback's context for
+/// every call, and cannot while a call further up the stack is in it.
+class ContextCopy {
+ public:
+  ContextCopy() noexcept : own_(Ref::share(PyThreadState_Get()->context)), copy_(Ref::steal(PyContext_CopyCurrent())) {
+    if (!own_ || !copy_ || !replace(own_, copy_)) {  // called by hand, in the thread's own context
+      PyErr_Clear();
+      own_ = Ref();
+    }
+  }
+  ContextCopy(const ContextCopy&) = delete;
+  ContextCopy& operator=(const ContextCopy&) = delete;
+  ~ContextCopy() {
+    if (own_) {
+      replace(copy_, own_);
+    }
+  }
+
+ private:
+  static bool replace(const Ref& current, const Ref& other) noexcept {
+    return PyContext_Exit(current.get()) == 0 && PyContext_Enter(other.get()) == 0;
+  }
+
+  Ref own_;
+  Ref copy_;
+};
+
+/// What a weak reference refers to, borrowed: only its address may be used, while the GIL is held.
+PyObject* referent(PyObject* weak) noexcept {
+#if PY_VERSION_HEX >= 0x030D0000
+  PyObject* found = nullptr;
+  if (PyWeakref_GetRef(weak, &found) == 1) {
+    Py_DECREF(found);
+  }
+  return found;
+#else
+  PyObject* found = PyWeakref_GET_OBJECT(weak);
+  return found == Py_None ? nullptr : found;
+#endif
+}
+
+bool fetch(PyObject*& kept, const char* module, const char* name) noexcept {
+  if (kept == nullptr) {
+    const Ref imported = Ref::steal(PyImport_ImportModule(module));
+    kept = imported ? PyObject_GetAttrString(imported.get(), name) : nullptr;
+  }
+  return kept != nullptr;
+}
+
+// Null with a Python error set.
+Ref running_loop() noexcept {
+  return fetch(get_running_loop_, "asyncio.events", "get_running_loop")
+             ? Ref::steal(PyObject_CallNoArgs(get_running_loop_))
+             : Ref();
+}
+
+}  // namespace
+
+std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop) {
+  std::shared_ptr<LoopIo> made(new LoopIo(loop));
+  made->weak_loop_ = Ref::steal(PyWeakref_NewRef(loop, nullptr));
+  made->wakeups_ = Ref::steal(new_wakeups(*made));
+  if (!made->weak_loop_ || !made->wakeups_) {
+    return nullptr;
+  }
+  made->thread_ = PyThread_get_thread_ident();
+  static std::uint64_t last_serial = 0;  // the GIL
+  made->serial_ = ++last_serial;
+  auto driver = net::LoopDriver::create(made->clock_);
+  if (!driver) {
+    raise(driver.error());
+    return nullptr;
+  }
+  made->driver_ = std::move(driver).value();
+  made->http_ = std::make_unique<net::HttpLoop>(*made->driver_, net::Dialer(*made->driver_, net::Resolver::shared()));
+  made->large_bytes_ = std::make_unique<LargeBytes>(*made->driver_);
+  return made;
+}
+
+LoopIo::~LoopIo() {
+  close();
+  if (wakeups_) {
+    forget_observer(wakeups_.get());
+  }
+}
+
+// Code in the batch may run the loop from inside (nest_asyncio), which nothing tells us. The timer has `drain` called
+// there. It is not cancelled, so that batches in a row share one.
+void LoopIo::begin_batch() noexcept {
+  if (!driver_->timers().is_scheduled(nesting_guard_)) {
+    nesting_guard_ = driver_->schedule(now() + kNestingDelay, *this);
+  }
+  hold_back();
+}
+
+void LoopIo::hold_back() noexcept {
+  batch_wanted_ = false;
+  in_batch_ = true;
+  http_->cork();
+}
+
+void LoopIo::end_batch() noexcept {
+  const std::shared_ptr<LoopIo> self = shared_from_this();
+  in_batch_ = false;
+  http_->uncork();
+  for (std::size_t i = 0; i < residents_.size(); ++i) {  // one may move out meanwhile
+    residents_[i]->after_batch();
+  }
+}
+
+void LoopIo::want_batch() noexcept {
+  if (!in_batch_ && alive() && !std::exchange(batch_wanted_, true) && !turning_) {
+    run_batch_soon(wakeups_.get(), loop_);
+  }
+}
+
+// Their handlers' answers go out together, as what woken Tasks send. Tasks that wait for what the handlers do are
+// stepped in this turn as well.
+bool LoopIo::tell_residents() {
+  if (batch_wanted_ || residents_have_news()) {
+    begin_batch();
+  } else {
+    hold_back();  // without the timer, whose own turn would set it again
+  }
+  begin_turn(wakeups_.get());
+  bool fine = true;
+  for (std::size_t i = 0; fine && i < residents_.size(); ++i) {
+    fine = residents_[i]->after_turn();
+  }
+  if (!fine) {
+    want_turn();  // the others' turn
+  }
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  end_batch();
+  PyErr_Restore(type, value, traceback);
+  return fine && end_turn(wakeups_.get(), loop_);
+}
+
+bool LoopIo::residents_have_news() const noexcept {
+  return std::any_of(residents_.begin(), residents_.end(), [](const auto* each) { return each->has_news(); });
+}
+
+bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
+
+bool LoopIo::is_running() const noexcept {
+  if (in_batch_ && on_own_thread()) [[likely]] {  // asking asyncio costs a system call up to CPython 3.11
+    return true;
+  }
+  const Ref loop = running_loop();
+  PyErr_Clear();
+  return loop && is_for(loop.get());
+}
+
+bool LoopIo::on_own_thread() const noexcept { return PyThread_get_thread_ident() == thread_; }
+
+PyObject* LoopIo::new_future(bool direct) const {
+  PyObject* running = loop();
+  if (running == nullptr) {
+    PyErr_SetString(PyExc_RuntimeError, "Event loop is closed");
+    return nullptr;
+  }
+  return new_loop_future(running, wakeups_.get(), direct);
+}
+
+void LoopIo::wake(Wakeup wakeup) noexcept {
+  if (PyObject* running = loop()) {
+    wake_soon(wakeups_.get(), running, std::move(wakeup));
+  }
+}
+
+bool LoopIo::drain() {
+  if (in_batch_) [[unlikely]] {  // it runs the loop from inside
+    end_batch();
+  }
+  const ContextCopy context;
+  awake_.emplace(*driver_);
+  std::size_t done = 0;
+  const bool fine = take_turn(done, kMostEvents) && (linger_ <= Seconds{0} || linger());
+  awake_.reset();
+  return fine;
+}
+
+// Keeps the core awake for the next message.
+bool LoopIo::linger() {
+  constexpr Seconds kLongest{1e-3};  // the loop's other work waits meanwhile
+  const Seconds begun = now();
+  bool fine = true;
+  std::size_t done = 0;
+  for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kLongest);) {
+    fine = take_turn(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : kMostEvents);
+    last = done > 0 ? now() : last;
+  }
+  return fine;
+}
+
+bool LoopIo::take_turn(std::size_t& done, std::size_t most) {
+  begin_turn(wakeups_.get());
+  turning_ = true;  // the residents are told below: no batch has to be scheduled for them
+  done = driver_->turn(most);
+  turning_ = false;
+  const bool fine = end_turn(wakeups_.get(), loop_);
+  if (fine && !residents_.empty()) {
+    return tell_residents();
+  }
+  if (!fine) {
+    want_turn();  // the residents' turn
+  }
+  return fine;
+}
+
+void LoopIo::move_in(LoopResident& resident) {
+  residents_.push_back(&resident);
+  linger_ = std::max(linger_, resident.linger());
+}
+
+void LoopIo::move_out(LoopResident& resident) noexcept {
+  std::erase(residents_, &resident);
+  linger_ = Seconds{0};
+  for (const LoopResident* const each : residents_) {
+    linger_ = std::max(linger_, each->linger());
+  }
+}
+
+void LoopIo::spin(const std::function<bool()>& pending, Seconds most) {
+  const bool corked = http_->corked;
+  http_->uncork();
+  const net::LoopDriver::Awake awake(*driver_);
+  const Seconds end = now() + most;
+  driver_->turn();
+  while (pending() && now() < end) {
+    driver_->turn(driver_->look_out() ? net::LoopDriver::kMemoryOnly : net::Poller::kMostEvents);
+  }
+  http_->corked = corked;
+  if (residents_have_news()) {
+    want_turn();
+  }
+}
+
+void LoopIo::close() {
+  if (std::exchange(closed_, true)) {
+    return;
+  }
+  while (!origins_.empty()) {
+    close_origin(origins_.begin()->first, {Errc::connection_lost, "the event loop was closed"});
+  }
+  while (!residents_.empty()) {  // one may take others with it
+    LoopResident* const resident = residents_.back();
+    residents_.pop_back();
+    resident->on_close();
+  }
+  if (large_bytes_ != nullptr) {
+    large_bytes_->clear();
+  }
+}
+
+net::HttpOrigin* LoopIo::find_origin(std::uint64_t peer) const noexcept {
+  const auto found = origins_.find(peer);
+  return found != origins_.end() ? found->second.get() : nullptr;
+}
+
+void LoopIo::close_origin(std::uint64_t peer, const Error& error) {
+  const auto found = origins_.find(peer);
+  if (found != origins_.end()) {
+    // Out of the table first: whoever is told of the end may begin anew.
+    const std::unique_ptr<net::HttpOrigin> origin = std::move(found->second);
+    origins_.erase(found);
+    origin->close(error);
+  }
+}
+
+std::shared_ptr<LoopIo> running_io() {
+  const Ref loop = running_loop();
+  if (!loop) {
+    return nullptr;
+  }
+  std::shared_ptr<LoopIo> found = last_.lock();
+  if (found != nullptr && !found->closed() && found->is_for(loop.get())) [[likely]] {
+    return found;
+  }
+  const Ref driver =
+      fetch(io_of_, "peercore.base.loop_io", "io_of") ? Ref::steal(PyObject_CallOneArg(io_of_, loop.get())) : Ref();
+  if (!driver) {
+    return nullptr;
+  }
+  found = pybind11::handle(driver.get()).cast<std::shared_ptr<LoopIo>>();
+  last_ = found;
+  return found;
+}
+
+void register_loop_io(pybind11::module_& module) {
+  module.def("close_io_threads", &net::IoThread::close_shared, pybind11::call_guard<ReleasedGil>(),
+             "End the threads that look names up. The next look-up starts them again.");
+  pybind11::class_<LoopIo, std::shared_ptr<LoopIo>>(
+      module, "LoopIo", "The native sockets and timers of one event loop. Made and kept by peercore.base.loop_io.")
+      .def(pybind11::init([](const pybind11::object& loop) {
+             std::shared_ptr<LoopIo> made = LoopIo::create(loop.ptr());
+             if (made == nullptr) {
+               throw pybind11::error_already_set();
+             }
+             return made;
+           }),
+           pybind11::arg("loop"))
+      .def("fileno", &LoopIo::fd, "Return the descriptor that is readable while there is something to do.")
+      .def(
+          "drain",
+          [](LoopIo& self) {
+            if (!self.drain()) {
+              throw pybind11::error_already_set();
+            }
+          },
+          "Do what is ready, without waiting.")
+      .def(
+          "new_future",
+          [](const LoopIo& self, bool direct) {
+            PyObject* made = self.new_future(direct);
+            if (made == nullptr) {
+              throw pybind11::error_already_set();
+            }
+            return pybind11::reinterpret_steal<pybind11::object>(made);
+          },
+          pybind11::arg("direct") = false, "Return a LoopFuture for the caller to complete.")
+      .def("close", &LoopIo::close, "End every connection; what is under way fails.")
+      .def_property_readonly("closed", &LoopIo::closed, "Whether it was closed.");
+}
+
+}  // namespace peercore::bindings

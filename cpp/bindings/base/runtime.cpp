@@ -1,0 +1,80 @@
+#include <string>
+
+#include "base/bindings.hpp"
+#include "base/coroutine.hpp"
+#include "base/dict_items.hpp"
+#include "base/native_method.hpp"
+#include "peercore/storage/sqlite.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+std::string compiler() {
+#if defined(__clang__)
+  return "clang " __clang_version__;
+#elif defined(__GNUC__)
+  return "gcc " __VERSION__;
+#else
+  return "unknown";
+#endif
+}
+
+pybind11::dict build_info() {
+  pybind11::dict info;
+  info["version"] = PEERCORE_VERSION;
+  info["compiler"] = compiler();
+  info["build_type"] = PEERCORE_BUILD_TYPE;
+  info["sanitizers"] = PEERCORE_SANITIZERS;
+  info["cxx_standard"] = __cplusplus;
+  info["pybind11"] = std::to_string(PYBIND11_VERSION_MAJOR) + "." + std::to_string(PYBIND11_VERSION_MINOR) + "." +
+                     std::to_string(PYBIND11_VERSION_MICRO);
+  info["dicts_read_in_place"] = DictTable::readable_kind == DictTable::kTextKeys;
+  pybind11::list libraries;
+  libraries.append(std::string("SQLite ") + storage::sqlite_version());
+  info["libraries"] = libraries;
+  return info;
+}
+
+pybind11::dict native_paths() {
+  pybind11::dict paths;
+  for (const KnownOperation& known : operations()) {
+    paths[known.operation->name] = known.used;
+  }
+  return paths;
+}
+
+// Python's own sys.getrefcount also counts what the interpreter holds for the call, which differs between versions.
+PyObject* references(PyObject* /*module*/, PyObject* const* arguments, Py_ssize_t count) {
+  if (count != 2) {
+    return PyErr_Format(PyExc_TypeError, "references() takes 2 arguments (%zd given)", count);
+  }
+  if (PyDict_Check(arguments[0])) {
+    PyObject* value = PyDict_GetItemWithError(arguments[0], arguments[1]);
+    if (value == nullptr && PyErr_Occurred() == nullptr) {
+      PyErr_SetObject(PyExc_KeyError, arguments[1]);
+    }
+    return value != nullptr ? PyLong_FromSsize_t(Py_REFCNT(value)) : nullptr;
+  }
+  const Ref value = Ref::steal(PyObject_GetAttr(arguments[0], arguments[1]));
+  return value ? PyLong_FromSsize_t(Py_REFCNT(value.get()) - 1) : nullptr;
+}
+
+PyMethodDef references_method = {"references", method(references), METH_FASTCALL,
+                                 "references(holder, name): how many references there are to a dict's value, or to an "
+                                 "attribute of anything else. Those of the call do not count."};
+
+}  // namespace
+
+void register_runtime(pybind11::module_& module) {
+  if (init_coroutine_type() < 0 || init_native_method_type() < 0 || !check_dict_layout()) {
+    throw pybind11::error_already_set();
+  }
+  module.add_object("NativeCoroutine", reinterpret_cast<PyObject*>(coroutine_type()));
+  module.add_object("NativeMethod", reinterpret_cast<PyObject*>(native_method_type()));
+  module.add_object("references",
+                    pybind11::reinterpret_steal<pybind11::object>(PyCFunction_New(&references_method, nullptr)));
+  module.def("build_info", build_info, "Return how this module was built: versions, compiler, linked libraries.");
+  module.def("native_paths", native_paths, "Return the native operations by name, and whether a service uses each.");
+}
+
+}  // namespace peercore::bindings

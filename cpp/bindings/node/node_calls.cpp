@@ -1,0 +1,235 @@
+// Only the usual case of each call: all others are left to its definition in node.py.
+#include "node/node_calls.hpp"
+
+#include <structmember.h>
+
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+
+#include "base/errors.hpp"
+#include "base/native_method.hpp"
+#include "base/registration.hpp"
+#include "node/node_host.hpp"
+#include "node/node_message.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+constexpr Seconds kDefaultTimeout{30.0};  // as in the signature of Node.request
+
+struct NodeCallsObject {
+  PyObject_HEAD
+  PyObject* core;        // peercore._core.Node, or None while the node does not run
+  NodeHost* host;        // the same, or null
+  PyObject* http_peers;  // dict: peers that have a URL
+  PyObject* lines;       // dict: peers for whose queue somebody waits
+  PyObject* spill;       // None unless what cannot be sent goes to a file
+};
+
+PyTypeObject* type_ = nullptr;
+
+PyTypeObject* calls_type() noexcept { return type_; }
+NodeCallsObject* as_calls(PyObject* object) noexcept { return reinterpret_cast<NodeCallsObject*>(object); }
+
+bool is_ascii(PyObject* text) noexcept { return PyUnicode_CheckExact(text) && PyUnicode_IS_COMPACT_ASCII(text); }
+
+bool lacks(PyObject* table, PyObject* peer_id) noexcept {
+  return table != nullptr && PyDict_CheckExact(table) &&
+         (PyDict_GET_SIZE(table) == 0 || PyDict_Contains(table, peer_id) == 0);
+}
+
+// The peer of a call with (self, peer id, type), if the message can go straight into the queue of its link.
+node::Peer* direct_peer(PyObject* const* arguments) {
+  const NodeCallsObject& self = *as_calls(arguments[0]);
+  PyObject* const peer_id = arguments[1];
+  const bool direct = self.host != nullptr && is_ascii(peer_id) && is_ascii(arguments[2]) &&
+                      lacks(self.http_peers, peer_id) && lacks(self.lines, peer_id) && self.host->runs_here();
+  return direct ? self.host->find(ascii_of(peer_id)) : nullptr;
+}
+
+PyObject* or_none(PyObject* payload) noexcept { return payload != nullptr ? payload : Py_None; }
+
+// No future and no error: the queue is full.
+Step await_or_wait_in_line(PyObject* future, PyObject** result) noexcept {
+  *result = future;
+  return future != nullptr ? Step::await : PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
+}
+
+Step send(PyObject* const* arguments, PyObject** result) {
+  const NodeCallsObject& self = *as_calls(arguments[0]);
+  node::Peer* const peer = arguments[4] == nullptr && self.spill == Py_None ? direct_peer(arguments) : nullptr;
+  if (peer == nullptr) {
+    return Step::delegate;
+  }
+  const Ref core = Ref::share(self.core);  // encoding may run anybody's code
+  return await_or_wait_in_line(self.host->send(*peer, ascii_of(arguments[2]), or_none(arguments[3]), false), result);
+}
+
+Step post(PyObject* const* arguments, PyObject** result) {
+  const NodeCallsObject& self = *as_calls(arguments[0]);
+  node::Peer* const peer = self.spill == Py_None ? direct_peer(arguments) : nullptr;
+  if (peer == nullptr) {
+    return Step::delegate;
+  }
+  const Ref core = Ref::share(self.core);
+  const Step step = await_or_wait_in_line(self.host->post(*peer, ascii_of(arguments[2]), arguments[3]), result);
+  return step == Step::await ? Step::returned : step;
+}
+
+std::optional<Seconds> timeout_of(PyObject* given) noexcept {
+  if (given == nullptr || given == Py_None) {
+    return given == nullptr ? kDefaultTimeout : Seconds{std::numeric_limits<double>::infinity()};
+  }
+  if (std::int64_t whole = 0; PyLong_CheckExact(given) && integer_of(given, whole)) {
+    return Seconds{static_cast<double>(whole)};
+  }
+  return PyFloat_CheckExact(given) ? std::optional(Seconds{PyFloat_AS_DOUBLE(given)}) : std::nullopt;
+}
+
+Step request(PyObject* const* arguments, PyObject** result) {
+  const NodeCallsObject& self = *as_calls(arguments[0]);
+  const std::optional<Seconds> timeout = timeout_of(arguments[4]);
+  node::Peer* const peer =
+      timeout && *timeout > Seconds{0} && arguments[5] == nullptr ? direct_peer(arguments) : nullptr;
+  if (!timeout || peer == nullptr) {
+    return Step::delegate;
+  }
+  const Ref core = Ref::share(self.core);
+  NodeHost& host = *self.host;
+  std::uint64_t number = 0;
+  Ref future = Ref::steal(
+      host.request(*peer, ascii_of(arguments[2]), or_none(arguments[3]), *timeout, host.linger(), false, number));
+  if (future) {
+    keep(arguments, Ref::steal(PyLong_FromUnsignedLongLong(number)));
+    if (kept(arguments) == nullptr) {
+      host.forget(number);
+      return Step::raised;
+    }
+  }
+  return await_or_wait_in_line(future.release(), result);
+}
+
+Step finish_request(PyObject* const* arguments, PyObject* value, PyObject** result) {
+  if (value != nullptr) [[likely]] {
+    *result = Py_NewRef(value);
+    return Step::returned;
+  }
+  // The caller may have been cancelled. A node that was started anew meanwhile does not know the number.
+  if (NodeHost* const host = as_calls(arguments[0])->host; host != nullptr && kept(arguments) != nullptr) {
+    host->forget(PyLong_AsUnsignedLongLong(kept(arguments)));
+  }
+  return Step::raised;
+}
+
+constexpr NativeOperation kSend{
+    .name = "node.send",
+    .run = Guarded<send, Step::raised>::call,
+    .self_type = calls_type,
+    .parameters = {"peer_id", "message_type", "payload", "priority"},
+    .required = 2,
+    .positional = 3,
+};
+// For one payload. The third name is no identifier, since `*payloads` cannot be given by keyword.
+constexpr NativeOperation kPost{
+    .name = "node.post",
+    .run = Guarded<post, Step::raised>::call,
+    .self_type = calls_type,
+    .parameters = {"peer_id", "message_type", "*payloads"},
+    .required = 3,
+    .positional = 3,
+    .plain = true,
+};
+constexpr NativeOperation kRequest{
+    .name = "node.request",
+    .run = Guarded<request, Step::raised>::call,
+    .self_type = calls_type,
+    .parameters = {"peer_id", "message_type", "payload", "timeout", "priority"},
+    .required = 2,
+    .positional = 3,
+    .resume = Guarded<finish_request, Step::raised>::call,
+};
+
+PyObject* answer(PyObject* core, PyObject* const* arguments, Py_ssize_t count) {
+  NodeHost* const host = host_of(core);
+  const MessageObject* const request = count == 3 ? message_of(arguments[0]) : nullptr;
+  if (host == nullptr || request == nullptr) {
+    return PyErr_Format(PyExc_TypeError, "answer() takes a Message, a payload, and whether that tells of a failure");
+  }
+  node::Peer* const peer = host->known(ascii_of(request->sender));
+  const bool sent =
+      peer != nullptr && host->answer(*peer, request->request, arguments[1], arguments[2] == Py_True, request->urgent);
+  return sent ? Py_NewRef(Py_None) : nullptr;
+}
+
+PyMethodDef answer_method = {"answer", method(Guarded<answer>::call), METH_FASTCALL,
+                             "answer($self, request, payload, failed, /)\n--\n\n"
+                             "Answer a request; with the text of what went wrong if it failed."};
+
+// ---- the type
+
+int calls_traverse(PyObject* object, visitproc visit, void* arg) {
+  const NodeCallsObject& self = *as_calls(object);
+  for (PyObject* each : {self.core, self.http_peers, self.lines, self.spill}) {
+    Py_VISIT(each);
+  }
+  Py_VISIT(Py_TYPE(object));
+  return 0;
+}
+
+int calls_clear(PyObject* object) {
+  NodeCallsObject& self = *as_calls(object);
+  self.host = nullptr;
+  for (PyObject** each : {&self.core, &self.http_peers, &self.lines, &self.spill}) {
+    Py_CLEAR(*each);
+  }
+  return 0;
+}
+
+void calls_dealloc(PyObject* object) {
+  PyObject_GC_UnTrack(object);
+  static_cast<void>(calls_clear(object));
+  PyTypeObject* type = Py_TYPE(object);
+  type->tp_free(object);
+  Py_DECREF(type);
+}
+
+PyObject* get_core(PyObject* object, void* /*unused*/) { return Py_NewRef(or_none(as_calls(object)->core)); }
+
+int set_core(PyObject* object, PyObject* value, void* /*unused*/) {
+  as_calls(object)->host = value != nullptr ? host_of(value) : nullptr;
+  Py_XSETREF(as_calls(object)->core, Py_XNewRef(value));
+  return 0;
+}
+
+PyMemberDef members[] = {{"_http_peers", T_OBJECT_EX, offsetof(NodeCallsObject, http_peers), 0, nullptr},
+                         {"_lines", T_OBJECT_EX, offsetof(NodeCallsObject, lines), 0, nullptr},
+                         {"_spill", T_OBJECT_EX, offsetof(NodeCallsObject, spill), 0, nullptr},
+                         {nullptr, 0, 0, 0, nullptr}};
+
+PyGetSetDef getters[] = {{"_core", get_core, set_core, "Node: the native part; None while it does not run.", nullptr},
+                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+
+PyType_Slot slots[] = {{Py_tp_dealloc, slot(calls_dealloc)},
+                       {Py_tp_traverse, slot(calls_traverse)},
+                       {Py_tp_clear, slot(calls_clear)},
+                       {Py_tp_members, members},
+                       {Py_tp_getset, getters},
+                       {0, nullptr}};
+
+PyType_Spec spec = {"peercore._core.NodeCalls", sizeof(NodeCallsObject), 0,
+                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+
+}  // namespace
+
+bool register_node_calls(PyObject* module, PyObject* core_type) {
+  add_operation(kSend);
+  add_operation(kPost);
+  add_operation(kRequest);
+  const Ref made = Ref::steal(PyDescr_NewMethod(reinterpret_cast<PyTypeObject*>(core_type), &answer_method));
+  return made && PyObject_SetAttrString(core_type, answer_method.ml_name, made.get()) == 0 &&
+         add_type(module, spec, type_);
+}
+
+}  // namespace peercore::bindings

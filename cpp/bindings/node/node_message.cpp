@@ -1,0 +1,99 @@
+#include "node/node_message.hpp"
+
+#include <structmember.h>
+
+#include <cstddef>
+
+#include "base/registration.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+PyTypeObject* type_ = nullptr;
+
+MessageObject* as_message(PyObject* object) noexcept { return reinterpret_cast<MessageObject*>(object); }
+
+// The payload may be large: its kind has to do.
+PyObject* message_repr(PyObject* object) {
+  const MessageObject* self = as_message(object);
+  return PyUnicode_FromFormat("<Message %R from %U: %s>", self->type, self->sender, Py_TYPE(self->payload)->tp_name);
+}
+
+int message_traverse(PyObject* object, visitproc visit, void* arg) {
+  Py_VISIT(as_message(object)->payload);
+  Py_VISIT(Py_TYPE(object));
+  return 0;
+}
+
+int message_clear(PyObject* object) {
+  Py_CLEAR(as_message(object)->payload);
+  return 0;
+}
+
+void message_dealloc(PyObject* object) {
+  PyObject_GC_UnTrack(object);
+  Py_CLEAR(as_message(object)->sender);
+  Py_CLEAR(as_message(object)->type);
+  static_cast<void>(message_clear(object));
+  PyTypeObject* type = Py_TYPE(object);
+  PyObject_GC_Del(object);
+  Py_DECREF(type);
+}
+
+PyMemberDef members[] = {
+    {"sender", T_OBJECT_EX, offsetof(MessageObject, sender), READONLY, "str: the peer id of who sent it."},
+    {"type", T_OBJECT_EX, offsetof(MessageObject, type), READONLY, "str: its type."},
+    {"payload", T_OBJECT_EX, offsetof(MessageObject, payload), READONLY, "What was sent, as peercore.cbor reads it."},
+    {"id", T_ULONGLONG, offsetof(MessageObject, id), READONLY, "int: no other message in this process has it."},
+    {"_request", T_ULONGLONG, offsetof(MessageObject, request), READONLY, "int: what the answer refers to; 0: none."},
+    {"_urgent", T_BOOL, offsetof(MessageObject, urgent), READONLY, "bool: whether it overtook others."},
+    {nullptr, 0, 0, 0, nullptr}};
+
+PyObject* always_verified(PyObject* /*self*/, void* /*unused*/) { return Py_NewRef(Py_True); }
+
+PyObject* never_anonymous(PyObject* /*self*/, void* /*unused*/) { return Py_NewRef(Py_False); }
+
+PyGetSetDef getters[] = {{"verified", always_verified, nullptr,
+                          "bool: whether `sender` has shown who it is. True: over a link it has to.", nullptr},
+                         {"anonymous", never_anonymous, nullptr,
+                          "bool: whether it came over onion relays, without a sender. False: it has one.", nullptr},
+                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+
+PyType_Slot slots[] = {{Py_tp_dealloc, slot(message_dealloc)},
+                       {Py_tp_traverse, slot(message_traverse)},
+                       {Py_tp_clear, slot(message_clear)},
+                       {Py_tp_repr, slot(message_repr)},
+                       {Py_tp_members, members},
+                       {Py_tp_getset, getters},
+                       {0, nullptr}};
+
+PyType_Spec spec = {
+    "peercore._core.Message", sizeof(MessageObject), 0,
+    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION | Py_TPFLAGS_IMMUTABLETYPE, slots};
+
+}  // namespace
+
+PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, bool urgent) {
+  static unsigned long long last_id = 0;  // the GIL
+  MessageObject* made = PyObject_GC_New(MessageObject, type_);
+  if (made != nullptr) {
+    made->sender = sender.release();
+    made->type = type.release();
+    made->payload = payload.release();
+    made->id = ++last_id;
+    made->request = request;
+    made->urgent = urgent;
+    if (PyType_IS_GC(Py_TYPE(made->payload))) {  // no cycle leads through a text, bytes or a number
+      PyObject_GC_Track(made);
+    }
+  }
+  return reinterpret_cast<PyObject*>(made);
+}
+
+const MessageObject* message_of(PyObject* object) noexcept {
+  return Py_IS_TYPE(object, type_) ? as_message(object) : nullptr;
+}
+
+bool register_node_message(PyObject* module) { return add_type(module, spec, type_); }
+
+}  // namespace peercore::bindings

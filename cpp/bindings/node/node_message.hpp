@@ -1,0 +1,25 @@
+#pragma once
+
+#include <cstdint>
+
+#include "base/python_api.hpp"
+
+namespace peercore::bindings {
+
+/// peercore._core.Message: what a handler is given.
+struct MessageObject {
+  PyObject_HEAD
+  PyObject* sender;  ///< a peer id, so ASCII
+  PyObject* type;
+  PyObject* payload;
+  unsigned long long id;
+  unsigned long long request;  ///< its number at the sender, 0 if no answer is awaited
+  bool urgent;                 ///< the answer is to be
+};
+
+/// Takes over the references; null with a Python error set.
+[[nodiscard]] PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, bool urgent);
+/// Null for any other object.
+[[nodiscard]] const MessageObject* message_of(PyObject* object) noexcept;
+
+}  // namespace peercore::bindings

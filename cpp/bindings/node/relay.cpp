@@ -1,0 +1,132 @@
+#include "peercore/node/relay.hpp"
+
+#include <cstddef>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <stdexcept>
+#include <string>
+#include <utility>
+
+#include "base/bindings.hpp"
+#include "base/gil.hpp"
+#include "peercore/net/fork_guard.hpp"
+#include "peercore/net/loop_thread.hpp"
+#include "peercore/net/resolver.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+namespace py = pybind11;
+
+using node::Endpoint;
+using node::Relay;
+
+/// A relay on a thread of its own. Thread safety: the GIL, which is let go of while the thread is waited for; whoever
+/// waits keeps the thread, as another may `close` the relay meanwhile.
+class RelayHost {
+ public:
+  explicit RelayHost(const Relay::Config& config) : thread_(value_or_raise(net::LoopThread::start())) {
+    call(thread_, [&] {
+      net::LoopDriver& loop = thread_->loop();
+      relay_ = std::make_shared<Relay>(loop, net::Dialer(loop, net::Resolver::shared()), config);
+    });
+  }
+  RelayHost(const RelayHost&) = delete;
+  RelayHost& operator=(const RelayHost&) = delete;
+  ~RelayHost() { close(); }
+
+  std::string listen(const std::string& address) {
+    const Endpoint at = value_or_raise(Endpoint::parse(address));
+    std::optional<Result<Endpoint>> bound;
+    on_thread([&] { bound.emplace(relay_->listen(at)); });
+    Endpoint found = value_or_raise(std::move(*bound));
+    found.relay = true;
+    return found.text();
+  }
+  void set_peer(const std::string& peer_id, const std::string& address) {
+    const Endpoint at = value_or_raise(Endpoint::parse(address));
+    Result<void> set;
+    on_thread([&] { set = relay_->set_peer(peer_id, at); });
+    check(set);
+  }
+  void forget_peer(const std::string& peer_id) {
+    on_thread([&] { relay_->forget_peer(peer_id); });
+  }
+  py::dict stats() {
+    Relay::Counters counters;
+    std::size_t passages = 0;
+    on_thread([&] {
+      counters = relay_->counters();
+      passages = relay_->passages();
+    });
+    py::dict all;
+    all["passages"] = passages;
+    all["accepted"] = counters.accepted;
+    all["opened"] = counters.opened;
+    all["refused"] = counters.refused;
+    all["unreachable"] = counters.unreachable;
+    all["bytes"] = counters.bytes;
+    return all;
+  }
+  void close() {
+    if (thread_ != nullptr && !call(std::exchange(thread_, nullptr), [this] { relay_.reset(); })) {
+      net::leave_to_parent(std::move(relay_));
+    }
+  }
+
+ private:
+  static bool call(std::shared_ptr<net::LoopThread> thread, const std::function<void()>& work) {
+    const ReleasedGil released;
+    const bool ran = thread->call(work);
+    thread.reset();  // it may be the last, whose thread is waited for
+    return ran;
+  }
+
+  template <class Work>
+  void on_thread(Work work) {
+    bool ran = false;
+    if (thread_ != nullptr) {
+      call(thread_, [&] {
+        ran = relay_ != nullptr;
+        if (ran) {
+          work();
+        }
+      });
+    }
+    if (!ran) {
+      throw std::runtime_error("this relay was closed, or belongs to the parent of this process");
+    }
+  }
+
+  std::shared_ptr<net::LoopThread> thread_;  ///< null when closed
+  std::shared_ptr<Relay> relay_;             ///< the thread's
+};
+
+Relay::Config config_of(std::size_t max_passages, double max_idle_time, double request_timeout) {
+  if (max_passages == 0 || !(max_idle_time > 0) || !(request_timeout > 0)) {
+    throw py::value_error("the limits of a relay are above zero");
+  }
+  Relay::Config config;
+  config.max_passages = max_passages;
+  config.max_idle = Seconds{max_idle_time};
+  config.request_within = Seconds{request_timeout};
+  return config;
+}
+
+}  // namespace
+
+void register_relay(py::module_& module) {
+  py::class_<RelayHost>(module, "Relay", "The native part of a peercore.Relay.")
+      .def(py::init([](std::size_t max_passages, double max_idle_time, double request_timeout) {
+             return std::make_unique<RelayHost>(config_of(max_passages, max_idle_time, request_timeout));
+           }),
+           py::arg("max_passages"), py::arg("max_idle_time"), py::arg("request_timeout"))
+      .def("listen", &RelayHost::listen, py::arg("address"), "Listen there; return the address to dial.")
+      .def("set_peer", &RelayHost::set_peer, py::arg("peer_id"), py::arg("address"), "Remember where a peer is.")
+      .def("forget_peer", &RelayHost::forget_peer, py::arg("peer_id"), "Reach the peer no more.")
+      .def("stats", &RelayHost::stats, "Return a new dict of counters.")
+      .def("close", &RelayHost::close, "Cut every passage and end the thread.");
+}
+
+}  // namespace peercore::bindings

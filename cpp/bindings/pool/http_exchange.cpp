@@ -1,0 +1,491 @@
+#include "pool/http_exchange.hpp"
+
+#include <structmember.h>
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "base/errors.hpp"
+#include "base/loop_future.hpp"
+#include "base/registration.hpp"
+#include "peercore/wire/http/field.hpp"
+#include "peercore/wire/http/request_writer.hpp"
+#include "pool/http_retry.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+PyTypeObject* type_ = nullptr;
+
+struct ExchangeObject {
+  PyObject_HEAD
+  Exchange* exchange;
+  PyObject* weak_references;
+};
+
+ExchangeObject* as_object(PyObject* object) noexcept { return reinterpret_cast<ExchangeObject*>(object); }
+
+std::optional<Seconds> deadline(Seconds now, double timeout) {
+  return timeout > 0.0 && std::isfinite(timeout) ? std::optional(now + Seconds{timeout}) : std::nullopt;
+}
+
+}  // namespace
+
+// ---- Exchange
+
+Exchange::Exchange(PyObject* self, std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
+                   double connect_timeout, double total_timeout)
+    : self_(self),
+      peer_(std::move(peer)),
+      http_(std::move(request), {}, *this),
+      target_(std::move(target)),
+      connect_timeout_(connect_timeout),
+      total_timeout_(total_timeout) {}
+
+Exchange::~Exchange() { cancel(); }
+
+bool Exchange::start() {
+  if (started_) {
+    return true;
+  }
+  started_ = true;
+  origin_ = peer_->origin(driver_);
+  if (origin_ == nullptr) {
+    return false;
+  }
+  const Seconds now = driver_->now();
+  http_.deadlines.connect_by = deadline(now, connect_timeout_);
+  http_.deadlines.done_by = deadline(now, total_timeout_);
+  hold();
+  origin_->submit(http_, now);  // may be over already, and then has let go of the reference
+  if (receive_spin > Seconds{} && http_.pending() && driver_->under_way() == 1) {
+    driver_->spin([this] { return http_.pending(); }, receive_spin);
+  }
+  return true;
+}
+
+void Exchange::cancel() {
+  if (http_.pending()) {
+    origin_->cancel(http_);
+  }
+  release();
+}
+
+void Exchange::hold() noexcept {
+  held_ = true;
+  driver_->count_under_way(1);
+  Py_INCREF(self_);
+}
+
+void Exchange::release() noexcept {
+  if (std::exchange(held_, false)) {
+    driver_->count_under_way(-1);
+    Py_DECREF(self_);
+  }
+}
+
+void Exchange::on_progress(net::HttpExchange& /*exchange*/) noexcept {
+  if (http_.done() && !http_.error && !http_.request.only_connect) {
+    peer_->latency().record(elapsed());
+  }
+  // Telling another thread's loop lets the GIL go: its Task may cancel this, and drop it, meanwhile.
+  const Ref self = Ref::share(self_);
+  if (driver_->on_own_thread()) [[likely]] {
+    wake();
+  } else {
+    wake_on_own_loop();
+  }
+  if (http_.done()) {
+    release();
+  }
+}
+
+char* Exchange::room_for_body(std::size_t size) noexcept {
+  large_body_ = driver_->large_bytes().make(size);
+  // Without memory for it in one piece it is received as others are, and fails there if it has to.
+  return large_body_ ? PyBytes_AS_STRING(large_body_.get()) : nullptr;
+}
+
+PyObject* Exchange::take() {
+  net::HttpAnswer& answer = http_.answer;
+  if (!answer.room.empty() && !http_.pending()) {
+    const std::size_t come = answer.in_room;
+    const bool whole = come == answer.room.size();
+    answer.room = {};
+    const Ref all = std::move(large_body_);
+    return whole ? Py_NewRef(all.get())
+                 : PyBytes_FromStringAndSize(PyBytes_AS_STRING(all.get()), static_cast<Py_ssize_t>(come));
+  }
+  const std::string taken = http_.pending() ? origin_->take_body(http_) : std::exchange(answer.body, {});
+  return PyBytes_FromStringAndSize(taken.data(), static_cast<Py_ssize_t>(taken.size()));
+}
+
+void Exchange::send(std::string_view bytes, bool last) {
+  if (http_.pending()) {
+    origin_->send(http_, bytes, last);
+  }
+}
+
+int Exchange::traverse(visitproc visit, void* arg) const {
+  if (call != nullptr) {
+    for (const Ref* each : {&call->manager, &call->peer, &call->method, &call->path, &call->options}) {
+      Py_VISIT(each->get());
+    }
+  }
+  Py_VISIT(continuation.get());
+  Py_VISIT(future.get());
+  Py_VISIT(drain.get());
+  Py_VISIT(submission.future.get());
+  return 0;
+}
+
+Exchange& exchange_of(PyObject* object) noexcept { return *as_object(object)->exchange; }
+PyTypeObject* exchange_type() noexcept { return type_; }
+
+PyObject* new_exchange(std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
+                       double connect_timeout, double total_timeout) {
+  ExchangeObject* object = PyObject_GC_New(ExchangeObject, type_);
+  if (object == nullptr) {
+    return nullptr;
+  }
+  object->weak_references = nullptr;
+  object->exchange = new Exchange(reinterpret_cast<PyObject*>(object), std::move(peer), std::move(request),
+                                  std::move(target), connect_timeout, total_timeout);
+  PyObject_GC_Track(object);
+  return reinterpret_cast<PyObject*>(object);
+}
+
+namespace {
+
+// ---- awaiting
+
+PySendResult step_continuation(Exchange& self, PyObject** result) {
+  const PySendResult outcome = PyIter_Send(self.continuation.get(), Py_None, result);
+  if (outcome != PYGEN_NEXT) {
+    self.continuation = Ref();
+  }
+  return outcome;
+}
+
+PySendResult finish(PyObject* object, PyObject** result) {
+  Exchange& self = exchange_of(object);
+  if (self.call == nullptr) {
+    *result = Py_NewRef(Py_None);
+    return PYGEN_RETURN;
+  }
+  switch (finish_call(self, result)) {
+    case Step::returned:
+      return PYGEN_RETURN;
+    case Step::raised:
+      return PYGEN_ERROR;
+    default:
+      break;
+  }
+  self.continuation = Ref::steal(continue_call(object));
+  return self.continuation ? step_continuation(self, result) : PYGEN_ERROR;
+}
+
+PySendResult exchange_send(PyObject* object, PyObject* /*value*/, PyObject** result) {
+  Exchange& self = exchange_of(object);
+  *result = nullptr;
+  if (self.continuation) {
+    return step_continuation(self, result);
+  }
+  if (!self.start()) {
+    return PYGEN_ERROR;
+  }
+  if (self.ready()) {
+    return finish(object, result);
+  }
+  const Ref waiting = Ref::steal(self.progress(false));
+  if (!waiting) {
+    return PYGEN_ERROR;
+  }
+  // Cancelling the Task ends the request at once: until its next step a free connection might still send it.
+  set_future_source(waiting.get(), object);
+  *result = yield_future(waiting.get());
+  return PYGEN_NEXT;
+}
+
+PyObject* exchange_next(PyObject* object) {
+  PyObject* result = nullptr;
+  return exchange_send(object, Py_None, &result) == PYGEN_RETURN ? stop_iteration(result) : result;
+}
+
+PyObject* method_send(PyObject* object, PyObject* /*value*/) {
+  PyObject* result = exchange_next(object);
+  if (result == nullptr && PyErr_Occurred() == nullptr) {
+    PyErr_SetNone(PyExc_StopIteration);
+  }
+  return result;
+}
+
+void settle_neutral(Exchange& self);
+
+PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count) {
+  Exchange& self = exchange_of(object);
+  if (count < 1 || count > 3) {
+    return PyErr_Format(PyExc_TypeError, "throw() takes 1 to 3 arguments (%zd given)", count);
+  }
+  if (self.continuation) {
+    const Ref thrower = Ref::steal(PyObject_GetAttrString(self.continuation.get(), "throw"));
+    return thrower ? PyObject_Vectorcall(thrower.get(), args, static_cast<std::size_t>(count), nullptr) : nullptr;
+  }
+  const Ref keep = Ref::share(object);
+  self.cancel();
+  settle_neutral(self);
+  if (PyExceptionInstance_Check(args[0])) {
+    PyErr_SetObject(PyExceptionInstance_Class(args[0]), args[0]);
+  } else {
+    PyErr_SetObject(args[0], count > 1 ? args[1] : Py_None);
+  }
+  return nullptr;
+}
+
+PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
+  Exchange& self = exchange_of(object);
+  const Ref keep = Ref::share(object);
+  const Ref inner = std::move(self.continuation);
+  self.cancel();
+  settle_neutral(self);
+  const Ref closed = inner ? Ref::steal(PyObject_CallMethod(inner.get(), "close", nullptr)) : Ref::share(Py_None);
+  return closed ? Py_NewRef(Py_None) : nullptr;
+}
+
+void settle_neutral(Exchange& self) {
+  if (self.call != nullptr && self.call->permit) {
+    settle(*self.call, pool::Outcome::neutral);
+  }
+}
+
+PyObject* exchange_await(PyObject* object) { return Py_NewRef(object); }
+PyObject* method_await(PyObject* object, PyObject* /*unused*/) { return Py_NewRef(object); }
+
+// ---- what Python asks of it
+
+PyObject* method_start(PyObject* object, PyObject* /*unused*/) {
+  return exchange_of(object).start() ? Py_NewRef(Py_None) : nullptr;
+}
+
+PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
+  const Ref keep = Ref::share(object);
+  Exchange& self = exchange_of(object);
+  self.cancel();
+  settle_neutral(self);
+  const Wakeup never_told = std::move(self.submission);
+  self.wake();  // another Task may be reading the answer
+  Py_RETURN_NONE;
+}
+
+PyObject* method_wake(PyObject* object, PyObject* /*unused*/) {
+  exchange_of(object).wake();
+  Py_RETURN_NONE;
+}
+
+PyObject* method_take(PyObject* object, PyObject* /*unused*/) { return exchange_of(object).take(); }
+
+PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
+  Exchange& self = exchange_of(object);
+  if (!self.started()) {
+    PyErr_SetString(PyExc_RuntimeError, "the exchange has not been started");
+    return nullptr;
+  }
+  if (self.future && !is_future_done(self.future.get())) {
+    PyErr_SetString(PyExc_RuntimeError, "another Task is reading this answer");
+    return nullptr;
+  }
+  return self.progress(!self.http().answer.body.empty());
+}
+
+PyObject* method_drained(PyObject* object, PyObject* /*unused*/) {
+  Exchange& self = exchange_of(object);
+  if (!self.started()) {
+    PyErr_SetString(PyExc_RuntimeError, "the exchange has not been started");
+    return nullptr;
+  }
+  return self.drained();
+}
+
+PyObject* method_feed(PyObject* object, PyObject* data) {
+  Exchange& self = exchange_of(object);
+  Py_buffer view;
+  if (PyObject_GetBuffer(data, &view, PyBUF_SIMPLE) < 0) {
+    return nullptr;
+  }
+  const std::string_view bytes(static_cast<const char*>(view.buf), static_cast<std::size_t>(view.len));
+  if (self.chunked()) {
+    std::string framed;
+    wire::http::append_chunk(framed, bytes);
+    self.send(framed, false);
+  } else {
+    self.send(bytes, false);
+  }
+  PyBuffer_Release(&view);
+  Py_RETURN_NONE;
+}
+
+PyObject* method_end_upload(PyObject* object, PyObject* /*unused*/) {
+  Exchange& self = exchange_of(object);
+  std::string last;
+  if (self.chunked()) {
+    wire::http::append_last_chunk(last);
+  }
+  self.send(last, true);
+  Py_RETURN_NONE;
+}
+
+PyObject* method_raise_for_failure(PyObject* object, PyObject* /*unused*/) {
+  const net::HttpExchange& http = exchange_of(object).http();
+  return http.error ? raise(*http.error) : Py_NewRef(Py_None);
+}
+
+PyObject* text(std::string_view bytes) {
+  return PyUnicode_DecodeUTF8(bytes.data(), static_cast<Py_ssize_t>(bytes.size()), "surrogateescape");
+}
+
+PyObject* get_headers(PyObject* object, void* /*unused*/) {
+  Ref list = Ref::steal(PyList_New(0));
+  std::string_view fields = exchange_of(object).http().answer.fields;
+  while (list && !fields.empty()) {
+    const std::string_view line = fields.substr(0, fields.find("\r\n"));
+    const std::size_t colon = line.find(':');
+    const Ref name = Ref::steal(text(line.substr(0, colon)));
+    const Ref value = Ref::steal(text(wire::http::without_outer_space(line.substr(colon + 1))));
+    const Ref pair = name && value ? Ref::steal(PyTuple_Pack(2, name.get(), value.get())) : Ref();
+    if (!pair || PyList_Append(list.get(), pair.get()) < 0) {
+      return nullptr;
+    }
+    fields.remove_prefix(std::min(line.size() + 2, fields.size()));
+  }
+  return list.release();
+}
+
+PyObject* get_status(PyObject* object, void* /*unused*/) {
+  return PyLong_FromLong(exchange_of(object).http().answer.status);
+}
+PyObject* get_reason(PyObject* object, void* /*unused*/) { return text(exchange_of(object).http().answer.reason); }
+PyObject* get_content_type(PyObject* object, void* /*unused*/) {
+  return text(exchange_of(object).http().answer.content_type());
+}
+PyObject* get_target(PyObject* object, void* /*unused*/) { return text(exchange_of(object).target()); }
+PyObject* get_complete(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().done() ? 1 : 0);
+}
+PyObject* get_failed(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().error ? 1 : 0);
+}
+PyObject* get_minor_version(PyObject* object, void* /*unused*/) {
+  return PyLong_FromLong(exchange_of(object).http().answer.minor_version);
+}
+PyObject* get_errno(PyObject* object, void* /*unused*/) { return PyLong_FromLong(exchange_of(object).http().os_error); }
+PyObject* get_read_timed_out(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().read_timed_out ? 1 : 0);
+}
+PyObject* get_sets_cookie(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().answer.sets_cookie ? 1 : 0);
+}
+PyObject* get_sent(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(exchange_of(object).http().sent() ? 1 : 0);
+}
+PyObject* get_buffered(PyObject* object, void* /*unused*/) {
+  return PyLong_FromSize_t(exchange_of(object).http().unsent());
+}
+PyObject* get_elapsed(PyObject* object, void* /*unused*/) {
+  return PyFloat_FromDouble(exchange_of(object).elapsed().count());
+}
+
+PyObject* exchange_repr(PyObject* object) {
+  const net::HttpExchange& http = exchange_of(object).http();
+  const char* state = http.done() ? "done" : http.pending() ? "under way" : "not sent";
+  return PyUnicode_FromFormat("<HttpExchange %s, status %d>", state, http.answer.status);
+}
+
+// ---- life
+
+int exchange_traverse(PyObject* object, visitproc visit, void* arg) {
+  Py_VISIT(Py_TYPE(object));
+  return exchange_of(object).traverse(visit, arg);
+}
+
+int exchange_clear(PyObject* object) {
+  Exchange& self = exchange_of(object);
+  settle_neutral(self);
+  self.call.reset();
+  self.continuation = Ref();
+  self.future = Ref();
+  self.drain = Ref();
+  self.submission = {};
+  return 0;
+}
+
+void exchange_dealloc(PyObject* object) {
+  PyObject_GC_UnTrack(object);
+  if (as_object(object)->weak_references != nullptr) {
+    PyObject_ClearWeakRefs(object);
+  }
+  settle_neutral(exchange_of(object));
+  delete as_object(object)->exchange;
+  PyTypeObject* type = Py_TYPE(object);
+  PyObject_GC_Del(object);
+  Py_DECREF(type);
+}
+
+PyMethodDef methods[] = {
+    {"send", method_send, METH_O, "send(None): step it, as a Task does."},
+    {"throw", method(method_throw), METH_FASTCALL, "throw(exception): give the request up."},
+    {"close", method_close, METH_NOARGS, "close(): give the request up."},
+    {"__await__", method_await, METH_NOARGS, "Return itself: awaiting waits until `complete`, or for the head."},
+    {"start", method_start, METH_NOARGS, "start(): send the request, without waiting for its answer."},
+    {"cancel", method_cancel, METH_NOARGS, "cancel(): give the request up; a connection that is at it is closed."},
+    {"_wake", method_wake, METH_NOARGS, nullptr},
+    {"take", method_take, METH_NOARGS, "take() -> bytes: what has come of the body and was not taken yet."},
+    {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."},
+    {"drained", method_drained, METH_NOARGS,
+     "drained() -> Future: done when next all that was fed is sent, or at the end."},
+    {"feed", method_feed, METH_O, "feed(data): send the next part of the body."},
+    {"end_upload", method_end_upload, METH_NOARGS, "end_upload(): the body is whole."},
+    {"raise_for_failure", method_raise_for_failure, METH_NOARGS, "raise_for_failure(): raise what it failed with."},
+    {nullptr, nullptr, 0, nullptr}};
+
+PyGetSetDef getters[] = {
+    {"status", get_status, nullptr, "int: 0 before the head has come.", nullptr},
+    {"reason", get_reason, nullptr, "str: the reason phrase.", nullptr},
+    {"headers", get_headers, nullptr, "list of (name, value) pairs, as sent.", nullptr},
+    {"content_type", get_content_type, nullptr, "str: the Content-Type field, or empty.", nullptr},
+    {"target", get_target, nullptr, "str: the request target, as sent.", nullptr},
+    {"complete", get_complete, nullptr, "bool: the answer is whole, or it failed.", nullptr},
+    {"failed", get_failed, nullptr, "bool: `raise_for_failure` would raise.", nullptr},
+    {"minor_version", get_minor_version, nullptr, "int: 0 for HTTP/1.0, 1 for HTTP/1.1.", nullptr},
+    {"errno", get_errno, nullptr, "int: the operating system's reason for its failure, or 0.", nullptr},
+    {"read_timed_out", get_read_timed_out, nullptr, "bool: it failed because `read_timeout` passed.", nullptr},
+    {"sets_cookie", get_sets_cookie, nullptr, "bool: the response has a Set-Cookie field.", nullptr},
+    {"sent", get_sent, nullptr, "bool: bytes of the request may have left.", nullptr},
+    {"buffered", get_buffered, nullptr, "int: bytes of the request that wait to be sent.", nullptr},
+    {"elapsed", get_elapsed, nullptr, "float: seconds from the start to the end.", nullptr},
+    {nullptr, nullptr, nullptr, nullptr, nullptr}};
+
+PyMemberDef members[] = {
+    {"__weaklistoffset__", T_PYSSIZET, offsetof(ExchangeObject, weak_references), READONLY, nullptr},
+    {nullptr, 0, 0, 0, nullptr}};
+
+PyType_Slot slots[] = {{Py_tp_dealloc, slot(exchange_dealloc)},
+                       {Py_tp_traverse, slot(exchange_traverse)},
+                       {Py_tp_clear, slot(exchange_clear)},
+                       {Py_tp_repr, slot(exchange_repr)},
+                       {Py_tp_iternext, slot(exchange_next)},
+                       {Py_am_await, slot(exchange_await)},
+                       {Py_am_send, slot(exchange_send)},
+                       {Py_tp_methods, methods},
+                       {Py_tp_getset, getters},
+                       {Py_tp_members, members},
+                       {0, nullptr}};
+
+PyType_Spec spec = {"peercore._core.HttpExchange", sizeof(ExchangeObject), 0,
+                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, slots};
+
+}  // namespace
+
+bool register_http_exchange(PyObject* module) { return add_type(module, spec, type_); }
+
+}  // namespace peercore::bindings

@@ -1,0 +1,196 @@
+// From Python's arguments to the bytes of a request.
+#include <array>
+#include <string>
+#include <vector>
+
+#include "base/dict_items.hpp"
+#include "base/errors.hpp"
+#include "peercore/wire/http/request_writer.hpp"
+#include "peercore/wire/http/target.hpp"
+#include "pool/http_pool.hpp"
+#include "wire/json_writer.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+using wire::http::equals_ignoring_case;
+using wire::http::Framing;
+using wire::http::Header;
+using wire::http::QueryParameter;
+
+// False for what is no str, or holds lone surrogates; no error is set then.
+bool text_of(PyObject* object, std::string_view& text) {
+  if (!PyUnicode_Check(object)) {
+    return false;
+  }
+  Py_ssize_t size = 0;
+  const char* characters = PyUnicode_AsUTF8AndSize(object, &size);
+  if (characters == nullptr) {
+    PyErr_Clear();
+    return false;
+  }
+  text = {characters, static_cast<std::size_t>(size)};
+  return true;
+}
+
+// Calls `use(name, value)` for each pair of a dict or of a list of pairs. False when it is neither, or `use` says so.
+template <class Use>
+bool each_pair(PyObject* pairs, const Use& use) {
+  if (pairs == nullptr || pairs == Py_None) {
+    return true;
+  }
+  if (PyDict_CheckExact(pairs)) {
+    PyObject *name = nullptr, *value = nullptr;
+    Py_ssize_t at = 0;
+    while (next_item(pairs, at, name, value)) {
+      if (!use(name, value)) {
+        return false;
+      }
+    }
+    return true;
+  }
+  if (!PyList_CheckExact(pairs)) {
+    return false;
+  }
+  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(pairs); ++i) {
+    PyObject* pair = PyList_GET_ITEM(pairs, i);
+    if (!PyTuple_CheckExact(pair) || PyTuple_GET_SIZE(pair) != 2 ||
+        !use(PyTuple_GET_ITEM(pair, 0), PyTuple_GET_ITEM(pair, 1))) {
+      return false;
+    }
+  }
+  return true;
+}
+
+bool contains(const std::vector<Header>& fields, std::string_view name) noexcept {
+  for (const Header& field : fields) {
+    if (equals_ignoring_case(field.name, name)) {
+      return true;
+    }
+  }
+  return false;
+}
+
+bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
+  return each_pair(given, [&](PyObject* name, PyObject* value) {
+    std::string_view name_text, value_text;
+    if (!text_of(name, name_text)) {
+      return false;
+    }
+    if (PyLong_CheckExact(value)) {
+      const long long number = PyLong_AsLongLong(value);
+      if (number == -1 && PyErr_Occurred() != nullptr) {
+        PyErr_Clear();
+        return false;
+      }
+      params.emplace_back(name_text, std::to_string(number));
+      return true;
+    }
+    if (!text_of(value, value_text)) {
+      return false;
+    }
+    params.emplace_back(name_text, value_text);
+    return true;
+  });
+}
+
+// Methods for which aiohttp names a content type even without a body.
+bool has_body_by_nature(std::string_view method) noexcept {
+  return method == "POST" || method == "PUT" || method == "PATCH";
+}
+
+// Methods for which aiohttp sends no Content-Length without a body.
+bool only_reads(std::string_view method) noexcept {
+  return method == "GET" || method == "HEAD" || method == "OPTIONS" || method == "TRACE";
+}
+
+}  // namespace
+
+Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, const RequestArguments& arguments,
+                    net::HttpRequest& request, std::string& target) {
+  std::string_view path_text;
+  if (!text_of(path, path_text)) {
+    return Built::unusual;
+  }
+  request.head_method = method == "HEAD";
+  request.upload = arguments.upload;
+  const bool plain = arguments.nothing();
+  if (const PlainRequests::Entry* known = plain ? peer.plain_requests().find(method, path_text) : nullptr) {
+    request.bytes = known->bytes;
+    target = known->target;
+    return Built::ready;
+  }
+  std::vector<QueryParameter> params;
+  std::vector<Header> fields;
+  fields.reserve(16);
+  std::string_view query;
+  const bool has_query = arguments.params != nullptr && text_of(arguments.params, query);
+  if (!has_query && !read_params(arguments.params, params)) {
+    return Built::unusual;
+  }
+  const bool readable = each_pair(arguments.headers, [&](PyObject* name, PyObject* value) {
+    Header field;
+    if (!text_of(name, field.name) || !text_of(value, field.value)) {
+      return false;
+    }
+    fields.push_back(field);
+    return true;
+  });
+  if (!readable) {
+    return Built::unusual;
+  }
+  std::string json;
+  std::string_view body = arguments.body;
+  const bool has_json = arguments.json != nullptr && arguments.json != Py_None;
+  if (has_json) {
+    if (!write_json(arguments.json, false, json)) {
+      return Built::unusual;
+    }
+    body = json;
+  }
+  if ((has_json || has_body_by_nature(method)) && !contains(fields, "content-type")) {
+    fields.push_back({"Content-Type", has_json ? "application/json" : "application/octet-stream"});
+  }
+  const std::size_t given = fields.size();
+  for (const auto& [name, value] : peer.default_fields()) {
+    bool overridden = false;
+    for (std::size_t i = 0; i < given && !overridden; ++i) {
+      overridden = equals_ignoring_case(fields[i].name, name);
+    }
+    if (!overridden) {
+      fields.push_back({name, value});
+    }
+  }
+  auto quoted = arguments.redirected ? Result<std::string>(std::string(path_text))
+                : has_query          ? wire::http::request_target(peer.url(), path_text, query)
+                                     : wire::http::request_target(peer.url(), path_text, params);
+  if (!quoted) {
+    raise(quoted.error());
+    return Built::failed;
+  }
+  target = std::move(quoted).value();
+  const bool framed = has_json || arguments.has_body || !only_reads(method);
+  const Framing framing = arguments.upload ? (arguments.length < 0 ? Framing::chunked : Framing::length)
+                          : framed         ? Framing::length
+                                           : Framing::none;
+  const std::uint64_t length =
+      arguments.upload ? static_cast<std::uint64_t>(std::max<std::int64_t>(arguments.length, 0)) : body.size();
+  request.bytes.reserve(512 + json.size());
+  if (auto head = wire::http::append_request_head(request.bytes, method, target, peer.url().host_header, fields,
+                                                  framing, length);
+      !head) {
+    raise(head.error());
+    return Built::failed;
+  }
+  if (has_json) {
+    request.bytes.append(json);
+  } else {
+    request.body = body;
+  }
+  if (plain) {
+    peer.plain_requests().keep({std::string(method), std::string(path_text), request.bytes, target});
+  }
+  return Built::ready;
+}
+
+}  // namespace peercore::bindings

@@ -1,0 +1,341 @@
+#include "pool/websocket_stream.hpp"
+
+#include <sys/socket.h>
+
+#include <array>
+#include <utility>
+
+#include "base/errors.hpp"
+#include "peercore/net/random_pool.hpp"
+#include "wire/json_writer.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+using wire::websocket::Opcode;
+using wire::websocket::WebSocketCodec;
+using Event = WebSocketCodec::Event;
+
+// What may wait for somebody to receive it before the transport is told to stop reading.
+constexpr std::size_t kQueuedMessages = 256;
+constexpr std::size_t kQueuedBytes = std::size_t{1} << 20U;
+// While closing, reading goes on to reach the server's close frame. Beyond so many times as much, messages are dropped.
+constexpr std::size_t kClosingFactor = 8;
+// Memory kept for the next frame; a larger one gives its memory back.
+constexpr std::size_t kKeptBytes = std::size_t{64} << 10U;
+
+struct Names {
+  PyObject *create_future, *set_result, *set_exception, *write, *buffered, *pause_reading, *resume_reading, *on_pong,
+      *on_close, *on_error, *on_callback_error, *dumps;
+};
+Names names_{};
+
+void take_mask(std::span<std::uint8_t, 4> key) {
+  thread_local net::RandomPool pool;
+  pool.take(key);
+}
+
+PyObject* message_of(Event event, std::string_view payload) {
+  const auto size = static_cast<Py_ssize_t>(payload.size());
+  return event == Event::text ? PyUnicode_DecodeUTF8(payload.data(), size, nullptr)
+                              : PyBytes_FromStringAndSize(payload.data(), size);
+}
+
+// The same exception for everybody who asks, without the tracebacks of those before.
+void raise_again(PyObject* exception) noexcept {
+  PyException_SetTraceback(exception, Py_None);
+  PyErr_SetObject(reinterpret_cast<PyObject*>(Py_TYPE(exception)), exception);
+}
+
+std::size_t size_of(PyObject* message) noexcept {
+  return static_cast<std::size_t>(PyBytes_Check(message) != 0 ? PyBytes_GET_SIZE(message)
+                                                              : PyUnicode_GET_LENGTH(message));
+}
+
+}  // namespace
+
+WebSocketStream::WebSocketStream(PyObject* owner, PyObject* loop, PyObject* buffer, const Options& options)
+    : owner_(owner),
+      codec_(options.role, {options.message_bytes}, take_mask),
+      loop_(Ref::share(loop)),
+      buffer_(Ref::share(buffer)) {
+  if (PyObject_GetBuffer(buffer, &view_, PyBUF_WRITABLE) != 0) {
+    view_.obj = nullptr;
+  }
+}
+
+WebSocketStream::~WebSocketStream() {
+  if (view_.obj != nullptr) {
+    PyBuffer_Release(&view_);
+  }
+}
+
+void WebSocketStream::attach(PyObject* transport, int fd) noexcept {
+  transport_ = Ref::share(transport);
+  fd_ = fd;
+}
+
+// ---- reading
+
+bool WebSocketStream::feed(std::string_view bytes) {
+  if (feeding_) {
+    PyErr_SetString(PyExc_RuntimeError, "feed() was called from within feed()");
+    return false;
+  }
+  feeding_ = true;
+  bool good = true;
+  for (Event event = codec_.next(bytes); good && event != Event::need_more; event = codec_.next(bytes)) {
+    good = handle(event);
+  }
+  feeding_ = false;
+  return good;
+}
+
+bool WebSocketStream::handle(Event event) {
+  switch (event) {
+    case Event::text:
+    case Event::binary: {
+      Ref message = Ref::steal(message_of(event, codec_.payload()));
+      return message && deliver(std::move(message));
+    }
+    case Event::ping:
+      unanswered_ping_ = codec_.payload();
+      return answer_ping();
+    case Event::pong:
+      return tell_owner(names_.on_pong, 0, codec_.payload());
+    case Event::close:
+      return tell_owner(names_.on_close, codec_.close_code(), codec_.payload());
+    default:
+      return tell_owner(names_.on_error, codec_.close_code(), codec_.error().message());
+  }
+}
+
+// Under backpressure only the latest ping is kept (RFC 6455 §5.5.3): pongs for a peer that reads nothing would pile up.
+bool WebSocketStream::answer_ping() {
+  if (write_paused_ || !unanswered_ping_ || ended_ || codec_.close_sent()) {
+    return true;
+  }
+  const std::string payload = std::move(*unanswered_ping_);
+  unanswered_ping_.reset();
+  return send(Opcode::pong, payload);
+}
+
+bool WebSocketStream::set_write_paused(bool paused) {
+  write_paused_ = paused;
+  return answer_ping();
+}
+
+bool WebSocketStream::deliver(Ref message) {
+  if (callback_) {
+    const Ref callback = Ref::share(callback_.get());
+    const Ref result = Ref::steal(PyObject_CallOneArg(callback.get(), message.get()));
+    return result || report_callback();
+  }
+  const auto is_full = [this](std::size_t factor) {
+    return messages_.size() >= factor * kQueuedMessages || queued_bytes_ >= factor * kQueuedBytes;
+  };
+  discarding_ = discarding_ || (closing_ && is_full(kClosingFactor));
+  if (discarding_) {
+    return true;
+  }
+  queued_bytes_ += size_of(message.get());
+  messages_.push_back(std::move(message));
+  if (!wake_next() && !reading_paused_ && !closing_ && transport_ && is_full(1)) {
+    reading_paused_ = true;
+    return static_cast<bool>(Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.pause_reading)));
+  }
+  return true;
+}
+
+bool WebSocketStream::wake_next() noexcept {
+  while (!waiters_.empty()) {
+    const Ref first = std::move(waiters_.front());
+    waiters_.erase(waiters_.begin());
+    if (const Ref set = Ref::steal(PyObject_CallMethodOneArg(first.get(), names_.set_result, Py_None))) {
+      return true;
+    }
+    PyErr_Clear();  // cancelled meanwhile
+  }
+  return false;
+}
+
+// The connection is not to blame for what its user does; Ctrl-C and the like go on to the loop.
+bool WebSocketStream::report_callback() {
+  if (PyErr_ExceptionMatches(PyExc_Exception) == 0) {
+    return false;
+  }
+  const Ref error = take_exception();
+  return error && Ref::steal(PyObject_CallMethodOneArg(owner_, names_.on_callback_error, error.get()));
+}
+
+bool WebSocketStream::tell_owner(PyObject* method, int code, std::string_view text) {
+  const Ref number = Ref::steal(PyLong_FromLong(code));
+  const Ref bytes = Ref::steal(PyBytes_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(text.size())));
+  if (!number || !bytes) {
+    return false;
+  }
+  return static_cast<bool>(Ref::steal(PyObject_CallMethodObjArgs(owner_, method, number.get(), bytes.get(), nullptr)));
+}
+
+PyObject* WebSocketStream::take() {
+  Ref message = std::move(messages_.front());
+  messages_.pop_front();
+  queued_bytes_ -= size_of(message.get());
+  if (reading_paused_ && messages_.empty()) {
+    reading_paused_ = false;
+    const Ref resumed = Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.resume_reading));
+    if (!resumed) {
+      PyErr_Clear();  // the transport is closed: nothing more comes anyway
+    }
+  }
+  return message.release();
+}
+
+PyObject* WebSocketStream::wait() {
+  if (ended_) {
+    raise_again(ended_.get());
+    return nullptr;
+  }
+  Ref waiter = Ref::steal(PyObject_CallMethodNoArgs(loop_.get(), names_.create_future));
+  if (waiter) {
+    waiters_.push_back(Ref::share(waiter.get()));
+  }
+  return waiter.release();
+}
+
+void WebSocketStream::forget(PyObject* future) noexcept {
+  std::erase_if(waiters_, [future](const Ref& each) { return each.get() == future; });
+  if (has_message()) {
+    wake_next();
+  }
+}
+
+void WebSocketStream::end(PyObject* exception) {
+  if (ended_) {
+    return;
+  }
+  detach();
+  ended_ = Ref::share(exception);
+  for (const Ref& waiter : std::exchange(waiters_, {})) {
+    const Ref set = Ref::steal(PyObject_CallMethodOneArg(waiter.get(), names_.set_exception, exception));
+    if (!set) {
+      PyErr_Clear();  // cancelled meanwhile, or the loop is closed
+    }
+  }
+}
+
+// ---- writing
+
+bool WebSocketStream::send(Opcode opcode, std::string_view payload) {
+  if (ended_ || closing_) {
+    raise_again(ended_ ? ended_.get() : closing_.get());
+    return false;
+  }
+  const Result<void> framed = codec_.append(out_, opcode, payload);
+  if (!framed) {
+    raise(framed.error());
+    return false;
+  }
+  return flush();
+}
+
+bool WebSocketStream::send_close(std::uint16_t code, std::string_view reason) {
+  const Result<void> framed = codec_.append_close(out_, code, reason);
+  if (!framed) {
+    raise(framed.error());
+    return false;
+  }
+  return out_.empty() || flush();
+}
+
+bool WebSocketStream::send_json(PyObject* message) {
+  if (const auto written = write_json_over(json_, message, true)) {
+    return send(Opcode::text, *written);
+  }
+  const Ref text = Ref::steal(PyObject_CallMethodOneArg(owner_, names_.dumps, message));
+  Py_ssize_t size = 0;
+  const char* utf8 = text ? PyUnicode_AsUTF8AndSize(text.get(), &size) : nullptr;
+  return utf8 != nullptr && send(Opcode::text, {utf8, static_cast<std::size_t>(size)});
+}
+
+bool WebSocketStream::transport_holds_back() {
+  if (!spilled_) {
+    return false;
+  }
+  const Ref size = Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.buffered));
+  const long held = size ? PyLong_AsLong(size.get()) : -1;
+  if (held < 0) {
+    PyErr_Clear();
+  }
+  spilled_ = held != 0;
+  return spilled_;
+}
+
+// Sends what is in `out_`. What the socket does not take at once, the transport keeps until it does; errors of the
+// socket come from there as well, through connection_lost.
+bool WebSocketStream::flush() {
+  std::size_t sent = 0;
+  if (fd_ >= 0 && !transport_holds_back()) {
+    const ssize_t taken = ::send(fd_, out_.data(), out_.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
+    sent = taken > 0 ? static_cast<std::size_t>(taken) : 0;
+  }
+  bool good = true;
+  if (sent < out_.size() && transport_) {
+    spilled_ = true;
+    const Ref rest =
+        Ref::steal(PyBytes_FromStringAndSize(out_.data() + sent, static_cast<Py_ssize_t>(out_.size() - sent)));
+    out_.clear();
+    good = rest && Ref::steal(PyObject_CallMethodOneArg(transport_.get(), names_.write, rest.get()));
+  }
+  out_.clear();
+  if (out_.capacity() > kKeptBytes) {
+    out_.shrink_to_fit();
+    json_.clear();
+    json_.shrink_to_fit();
+  }
+  return good;
+}
+
+// ---- garbage collection
+
+int WebSocketStream::traverse(visitproc visit, void* arg) const {
+  for (const Ref& each : waiters_) {
+    Py_VISIT(each.get());
+  }
+  for (const Ref* held : {&loop_, &buffer_, &transport_, &callback_, &closing_, &ended_}) {
+    Py_VISIT(held->get());
+  }
+  return 0;
+}
+
+void WebSocketStream::clear() noexcept {
+  const std::vector<Ref> waiters = std::exchange(waiters_, {});
+  const std::array<Ref, 4> dropped{std::move(transport_), std::move(callback_), std::move(closing_), std::move(ended_)};
+  detach();
+}
+
+bool intern_stream_names() {
+  const std::array<std::pair<PyObject**, const char*>, 12> all = {{
+      {&names_.create_future, "create_future"},
+      {&names_.set_result, "set_result"},
+      {&names_.set_exception, "set_exception"},
+      {&names_.write, "write"},
+      {&names_.buffered, "get_write_buffer_size"},
+      {&names_.pause_reading, "pause_reading"},
+      {&names_.resume_reading, "resume_reading"},
+      {&names_.on_pong, "_on_pong"},
+      {&names_.on_close, "_on_close"},
+      {&names_.on_error, "_on_error"},
+      {&names_.on_callback_error, "_on_callback_error"},
+      {&names_.dumps, "_dumps"},
+  }};
+  for (const auto& [name, text] : all) {
+    *name = PyUnicode_InternFromString(text);
+    if (*name == nullptr) {
+      return false;
+    }
+  }
+  return true;
+}
+
+}  // namespace peercore::bindings

@@ -1,0 +1,124 @@
+#pragma once
+
+#include <cstddef>
+#include <deque>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "base/python_api.hpp"
+#include "peercore/wire/websocket/codec.hpp"
+
+namespace peercore::bindings {
+
+/// A WebSocket's messages between an asyncio transport and Python code. What `_core.WebSocketStream`, the base class of
+/// a BufferedProtocol, holds. Only with the GIL held, on the loop's own thread.
+///
+/// Reading: bytes arrive in a buffer that all connections of a loop share; whole messages become Python objects and go
+/// to the callback, or into a queue, which stops the transport when it is full. Writing: frames go straight to the
+/// socket while the transport holds nothing back, else through the transport.
+class WebSocketStream {
+ public:
+  struct Options {
+    wire::websocket::Role role;
+    std::size_t message_bytes;
+  };
+
+  /// `owner` is borrowed: it holds this. `buffer`: a writable memoryview.
+  WebSocketStream(PyObject* owner, PyObject* loop, PyObject* buffer, const Options& options);
+  WebSocketStream(const WebSocketStream&) = delete;
+  WebSocketStream& operator=(const WebSocketStream&) = delete;
+  ~WebSocketStream();
+
+  [[nodiscard]] bool buffer_ok() const noexcept { return view_.obj != nullptr; }
+  [[nodiscard]] PyObject* buffer() const noexcept { return buffer_.get(); }
+  [[nodiscard]] std::size_t buffer_size() const noexcept { return static_cast<std::size_t>(view_.len); }
+  [[nodiscard]] std::string_view received(std::size_t size) const noexcept {
+    return {static_cast<const char*>(view_.buf), size};
+  }
+
+  /// `fd`: of a plain socket, to be written to directly; -1 to leave that to the transport.
+  void attach(PyObject* transport, int fd) noexcept;
+  /// Nothing goes to the socket any more. Before the transport is closed: its descriptor may then be another's.
+  void detach() noexcept { fd_ = -1; }
+  void set_callback(PyObject* callback) noexcept { callback_ = Ref::share(callback == Py_None ? nullptr : callback); }
+  /// When the pause ends, the latest ping that came during it is answered. False with a Python error set.
+  [[nodiscard]] bool set_write_paused(bool paused);
+  [[nodiscard]] bool write_paused() const noexcept { return write_paused_; }
+
+  /// Takes in what was received. False with a Python error set: memory ran out, or a call back from within.
+  [[nodiscard]] bool feed(std::string_view bytes);
+
+  /// Sends one frame. False with a Python error set.
+  [[nodiscard]] bool send(wire::websocket::Opcode opcode, std::string_view payload);
+  [[nodiscard]] bool send_close(std::uint16_t code, std::string_view reason);
+  /// Sends `message` as JSON text.
+  [[nodiscard]] bool send_json(PyObject* message);
+
+  // ---- for the one who waits for a message
+
+  [[nodiscard]] bool has_message() const noexcept { return !messages_.empty(); }
+  /// A new reference to the oldest message.
+  [[nodiscard]] PyObject* take();
+  /// A future (new reference) that is done when a message has come, which another may take first. Null with the error
+  /// set that ended the connection.
+  [[nodiscard]] PyObject* wait();
+  /// Nobody waits on this future any more: a message that it told of is told to the next one.
+  void forget(PyObject* future) noexcept;
+  /// Our close frame is sent: sending raises this exception, and messages that cross the frame are still queued.
+  void begin_closing(PyObject* exception) noexcept { closing_ = Ref::share(exception); }
+  /// No more messages come: whoever waits, or asks once the queue is empty, gets this exception.
+  void end(PyObject* exception);
+
+  int traverse(visitproc visit, void* arg) const;
+  void clear() noexcept;
+
+ private:
+  [[nodiscard]] bool handle(wire::websocket::WebSocketCodec::Event event);
+  [[nodiscard]] bool answer_ping();
+  [[nodiscard]] bool deliver(Ref message);
+  /// Tells the one who waits longest that a message has come; false if nobody waits.
+  bool wake_next() noexcept;
+  [[nodiscard]] bool report_callback();
+  [[nodiscard]] bool tell_owner(PyObject* method, int code, std::string_view text);
+  [[nodiscard]] bool flush();
+  [[nodiscard]] bool transport_holds_back();
+
+  PyObject* const owner_;
+  wire::websocket::WebSocketCodec codec_;
+  Ref loop_;
+  Ref buffer_;
+  Py_buffer view_{};
+  Ref transport_;
+  Ref callback_;
+  std::vector<Ref> waiters_;  // futures, the one that waits longest first
+  Ref closing_;
+  Ref ended_;
+  std::deque<Ref> messages_;
+  std::size_t queued_bytes_ = 0;
+  std::optional<std::string> unanswered_ping_;
+  std::string out_;
+  std::string json_;
+  int fd_ = -1;
+  bool spilled_ = false;  // the transport was given bytes that the socket did not take
+  bool write_paused_ = false;
+  bool reading_paused_ = false;
+  bool discarding_ = false;  // the queue ran full while closing
+  bool feeding_ = false;
+};
+
+/// The awaitable of one message (new reference): a coroutine to asyncio. `stream` belongs to `owner`.
+[[nodiscard]] PyObject* make_receive(PyObject* owner, bool json);
+
+/// Called by the type of the awaitable: the stream of an owner.
+[[nodiscard]] WebSocketStream* stream_of(PyObject* owner) noexcept;
+
+/// Makes the types; false with a Python error set.
+[[nodiscard]] bool make_receive_type();
+[[nodiscard]] bool intern_stream_names();
+
+/// What `await` returns at once, without a value (borrowed).
+[[nodiscard]] PyObject* done_awaitable() noexcept;
+
+}  // namespace peercore::bindings

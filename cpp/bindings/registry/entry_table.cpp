@@ -1,0 +1,483 @@
+#include "registry/entry_table.hpp"
+
+#include <algorithm>
+
+#include "base/datetime.hpp"
+#include "base/errors.hpp"
+
+namespace peercore::bindings {
+
+using registry::OrderedSlots;
+using registry::Refusal;
+using registry::Registry;
+
+EntryTable::EntryTable(Options options)
+    : options_(std::move(options)), registry_(options_.registry), gossip_(options_.gossip), reader_(options_.naive) {}
+
+EntryTable::~EntryTable() { clear(); }
+
+int EntryTable::traverse(visitproc visit, void* arg) const {
+  for (PyObject* object : objects_) {
+    Py_VISIT(object);
+  }
+  return 0;
+}
+
+void EntryTable::clear() noexcept {
+  loose_.clear();
+  wires_.clear();
+  lent_.clear();
+  const std::vector<PyObject*> objects = std::exchange(objects_, {});
+  for (std::size_t slot = 0; slot < objects.size(); ++slot) {
+    if (objects[slot] != nullptr) {
+      const crdt::Entry& entry = registry_.entry(static_cast<Slot>(slot));
+      detach(*as_entry(objects[slot]),
+             Py_REFCNT(objects[slot]) > 1 ? std::make_unique<crdt::Entry>(entry.view()) : nullptr);
+      Py_DECREF(objects[slot]);
+    }
+  }
+  for (PyObject* id : std::exchange(ids_, {})) {
+    Py_XDECREF(id);
+  }
+}
+
+// ---- objects of entries
+
+Ref EntryTable::object_of(Slot slot) {
+  if (options_.copy_on_read) {
+    auto content = std::make_unique<crdt::Entry>(registry_.entry(slot).view());
+    Ref copy = Ref::steal(new_entry());
+    if (copy) {
+      detach(*as_entry(copy.get()), std::move(content));
+    }
+    return copy;
+  }
+  return live_object_of(slot);
+}
+
+Ref EntryTable::live_object_of(Slot slot) {
+  if (slot < objects_.size() && objects_[slot] != nullptr) [[likely]] {
+    lent_[slot] = 1;
+    return Ref::share(objects_[slot]);
+  }
+  const std::uint64_t order = registry_.order(slot);
+  Ref object = Ref::steal(new_entry());
+  if (!object || !still_there({slot, order}) || (slot < objects_.size() && objects_[slot] != nullptr)) {
+    return object && still_there({slot, order}) ? Ref::share(objects_[slot]) : Ref();
+  }
+  attach(*as_entry(object.get()), *this, slot);
+  keep_object(slot, object.get());
+  return object;
+}
+
+void EntryTable::keep_object(Slot slot, PyObject* object) {
+  if (slot >= objects_.size()) {
+    objects_.resize(std::max<std::size_t>(slot + 1, 2 * objects_.size()));
+    lent_.resize(objects_.size());
+  }
+  lent_[slot] = 1;
+  const Ref old = Ref::steal(std::exchange(objects_[slot], Py_NewRef(object)));
+  if (old) {
+    if (has_parts(*as_entry(old.get()))) {
+      forget_object(*as_entry(old.get()));
+    }
+    detach(*as_entry(old.get()), nullptr);
+  }
+}
+
+bool EntryTable::still_there(const Found& found) const noexcept {
+  return registry_.occupied(found.slot) && registry_.order(found.slot) == found.order;
+}
+
+std::vector<EntryTable::Found> EntryTable::collect(const OrderedSlots& slots) const {
+  std::vector<Found> found;
+  found.reserve(slots.size());
+  for (const OrderedSlots::Item& item : slots.items()) {
+    if (item.slot != OrderedSlots::kErased) {
+      found.push_back({item.slot, item.order});
+    }
+  }
+  return found;
+}
+
+PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
+  Ref list = Ref::steal(PyList_New(static_cast<Py_ssize_t>(found.size())));
+  if (!list) {
+    return nullptr;
+  }
+  Py_ssize_t size = 0;
+  for (const Found& each : found) {
+    if (!still_there(each)) [[unlikely]] {
+      continue;
+    }
+    Ref object = object_of(each.slot);
+    if (!object) [[unlikely]] {
+      if (PyErr_Occurred() != nullptr) {
+        return nullptr;
+      }
+      continue;
+    }
+    PyList_SET_ITEM(list.get(), size++, object.release());
+  }
+  if (size < static_cast<Py_ssize_t>(found.size()) && PyList_SetSlice(list.get(), size, PY_SSIZE_T_MAX, nullptr) < 0)
+      [[unlikely]] {
+    return nullptr;
+  }
+  return list.release();
+}
+
+PyObject* EntryTable::id_object(Slot slot) {
+  if (slot >= ids_.size()) {
+    ids_.resize(std::max<std::size_t>(slot + 1, 2 * ids_.size()));
+  }
+  if (ids_[slot] == nullptr) {
+    PyObject* id = text_of(registry_.key(slot).text);
+    if (id != nullptr) {
+      PyUnicode_Type.tp_hash(id);
+    }
+    ids_[slot] = id;
+  }
+  return ids_[slot];
+}
+
+void EntryTable::forget_object(EntryObject& entry) noexcept {
+  loose_.erase(std::remove(loose_.begin(), loose_.end(), &entry), loose_.end());
+}
+
+// The slot's entry is gone; `content` is what it was. Returns its object, if there is one: when that goes Python code
+// may run, which must find no other object without an entry.
+Ref EntryTable::let_go(Slot slot, std::unique_ptr<crdt::Entry> content) {
+  drop_from_digest(slot);
+  Ref id = Ref::steal(slot < ids_.size() ? std::exchange(ids_[slot], nullptr) : nullptr);
+  Ref object = Ref::steal(slot < objects_.size() ? std::exchange(objects_[slot], nullptr) : nullptr);
+  if (object) {
+    EntryObject& entry = *as_entry(object.get());
+    if (has_parts(entry)) {
+      forget_object(entry);
+    }
+    detach(entry, std::move(content));
+  }
+  return object;
+}
+
+void EntryTable::sync() {
+  if (loose_.empty()) [[likely]] {
+    return;
+  }
+  for (std::size_t i = 0; i < loose_.size();) {
+    EntryObject& entry = *loose_[i];
+    const Ref keep = Ref::share(reinterpret_cast<PyObject*>(&entry));
+    sync(entry);
+    const bool still = entry.table == this && i < loose_.size() && loose_[i] == &entry;
+    if (still && drop_unshared_parts(entry)) {
+      loose_[i] = loose_.back();
+      loose_.pop_back();
+    } else {
+      ++i;
+    }
+  }
+}
+
+void EntryTable::sync(EntryObject& entry) {
+  if (!has_parts(entry)) {
+    return;
+  }
+  if (entry.clock == nullptr && list_agrees(entry, registry_.entry(entry.slot).capabilities())) {
+    return;
+  }
+  EntryReader reader(options_.naive);
+  const std::uint64_t order = registry_.order(entry.slot);
+  // Reading a vector clock may run Python code; the copy's bytes stay where they are.
+  const crdt::Entry before(registry_.entry(entry.slot).view());
+  if (!parts_agree(entry, before.view(), reader) && entry.table == this && still_there({entry.slot, order})) {
+    replace(entry.slot, reader.view());
+  }
+}
+
+// Python code changed what an entry says. An own one gets a new stamp, or the change would lose to older copies. The
+// node's clock does not follow one that somebody has put far ahead.
+void EntryTable::replace(Slot slot, crdt::EntryView view) {
+  const registry::Config& config = options_.registry;
+  const bool stamped = view.hlc != registry_.entry(slot).hlc();
+  if (view.node_id == config.node_id && !stamped && config.merge_policy == registry::MergePolicy::join) {
+    view.hlc = std::max(registry_.clock().tick(0), crdt::Hlc{view.hlc.ms, view.hlc.counter + 1});
+  }
+  registry_.replace(slot, view);
+}
+
+// ---- changes
+
+// What the object of an entry says before the entry is replaced, if anybody but the table has it: v1.2 stores another
+// object then, and the one that is out keeps what it said. Null when nobody will notice.
+std::unique_ptr<crdt::Entry> EntryTable::outgoing(Slot slot) {
+  if (slot == Registry::kNone || slot >= lent_.size() || lent_[slot] == 0) {
+    return nullptr;
+  }
+  if (objects_[slot] == nullptr || (Py_REFCNT(objects_[slot]) == 1 && !has_parts(*as_entry(objects_[slot])))) {
+    lent_[slot] = 0;
+    return nullptr;
+  }
+  return std::make_unique<crdt::Entry>(registry_.entry(slot).view());
+}
+
+// The slot's entry was replaced as a whole.
+void EntryTable::part_with(Slot slot, std::unique_ptr<crdt::Entry> before) {
+  if (before != nullptr) {
+    ++unrest_;
+    const Ref object = Ref::steal(std::exchange(objects_[slot], nullptr));
+    if (has_parts(*as_entry(object.get()))) {
+      forget_object(*as_entry(object.get()));
+    }
+    detach(*as_entry(object.get()), std::move(before));
+  }
+}
+
+Registry::Merged EntryTable::merge_read(EntryReader& reader, std::int64_t now) {
+  Slot known = registry_.find(reader.id());
+  if (!loose_.empty() && known < objects_.size() && objects_[known] != nullptr &&
+      has_parts(*as_entry(objects_[known]))) {
+    reader.hold();  // taking over what was changed in them may run Python code
+    ++unrest_;
+    sync(*as_entry(Ref::share(objects_[known]).get()));
+    known = registry_.find(reader.id());
+  }
+  return merge_at(known, reader.id(), reader.view(), now);
+}
+
+// `known` is what `find(id)` says. Runs no Python code but that of objects that nobody holds any more, at the end.
+Registry::Merged EntryTable::merge_at(Slot known, const KeyView& id, const crdt::EntryView& view, std::int64_t now) {
+  auto before = outgoing(known);
+  const Registry::Merged merged = registry_.merge(known, id, view, now);
+  if (merged.refusal == Refusal::none) {
+    gossip_.note_owner(view.node_id);
+  }
+  if (merged.replaced) {
+    part_with(merged.slot, std::move(before));
+  }
+  return merged;
+}
+
+int EntryTable::merge(PyObject* object, std::int64_t now) {
+  EntryObject* entry = is_entry(object) ? as_entry(object) : nullptr;
+  if (entry != nullptr && entry->table == this) {
+    // v1.2: of equal stamps the incoming one wins.
+    return options_.registry.merge_policy == registry::MergePolicy::v1_2 ? 1 : 0;
+  }
+  if (entry != nullptr && entry->own != nullptr && entry->id_hash != 0 && !has_parts(*entry) && loose_.empty()) {
+    return adopt(entry, merge_own(*entry, now));
+  }
+  if (reading_) {  // Python code that ran while an entry was read merges another one
+    EntryReader reader(options_.naive);
+    return merge(object, reader, now);
+  }
+  reading_ = true;
+  const int changed = merge(object, reader_, now);
+  reading_ = false;
+  return changed;
+}
+
+// Starts loading what a merge will look at, while the values are read.
+EntryTable::Slot EntryTable::prefetch(PyObject* const* values) const {
+  for (std::size_t field = 0; field < kEntryFields; ++field) {
+    peercore::prefetch(values[field]);
+  }
+  PyObject* id = values[field_entity_id];
+  return id != nullptr && PyUnicode_CheckExact(id) ? prefetch(static_cast<std::uint64_t>(PyUnicode_Type.tp_hash(id)))
+                                                   : Registry::kNone;
+}
+
+EntryTable::Slot EntryTable::prefetch(std::uint64_t id_hash) const {
+  const Slot guess = registry_.prefetch(id_hash);
+  if (guess < objects_.size()) {
+    peercore::prefetch(&objects_[guess]);
+    peercore::prefetch(&lent_[guess]);
+  }
+  return guess;
+}
+
+void EntryTable::prefetch_rest(Slot guess) const {
+  if (guess < objects_.size()) {
+    peercore::prefetch(objects_[guess]);
+  }
+  if (guess != Registry::kNone) {
+    registry_.prefetch_entry(guess);
+  }
+}
+
+// What the core has read already, as `from_dict` leaves it.
+Registry::Merged EntryTable::merge_own(const EntryObject& entry, std::int64_t now) {
+  const crdt::EntryView view = entry.own->view();
+  const KeyView id{view.entity_id, entry.id_hash};
+  prefetch_rest(prefetch(id.hash));
+  return merge_at(registry_.find(id), id, view, now);
+}
+
+int EntryTable::merge(PyObject* object, EntryReader& reader, std::int64_t now) {
+  EntryObject* entry = is_entry(object) ? as_entry(object) : nullptr;
+  Refusal refusal = Refusal::none;
+  if (entry != nullptr && entry->values != nullptr) {
+    const Slot guess = prefetch(entry->values);
+    refusal = reader.begin(entry->values);
+    prefetch_rest(guess);
+    refusal = refusal == Refusal::none ? reader.finish() : refusal;
+  } else {
+    refusal = reader.read_object(object);
+  }
+  if (refusal != Refusal::none) {
+    registry_.count_refusal(refusal);
+    return 0;
+  }
+  return adopt(entry, merge_read(reader, now));
+}
+
+// What was taken whole becomes the slot's object, if it is one of ours. Tells whether anything changed.
+int EntryTable::adopt(EntryObject* entry, const Registry::Merged& merged) {
+  const bool taken = merged.change == Registry::Change::added || merged.replaced;
+  if (taken && entry != nullptr && entry->table == nullptr) {
+    adopt(*entry, merged.slot);
+  }
+  return merged.change == Registry::Change::added || merged.change == Registry::Change::changed ? 1 : 0;
+}
+
+void EntryTable::adopt(EntryObject& entry, Slot slot) {
+  keep_object(slot, reinterpret_cast<PyObject*>(&entry));
+  attach(entry, *this, slot);
+}
+
+PyObject* EntryTable::register_local(PyObject* values, std::int64_t now) {
+  sync();
+  std::array<PyObject*, kEntryFields> fields{};
+  for (const std::size_t field : {field_entity_id, field_entity_name, field_endpoint, field_capabilities}) {
+    fields[field] = PyTuple_GET_ITEM(values, static_cast<Py_ssize_t>(field));
+  }
+  const Ref epoch = Ref::steal(make_datetime({now, 0}));
+  if (!epoch) {
+    return nullptr;
+  }
+  fields[field_registered_at] = fields[field_last_heartbeat] = epoch.get();
+  EntryReader reader(options_.naive);
+  Refusal refusal = reader.read_values(fields.data());
+  refusal = refusal == Refusal::none ? registry::check(reader.view(), options_.registry.limits) : refusal;
+  Registry::Merged merged;
+  if (refusal == Refusal::none) {
+    auto before = outgoing(registry_.find(reader.id()));
+    merged = registry_.register_local(reader.id(), reader.view(), now);
+    refusal = merged.refusal;
+    if (merged.replaced) {
+      part_with(merged.slot, std::move(before));
+    }
+  }
+  if (refusal != Refusal::none) {
+    raise_refused(refusal, fields[field_entity_id]);
+    return nullptr;
+  }
+  return object_of(merged.slot).release();
+}
+
+bool EntryTable::put(PyObject* id, PyObject* object) {
+  sync();
+  EntryReader reader(options_.naive);
+  Refusal refusal = reader.read_object(object);
+  refusal = refusal == Refusal::none ? registry::check(reader.view(), options_.registry.limits) : refusal;
+  KeyView key;
+  if (refusal == Refusal::none && (!key_of_text(id, key) || key.text != reader.id().text)) {
+    PyErr_Format(PyExc_ValueError, "the key %R is not the entry's id", id);
+    return false;
+  }
+  if (refusal != Refusal::none) {
+    raise_refused(refusal, id);
+    return false;
+  }
+  const bool ours = is_entry(object);
+  if (ours && as_entry(object)->table == this) {
+    return true;  // it is there already
+  }
+  Ref former;
+  if (const Slot known = registry_.find(key); known != Registry::kNone) {
+    former = let_go(known, std::make_unique<crdt::Entry>(registry_.entry(known).view()));
+  }
+  const Slot slot = registry_.put(key, reader.view());
+  if (slot == Registry::kNone) {
+    raise_refused(Refusal::registry_full, id);
+    return false;
+  }
+  if (ours && as_entry(object)->table == nullptr) {
+    adopt(*as_entry(object), slot);
+  }
+  return true;
+}
+
+bool EntryTable::remove(const KeyView& id) {
+  const Slot slot = registry_.find(id);
+  if (slot == Registry::kNone) {
+    return false;
+  }
+  drop_from_digest(slot);
+  const Ref former = let_go(slot, std::make_unique<crdt::Entry>(registry_.erase(slot)));
+  return true;
+}
+
+std::size_t EntryTable::cleanup(std::int64_t now) {
+  sync();
+  std::vector<std::pair<Slot, std::unique_ptr<crdt::Entry>>> gone;
+  const Registry::Cleaned cleaned = registry_.cleanup_expired(now, [&](Slot slot) {
+    const bool shown = slot < objects_.size() && objects_[slot] != nullptr;
+    gone.emplace_back(slot, shown ? std::make_unique<crdt::Entry>(registry_.entry(slot).view()) : nullptr);
+  });
+  std::vector<Ref> former;
+  former.reserve(gone.size());
+  for (auto& [slot, content] : gone) {
+    former.push_back(let_go(slot, std::move(content)));
+  }
+  // That may go through all entries, for owners that have never been heard.
+  constexpr std::int64_t kLookAgain = 60'000'000;
+  if (!gone.empty() || now < looked_for_silent_ || now - looked_for_silent_ > kLookAgain) {
+    looked_for_silent_ = now;
+    gossip_.forget_silent(registry_, now);
+  }
+  return cleaned.expired;
+}
+
+bool EntryTable::set_field(EntryObject& entry, std::size_t field, PyObject* value) {
+  sync();
+  const Ref id = Ref::steal(text_of(registry_.key(entry.slot).text));
+  const std::uint64_t revision = registry_.revision(entry.slot);
+  EntryReader reader(options_.naive);
+  Refusal refusal = reader.read_change(field, value, registry_.entry(entry.slot).view());
+  // Reading the value may have run Python code that changed the entry: then once more, from what it says now.
+  if (!id || entry.table != this || registry_.revision(entry.slot) != revision) {
+    if (!id || Py_EnterRecursiveCall(" while a field of an entry was set") != 0) {
+      return false;
+    }
+    const int set = PyObject_SetAttr(reinterpret_cast<PyObject*>(&entry), field_name(field), value);
+    Py_LeaveRecursiveCall();
+    return set == 0;
+  }
+  refusal = refusal == Refusal::none ? registry::check(reader.view(), options_.registry.limits) : refusal;
+  if (refusal == Refusal::none && field == field_entity_id &&
+      reader.view().entity_id != registry_.key(entry.slot).text) {
+    PyErr_SetString(PyExc_ValueError, "the id of a stored entry cannot be changed");
+    return false;
+  }
+  if (refusal != Refusal::none) {
+    raise_refused(refusal, id.get());
+    return false;
+  }
+  if (field == field_last_heartbeat) {
+    registry_.set_last_heartbeat(entry.slot, reader.view().last_heartbeat);
+  } else if (field == field_version) {
+    registry_.set_version(entry.slot, reader.view().version);
+  } else if (field == field_signature || field >= kV12Fields) {
+    registry_.replace(entry.slot, reader.view());  // signs the entry as it is; a new stamp would be another entry
+  } else {
+    replace(entry.slot, reader.view());
+  }
+  if (field == field_capabilities) {
+    Py_CLEAR(entry.capabilities);
+  } else if (field == field_vector_clock) {
+    Py_CLEAR(entry.clock);
+  }
+  return true;
+}
+
+}  // namespace peercore::bindings

@@ -1,0 +1,60 @@
+#pragma once
+
+#include <memory>
+#include <optional>
+
+#include "base/python_api.hpp"
+#include "peercore/crdt/entry.hpp"
+#include "registry/entry_reader.hpp"
+
+namespace peercore::bindings {
+
+class EntryTable;
+
+/// `peercore._core.RegistryEntry`, the base of v1.2's dataclass: its fields, wherever they are at the moment.
+///
+/// An entry that Python made holds its Python values as v1.2's does. One that a registry stores has none: reading an
+/// attribute reads the registry, and writing one changes it there, so that every index stays true. What a registry let
+/// go of has a core entry of its own. A list or a vector clock that was handed out can be changed without a word; the
+/// registry compares those that somebody else still holds before it answers (EntryTable::sync).
+struct EntryObject {
+  PyObject_HEAD
+  PyObject** values;       ///< kEntryFields of them, or null
+  crdt::Entry* own;        ///< or null
+  EntryTable* table;       ///< that stores it; not owned: it lets go before it ends
+  std::uint32_t slot;      ///< there
+  std::uint64_t id_hash;   ///< what Python has as the hash of the id in `own`; 0: to be asked
+  PyObject* capabilities;  ///< the list that was handed out, unless `values` are there
+  PyObject* clock;         ///< the same for the vector clock
+};
+
+[[nodiscard]] PyTypeObject* entry_base_type() noexcept;
+[[nodiscard]] inline EntryObject* as_entry(PyObject* object) noexcept { return reinterpret_cast<EntryObject*>(object); }
+[[nodiscard]] inline bool is_entry(PyObject* object) noexcept {
+  return Py_TYPE(object) == registry_types().entry || PyObject_TypeCheck(object, entry_base_type()) != 0;
+}
+
+/// Whether a list or a vector clock of it was handed out.
+[[nodiscard]] inline bool has_parts(const EntryObject& entry) noexcept {
+  return entry.capabilities != nullptr || entry.clock != nullptr;
+}
+
+/// The state as the core has it; nothing when the entry has Python values or none at all.
+[[nodiscard]] std::optional<crdt::EntryView> core_view(const EntryObject& entry);
+
+/// A new object of the registered class without any state yet; the caller gives it one.
+[[nodiscard]] PyObject* new_entry();
+/// Gives the object a state of its own, in place of the registry's if one stored it. Runs no Python code.
+void detach(EntryObject& entry, std::unique_ptr<crdt::Entry> own, std::uint64_t id_hash = 0) noexcept;
+/// What the entry holds besides the registry's state is dropped. May run Python code.
+void attach(EntryObject& entry, EntryTable& table, std::uint32_t slot);
+
+/// Whether the handed-out list and vector clock still say what `view` says. False: `reader` has what they say now.
+/// Such that cannot be read (a list of numbers, say) count as unchanged.
+[[nodiscard]] bool parts_agree(const EntryObject& entry, const crdt::EntryView& view, EntryReader& reader);
+/// Whether the handed-out list still says what `texts` does. False when that cannot be told at a glance.
+[[nodiscard]] bool list_agrees(const EntryObject& entry, const crdt::TextList& texts);
+/// Drops those of the two that nobody else holds. True when none is left.
+[[nodiscard]] bool drop_unshared_parts(EntryObject& entry);
+
+}  // namespace peercore::bindings

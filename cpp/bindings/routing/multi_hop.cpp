@@ -1,0 +1,471 @@
+// peercore._core.HopForwarding: what MultiHopRouter asks of its decider, beside the hot calls of multi_hop_router.cpp.
+#include "routing/multi_hop.hpp"
+
+#include <algorithm>
+#include <optional>
+#include <tuple>
+#include <utility>
+
+#include "base/bindings.hpp"
+#include "base/byte_view.hpp"
+#include "peercore/crypto/random.hpp"
+#include "wire/json_reader.hpp"
+#include "wire/json_writer.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+namespace py = pybind11;
+using routing::Arrival;
+using routing::Forwarding;
+using routing::ForwardingConfig;
+using routing::HopAnswer;
+using routing::HopMessage;
+using routing::HopStatus;
+using routing::Moment;
+using routing::Route;
+
+constexpr double kUsPerS = 1e6;
+
+crypto::HashKey new_key() {
+  const Result<crypto::HashKey> key = crypto::random_hash_key();
+  if (!key) {
+    throw std::runtime_error("no random bytes");
+  }
+  return key.value();
+}
+
+Arrival arrival_of(std::string_view name) {
+  for (std::size_t i = 0; i < routing::kArrivals; ++i) {
+    if (routing::name_of(static_cast<Arrival>(i)) == name) {
+      return static_cast<Arrival>(i);
+    }
+  }
+  throw py::value_error("unknown arrival: " + std::string(name));
+}
+
+HopStatus status_of(std::string_view name) {
+  for (const HopStatus status : {HopStatus::forwarding, HopStatus::delivered, HopStatus::failed, HopStatus::expired}) {
+    if (routing::name_of(status) == name) {
+      return status;
+    }
+  }
+  return HopStatus::pending;
+}
+
+HopAnswer answer_of(std::string_view name) {
+  return name == "accepted"      ? HopAnswer::accepted
+         : name == "accepted_ex" ? HopAnswer::accepted_ex
+         : name == "declined"    ? HopAnswer::declined
+         : name == "refused"     ? HopAnswer::refused
+         : name == "unsent"      ? HopAnswer::unsent
+                                 : HopAnswer::unreachable;
+}
+
+py::tuple route_of(const std::string& destination, const Route& route) {
+  return py::make_tuple(destination, route.next_hop, route.metric, route.path, route.updated_us, route.direct);
+}
+
+py::dict stats_of(HopForwarding& self) {
+  const Forwarding& core = self.core();
+  const Forwarding::Counters& counters = core.counters();
+  py::dict stats;
+  stats["messages_forwarded"] = counters.forwarded;
+  stats["messages_delivered"] = counters.delivered;
+  stats["messages_failed"] = counters.failed;
+  stats["messages_expired"] = counters.expired;
+  stats["routing_table_size"] = core.routes().size();
+  stats["queue_size"] = core.size();
+  stats["forwarded_cache_size"] = core.passed().size();
+  stats["messages_refused"] = counters.refused;
+  for (auto drop = static_cast<std::size_t>(Arrival::duplicate); drop < routing::kArrivals; ++drop) {
+    stats[py::str("dropped_" + std::string(routing::name_of(static_cast<Arrival>(drop))))] = counters.arrivals.at(drop);
+  }
+  return stats;
+}
+
+std::pair<std::string_view, std::string> receive(HopForwarding& self, const py::object& sender, const py::object& data,
+                                                 bool over_link) {
+  using From = HopForwarding::From;
+  const std::string_view from = utf8_of(sender.ptr());
+  const Moment now = self.received_at();
+  ReadMessage message;
+  if (!self.read(sender.ptr(), data.ptr(), message, over_link ? From::link : From::anywhere)) {
+    self.core().count(Arrival::malformed);
+    return {routing::name_of(Arrival::malformed), {}};
+  }
+  std::string id(message.id);
+  const Arrival arrival = self.core().receive(message, from, now);
+  return {routing::name_of(arrival), std::move(id)};
+}
+
+bool read_relayed(HopForwarding& self, PyObject* data, bool over_link, ReadMessage& message) {
+  if (!over_link) {
+    return self.read(Py_None, data, message);
+  }
+  return PyBytes_CheckExact(data) &&
+         self.read_wire({PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))}, message);
+}
+
+// Behind one that is not read here none is taken: it would overtake that one.
+py::list pass_on(HopForwarding& self, const py::list& messages, bool over_link) {
+  const Moment now = self.received_at();
+  py::list results;
+  bool goes_on = true;
+  for (std::size_t i = 0; i < messages.size(); ++i) {  // reading a payload may run code that changes the list
+    const py::object data = messages[i];
+    ReadMessage message;
+    goes_on = goes_on && read_relayed(self, data.ptr(), over_link, message);
+    const bool relayed = goes_on && message.final_destination != self.core().own_id();
+    // It needs no sender: that is the last node on its path.
+    results.append(relayed ? routing::name_of(self.core().receive(message, {}, now)) : std::string_view(""));
+  }
+  return results;
+}
+
+// An entry of the storage file, whose times and status it has beside the wire's fields.
+bool restore(HopForwarding& self, const py::dict& wire, std::string_view status, std::int64_t created_us,
+             std::int32_t retry_count, std::int32_t max_retries) {
+  const Moment now = self.now();
+  ReadMessage message;
+  if (!self.read(Py_None, wire.ptr(), message, HopForwarding::From::file)) {
+    return false;
+  }
+  if (!message.path.empty() && message.path.back() == self.core().own_id()) {
+    message.path = message.path.first(message.path.size() - 1);
+  }
+  message.status = status_of(status);
+  message.created_us = created_us;
+  message.retry_count = std::min(retry_count, max_retries - 1);
+  message.max_retries = max_retries;
+  self.core().restore(std::move(message), now);
+  return true;
+}
+
+py::tuple take(HopForwarding& self, std::string_view hop, std::size_t most, std::size_t most_bytes) {
+  py::list ids;
+  py::list texts;
+  for (const Forwarding::Taken& each : self.core().take(hop, most, most_bytes, self.now())) {
+    ids.append(py::str(each.id));
+    texts.append(py::bytes(each.wire));
+  }
+  return py::make_tuple(ids, texts);
+}
+
+void settle(HopForwarding& self, std::string_view hop, const py::list& ids, const py::list& answers) {
+  const Moment now = self.now();
+  for (std::size_t i = 0; i < std::min(ids.size(), answers.size()); ++i) {
+    self.core().settle(hop, utf8_of(ids[i].ptr()), answer_of(utf8_of(answers[i].ptr())), now);
+  }
+}
+
+py::object take_one(HopForwarding& self, std::string_view id) {
+  std::string hop;
+  const auto taken = self.core().take_one(id, hop, self.now());
+  return taken ? py::object(py::make_tuple(hop, py::bytes(taken->wire))) : py::none();
+}
+
+void add_route(HopForwarding& self, std::string_view destination, std::string next_hop, double metric,
+               std::vector<std::string> path, bool direct) {
+  Route route;
+  route.next_hop = std::move(next_hop);
+  route.metric = metric;
+  route.path = std::move(path);
+  route.direct = direct;
+  self.core().add_route(destination, std::move(route), self.now());
+}
+
+py::object route(HopForwarding& self, const py::str& to) {
+  const std::string destination(utf8_of(to.ptr()));
+  const Route* found = self.core().routes().find(destination);
+  return found != nullptr ? py::object(route_of(destination, *found)) : py::none();
+}
+
+py::list routes_of(HopForwarding& self) {
+  py::list found;
+  for (const auto& [destination, ways] : self.core().routes().all()) {
+    found.append(route_of(destination, ways.front()));
+  }
+  return found;
+}
+
+// As the fields of v1.2's QueuedMessage, times in microseconds since the epoch, the payload as JSON text.
+py::tuple fields_of(const HopMessage& message, const std::string& own_id) {
+  py::list path;
+  for (const std::string_view node : message.path) {
+    path.append(node);
+  }
+  path.append(own_id);
+  return py::make_tuple(message.id, message.original_sender, message.final_destination, message.payload, path,
+                        message.hop_count, message.max_hops, message.ttl_s, message.created_us, message.expires_us,
+                        message.last_attempt_us, routing::name_of(message.status), message.retry_count,
+                        message.max_retries);
+}
+
+py::list messages_of(HopForwarding& self) {
+  py::list found;
+  for (const HopMessage* message : self.core().messages()) {
+    found.append(fields_of(*message, self.core().own_id()));
+  }
+  return found;
+}
+
+py::list message_ids(HopForwarding& self) {
+  py::list found;
+  for (const HopMessage* message : self.core().messages()) {
+    found.append(message->id);
+  }
+  return found;
+}
+
+py::bytes stored_message(HopForwarding& self, std::string_view id) {
+  std::string text;
+  self.core().append_message(id, text);
+  return py::bytes(text);
+}
+
+py::dict passed(HopForwarding& self) {
+  py::dict found;
+  const Moment now = self.now();
+  self.core().passed().each([&](std::string_view id, Seconds at) {
+    found[py::str(id)] = static_cast<double>(now.wall_us) / kUsPerS - (now.steady - at).count();
+  });
+  return found;
+}
+
+py::list confirmations(HopForwarding& self) {
+  py::list found;
+  for (const routing::Confirmation& each : self.core().confirmations()) {
+    found.append(py::make_tuple(each.id, each.delivered, each.reason));
+  }
+  return found;
+}
+
+py::list gone(HopForwarding& self) {
+  py::list found;
+  for (const auto& [id, status] : self.core().gone()) {
+    found.append(py::make_tuple(id, routing::name_of(status)));
+  }
+  return found;
+}
+
+ForwardingConfig config_of(const py::dict& given) {
+  ForwardingConfig config;
+  const auto read = [&](const char* name, auto& value) {
+    if (given.contains(name)) {
+      value = given[name].cast<std::remove_reference_t<decltype(value)>>();
+    }
+  };
+  const auto read_seconds = [&](const char* name, Seconds& value) {
+    if (given.contains(name)) {
+      value = Seconds{given[name].cast<double>()};
+    }
+  };
+  read("max_queue_size", config.max_queue_size);
+  read("default_ttl", config.default_ttl_s);
+  read("max_retries", config.max_retries);
+  read("clamp_incoming", config.clamp_incoming);
+  read("keep_forwarded", config.keep_forwarded);
+  read("has_copies", config.has_copies);
+  read("report_answers", config.report_answers);
+  read("v1_2", config.v1_2);
+  read_seconds("confirm_timeout", config.confirm_timeout);
+  read_seconds("route_max_age", config.route_max_age);
+  read_seconds("remember", config.remember);
+  config.hash_key = new_key();
+  return config;
+}
+
+// The clock may be a method of whoever has the router: the garbage collector has to see it.
+void show_clock(PyHeapTypeObject* made) {
+  PyTypeObject& type = made->ht_type;
+  type.tp_flags |= Py_TPFLAGS_HAVE_GC;
+  type.tp_traverse = [](PyObject* object, visitproc visit, void* arg) {
+    Py_VISIT(Py_TYPE(object));
+    if (py::detail::is_holder_constructed(object)) {
+      Py_VISIT(py::handle(object).cast<HopForwarding&>().clock());
+    }
+    return 0;
+  };
+  type.tp_clear = [](PyObject* object) {
+    if (py::detail::is_holder_constructed(object)) {
+      py::handle(object).cast<HopForwarding&>().forget_clock();
+    }
+    return 0;
+  };
+}
+
+}  // namespace
+
+HopForwarding::HopForwarding(std::string own_id, const ForwardingConfig& config, Ref clock,
+                             std::size_t max_payload_bytes)
+    : core_(std::move(own_id), config), clock_(std::move(clock)), max_payload_bytes_(max_payload_bytes) {}
+
+Moment HopForwarding::now() const {
+  if (clock_.get() == Py_None) {
+    return {SystemClock::coarse_monotonic(), static_cast<std::int64_t>(SystemClock().wall().count() * kUsPerS)};
+  }
+  const double epoch = py::handle(clock_.get())().cast<double>();
+  return {Seconds{epoch}, static_cast<std::int64_t>(epoch * kUsPerS)};
+}
+
+Moment HopForwarding::received_at() const {
+  return clock_.get() == Py_None ? Moment{SystemClock::coarse_monotonic(), SystemClock::coarse_wall().count()} : now();
+}
+
+[[gnu::noinline]] void HopForwarding::rekey() {
+  core_.rekey(new_key());
+  guard_ = net::ForkGuard();
+}
+
+HopForwarding* forwarding_of(PyObject* object) {
+  return py::isinstance<HopForwarding>(object) ? py::handle(object).cast<HopForwarding*>() : nullptr;
+}
+
+void register_multi_hop(py::module_& module) {
+  intern_hop_fields();
+  module.def(
+      "read_hop_message",
+      [](const py::object& text) {
+        static PyObject* const payload = PyUnicode_InternFromString("payload");
+        const ByteView view(text.ptr());
+        PyObject* const found = view.ok() ? read_json_around(view.bytes(), payload) : nullptr;
+        if (found == nullptr) {
+          throw py::error_already_set();
+        }
+        return py::reinterpret_steal<py::object>(found);
+      },
+      py::arg("text"), "What read_json_body gives, but `payload` is left as it came: its JSON text, in bytes.");
+  module.def(
+      "base_message_id",
+      [](const py::str& id) {
+        const routing::ConfirmedId parts = routing::split_id(utf8_of(id.ptr()));
+        return parts.confirmed ? py::str(parts.base.data(), parts.base.size()) : id;
+      },
+      "Return the id that a message was given, without the `~n` that counts how often it was sent anew.");
+  using Self = HopForwarding;
+  // A method of the decider that takes an id and the time.
+  const auto timed = [](auto method) {
+    return [method](Self& self, std::string_view id) { return method(self.core(), id, self.now()); };
+  };
+  py::class_<Self>(module, "HopForwarding", py::custom_type_setup(show_clock),
+                   "One node's part in store-and-forward delivery over several hops.")
+      .def(py::init([](std::string own_id, const py::dict& config, const py::object& clock,
+                       std::size_t max_payload_bytes) {
+        return std::make_unique<Self>(std::move(own_id), config_of(config), Ref::share(clock.ptr()), max_payload_bytes);
+      }))
+      .def_readwrite("direct", &Self::direct,
+                     "Whether HopRouter may send and take messages natively, since no Python code has to see them.")
+      .def_property(
+          "max_queue_size", [](Self& self) { return self.core().config().max_queue_size; },
+          [](Self& self, std::int64_t size) { self.core().set_max_queue_size(size); })
+      .def_property("default_ttl", &Self::default_ttl_s,
+                    [](Self& self, std::int64_t seconds) { self.core().set_default_ttl(seconds); })
+      // Messages of the application.
+      .def(
+          "refusal",
+          [](Self& self, const py::str& to, std::int64_t ttl) { return self.core().refusal(utf8_of(to.ptr()), ttl); },
+          R"(Return why a message would be refused: "no_route", "queue_full" or "ttl"; "" if it would not. )"
+          "Counts refusals.")
+      .def(
+          "submit",
+          [](Self& self, std::string_view to, std::string_view payload, std::int64_t ttl, bool confirm) {
+            if (!can_be_read(payload)) {
+              throw py::error_already_set();
+            }
+            return std::string(self.core().submit(to, payload, ttl, confirm, self.now()).id);
+          },
+          "Take a message, its payload as a JSON text, and return its id. confirm: `confirmations` will tell its end.")
+      .def(
+          "sign", [](Self& self, std::string_view id, std::string text) { self.core().sign(id, std::move(text)); },
+          "Add the sender's signature to a message that was submitted just now, or is one of `answers`.")
+      .def("restore", &restore, "Take back a stored message; False if it is none.")
+      .def(
+          "withdraw", [](Self& self, std::string_view id) { self.core().withdraw(id); },
+          "Give up a message that could not be copied. It may come again.")
+      .def("copied", timed([](Forwarding& self, std::string_view id, Moment now) { self.copied(id, now); }),
+           "Let a message be sent, now that there is a copy of it on disk.")
+      // Messages of other nodes.
+      .def("receive", &receive, py::arg("sender"), py::arg("data"), py::arg("over_link") = false,
+           "Take any object as a message. Return what became of it, as `stats` names it, and its id. over_link: the "
+           "payload may be a JSON text in bytes.")
+      .def("pass_on", &pass_on, py::arg("messages"), py::arg("over_link"),
+           R"(As `receive` for those that are for other nodes. Return what became of each; "" for all that it left. )"
+           "over_link: they are JSON texts in bytes.")
+      .def(
+          "count", [](Self& self, std::string_view arrival) { self.core().count(arrival_of(arrival)); },
+          "Count what became of a message that was not given to `receive`.")
+      .def(
+          "handled",
+          [](Self& self, std::string_view id, std::string_view how) {
+            self.core().handled(id, arrival_of(how), self.now());
+          },
+          R"(Note that the handler of a "local" message has ended. how: "local", or why the message was not taken.)")
+      .def(
+          "confirm",
+          [](Self& self, const py::str& id, const py::str& by) {
+            return self.core().confirm(utf8_of(id.ptr()), utf8_of(by.ptr()), self.now());
+          },
+          "Note that the node `by` has a message of this node's application; False if there is no such message.")
+      .def(
+          "answers", [](Self& self) { return self.core().answers(); },
+          "Return the ids of the confirmations that this node has made since the last call, to sign them.")
+      // Next hops.
+      .def(
+          "serve", [](Self& self) { return self.core().serve(self.now()); },
+          "Return the next hops that have something to send. Each is the caller's until `take` returns nothing for it.")
+      .def(
+          "next_due",
+          [](Self& self) {
+            const Moment now = self.now();
+            return (self.core().next_due(now) - now.steady).count();
+          },
+          "Return the seconds until `serve` or `tick` has something to do.")
+      .def(
+          "take", &take,
+          "Return the next messages of a hop: their ids, and their JSON texts in bytes. Empty lists give the hop back.")
+      .def("first_waiting",
+           timed([](Forwarding& self, std::string_view hop, Moment now) { return self.first_waiting(hop, now); }),
+           "Return the id of the message that `take` would begin with. None gives the hop back.")
+      .def("take_one", &take_one, "Return (next hop, JSON text in bytes) of a message out of its turn, or None.")
+      .def("settle", &settle,
+           R"(Note what a hop said to each of some messages: "accepted", "accepted_ex" (by a native node), "declined" )"
+           R"((for now), "refused", "unreachable", or "unsent" if the sending was given up: that is no attempt.)")
+      .def("release", timed([](Forwarding& self, std::string_view hop, Moment now) { self.release(hop, now); }),
+           "Give a hop back whose answer will not come: its messages are sent again.")
+      .def(
+          "release_all", [](Self& self) { self.core().release_all(self.now()); },
+          "Give back every hop: whoever served them is gone.")
+      .def(
+          "tick", [](Self& self) { self.core().tick(self.now()); },
+          "Let messages expire, and send those again that were not confirmed in time.")
+      // Routes.
+      .def("add_route", &add_route)
+      .def("remove_route", timed([](Forwarding& self, std::string_view to, Moment now) { self.remove_route(to, now); }),
+           "Forget every route to a destination.")
+      .def("route", &route,
+           "Return the best route to a destination, or None: (destination, next hop, metric, path, microseconds since "
+           "the epoch at which it was added, whether the next hop is the destination).")
+      .def("routes", &routes_of, "Return the best route to each destination, as `route` does.")
+      // What there is.
+      .def("messages", &messages_of,
+           "Return the fields of v1.2's QueuedMessage for each message, the oldest first. The payload is a JSON text, "
+           "times are microseconds since the epoch.")
+      .def("message_ids", &message_ids, "Return the ids of all messages, the oldest first.")
+      .def("stored_message", &stored_message,
+           "Return one message as the storage file has it: a JSON object, in bytes; empty for an unknown id.")
+      .def("passed", &passed, "Return a dict: id -> epoch seconds at which the message passed.")
+      .def("confirmations", &confirmations,
+           "Return (id, delivered, reason) of the messages that have ended since the last call.")
+      .def("gone", &gone, "Return (id, status) of the copied messages that have gone on or ended since the last call.")
+      .def("stats", &stats_of)
+      .def(
+          "version", [](Self& self) { return self.core().version(); },
+          "Return a number that changes whenever the storage file would.");
+  if (!register_hop_router(module.ptr())) {
+    throw py::error_already_set();
+  }
+  register_route_learning(module);
+}
+
+}  // namespace peercore::bindings

@@ -1,0 +1,125 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string_view>
+
+#include "base/python_api.hpp"
+#include "peercore/wire/cbor/head.hpp"
+#include "peercore/wire/cbor/real.hpp"
+#include "peercore/wire/cbor/text.hpp"
+#include "wire/cbor_order.hpp"
+#include "wire/cbor_output.hpp"
+#include "wire/cbor_refusal.hpp"
+
+namespace peercore::bindings {
+
+/// Writes values that hold no others. Each gives false when there is no encoding, with the refusal or a Python error
+/// set, or when only a careful writer may go on.
+///
+/// Who is not careful runs no Python code and lets no garbage collection run, so nothing that is looked at can change
+/// or go. The rare values that need more are left to a second, careful attempt.
+class CborScalars {
+ public:
+  CborScalars(CborOutput& out, bool careful) : out_(out), careful_(careful) {}
+
+  /// Only a careful writer can write the value.
+  [[nodiscard]] bool needs_care() const noexcept { return needs_care_; }
+  [[nodiscard]] CborRefusal& refusal() noexcept { return refusal_; }
+
+ protected:
+  using Major = wire::cbor::Major;
+
+  bool careful() noexcept {
+    needs_care_ = needs_care_ || !careful_;
+    return careful_;
+  }
+
+  void head(Major major, std::uint64_t number) {
+    out_.written(wire::cbor::put_head(out_.room(wire::cbor::kLongestHead), major, number));
+  }
+
+  /// None, False or True.
+  void constant(PyObject* value) {
+    const std::uint8_t low = value == Py_None   ? wire::cbor::kNull
+                             : value == Py_True ? wire::cbor::kTrue
+                                                : wire::cbor::kFalse;
+    out_.put(wire::cbor::first_byte(Major::simple, low));
+  }
+
+  bool real(PyObject* number) {
+    out_.written(wire::cbor::put_real(out_.room(wire::cbor::kLongestHead), PyFloat_AS_DOUBLE(number)));
+    return true;
+  }
+
+  bool integer(PyObject* number) {
+    int overflow = 0;
+#if PY_VERSION_HEX < 0x030C0000
+    // At most one digit: without a call.
+    const Py_ssize_t digits = Py_SIZE(number);
+    const long long small = digits >= -1 && digits <= 1
+                                ? digits * static_cast<long long>(reinterpret_cast<PyLongObject*>(number)->ob_digit[0])
+                                : PyLong_AsLongLongAndOverflow(number, &overflow);
+#else
+    const long long small = PyLong_AsLongLongAndOverflow(number, &overflow);
+#endif
+    if (overflow != 0) [[unlikely]] {
+      return careful() && big(number, overflow < 0);
+    }
+    // Of a negative one, the complement is what is written.
+    const bool negative = small < 0;
+    head(negative ? Major::negative : Major::positive, static_cast<std::uint64_t>(negative ? ~small : small));
+    return true;
+  }
+
+  bool bytes(std::string_view bytes) {
+    head(Major::bytes, bytes.size());
+    out_.put(bytes);
+    return true;
+  }
+
+  /// Of a bytearray or memoryview.
+  bool buffer(PyObject* object);
+
+  bool text(PyObject* text) {
+#if PY_VERSION_HEX < 0x030C0000
+    if (PyUnicode_READY(text) < 0) {
+      return false;
+    }
+#endif
+    if (PyUnicode_IS_COMPACT_ASCII(text)) [[likely]] {
+      ascii(ascii_of(text));
+      return true;
+    }
+    return wide_text(text);
+  }
+
+  void ascii(std::string_view text) {
+    constexpr std::size_t kShort = 64;
+    if (text.size() > kShort) {
+      head(Major::text, text.size());
+      out_.put(text);
+      return;
+    }
+    char* const at = wire::cbor::put_head(out_.room(wire::cbor::kLongestHead + kShort), Major::text, text.size());
+    wire::cbor::copy_ascii(text.data(), text.size(), at);
+    out_.written(at + text.size());
+  }
+
+  /// A datetime.
+  bool time(PyObject* datetime);
+
+  CborOutput& out_;
+  const bool careful_;
+  CborRefusal refusal_;
+
+ private:
+  bool big(PyObject* number, bool negative);
+  template <class Unit>
+  bool wide(const Unit* text, std::size_t length);
+  bool wide_text(PyObject* text);
+
+  bool needs_care_ = false;
+};
+
+}  // namespace peercore::bindings

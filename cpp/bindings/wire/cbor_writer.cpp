@@ -1,0 +1,325 @@
+#include "wire/cbor_writer.hpp"
+
+#include <algorithm>
+#include <array>
+#include <new>
+#include <vector>
+
+#include "base/datetime.hpp"
+#include "base/dict_items.hpp"
+#include "peercore/wire/cbor/flaw.hpp"
+#include "wire/cbor_order.hpp"
+#include "wire/cbor_output.hpp"
+#include "wire/cbor_scalars.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+constexpr wire::cbor::Limits kLimits;
+
+// Walks over a value and writes it. A careful one holds on to all that it visits.
+class Writer : public CborScalars {
+ public:
+  using CborScalars::CborScalars;
+
+  bool value(PyObject* value) {
+    if (PyUnicode_CheckExact(value)) {
+      return text(value);
+    }
+    if (PyLong_CheckExact(value)) {
+      return integer(value);
+    }
+    if (PyDict_CheckExact(value)) {
+      return nested(value, &Writer::dict);
+    }
+    if (PyFloat_CheckExact(value)) {
+      return real(value);
+    }
+    if (value == Py_None || value == Py_True || value == Py_False) {
+      constant(value);
+      return true;
+    }
+    if (PyList_CheckExact(value)) {
+      return nested(value, &Writer::list);
+    }
+    return other(value);
+  }
+
+ private:
+  // What is rare, and what derives from the plain types.
+  bool other(PyObject* value) {
+    if (PyTuple_Check(value)) {
+      return nested(value, &Writer::tuple);
+    }
+    if (PyBytes_Check(value)) {
+      return bytes({PyBytes_AS_STRING(value), static_cast<std::size_t>(PyBytes_GET_SIZE(value))});
+    }
+    if (PyUnicode_Check(value)) {
+      return text(value);
+    }
+    if (PyLong_Check(value)) {
+      return integer(value);
+    }
+    if (PyFloat_Check(value)) {
+      return real(value);
+    }
+    if (PyDict_Check(value)) {
+      return nested(value, &Writer::dict);
+    }
+    if (PyList_Check(value)) {
+      return nested(value, &Writer::list);
+    }
+    if (PyByteArray_Check(value) || PyMemoryView_Check(value)) {
+      return buffer(value);
+    }
+    if (PyAnySet_Check(value)) {
+      return careful() && nested(value, &Writer::set);
+    }
+    if (is_datetime(value)) {
+      return (has_plain_zone(value) || careful()) && time(value);
+    }
+    return refusal_.wrong_type(value);
+  }
+
+  void hold(PyObject* object) {
+    if (careful_) [[unlikely]] {
+      held_.push_back(Ref::share(object));
+    }
+  }
+
+  bool nested(PyObject* container, bool (Writer::*write)(PyObject*)) {
+    if (depth_ == kLimits.depth) {
+      return refusal_.too_deep(kLimits.depth);
+    }
+    ++depth_;
+    const bool written = (this->*write)(container);
+    --depth_;
+    return written;
+  }
+
+  bool claim(std::size_t items) {
+    items_ += items;
+    return items_ <= kLimits.items || refusal_.because("more than " + std::to_string(kLimits.items) + " items");
+  }
+
+  bool list(PyObject* list) {
+    const Py_ssize_t count = PyList_GET_SIZE(list);
+    if (!claim(static_cast<std::size_t>(count))) {
+      return false;
+    }
+    head(Major::array, static_cast<std::size_t>(count));
+    for (Py_ssize_t i = 0; i < count; ++i) {
+      if (i >= PyList_GET_SIZE(list)) {
+        return refusal_.because("the list was changed while it was written");
+      }
+      PyObject* const item = PyList_GET_ITEM(list, i);
+      hold(item);
+      if (!value(item)) {
+        return refusal_.inside(list, i);
+      }
+    }
+    return true;
+  }
+
+  bool tuple(PyObject* tuple) {
+    const Py_ssize_t count = PyTuple_GET_SIZE(tuple);
+    if (!claim(static_cast<std::size_t>(count))) {
+      return false;
+    }
+    head(Major::array, static_cast<std::size_t>(count));
+    for (Py_ssize_t i = 0; i < count; ++i) {
+      if (!value(PyTuple_GET_ITEM(tuple, i))) {
+        return refusal_.inside(tuple, i);
+      }
+    }
+    return true;
+  }
+
+  bool dict(PyObject* dict) {
+    const auto count = static_cast<std::size_t>(PyDict_GET_SIZE(dict));
+    if (!claim(2 * count)) {
+      return false;
+    }
+    head(Major::map, count);
+    if (count <= kFewKeys) [[likely]] {
+      // Left as they are, because clearing them would cost more.
+      std::array<CborEntry, kFewKeys> entries;
+      std::array<const CborEntry*, kFewKeys> ordered;
+      return entries_of(dict, entries.data(), ordered.data(), count);
+    }
+    std::vector<CborEntry> entries(count);
+    std::vector<const CborEntry*> ordered(count);
+    return entries_of(dict, entries.data(), ordered.data(), count);
+  }
+
+  void put_key(const CborEntry& entry) {
+    const std::string_view text = ascii_of(entry.key);
+    if (text.size() < wire::cbor::kOneByteFollows) [[likely]] {
+      out_.written(put_short_key(out_.room(kShortKeyRoom), entry.order, text));
+    } else {
+      ascii(text);
+    }
+  }
+
+  bool entries_of(PyObject* dict, CborEntry* entry, const CborEntry** const ordered, std::size_t count) {
+    PyObject *key = nullptr, *item = nullptr;
+    Py_ssize_t position = 0;
+    const CborEntry** end = ordered;
+    while (next_item(dict, position, key, item)) {
+      if (!PyUnicode_CheckExact(key) || !PyUnicode_IS_COMPACT_ASCII(key)) [[unlikely]] {
+        return mixed_dict(dict, count);
+      }
+      hold(key);
+      hold(item);
+      *entry = {order_of(ascii_of(key)), key, item};
+      *end++ = entry++;
+    }
+    sort_entries(ordered, end);
+    for (const CborEntry** next = ordered; next != end; ++next) {
+      put_key(**next);
+      if (!value((*next)->value)) {
+        return refusal_.inside(dict, (*next)->key);
+      }
+    }
+    return true;
+  }
+
+  bool take_piece(PyObject* key, PyObject* item, std::vector<CborPiece>& pieces) {
+    const std::size_t start = out_.size();
+    if (!value(key)) {
+      return false;
+    }
+    pieces.push_back({out_.cut(start), key, item});
+    return true;
+  }
+  // With keys of any kind.
+  bool mixed_dict(PyObject* dict, std::size_t count) {
+    std::vector<CborPiece> pieces;
+    pieces.reserve(count);
+    PyObject *key = nullptr, *item = nullptr;
+    Py_ssize_t position = 0;
+    while (next_item(dict, position, key, item)) {
+      hold(key);
+      hold(item);
+      if (!take_piece(key, item, pieces)) {
+        return refusal_.inside_key(dict);
+      }
+    }
+    if (pieces.size() != count) {
+      return refusal_.because("the dict was changed while it was written");
+    }
+    if (!sort_pieces(pieces)) {
+      return refusal_.because("two keys have the same encoding");
+    }
+    for (const CborPiece& piece : pieces) {
+      out_.put(piece.bytes);
+      if (!value(piece.value)) {
+        return refusal_.inside(dict, piece.key);
+      }
+    }
+    return true;
+  }
+
+  // Only when careful: an iterator is made, which may start a garbage collection.
+  bool set(PyObject* set) {
+    const auto count = static_cast<std::size_t>(PySet_GET_SIZE(set));
+    const Ref items = Ref::steal(PySet_Type.tp_iter(set));
+    if (!items || !claim(count)) {
+      return false;
+    }
+    std::vector<CborPiece> pieces;
+    pieces.reserve(count);
+    while (const Ref item = Ref::steal(PyIter_Next(items.get()))) {
+      if (!take_piece(item.get(), nullptr, pieces)) {
+        return refusal_.inside_key(set);
+      }
+    }
+    if (PyErr_Occurred() != nullptr) {
+      return false;
+    }
+    if (!sort_pieces(pieces)) {
+      return refusal_.because("two items have the same encoding");
+    }
+    head(Major::tag, wire::cbor::kSet);
+    head(Major::array, pieces.size());
+    std::for_each(pieces.begin(), pieces.end(), [this](const CborPiece& piece) { out_.put(piece.bytes); });
+    return true;
+  }
+
+  std::size_t depth_ = 0;
+  std::size_t items_ = 0;
+  std::vector<Ref> held_;
+};
+
+// With the text as it was when there is an error.
+bool write(CborOutput& out, PyObject* value, std::string_view name) {
+  const std::size_t start = out.size();
+  for (const bool careful : {false, true}) {
+    Writer writer(out, careful);
+    if (writer.value(value)) {
+      return true;
+    }
+    out.truncate(start);
+    if (!writer.needs_care()) {
+      writer.refusal().raise(name);
+      break;
+    }
+  }
+  return false;
+}
+
+// Room to write in, kept from one call to the next. Who is called inside another call has room of its own.
+class KeptRoom {
+ public:
+  KeptRoom() noexcept : text_(taken_ ? own_ : kept_), outermost_(!taken_) { taken_ = true; }
+  KeptRoom(const KeptRoom&) = delete;
+  KeptRoom& operator=(const KeptRoom&) = delete;
+  ~KeptRoom() {
+    if (outermost_) {
+      taken_ = false;
+      if (kept_.size() > kMostKept) {
+        kept_.clear();
+        kept_.shrink_to_fit();
+      }
+    }
+  }
+
+  [[nodiscard]] std::string& text() noexcept { return text_; }
+
+ private:
+  static constexpr std::size_t kMostKept = std::size_t{1} << 20U;
+  static std::string kept_;
+  static bool taken_;
+
+  std::string own_;
+  std::string& text_;
+  const bool outermost_;
+};
+std::string KeptRoom::kept_;
+bool KeptRoom::taken_ = false;
+
+}  // namespace
+
+std::size_t write_cbor(std::string& room, PyObject* value, std::string_view name) {
+  try {
+    CborOutput output(room, 0);
+    return write(output, value, name) ? output.size() : 0;
+  } catch (const std::bad_alloc&) {
+    PyErr_NoMemory();
+    return 0;
+  }
+}
+
+PyObject* cbor_bytes(PyObject* value, std::string_view name) {
+  try {
+    KeptRoom room;
+    CborOutput output(room.text(), 0);
+    return write(output, value, name)
+               ? PyBytes_FromStringAndSize(room.text().data(), static_cast<Py_ssize_t>(output.size()))
+               : nullptr;
+  } catch (const std::bad_alloc&) {
+    return PyErr_NoMemory();
+  }
+}
+
+}  // namespace peercore::bindings

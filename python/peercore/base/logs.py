@@ -1,0 +1,51 @@
+"""Keeps text from peers and users from forging log lines or controlling a terminal."""
+
+from __future__ import annotations
+
+import logging
+import os
+import traceback
+
+_PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
+
+
+def printable(text: str) -> str:
+    """Return `text` with every character that is not printable as a backslash escape."""
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def get_logger(name: str) -> logging.Logger:
+    """Return the logger `name`. What this package logs to it is escaped, so no call site has to remember that."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape)
+    return logger
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    if not record.pathname.startswith(_PACKAGE):  # the loggers have v1.2's names, so the stack may use them too
+        return True
+    try:
+        message = record.getMessage()
+    except Exception:  # an argument whose __str__ fails: the handler reports it, as for any record
+        return True
+    if not message.isprintable():
+        record.msg, record.args = printable(message), ()
+    if record.exc_info and record.exc_info[1] is not None:
+        _escape_traceback(record, record.exc_info[1])
+    return True
+
+
+def _escape_traceback(record: logging.LogRecord, error: BaseException) -> None:
+    """Exception messages quote what peers sent. Formatters print `exc_text`, where it is set, as the traceback."""
+    parts = traceback.format_exception(error)
+    escaped = [_escape_part(part) for part in parts]
+    if escaped != parts:
+        record.exc_text = "".join(escaped).rstrip("\n")
+
+
+def _escape_part(part: str) -> str:
+    if part.startswith((" ", "\n")):  # a frame, a member of an exception group, or the sentence between two errors
+        return "\n".join(map(printable, part.split("\n")))
+    return printable(part.removesuffix("\n")) + "\n"

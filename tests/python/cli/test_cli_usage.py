@@ -1,0 +1,293 @@
+"""`python -m peercore doctor PATH`: whether a stack finds in the native services what it uses of v1.2's."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from stack_process import copy_stack
+
+from peercore.cli import doctor, usage
+from peercore.overlay import catalog
+
+BASELINE = Path(__file__).parents[3] / "benchmarks/baseline"
+
+
+@pytest.fixture
+def stack(tmp_path: Path) -> Path:
+    """A stack with the whole of v1.2's rate limiter in it."""
+    found = copy_stack(tmp_path)
+    (found / "services/rate_limiter.py").write_text((BASELINE / "rate_limiter.py").read_text())
+    return found
+
+
+def fits(stack: Path) -> dict[str, usage.Fit]:
+    return usage.examine(stack, catalog.modules_in(str(stack / "services")))[0]
+
+
+def extend_limiter(stack: Path) -> None:
+    """Give v1.2's rate limiter a class and a private attribute that the native one lacks."""
+    own = stack / "services/rate_limiter.py"
+    own.write_text(own.read_text() + "\n\nclass Extended:\n    def __init__(self):\n        self._kept = 1\n")
+
+
+def test_a_stack_that_fits(stack: Path) -> None:
+    (stack / "metrics.py").write_text(
+        "import services.rate_limiter\n"
+        "from services import rate_limiter as limits\n"
+        "limiter = limits.get_rate_limiter()\n"
+        "print(len(limiter._buckets), services.rate_limiter.RateLimitConfig, limiter._own_idea)\n"
+    )
+    found = fits(stack)
+    assert [fit.missing for fit in found.values() if fit.missing] == []
+    assert found["rate_limiter"].places >= 6
+    assert found["rate_limiter"].private == ["_buckets", "_rate_limiter"]
+
+
+def test_every_service_gets_a_verdict(stack: Path) -> None:
+    (stack / "services/message_router.py").unlink()
+    (stack / "services/agent.py").write_text("import message_router\nimport connection_pool\nx._pools, x._gone\n")
+    report = doctor.examine(stack)
+    assert report["ok"]
+    verdicts = {check["name"]: check["detail"] for check in report["checks"] if check["name"].endswith(" fits")}
+    assert set(verdicts) == {f"{name} fits" for name in (*catalog.SERVICES, "message_queue")}
+    assert verdicts["entry_validator fits"] == "not used"
+    assert "private attributes: _entries" in verdicts["distributed_registry fits"]
+    assert "private attributes: _pools" in verdicts["connection_pool fits"]
+    (stack / "services/agent.py").write_text("from message_router import MessageRouter\n")
+    verdicts = {check["name"]: check["detail"] for check in doctor.examine(stack)["checks"]}
+    assert "v1.2's own file, which says what else is private to it, is not there" in verdicts["message_router fits"]
+
+
+def test_what_the_stack_needs_may_be_missing_here(stack: Path) -> None:
+    code = "import sys; sys.modules['fastapi'] = None; from peercore import cli; sys.exit(cli.main(['doctor', '.']))"
+    ended = subprocess.run([sys.executable, "-c", code], cwd=stack, capture_output=True, text=True, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
+    assert "rate_limiter fits" in ended.stdout
+
+
+def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
+    text = "from peer_service import *\nfrom peer_service import MessageQueue, PeerService\n"
+    text += "class Own(PeerService):\n  def f(self): self._retry_loop\n"
+    (stack / "more.py").write_text(text)
+    assert fits(stack)["message_queue"].missing == []
+    (stack / "more.py").write_text(text.replace("(PeerService)", "(MessageQueue)"))
+    report = doctor.examine(stack)
+    assert report["ok"]
+    (warning,) = [text for text in report["warnings"] if text.startswith("message_queue")]
+    assert warning.endswith("does not fit: the native module has no _retry_loop (more.py:4)")
+
+
+@pytest.mark.parametrize(
+    ("text", "missing"),
+    [
+        ("from services.rate_limiter import RateLimitConfig, Sliding\n", "Sliding (more.py:1)"),
+        ("import rate_limiter\nrate_limiter.sliding()\n", "sliding (more.py:2)"),
+        ("import services.rate_limiter as r\n\nr.a.b\n", "a (more.py:3)"),
+        ("from services import rate_limiter\ndef f(x):\n    return x._kept\n", "_kept (more.py:3)"),
+        (
+            "from rate_limiter import TokenBucketRateLimiter as T\nclass Mine(T):\n  def f(self): return self._kept\n",
+            "_kept (more.py:3)",
+        ),
+    ],
+    ids=["from", "bare", "renamed", "private", "inherited"],
+)
+def test_what_is_missing_is_named_with_its_place(stack: Path, text: str, missing: str) -> None:
+    extend_limiter(stack)
+    (stack / "more.py").write_text(text)
+    assert list(map(str, fits(stack)["rate_limiter"].missing)) == [missing]
+    report = doctor.examine(stack)
+    assert not report["ok"]
+    assert [check["detail"] for check in report["checks"] if not check["ok"]] == [f"the native module has no {missing}"]
+
+
+LOADER = """import importlib
+def load(name, *names):
+    try:
+        module = importlib.import_module(f"services.{name}")
+    except ImportError:
+        module = __import__(name, fromlist=names)
+    return [getattr(module, each) for each in names] if names else module
+def module_of(name, package="services"):
+    return importlib.import_module("." + name, package)
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "m = __import__('rate_limiter', fromlist=['dummy']); m.Gone",
+        "__import__('services.rate_limiter').rate_limiter.Gone",
+        "__import__('services', fromlist=['rate_limiter']).rate_limiter.Gone",
+        "from importlib import import_module as get; getattr(get('services.rate_limiter'), 'Gone')",
+        "import sys; sys.modules['rate_limiter'].Gone",
+        "NAME = 'rate_' + 'limiter'\ndef f(): return __import__(NAME).Gone",
+        "for name, a in [('registry', 'get_registry'), ('rate_limiter', 'Gone')]: getattr(__import__(name), a)",
+        "for name, all in {'rate_limiter': ['Gone']}.items(): [getattr(__import__(name), a) for a in all]",
+        "found = {name: __import__(name) for name in ('registry', 'rate_limiter')}; found['rate_limiter'].Gone",
+        LOADER + "module_of('os'), load('registry', 'get_registry'), load('rate_limiter', 'RateLimitConfig', 'Gone')",
+        LOADER + "load('os')\ndef late(): return module_of('rate_limiter').Gone",
+        "def init():\n global m\n m = __import__('rate_limiter')\ndef f(): m.Gone",
+        "import rate_limiter\nclass A:\n rate_limiter: int\n def f(self): rate_limiter.Gone",
+        "from loader import module_of; module_of(name='rate_limiter').Gone",
+        "class A:\n def _get(self, n): return __import__(n)\n def f(self): self._get('rate_limiter').Gone",
+    ],
+)
+def test_dynamic_imports_are_followed(stack: Path, text: str) -> None:
+    (stack / "loader.py").write_text(LOADER)
+    (stack / "more.py").write_text(text)
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    missing = [(name, str(use)) for name, fit in found.items() for use in fit.missing]
+    assert missing == [("rate_limiter", f"Gone (more.py:{len(text.splitlines())})")]
+    assert not any("more.py" in warning for warning in warnings)
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("import sys; __import__(sys.argv[1])", "cannot tell which module"),
+        ("def load(name): return __import__('services.' + name)", "cannot tell which module"),
+        ("from loader import load; load(input())", "cannot tell which module"),
+        ("name = 'os'\nif input(): name = 'registry'\n__import__(name)", "cannot tell which module"),
+        ("import rate_limiter; getattr(rate_limiter, input())", "cannot tell which module"),
+        ("import runpy; runpy.run_path('services/registry.py')", "imports v1.2's service by a name"),
+        ("import rate_limiter\nclass A:\n def _kept(self): ...\ndef f(x): x._kept", "cannot tell whether"),
+    ],
+)
+def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: str, warning: str) -> None:
+    extend_limiter(stack)
+    (stack / "loader.py").write_text(LOADER)
+    (stack / "more.py").write_text(text)
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    assert found["rate_limiter"].missing == []
+    (told,) = [each for each in warnings if f"more.py:{len(text.splitlines())}" in each]
+    assert told.startswith(warning)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "import rate_limiter\nclass A:\n def __init__(self): self._kept = 1\nclass B:\n def f(self):\n"
+        "  self.a = A()\n def g(self): self.a._kept",
+        "import registry\ndef f(registry): registry.anything",
+        "import registry\nlambda registry: registry.anything\nwith open() as registry: registry.read()",
+        "import registry\nregistry = registry.get_registry()\nregistry.list_all()",
+        "import rate_limiter, registry\nregistry.get_registry()._kept",
+        "try:\n from rate_limiter import NeverThere\nexcept ImportError:\n NeverThere = None",
+        "import rate_limiter\ngetattr(rate_limiter, 'NeverThere', None)",
+        "import importlib\nimportlib.import_module(f'plugins.{input()}').anything",
+        "import entry_validator\nentry_validator.anything",
+    ],
+)
+def test_what_only_looks_like_a_use_raises_no_alarm(stack: Path, text: str) -> None:
+    extend_limiter(stack)
+    (stack / "tools").mkdir()
+    (stack / "tools/entry_validator.py").touch()
+    (stack / "tools/more.py").write_text(text)
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    assert [use for fit in found.values() for use in fit.missing] == []
+    assert not any("more.py" in warning for warning in warnings)
+
+
+def test_a_guarded_import_of_what_only_v1_2_has_is_missing(stack: Path) -> None:
+    extend_limiter(stack)
+    (stack / "more.py").write_text("try:\n from rate_limiter import Extended\nexcept ImportError:\n pass")
+    assert list(map(str, fits(stack)["rate_limiter"].missing)) == ["Extended (more.py:2)"]
+
+
+def test_sources_are_read_as_python_reads_them_or_named(stack: Path) -> None:
+    text = "from rate_limiter import Gone  # é\r\npattern = '\\d'\r\n"
+    (stack / "bom.py").write_bytes(text.encode("utf-8-sig"))
+    (stack / "declared.py").write_bytes(f"# coding: cp1252\n{text}".encode("cp1252"))
+    (stack / "undeclared.py").write_bytes("name = 'é'".encode("cp1252"))
+    (stack / "wide.py").write_bytes(text.encode("utf-16"))
+    (stack / "gone.py").symlink_to("nowhere")
+    (stack / "services/registry.py").write_text("def (")
+    (stack / "pyvenv.cfg").touch()  # after `python -m venv .`
+    found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
+    assert [use.file for use in found["rate_limiter"].missing] == ["bom.py", "declared.py"]
+    unread = [each.split()[0] for each in warnings if usage.NOT_READ in each]
+    assert unread == ["gone.py", "undeclared.py", "wide.py", "services/registry.py"]
+
+
+def test_relative_imports_count_inside_the_package_only(stack: Path) -> None:
+    for folder in (stack / "services", stack):
+        (folder / "near.py").write_text("from .rate_limiter import Nothing\nfrom . import rate_limiter\n")
+    assert [use.file for use in fits(stack)["rate_limiter"].missing] == ["services/near.py"]
+
+
+def test_a_path_with_a_step_back_names_the_same_stack(stack: Path) -> None:
+    (stack / "services/near.py").write_text("from .rate_limiter import Nothing\n")
+    for path in (stack, stack / "services/.."):
+        assert [check["name"] for check in doctor.examine(path)["checks"] if not check["ok"]] == ["rate_limiter fits"]
+
+
+def test_environments_and_broken_files(stack: Path) -> None:
+    (stack / "venv").mkdir()
+    (stack / "venv/pyvenv.cfg").touch()
+    (stack / "venv/other.py").write_text("from services.rate_limiter import Nothing\n")
+    (stack / "broken.py").write_text("def (\n")
+    report = doctor.examine(stack)
+    assert report["ok"]
+    assert [text for text in report["warnings"] if text.startswith("broken.py was not looked at")]
+
+
+def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
+    (stack / "more.py").write_text(
+        "from unittest.mock import patch\n"
+        "from services.rate_limiter import get_rate_limiter\n"
+        "import connection_pool\n"
+        "headers = {'Retry-After': str(info['retry_after'])}\n"
+        "patch('connection_pool.time.time'), patch('aiohttp.ClientSession.request'), patch('more.aiohttp')\n"
+        "monkeypatch.setattr('services.rate_limiter.time.time', clock), patch('services.rate_limiter.logger')\n"
+        "message.created_at\n"
+    )
+    (stack / "mine.py").write_text("retry_after = order['retry_after'], order.created_at, patch('time.time')\n")
+    (stack / "test_agent.py").write_text("from agent import run\npatch('services.connection_pool.aiohttp.X')\n")
+    (stack / "times.py").write_text("import persistent_offline_queue\nprint(message.expires_at > '2026')\n")
+    report = doctor.examine(stack)
+    assert report["ok"]
+    hints = {text.partition(":")[0]: text.rpartition(" (")[2] for text in report["warnings"] if "migration.md" in text}
+    assert hints == {
+        "retry_after is a float, in v1.2 whole seconds": "more.py:4, services/api_server.py:50)",
+        "patches something that the native services do not use": "more.py:5, more.py:6, test_agent.py:2)",
+        "created_at and expires_at of messages are datetimes, in v1.2 text": "times.py:2)",
+    }
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "is_told"),
+    [
+        ("main.py", "from agents.services.rate_limiter import RateLimitConfig", True),
+        ("main.py", "from agents.services import rate_limiter", True),
+        ("main.py", "import agents.services.registry", True),
+        ("agents/main.py", "from .services import rate_limiter", True),
+        ("agents/services/more.py", "from . import registry", True),
+        ("main.py", "from agents.services import peer_service", False),
+        ("main.py", "from services import rate_limiter", False),
+        ("main.py", "from other.registry import x", False),
+        ("agents/main.py", "from .......services import rate_limiter", False),
+    ],
+)
+def test_services_in_a_package_of_another_name_are_told_of(stack: Path, file: str, text: str, is_told: bool) -> None:
+    (stack / "agents").mkdir()
+    (stack / "services").rename(stack / "agents/services")
+    for each in (stack / "agents").rglob("*.py"):
+        each.write_text("")
+    (stack / "agents/__init__.py").touch()
+    (stack / "run_agent.py").unlink()
+    (stack / file).write_text(text)
+    report = doctor.examine(stack)
+    assert report["ok"]
+    told = [warning for warning in report["warnings"] if "a name that is not replaced" in warning]
+    assert [warning.endswith(f"#other-names ({file}:1)") for warning in told] == [True] * is_told
+    for name in catalog.SERVICES:
+        (stack / f"agents/services/{name}.py").write_text(f"from peercore.services import {name}")
+    assert not any("a name that is not replaced" in warning for warning in doctor.examine(stack)["warnings"])
+
+
+def test_relative_imports_among_the_services_need_no_warning(stack: Path) -> None:
+    (stack / "services/more.py").write_text("from . import registry\nfrom .rate_limiter import RateLimitConfig\n")
+    assert not any("other-names" in told for told in doctor.examine(stack)["warnings"])

@@ -1,0 +1,229 @@
+"""`Monitor.health`: what is wrong with components, in sentences, over HTTP and over a link."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from pathlib import Path
+from typing import Any
+
+import pytest
+from asgi_client import ManualClock, ask
+from node_pairs import identity
+from prometheus_client import REGISTRY, CollectorRegistry
+from watched import everything
+
+from peercore import Node, metrics
+from peercore.metrics.health import RULES, Growth, reasons
+from peercore.node.message import HttpMessage
+from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
+from peercore.services.distributed_registry import DistributedRegistry
+from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
+from peercore.services.rate_limiter import TokenBucketRateLimiter
+from peercore.services.registry import ServiceRegistry
+
+DOCUMENT = Path(__file__).parents[3] / "docs/operations.md"
+
+
+async def test_all_is_well(tmp_path: Path) -> None:
+    async with everything(tmp_path) as components:
+        monitor = metrics.Monitor(**components)
+        health = monitor.health()
+        assert (health["status"], health["reasons"]) == ("healthy", [])
+        assert set(health["components"]) == {*components, "node.onion"}
+    assert monitor.health()["status"] == "unhealthy"
+
+
+async def test_a_locked_file_stores_nothing(tmp_path: Path) -> None:
+    path = tmp_path / "queue.db"
+    async with PersistentOfflineQueue(str(path)) as queue:
+        monitor = metrics.Monitor(orders=queue)
+        assert monitor.health()["status"] == "healthy"
+        other = sqlite3.connect(path, isolation_level=None)
+        other.execute("BEGIN IMMEDIATE")
+        health = monitor.health()
+        other.execute("ROLLBACK")
+        other.close()
+        assert health["status"] == "unhealthy"
+        assert health["reasons"] == ["orders: nothing can be stored: no answer within 0.5 s"]
+        assert monitor.health()["status"] == "healthy"
+        path.rename(tmp_path / "elsewhere")
+        assert monitor.health()["reasons"] == [f"orders: the file is gone: {path}"]
+        (tmp_path / "elsewhere").rename(path)
+    assert monitor.health()["reasons"] == [f"orders: the queue was closed: {path}"]
+
+
+async def test_messages_given_up_are_news_for_a_while(tmp_path: Path) -> None:
+    async with PersistentOfflineQueue(str(tmp_path / "queue.db"), max_messages=5) as queue:
+        monitor = metrics.Monitor(orders=queue)
+        monitor.health()
+        for number in range(5):
+            message_id = await queue.enqueue("a", "b", "note", number, max_retries=1)
+        await queue.mark_failed(message_id, "gone")
+        backlog, dead = monitor.health()["reasons"]
+        assert backlog == "orders: 4 messages are pending, 5 may"
+        assert re.fullmatch(r"orders: 1 messages were given up in the last \d+ s", dead)
+
+
+async def test_an_open_breaker_a_stopped_worker_and_refused_entries(tmp_path: Path) -> None:
+    pool, cluster = PooledConnectionManager(), DistributedRegistry("here")
+    queue = PersistentOfflineQueue(str(tmp_path / "queue.db"))
+    worker = DeliveryWorker(queue, lambda _: True)
+    pool.register_peer("shop", "http://127.0.0.1:1", failure_threshold=1, max_retries=1)
+    monitor = metrics.Monitor(http=pool, worker=worker, cluster=cluster)
+    assert monitor.health()["reasons"] == ["worker: it does not run: nothing is delivered"]
+    with pytest.raises(OSError, match="refused"):
+        await pool.get("shop", "/")
+    cluster.on_gossip("there", {"type": "gossip_entries", "entries": [{}, {}]})
+    health = monitor.health()
+    breaker, _, refused, silent = health["reasons"]
+    assert breaker == "http: the circuit breaker of peer 'shop' is open; it has opened 1 times"
+    assert refused.startswith("cluster: 2 entries were refused in the last 0 s (since its start: ")
+    assert silent == "cluster: 1 nodes hear nothing of it: gossip does not run"
+    states = {name: each["status"] for name, each in health["components"].items()}
+    assert states == {"http": "degraded", "worker": "unhealthy", "cluster": "degraded"}
+    await pool.stop()
+
+
+async def test_a_peer_without_a_link_that_something_waits_for() -> None:
+    async with Node(identity(1), None, give_up_after=0.2) as node:
+        monitor = metrics.Monitor(node=node)
+        assert monitor.health()["status"] == "healthy"
+        node.add_peer(identity(2).peer_id, "tcp://127.0.0.1:1")
+        sending = node.post(identity(2).peer_id, "note", "hello")
+        (reason,) = monitor.health()["reasons"]
+        assert re.fullmatch(r"node: 1 of 1 peers have no live link, and \d+ bytes wait", reason)
+        with pytest.raises(ConnectionError):
+            await sending
+        (reason,) = monitor.health()["reasons"]
+        assert "given up 1 times" in reason
+
+
+def test_a_peer_that_is_forgotten_during_the_look() -> None:
+    class Pool(WebSocketConnectionPool):
+        def _figures(self, *peer: Any) -> dict[str, Any]:
+            self.unregister_peer("second")
+            return super()._figures(*peer)
+
+    pool = Pool()
+    for peer_id in ("first", "second"):
+        pool.register_peer(peer_id, "ws://127.0.0.1:1")
+    health = metrics.Monitor(ws=pool).health()
+    assert (health["status"], health["reasons"]) == ("healthy", [])
+
+
+def test_agents_that_cannot_be_saved(tmp_path: Path) -> None:
+    agents = ServiceRegistry(str(tmp_path / "agents"))
+    agents.data_dir.rmdir()
+    agents.register("a", "A", "http://a", [])
+    (reason,) = metrics.Monitor(agents=agents).health()["reasons"]
+    assert reason.startswith("agents: its changes are in memory only: ")
+    agents.data_dir.mkdir()
+    assert agents.force_save_sync()
+
+
+FULL = {
+    "rate_limiter": ({"waiting": 8, "max_waiters": 10}, "8 callers wait for their turn, 10 may"),
+    "message_queue": (
+        {"waiting": 9, "max_queue_size": 10, "running": True, "discarded": 0},
+        "9 messages wait, 10 may",
+    ),
+    "multi_hop": ({"queue_size": 10, "max_queue_size": 10, "running": True}, "10 messages are queued, 10 may"),
+    "router": ({"has_peer_service": False}, "it has no peer service to send with"),
+    "websocket": (
+        {"b": {"circuit_state": "closed", "queued": 3, "connected": False, "state": "failed"}},
+        "3 messages wait for peer 'b', which is failed",
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", FULL)
+def test_what_is_nearly_full_or_stands_still(kind: str) -> None:
+    figures, sentence = FULL[kind]
+    assert [said for _, said in reasons(kind, figures, Growth())] == [sentence]
+
+
+GROWING = {
+    "queue": ("refused_full", "3 messages found it full", {"messages": {}, "max_messages": None}),
+    "delivery": ("queue_errors", "3 operations on the queue's file failed", {"running": True}),
+    "registry": (
+        "dropped_messages",
+        "3 messages to other nodes were dropped",
+        {"known_nodes": 0, "running": False},
+    ),
+    "message_queue": ("discarded", "3 messages were given up", {"waiting": 0, "max_queue_size": 1, "running": True}),
+    "onion": ("crowded_out", "3 packets found no room", {}),
+    "relay": ("unreachable", "3 callers wanted peers that could not be reached", {}),
+}
+
+
+@pytest.mark.parametrize("kind", GROWING)
+def test_what_has_grown_lately(kind: str) -> None:
+    counter, sentence, others = GROWING[kind]
+    clock = ManualClock()
+    growth = Growth(clock)
+
+    def said(count: int) -> list[str]:
+        figures = {**others, counter: count}
+        return [sentence for _, sentence in reasons(kind, figures, growth)]
+
+    assert said(4) == []  # from before anybody looked
+    clock.now += 10
+    assert said(7) == [f"{sentence} in the last 10 s"]
+    clock.now += 60
+    assert said(7) == [f"{sentence} in the last 70 s"]
+    clock.now += 60
+    assert said(7) == []
+    assert said(0) == []  # it was started anew
+
+
+def test_the_document_lists_every_rule() -> None:
+    described = re.findall(r"^\| `(\w+)` \| (degraded|unhealthy) \| (.*?) \|$", DOCUMENT.read_text(), re.M)
+    assert described == [(rule.component, rule.status, rule.text) for rule in RULES]
+
+
+async def test_over_http(tmp_path: Path) -> None:
+    limiter = TokenBucketRateLimiter()
+    monitor = metrics.Monitor(api=limiter)
+    answer = await ask(monitor.asgi_app(), "/health")
+    assert (answer.status, answer.json()["status"]) == (200, "healthy")
+    worker = DeliveryWorker(PersistentOfflineQueue(str(tmp_path / "queue.db")), lambda _: True)
+    monitor.add(worker=worker)
+    answer = await ask(monitor.asgi_app(), "/health")
+    assert (answer.status, answer.json()["reasons"]) == (503, ["worker: it does not run: nothing is delivered"])
+    assert (await ask(monitor.asgi_app(), "/other")).status == 404
+    text = await ask(monitor.asgi_app(), "/metrics")
+    assert (text.status, text.headers["content-type"].split(";")[0]) == (200, "text/plain")
+    assert b"process_cpu_seconds_total" in text.body
+    assert text.body.count(b'peercore_up{component="rate_limiter",name="api"} 1.0') == 1
+
+
+async def test_metrics_over_http_are_those_of_the_monitors_own_registry() -> None:
+    limiter = TokenBucketRateLimiter()
+    monitor = metrics.register(CollectorRegistry(), api=limiter)
+    text = await ask(monitor.asgi_app(), "/metrics")
+    assert b'peercore_rate_limiter_buckets{limiter="api"} 0.0' in text.body
+    assert b"process_cpu_seconds_total" not in text.body
+
+
+async def test_metrics_over_http_are_not_those_of_another_monitor() -> None:
+    limiter, another = TokenBucketRateLimiter(), metrics.register(other=TokenBucketRateLimiter())
+    try:
+        text = await ask(metrics.Monitor(api=limiter).asgi_app(), "/metrics")
+    finally:
+        REGISTRY.unregister(another)
+    assert text.body.count(b'peercore_rate_limiter_buckets{limiter="api"} 0.0') == 1
+    assert b'limiter="other"' not in text.body
+
+
+async def test_a_node_tells_only_whom_it_was_told_to() -> None:
+    async with Node(identity(1)) as node, Node(identity(2), None) as friend, Node(identity(3), None) as stranger:
+        node.on("status", metrics.Monitor(node=node).answer_to(friend.peer_id))
+        answers: list[Any] = []
+        for asking in (friend, stranger):
+            asking.add_peer(node.peer_id, node.addresses[0])
+            answers.append(await asking.request(node.peer_id, "status"))
+        assert answers[0]["status"] == "healthy"
+        assert answers[1] is None
+        by_http = HttpMessage(friend.peer_id, "status", None)  # anybody can say that
+        assert await metrics.Monitor(node=node).answer_to(friend.peer_id)(by_http) is None

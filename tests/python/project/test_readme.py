@@ -1,0 +1,152 @@
+"""Everything in the README and in the guides runs, and every link leads somewhere."""
+
+import importlib.metadata
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from agents import record
+from queue_command import mixed_file
+from stack_process import copy_stack
+
+ROOT = Path(__file__).parents[3]
+README = (ROOT / "README.md").read_text()
+PAGES = [ROOT / "README.md", ROOT / "benchmarks/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PYTHON_BLOCKS = [block for page in PAGES for block in re.findall(r"```python\n(.*?)```", page.read_text(), re.S)]
+GUIDE, MIGRATION = (ROOT / "docs" / name for name in ("guide.md", "migration.md"))
+COMMANDS = re.findall(r"^python -m peercore .*", README + GUIDE.read_text(), re.M)
+SERVES = re.compile(r"peercore (run|node --|onion --)")
+RELAY = "python -m peercore onion --listen tcp://127.0.0.1:7500"  # the one that the guide's relay joins
+ENVIRONMENT = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "UVICORN_PORT": "0"}
+
+
+def test_the_pages_have_python_examples() -> None:
+    assert len(PYTHON_BLOCKS) >= 8
+
+
+@pytest.mark.parametrize("block", PYTHON_BLOCKS, ids=lambda block: block.split("\n")[0])
+def test_a_python_example_runs_without_a_warning(block: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-W", "error", "-c", block]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 0, result.stderr
+    assert result.stderr == ""
+
+
+def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
+    for number, block in enumerate(PYTHON_BLOCKS):
+        (tmp_path / f"example_{number}.py").write_text(block)
+    # `services` is the user's own package.
+    (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-services.*]\nignore_missing_imports = True\n")
+    command = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--follow-imports=silent", "--pretty", "."]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None:
+    text = "".join(page.read_text() for page in PAGES if page.name != "changelog.md")
+    names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
+    names -= {"peercore.json", "peercore.onion.lost"}  # a file, and the type of a message
+    assert "peercore.cbor" in names
+    code = f"""
+import peercore
+for name in {sorted(names)}:
+    found = peercore
+    for part in name.split(".")[1:]:
+        assert part in dir(found), name
+        found = getattr(found, part)
+assert not hasattr(peercore, "nothing") and not hasattr(peercore, "__main__")
+"""
+    subprocess.run([sys.executable, "-W", "error", "-c", code], cwd=tmp_path, check=True)
+
+
+def test_the_example_of_new_code_prints_what_its_comments_say(tmp_path: Path) -> None:
+    (block,) = [block for block in PYTHON_BLOCKS if "acquire" in block]
+    result = subprocess.run([sys.executable, "-c", block], cwd=tmp_path, capture_output=True, text=True, check=True)
+    first, second, third = result.stdout.splitlines()
+    assert first.startswith("(True, {'limit': 600, 'remaining': 1,")
+    assert second == "True"
+    assert third == "[False, True]"
+
+
+def free_port() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return str(listener.getsockname()[1])
+
+
+@pytest.fixture
+def stack(tmp_path: Path) -> Path:
+    """A stack that has the files which the commands name."""
+    stack: Path = copy_stack(tmp_path)
+    for folder in ("PATH/TO", "data/agents"):
+        (stack / folder).mkdir(parents=True)
+    (stack / "PATH/TO/STACK").symlink_to(stack)
+    (stack / "data/agents/registry.json").write_text(json.dumps({"services": [record("grün")]}))
+    mixed_file(stack / "data/offline_queue.db")
+    return stack
+
+
+def test_the_commands_run_one_after_the_other(stack: Path) -> None:
+    ports = {"7400": free_port(), "7500": free_port()}
+    assert len(COMMANDS) >= 7
+    with ExitStack() as running:
+        for line in (RELAY, *COMMANDS):
+            here = re.sub("|".join(ports), lambda port: ports[port[0]], line)
+            process = running.enter_context(
+                subprocess.Popen(
+                    ["sh", "-c", f"exec {here}"],
+                    cwd=stack,
+                    env=ENVIRONMENT,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.STDOUT,
+                    text=True,
+                )
+            )
+            running.callback(process.kill)
+            if SERVES.search(line):
+                assert process.stdout is not None
+                assert any("://127.0.0.1:" in said for said in process.stdout), line  # where it listens
+            else:
+                output = process.communicate(timeout=60)[0]
+                assert process.returncode == 0, output
+
+
+def test_two_variables_do_what_run_does(stack: Path) -> None:
+    (script,) = re.findall(r"```sh\n(.*?)```", MIGRATION.read_text(), re.S)
+    done = subprocess.run(["sh", "-ec", script], cwd=stack, env=ENVIRONMENT, capture_output=True, text=True, check=True)
+    (report,) = json.loads(done.stdout)
+    assert report["one_module"]
+    assert "peercore/services" in report["bare"]
+
+
+def test_the_readme_installs_what_its_commands_need() -> None:
+    (extra,) = re.findall(r'^pip install "\.\[(\w+)\]"', README, re.M)
+    needed = importlib.metadata.requires("peercore") or []
+    for package in ("typer", "rich"):
+        assert [each for each in needed if each.startswith(package) and f"extra == '{extra}'" in each.replace('"', "'")]
+
+
+def test_make_targets_that_the_readme_names_exist() -> None:
+    makefile = (ROOT / "Makefile").read_text()
+    named = set(re.findall(r"^make (?:[A-Z_]+=\S+ )*([a-z-]+)", README, re.M)) | {"bench", "sanitize", "fuzz", "lint"}
+    assert {"demo", "test"} <= named
+    for target in named:
+        assert re.search(rf"^{target}:", makefile, re.M), target
+
+
+def heading_anchors(page: Path) -> set[str]:
+    """Return the anchors that a Markdown page's headings get."""
+    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.M)
+    return {re.sub(r"[^\w\- ]", "", heading).strip().lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_somewhere(page: Path) -> None:
+    for link, anchor in re.findall(r"\]\(([^)#:]+)(?:#([^)]*))?\)", page.read_text()):
+        assert (page.parent / link).exists(), link
+        assert not anchor or anchor in heading_anchors(page.parent / link), f"{link}#{anchor}"

@@ -1,0 +1,115 @@
+"""The shape of the source tree: which layer may know what, and what belongs to every source file."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from peercore.node.handlers import Hold
+from peercore.onion.circuits import Kind
+
+ROOT = Path(__file__).resolve().parents[3]
+CORE = (ROOT / "cpp/include", ROOT / "cpp/src")
+# Components that touch the outside world. Every other one decides: time and input come in as arguments.
+PERFORMERS = {"base", "net", "storage", "node"}
+OUTSIDE_WORLD = re.compile(r"asio|sqlite|<thread>|(steady|system|high_resolution)_clock::now")
+# What C++ has a better form of. clang-tidy finds it too, but slowly.
+C_HEADERS = "assert complex ctype errno fenv float inttypes iso646 limits locale math setjmp signal stdalign stdarg"
+C_HEADERS += " stdbool stddef stdint stdio stdlib string tgmath time uchar wchar wctype"
+FORMS_OF_C = re.compile(rf"\btypedef\b|#include\s*<({'|'.join(C_HEADERS.split())})\.h>")
+LONGEST_LINE = 120
+
+
+def files(*folders: str, suffixes: str) -> list[Path]:
+    """Return the files under the given folders of the repository whose suffix is one of the space-separated ones."""
+    found = [path for folder in folders for path in sorted((ROOT / folder).rglob("*"))]
+    return [path for path in found if path.suffix in suffixes.split() and path.is_file()]
+
+
+def matches(pattern: re.Pattern[str], paths: list[Path]) -> list[str]:
+    """Return "path:line: text" for every line in which the pattern occurs."""
+    return [
+        f"{path.relative_to(ROOT)}:{number}: {line.strip()}"
+        for path in paths
+        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
+        if pattern.search(line)
+    ]
+
+
+def components() -> list[str]:
+    """Return the names of the core's components, one folder each."""
+    return sorted(path.name for path in (ROOT / "cpp/src").iterdir() if path.is_dir())
+
+
+def test_there_is_a_core_to_check() -> None:
+    assert {"base", "ratelimit"} <= set(components())
+
+
+def test_core_does_not_know_python() -> None:
+    assert matches(re.compile(r"pybind11|Python\.h"), files("cpp/include", "cpp/src", suffixes=".hpp .cpp")) == []
+
+
+def test_deciders_reach_for_no_clock_thread_socket_or_database() -> None:
+    deciders = [name for name in components() if name not in PERFORMERS]
+    folders = [f"{base.relative_to(ROOT)}/{name}" for base in CORE for name in deciders]
+    assert deciders
+    assert matches(OUTSIDE_WORLD, files(*folders, suffixes=".hpp .cpp")) == []
+
+
+def test_forms_of_c_are_left_to_c() -> None:
+    assert FORMS_OF_C.search("typedef int Number;")
+    assert FORMS_OF_C.search("#include <string.h>")
+    assert matches(FORMS_OF_C, files("cpp", "tests", "benchmarks", suffixes=".hpp .cpp")) == []
+
+
+def test_pybind11_enters_through_one_header() -> None:
+    found = matches(re.compile(r"#include\s*<pybind11/"), files("cpp/bindings", suffixes=".hpp .cpp"))
+    assert {line.split(":")[0] for line in found} == {"cpp/bindings/base/bindings.hpp"}
+
+
+def test_the_gil_is_let_go_in_one_place() -> None:
+    other_ways = re.compile(r"gil_scoped|PyEval_(Save|Restore)Thread|Py_(BEGIN|END)_ALLOW")
+    found = matches(other_ways, files("cpp/bindings", suffixes=".hpp .cpp"))
+    assert {line.split(":")[0] for line in found} == {"cpp/bindings/base/gil.hpp"}
+
+
+def test_module_is_a_table_of_contents() -> None:
+    assert len((ROOT / "cpp/bindings/module.cpp").read_text(encoding="utf-8").splitlines()) <= 40
+
+
+@pytest.mark.parametrize("source", files("cpp/src", suffixes=".cpp"), ids=lambda path: path.stem)
+def test_every_core_source_has_its_tests(source: Path) -> None:
+    relative = source.relative_to(ROOT / "cpp/src")
+    test = ROOT / "tests/cpp" / relative.with_name(f"{source.stem}_test.cpp")
+    assert test.is_file()
+    assert re.search(r"\bTEST(_F|_P)?\(", test.read_text(encoding="utf-8"))
+
+
+def enumerators(header: str, name: str) -> list[str]:
+    """Return the names in an `enum class` of the core, in order."""
+    text = (ROOT / "cpp/include/peercore" / header).read_text(encoding="utf-8")
+    enum = re.search(rf"enum class {name}\b[^{{]*\{{(.*?)\}};", text, re.DOTALL)
+    assert enum is not None
+    return re.findall(r"^\s*(\w+)\s*(?:=\s*\d+)?,", enum[1], re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    ("header", "name", "repeated"), [("node/node.hpp", "Hold", Hold), ("onion/packet.hpp", "Kind", Kind)]
+)
+def test_numbers_that_python_repeats_are_those_of_the_core(header: str, name: str, repeated: type) -> None:
+    numbers = {number: known for known, number in vars(repeated).items() if known.isupper()}
+    assert [numbers[number].lower() for number in range(len(numbers))] == enumerators(header, name)
+
+
+def test_error_table_covers_every_error_code() -> None:
+    codes = set(enumerators("base/errc.hpp", "Errc"))
+    cases = set(re.findall(r"case Errc::(\w+):", (ROOT / "cpp/bindings/base/errors.cpp").read_text(encoding="utf-8")))
+    assert codes
+    assert cases == codes
+
+
+def test_lines_stay_readable() -> None:
+    paths = files("cpp", "python", "tests", "benchmarks", suffixes=".cpp .hpp .py .pyi .cmake .txt .md")
+    assert len(paths) > 1000
+    # A row of a Markdown table is one line, however long.
+    assert matches(re.compile(rf"^(?!\|).{{{LONGEST_LINE + 1}}}"), paths) == []

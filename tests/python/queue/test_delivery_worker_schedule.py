@@ -1,0 +1,466 @@
+"""DeliverySchedule: who is sent to next, and when to look for more. Values in, values out; times are plain numbers."""
+
+from __future__ import annotations
+
+import random
+from datetime import datetime, timezone
+
+import pytest
+from delivery_schedules import NOW, UNTIL, claim, ids, make, messages, start
+from fake_delivery_queue import FakeMessage
+
+from peercore.queue.delivery_schedule import ClaimRequest, Outcome, Phase
+
+# -- order and limits
+
+
+def test_one_at_a_time_per_recipient_in_the_order_of_the_claim():
+    schedule = make()
+    assert claim(schedule, messages(a=3, b=2)) == 5
+    sent = start(schedule)
+    assert ids(sent) == ["a1", "b1"]
+    assert start(schedule) == []
+    assert schedule.finished(sent[0], Outcome.DONE) == []
+    assert ids(start(schedule)) == ["a2"]
+    assert (schedule.in_flight, schedule.waiting, schedule.recipients_active) == (2, 2, 2)
+
+
+def test_without_order_up_to_per_recipient_at_once():
+    schedule = make(concurrency=4, per_recipient=3, in_order=False)
+    claim(schedule, messages(a=3, b=3))
+    assert ids(start(schedule)) == ["a1", "b1", "a2", "b2"], "recipients take turns"
+    assert start(schedule) == []
+
+
+def test_never_more_in_flight_than_concurrency():
+    schedule = make(concurrency=2, per_recipient=5, in_order=False)
+    claim(schedule, messages(a=5))
+    sent = start(schedule)
+    assert len(sent) == 2
+    schedule.finished(sent[0], Outcome.DONE)
+    assert len(start(schedule)) == 1
+    assert schedule.in_flight == 2
+
+
+def test_a_retry_holds_its_recipient_back_and_nobody_else():
+    schedule = make()
+    claim(schedule, messages(a=3, b=2))
+    a1, b1 = start(schedule)
+    behind = schedule.finished(a1, Outcome.RETRY)
+    assert ids(behind) == ["a2", "a3"]
+    assert [held.phase for held in behind] == [Phase.RETURNING] * 2
+    schedule.finished(b1, Outcome.DONE)
+    assert ids(start(schedule)) == ["b2"]
+    assert schedule.recipients_active == 2, "until its leases are released"
+    schedule.returned(behind)
+    assert schedule.recipients_active == 1
+    assert schedule.wants_claim(), "what is due when is in the file"
+
+
+def test_without_order_a_retry_holds_nothing_back():
+    schedule = make(in_order=False)
+    claim(schedule, messages(a=3))
+    a1, _, a3 = start(schedule)
+    assert schedule.finished(a1, Outcome.RETRY) == []
+    assert schedule.finished(a3, Outcome.DONE) == []
+
+
+def test_a_dead_message_lets_the_next_one_go():
+    schedule = make()
+    claim(schedule, messages(a=2))
+    (a1,) = start(schedule)
+    assert schedule.finished(a1, Outcome.DONE) == []
+    assert ids(start(schedule)) == ["a2"]
+
+
+def test_a_message_given_back_takes_those_behind_it_along():
+    schedule = make()
+    claim(schedule, messages(a=2))
+    (a1,) = start(schedule)
+    back = schedule.finished(a1, Outcome.GIVEN_BACK)
+    assert ids(back) == ["a1", "a2"]
+    assert not schedule.is_idle()
+    schedule.returned(back)
+    assert (schedule.in_flight, schedule.waiting, schedule.recipients_active) == (0, 0, 0)
+
+
+def test_draining_leaves_what_is_in_flight():
+    schedule = make()
+    claim(schedule, messages(a=3, b=2))
+    start(schedule)
+    assert ids(schedule.drain()) == ["a2", "a3", "b2"]
+    assert schedule.drain() == []
+    assert start(schedule) == []
+
+
+# -- claiming
+
+
+def test_a_claim_takes_no_more_recipients_than_there_are_free_slots():
+    schedule = make(concurrency=3)
+    assert schedule.begin_claim() == ClaimRequest({}, "", 3)
+    schedule.claimed(messages(a=1, b=1), owner="me", cursor="b", next_due=None, until=UNTIL, now=NOW)
+    assert schedule.begin_claim() == ClaimRequest({}, "b", 1)
+    schedule.claimed(messages(c=1), owner="me", cursor="c", next_due=None, until=UNTIL, now=NOW)
+    start(schedule)
+    assert not schedule.wants_claim()
+    assert schedule.sleep_s(NOW) is None, "nothing can be done before a slot is free"
+
+
+def test_after_a_look_at_everything_it_sleeps():
+    schedule = make()
+    claim(schedule, [], cursor="m")
+    assert schedule.wants_claim()
+    claim(schedule, [])
+    assert not schedule.wants_claim()
+    assert schedule.is_idle()
+    assert schedule.sleep_s(NOW) is None
+
+
+def test_a_look_in_the_middle_goes_to_the_end_and_once_through():
+    schedule = make()
+    claim(schedule, [], cursor="m")
+    schedule.look()
+    claim(schedule, [])
+    assert schedule.begin_claim() == ClaimRequest({}, "", 4)
+    schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    assert not schedule.wants_claim()
+
+
+def test_what_is_stored_during_a_claim_is_looked_for_afterwards():
+    schedule = make()
+    assert schedule.begin_claim() is not None
+    schedule.enqueued("new")
+    schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    assert schedule.wants_claim()
+
+
+def test_a_claim_that_failed_stays_wanted():
+    schedule = make()
+    first = schedule.begin_claim()
+    assert not schedule.wants_claim(), "one at a time"
+    schedule.claim_failed()
+    assert schedule.begin_claim() == first
+
+
+def test_a_full_batch_is_followed_by_a_look_and_a_short_one_is_not():
+    schedule = make(per_recipient=2)
+    claim(schedule, messages(a=2, b=1))
+    a1, b1 = start(schedule)
+    schedule.finished(b1, Outcome.DONE)
+    assert not schedule.wants_claim()
+    schedule.finished(a1, Outcome.DONE)
+    (a2,) = start(schedule)
+    schedule.finished(a2, Outcome.DONE)
+    assert schedule.wants_claim()
+
+
+def test_what_is_stored_for_a_recipient_in_turn_is_looked_for_when_its_turn_ends():
+    schedule = make()
+    claim(schedule, messages(a=1))
+    (a1,) = start(schedule)
+    schedule.enqueued("a")
+    assert not schedule.wants_claim(), "the file would not give it out now"
+    schedule.finished(a1, Outcome.DONE)
+    assert schedule.wants_claim()
+
+
+def test_without_order_it_is_looked_for_at_once():
+    schedule = make(in_order=False)
+    claim(schedule, messages(a=1))
+    start(schedule)
+    schedule.enqueued("a")
+    assert schedule.wants_claim()
+
+
+def test_without_order_what_is_held_stays_bounded():
+    schedule = make(concurrency=2, per_recipient=2, in_order=False)
+    held = 0
+    for _ in range(10):
+        schedule.look()
+        if schedule.wants_claim():
+            held += claim(schedule, messages(a=2))
+        start(schedule)
+    assert held <= 2 * 2 * 2
+
+
+def test_a_busy_recipient_starves_nobody():
+    """One slot, a recipient that always has a full batch, and others after it in the file."""
+    schedule = make(concurrency=1, per_recipient=2)
+    names = ["busy", "c", "d"]
+    served = []
+    for _ in range(12):
+        request = schedule.begin_claim()
+        if request is None:
+            schedule.look()
+            continue
+        name = next((name for name in request.news or names if name > request.after), None)
+        found = [] if name is None else messages(**{name: 2 if name == "busy" else 1})
+        schedule.claimed(found, owner="me", cursor=name or "", next_due=None, until=UNTIL, now=NOW)
+        while sent := start(schedule):
+            served.extend(held.message.recipient_id for held in sent)
+            for held in sent:
+                schedule.finished(held, Outcome.DONE)
+    busy = ["busy"] * 2
+    assert served[:10] == [*busy, *busy, "c", *busy, "d", *busy], "it has every other turn at most"
+
+
+# -- time
+
+
+def test_it_sleeps_until_the_next_message_is_due():
+    schedule = make()
+    claim(schedule, [], next_due=NOW + 0.25)
+    assert schedule.sleep_s(NOW) == 0.25
+    assert schedule.sleep_s(NOW + 0.25) == 0.0
+    claim(schedule, [])
+    assert schedule.sleep_s(NOW + 0.25) is None, "once: what was due may be another worker's"
+
+
+def test_what_is_due_is_looked_for_however_much_news_there_is():
+    schedule = make()
+    claim(schedule, [], next_due=NOW + 5)
+    asked = []
+    for _ in range(3):
+        schedule.enqueued("a")
+        assert schedule.sleep_s(NOW + 5) == 0.0
+        asked.append(schedule.begin_claim().news)
+        schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW + 5)
+    assert asked == [{"a": 0}, {}, {"a": 0}]
+
+
+def test_a_due_time_that_passes_while_there_is_no_room_is_no_reason_to_stay_awake():
+    schedule = make(concurrency=1)
+    claim(schedule, messages(a=1), next_due=NOW + 5)
+    assert schedule.sleep_s(NOW + 5) is None
+    schedule.finished(*start(schedule), Outcome.DONE)
+    assert schedule.wants_claim()
+
+
+def test_a_due_time_is_known_until_the_next_look_from_the_start():
+    schedule = make()
+    claim(schedule, [], cursor="m", next_due=NOW + 5)
+    claim(schedule, [], next_due=NOW + 9)
+    assert schedule.sleep_s(NOW) == 5.0
+    schedule.look()
+    claim(schedule, [], next_due=NOW + 9)
+    assert schedule.sleep_s(NOW) == 9.0
+
+
+def test_a_message_whose_lease_ran_out_before_its_turn_is_not_sent():
+    schedule = make()
+    claim(schedule, messages(a=2, b=1))
+    turns = schedule.start(UNTIL)
+    assert turns.send == []
+    assert ids(turns.give_back) == ["a1", "a2", "b1"]
+    assert turns.expired == 0
+
+
+@pytest.mark.parametrize(
+    "expires",
+    [
+        datetime.fromtimestamp(NOW + 5, timezone.utc),
+        datetime.fromtimestamp(NOW + 5, timezone.utc).isoformat(" "),
+        datetime.fromtimestamp(NOW + 5, timezone.utc).isoformat(" ").replace("+00:00", ""),
+    ],
+    ids=["datetime", "text", "text without offset"],
+)
+def test_a_message_that_expired_before_its_turn_is_not_sent(expires):
+    schedule = make()
+    claim(schedule, [FakeMessage("a1", "a", expires_at=expires), FakeMessage("a2", "a")])
+    turns = schedule.start(NOW + 5)
+    assert (ids(turns.send), ids(turns.give_back), turns.expired) == (["a2"], ["a1"], 1)
+
+
+@pytest.mark.parametrize("expires", [None, "", "not a time", 5, datetime.fromtimestamp(NOW - 5, timezone.utc)])
+def test_no_expiry_or_one_that_the_queue_overlooked_on_purpose(expires):
+    schedule = make()
+    claim(schedule, [FakeMessage("a1", "a", expires_at=expires)])
+    assert ids(start(schedule, NOW + 20)) == ["a1"]
+
+
+# -- news: who is claimed for by name
+
+
+def claim_for(schedule, found=()):
+    """The recipients that the next claim names and their marks; it brings `found`."""
+    request = schedule.begin_claim()
+    schedule.claimed(found, owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    return request.news
+
+
+def test_only_recipients_that_something_was_stored_for_are_looked_at():
+    schedule = make(concurrency=3)
+    claim(schedule, [])
+    for name in "aabcd":
+        schedule.enqueued(name)
+    assert claim_for(schedule) == {"a": 0, "b": 0, "c": 0}, "no more than there are free slots"
+    assert claim_for(schedule) == {"d": 0}
+    assert not schedule.wants_claim()
+
+
+def test_news_of_a_claim_that_failed_are_kept():
+    schedule = make()
+    claim(schedule, [])
+    schedule.enqueued("a")
+    schedule.came_online("b")
+    schedule.begin_claim()
+    schedule.came_online("a")
+    schedule.claim_failed()
+    assert claim_for(schedule) == {"a": 2, "b": 1}
+
+
+def test_what_is_stored_while_its_recipient_is_claimed_for_is_not_forgotten():
+    schedule = make()
+    assert schedule.begin_claim() is not None
+    schedule.enqueued("a")
+    schedule.claimed(messages(a=1), owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    assert not schedule.wants_claim(), "the file gives it to nobody now"
+    schedule.finished(*start(schedule), Outcome.DONE)
+    assert claim_for(schedule) == {"a": 0}
+
+
+def test_news_all_the_time_do_not_starve_the_others():
+    schedule = make(concurrency=1)
+    asked = []
+    for number in range(6):
+        schedule.came_online(f"peer{number}")
+        schedule.enqueued(f"other{number}")
+        asked.append(schedule.begin_claim().news)
+        schedule.claimed([], owner="me", cursor="m", next_due=None, until=UNTIL, now=NOW)
+    assert asked == [{"peer0": 1}, {}, {"other0": 0}, {}, {"peer1": 2}, {}]
+
+
+def test_a_poll_does_not_prolong_a_look():
+    schedule = make()
+    claim(schedule, [], cursor="m")
+    schedule.poll()
+    claim(schedule, [])
+    assert not schedule.wants_claim()
+    schedule.poll()
+    assert schedule.wants_claim()
+
+
+def test_a_peer_that_came_online_is_due_until_a_batch_is_short():
+    schedule = make(per_recipient=2)
+    claim(schedule, [])
+    schedule.came_online("a")
+    assert claim_for(schedule, messages(a=2)) == {"a": 1}
+    for _ in range(2):
+        schedule.finished(*start(schedule), Outcome.DONE)
+    assert claim_for(schedule, messages(a=1)) == {"a": 1}, "a full batch: there may be more in back-off"
+    schedule.finished(*start(schedule), Outcome.DONE)
+    assert not schedule.wants_claim()
+
+
+def test_a_peer_that_fails_after_coming_online_is_left_to_its_back_off():
+    schedule = make(per_recipient=1)
+    schedule.came_online("a")
+    assert claim_for(schedule, messages(a=1)) == {"a": 1}
+    (a1,) = start(schedule)
+    schedule.finished(a1, Outcome.RETRY)
+    claim(schedule, [])
+    assert claim_for(schedule) == {"a": 0}
+
+
+def test_a_peer_that_comes_online_during_a_send_that_fails_is_tried_again():
+    schedule = make()
+    claim(schedule, messages(a=1))
+    (a1,) = start(schedule)
+    schedule.came_online("a")
+    assert not schedule.wants_claim(), "its turn is not over"
+    schedule.finished(a1, Outcome.RETRY)
+    assert claim_for(schedule) == {"a": 1}
+
+
+def test_a_peer_that_comes_online_once_more_during_its_claim_is_claimed_for_again():
+    schedule = make()
+    claim(schedule, [])
+    schedule.came_online("a")
+    assert schedule.begin_claim().news == {"a": 1}
+    schedule.came_online("a")
+    schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    assert claim_for(schedule) == {"a": 2}
+
+
+def test_claimed_needs_a_claim():
+    with pytest.raises(RuntimeError, match="no claim was begun"):
+        make().claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+
+
+# -- everything at once
+
+
+@pytest.mark.parametrize("in_order", [True, False])
+@pytest.mark.parametrize("seed", range(20))
+def test_random_events_keep_the_invariants(seed, in_order):
+    chance = random.Random(seed)
+    schedule = make(concurrency=chance.randint(1, 4), per_recipient=chance.randint(1, 4), in_order=in_order)
+    flying, returning, number, now = [], [], 0, NOW
+    for _ in range(400):
+        now += chance.random()
+        action = chance.randrange(7)
+        if action == 0 and (request := schedule.begin_claim()) is not None:
+            names = list(request.news) or chance.sample("abcdef", k=request.recipients % 6)
+            busy = {held.message.recipient_id for held in schedule.held()} if in_order else set()
+            found = []
+            for name in (name for name in names if name not in busy):
+                for _ in range(chance.randint(1, schedule.per_recipient)):
+                    number += 1
+                    found.append(FakeMessage(f"{name}{number}", name))
+            schedule.claimed(found, owner="me", cursor=chance.choice(["", "c"]), next_due=None, until=now + 20, now=now)
+        elif action == 1 and flying:
+            held = flying.pop(chance.randrange(len(flying)))
+            returning.extend(schedule.finished(held, chance.choice(list(Outcome))))
+        elif action == 2 and returning:
+            schedule.returned([returning.pop()])
+        elif action == 3:
+            schedule.enqueued(chance.choice("abcdef"))
+        elif action == 4:
+            schedule.came_online(chance.choice("abcdef"))
+        elif action == 5:
+            helds = schedule.leased()
+            kept = {held.message.message_id for held in helds if chance.random() < 0.9}
+            _, back, _ = schedule.renewed("me", helds, kept, now + 20)
+            returning.extend(back)
+        turns = schedule.start(now)
+        flying.extend(turns.send)
+        returning.extend(turns.give_back)
+        check_invariants(schedule, flying, returning)
+    for held in flying:
+        returning.extend(schedule.finished(held, Outcome.DONE))
+    schedule.returned([*returning, *schedule.drain()])
+    assert (schedule.held(), schedule.in_flight, schedule.recipients_active) == ([], 0, 0)
+
+
+def check_invariants(schedule, flying, returning):
+    assert schedule.in_flight == len(flying) <= schedule.concurrency
+    per_recipient = [held.message.recipient_id for held in flying]
+    most = 1 if schedule.in_order else schedule.per_recipient
+    assert all(per_recipient.count(name) <= most for name in set(per_recipient))
+    held = schedule.held()
+    assert set(flying) | set(returning) <= set(held)
+    assert len(held) == len(set(held))
+    for name in {entry.message.recipient_id for entry in flying} if schedule.in_order else ():
+        line = [int(entry.message.message_id[1:]) for entry in held if entry.message.recipient_id == name]
+        first = next(entry for entry in flying if entry.message.recipient_id == name)
+        waiting = [
+            int(entry.message.message_id[1:])
+            for entry in held
+            if entry.message.recipient_id == name and entry.phase is Phase.WAITING
+        ]
+        assert line == sorted(line)
+        assert all(int(first.message.message_id[1:]) < later for later in waiting)
+
+
+def test_a_suspect_is_sent_alone_but_a_send_that_hangs_stops_nobody():
+    schedule = make()
+    schedule.begin_claim()
+    found = messages(a=1, b=1, c=1)
+    schedule.claimed(found, owner="me", cursor="", next_due=None, until=NOW + 30, now=NOW, suspects=[("b1", False)])
+    (first,) = start(schedule)
+    assert start(schedule) == []
+    schedule.finished(first, Outcome.DONE)
+    assert ids(start(schedule)) == ["b1"]
+    assert start(schedule, NOW + 9) == []
+    assert ids(start(schedule, NOW + 10)) == ["c1"]

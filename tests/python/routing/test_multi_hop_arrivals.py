@@ -1,0 +1,159 @@
+"""Messages of strangers: whatever they hold, and however many come, a node goes on."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import OrderedDict
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hop_nodes import collector, forwarded
+from waiting import until
+
+from peercore.routing.multi_hop_arrivals import HopArrivals
+from peercore.services.multi_hop_router import MultiHopRouter
+
+SURROGATE = json.loads(r'"\ud800"')
+
+
+async def test_confirmations_of_ids_that_are_no_text_leave_nothing_behind() -> None:
+    router = MultiHopRouter("d", max_queue_size=2)
+    collector(router)
+    for number in range(3):
+        payload = {"type": "multi_hop_confirmation", "message_id": SURROGATE}
+        message = {**forwarded(f"{number:016x}~0"), "payload": payload}
+        assert await router.handle_incoming_message("a", message)
+    assert await HopArrivals(router).receive("a", forwarded("f" * 16 + "~0")) == "local"
+
+
+async def test_names_that_are_no_text_are_those_of_nobody() -> None:
+    class Own(MultiHopRouter):
+        def get_route(self, destination: str) -> Any:
+            return super().get_route(destination)
+
+    router = Own("b", learn_routes=30)
+    advertisement = {"type": "route_advertisement", "sender": SURROGATE, "payload": {}}
+    assert await router.handle_incoming_message("a", advertisement) is False
+    assert await router.handle_incoming_message("a", forwarded(to=SURROGATE)) is False
+    assert await router.send_message(SURROGATE, {}) is None
+
+
+async def test_no_more_handlers_run_than_messages_may_wait() -> None:
+    router, free, got = MultiHopRouter("d", max_queue_size=2), asyncio.Event(), []
+
+    async def take(payload: Any) -> None:
+        await free.wait()
+        got.append(payload)
+
+    router.register_handler("default", take)
+    arrivals = HopArrivals(router)
+    messages = [forwarded(f"m{number}") for number in range(4)]
+    assert await arrivals.take(messages) == ["local", "local", "queue_full", "queue_full"]
+    free.set()
+    await until(lambda: len(got) == 2)
+    assert await arrivals.take(messages) == ["duplicate", "duplicate", "local", "local"]
+    assert len(got) == 4
+
+
+def nested(depth: int) -> Any:
+    return {"a": nested(depth - 1)} if depth else {}
+
+
+async def test_what_is_taken_can_be_read_again_however_deep(tmp_path: Path) -> None:
+    path = str(tmp_path / "hops.json")
+    router = MultiHopRouter("b", path)
+    router.add_route("d", "d", 1, [], True)
+    for depth, taken in ((499, True), (500, False), (900, False)):
+        assert await router.handle_incoming_message("a", {**forwarded(f"m{depth}"), "payload": nested(depth)}) is taken
+    assert await router.send_message("d", nested(499))
+    assert (await router.send_message_ex("d", nested(499))).message_id
+    for send in (router.send_message, router.send_message_ex):
+        with pytest.raises(ValueError, match="nested deeper than 500"):
+            await send("d", nested(500))
+    await router.stop()
+
+    def held(frames: int) -> int:
+        return held(frames - 1) if frames else len(MultiHopRouter("b", path)._message_queue)
+
+    assert held(300) == 3
+
+
+def as_nodes_write_it(message_id: str, to: str = "d", payload: Any = None, **forward: Any) -> dict[str, Any]:
+    message = forwarded(message_id, to, **{"expires_at": "2999-01-01T00:00:00+00:00", **forward})
+    return message if payload is None else {**message, "payload": payload}
+
+
+ODD = [
+    as_nodes_write_it("é"),
+    as_nodes_write_it("first"),
+    as_nodes_write_it("mine", "b"),
+    as_nodes_write_it("loop", path=["a", "b", "c"]),
+    as_nodes_write_it("back", path=["a", "c"]),
+    as_nodes_write_it("far", hop_count=10),
+    as_nodes_write_it("old", expires_at="2001-01-01T00:00:00+00:00"),
+    as_nodes_write_it("negative", hop_count=-1),
+    as_nodes_write_it("endless", ttl=10**30),
+    as_nodes_write_it("lost", "nowhere"),
+    as_nodes_write_it("returning", "nowhere", via=["b", "x"], signature="c2ln"),
+    as_nodes_write_it("list", payload=[1]),
+    as_nodes_write_it("large", payload={"text": "x" * 2000}),
+    {"type": "something else"},
+]
+
+
+@pytest.mark.parametrize("over_link", [False, True], ids=["http", "link"])
+@pytest.mark.parametrize("odd", ODD, ids=lambda message: ascii(message.get("message_id")))
+async def test_what_is_passed_on_natively_fares_as_if_python_had_seen_it(odd: Any, over_link: bool) -> None:
+    async def fate(**options: Any) -> Any:
+        router = MultiHopRouter("b", max_payload_bytes=1000, clock=lambda: 1.8e9, **options)
+        router.add_route("d", "c", 1, ["c", "d"])
+        arrivals = HopArrivals(router, over_link=over_link)
+        messages = [as_nodes_write_it("first"), odd, as_nodes_write_it("last")]
+        if over_link:
+            results = await arrivals.take([json.dumps(message).encode() for message in messages], arrivals.read)
+        else:
+            results = await arrivals.take(messages)
+        return results, router.get_stats(), list(map(router._forwarding.stored_message, router._message_queue))
+
+    natively = await fate()
+    assert natively == await fate(trace=10)
+    assert natively[0][::2] == ["queued", "queued"]
+
+
+async def test_a_relay_builds_no_objects_for_what_native_nodes_send() -> None:
+    first, relay = MultiHopRouter("a"), MultiHopRouter("b")
+    first.add_route("d", "b", 2, ["b", "d"])
+    relay.add_route("d", "d", 1, ["d"], True)
+    await first.send_message("d", {"text": "ü"})
+    await first.send_message_ex("d", {})
+    _, texts = first._forwarding.take("b", 64, 10**6)
+    assert await HopArrivals(relay, over_link=True).take(texts, pytest.fail) == ["queued", "queued"]
+
+
+@pytest.mark.parametrize("characters", [10, 100_000])
+@pytest.mark.parametrize("kind", [dict, OrderedDict])
+async def test_what_waits_is_a_copy_of_what_came(kind: type[dict[str, Any]], characters: int) -> None:
+    router = MultiHopRouter("b")
+    router.add_route("d", "c", 1, ["c"])
+    for letter in "xy":
+        message = json.loads(json.dumps(forwarded(letter * 20, path=["a", letter * 30, "é"])))
+        assert await router.handle_incoming_message("a", {**message, "payload": kind(text=letter * characters)})
+    assert [(each.message_id, each.path, each.payload) for each in router._message_queue.values()] == [
+        (letter * 20, ["a", letter * 30, "é", "b"], {"text": letter * characters}) for letter in "xy"
+    ]
+
+
+async def test_a_payload_that_changes_its_message_while_it_is_written_harms_nothing() -> None:
+    router = MultiHopRouter("b")
+    router.add_route("d", "c", 1, ["c"])
+
+    class Fickle(dict[str, Any]):
+        def items(self) -> Any:
+            message.clear()
+            return super().items()
+
+    message = {**json.loads(json.dumps(forwarded())), "payload": Fickle(n=1)}
+    assert await router.handle_incoming_message("a", message) is False
+    assert (router.get_stats()["queue_size"], router.get_stats()["dropped_malformed"]) == (0, 1)

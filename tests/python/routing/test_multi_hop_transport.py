@@ -1,0 +1,94 @@
+"""Messages to a next hop over HTTP, and what its answers mean."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hop_nodes import forwarded
+
+from peercore.routing.multi_hop_endpoints import Endpoints
+from peercore.routing.multi_hop_options import HopOptions
+from peercore.routing.multi_hop_transport import HopTransport
+from peercore.services.multi_hop_router import MultiHopRouter
+
+MESSAGES = [json.dumps(forwarded(f"m{number}")).encode() for number in range(5)]
+
+
+class Hop:
+    """Stands in for the connection pool of a transport, and answers as the hop does."""
+
+    def __init__(self, *, native: bool = True, longest: int = 2**20) -> None:
+        self.native = native
+        self.longest = longest
+        self.got: list[str] = []
+        self.peers: set[str] = set()
+        self.fails_after = 100
+
+    def register_peer(self, peer_id: str, *_: Any, **__: Any) -> None:
+        self.peers.add(peer_id)
+
+    async def request_full(self, _peer_id: str, _method: str, _path: str, *, data: bytes, headers: Any) -> Any:
+        if len(self.got) >= self.fails_after:
+            raise ConnectionError
+        if len(data) > self.longest:
+            return SimpleNamespace(status=413, content=b'{"detail": "Message too large"}')
+        said = json.loads(data)
+        if not self.native:
+            self.got += [said["message_id"]] if "forward" in said else []
+            return SimpleNamespace(status=200, content=b'{"status": "received"}')
+        taken = [message["message_id"] for message in said.get("bundle", [said])]
+        self.got += taken
+        results = {"results": ["queued"] * len(taken), "together": 64}
+        return SimpleNamespace(status=200, content=json.dumps(results).encode())
+
+
+def transport_to(hop: Hop, **options: Any) -> HopTransport:
+    transport = HopTransport(Endpoints(HopOptions(**{"resolver": lambda _: "http://hop", **options}).resolved()))
+    transport._pool = hop  # type: ignore[assignment]
+    return transport
+
+
+@pytest.mark.parametrize(
+    ("hop", "answer"),
+    [(Hop(native=False), "accepted"), (Hop(longest=len(MESSAGES[0]) * 2), "accepted_ex")],
+    ids=["a v1.2 node", "a short limit"],
+)
+async def test_what_a_hop_does_not_take_together_goes_one_by_one(hop: Hop, answer: str) -> None:
+    assert await transport_to(hop).send("b", MESSAGES) == [answer] * 5
+    assert hop.got == [f"m{number}" for number in range(5)]
+
+
+async def test_a_hop_that_is_lost_meanwhile_is_not_asked_for_the_rest() -> None:
+    hop = Hop(native=False)
+    hop.fails_after = 2
+    assert await transport_to(hop).send("b", MESSAGES) == ["accepted"] * 2 + ["unreachable"] * 3
+
+
+async def test_hops_that_have_one_url_share_its_connections() -> None:
+    hop = Hop()
+    transport = transport_to(hop, resolver=None, endpoint="http://all")
+    for number in range(100):
+        await transport.send(f"invented{number}", MESSAGES[:1])
+    assert hop.peers == {"http://all"}
+
+
+def test_a_method_that_is_patched_in_the_class_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent = []
+
+    async def send(router: MultiHopRouter, peer_id: str, message: Any) -> bool:
+        sent.append((router.entity_id, peer_id))
+        return True
+
+    async def main() -> None:
+        router = MultiHopRouter("a")
+        router.add_route("d", "b", 1, [])
+        await router.send_message("d", {})
+        await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(MultiHopRouter, "_send_to_peer", send)
+    asyncio.run(main())
+    assert sent == [("a", "b")]
