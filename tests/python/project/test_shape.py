@@ -1,6 +1,8 @@
 """The shape of the source tree: which layer may know what, and what belongs to every source file."""
 
+import ast
 import re
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ C_HEADERS = "assert complex ctype errno fenv float inttypes iso646 limits locale
 C_HEADERS += " stdbool stddef stdint stdio stdlib string tgmath time uchar wchar wctype"
 FORMS_OF_C = re.compile(rf"\btypedef\b|#include\s*<({'|'.join(C_HEADERS.split())})\.h>")
 LONGEST_LINE = 120
+MAX_FILES = 45
 
 
 def files(*folders: str, suffixes: str) -> list[Path]:
@@ -113,3 +116,58 @@ def test_lines_stay_readable() -> None:
     assert len(paths) > 1000
     # A row of a Markdown table is one line, however long.
     assert matches(re.compile(rf"^(?!\|).{{{LONGEST_LINE + 1}}}"), paths) == []
+
+
+# Lowest first. A package imports only from the layers before its own.
+LAYERS = [
+    {"_core", "base"},
+    {"asgi", "cbor", "compat", "identity", "originals"},
+    {"outbox", "ratelimit"},
+    {"pool", "queue"},
+    {"node"},
+    {"registry"},
+    {"onion"},
+    {"routing"},
+    {"overlay", "services"},
+    {"metrics"},
+    {"bench"},
+    {"demo"},
+    {"cli"},
+]
+# Released names that lead upwards: `node.onion`, and v1.2's module attributes, which callers patch.
+UPWARDS = {("node/node.py", "onion"), ("ratelimit/dependency.py", "services"), ("routing/stack.py", "services")}
+
+
+def imported_packages(path: Path) -> set[str]:
+    """Return the packages of peercore that a file imports, also inside functions and for annotations."""
+    names = set()
+    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.ImportFrom):
+            names |= {f"{node.module}.{each.name}" for each in node.names}
+        elif isinstance(node, ast.Import):
+            names |= {each.name for each in node.names}
+    return {name.split(".")[1] for name in names if name.startswith("peercore.")}
+
+
+def test_packages_import_only_downwards() -> None:
+    package = ROOT / "python/peercore"
+    layer = {name: number for number, names in enumerate(LAYERS) for name in names}
+    upwards = set()
+    for path in package.rglob("*.py"):
+        own = path.relative_to(package).parts[0].removesuffix(".py")
+        for other in imported_packages(path) - {own, "_core", "__version__"} if not own.startswith("__") else ():
+            if layer.get(other, len(LAYERS)) >= layer[own]:
+                upwards.add((str(path.relative_to(package)), other))
+    assert upwards == UPWARDS
+
+
+def test_no_folder_is_crowded() -> None:
+    sizes = Counter(path.parent for path in files("cpp", "python", "tests", suffixes=".cpp .hpp .py"))
+    assert {folder: size for folder, size in sizes.items() if size > MAX_FILES} == {}
+
+
+def test_nothing_cites_what_a_reader_cannot_open() -> None:
+    citation = re.compile(
+        r"\b(contract[ ,/]+(section|part|[A-Z]|\w+_\w+)|the contract|faults? (B-)?[FMP]?\d|issue \d)", re.I
+    )
+    assert matches(citation, files("cpp", "python", "docs", suffixes=".cpp .hpp .py .pyi .md")) == []

@@ -1,0 +1,27 @@
+"""Resetting state in the child of a fork, where the parent's other threads and event loops do not exist."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Any, TypeVar
+from weakref import ref
+
+_Owner = TypeVar("_Owner")
+
+_resets: dict[int, tuple[ref[Any], Callable[[Any], object]]] = {}
+
+
+def reset_after_fork(owner: _Owner, reset: Callable[[_Owner], object]) -> None:
+    """Have a forked child call `reset(owner)`, for as long as `owner` lives. It is not kept alive for this."""
+    key = id(owner)
+    _resets[key] = ref(owner, lambda _, forget=_resets.pop: forget(key, None)), reset  # type: ignore[misc]
+
+
+def _reset_all() -> None:
+    for weak, reset in list(_resets.values()):
+        if (owner := weak()) is not None:
+            reset(owner)
+
+
+os.register_at_fork(after_in_child=_reset_all)
