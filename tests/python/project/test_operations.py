@@ -30,6 +30,9 @@ COMMAND = [sys.executable, "-m", "peercore"]
 PIPE_SIZE = 65536
 
 
+SERVICE = Path(__file__).parents[2] / "support/service_process.py"
+
+
 class Service:
     """The process of service_process.py."""
 
@@ -37,7 +40,7 @@ class Service:
         self.folder = folder
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-            command = [sys.executable, "-W", "error", str(Path(__file__).with_name("service_process.py"))]
+            command = [sys.executable, "-W", "error", str(SERVICE)]
             self.process = subprocess.Popen(
                 [*command, str(folder), str(listener.fileno())], pass_fds=[listener.fileno()]
             )

@@ -1,8 +1,8 @@
 """Lists what programs can rely on: public names with their parameters, and the commands with their flags.
 
-Run with a release installed, it prints that release's `surface.txt`, given the modules that its documents name:
+Run with a release installed, it prints that release's `surface.lines`, given the modules that its documents name:
 
-    python tests/python/release/surface.py peercore.cbor … > tests/data/release_X/surface.txt
+    python tests/python/release/surface.py peercore.cbor … > tests/data/release_X/surface.lines
 """
 
 import contextlib
@@ -68,7 +68,9 @@ def help_of(words):
 
 def flags(words):
     """Return the flags of a command."""
-    listed = re.findall(r"^  (-\S.*?)(?:  |$)", help_of(words), re.MULTILINE)
+    listed = re.findall(
+        r"^  (-\S.*?)(?:  |$)", help_of(words).partition("\nOptions:")[2] or help_of(words), re.MULTILINE
+    )
     return sorted({flag for line in listed for flag in re.findall(r"(?<![\w-])--?[a-z][\w-]*", line)})
 
 

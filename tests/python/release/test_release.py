@@ -16,7 +16,7 @@ from peercore.services.registry import ServiceRegistry
 from tests.python.release import surface
 
 RELEASE = Path(__file__).parents[2] / "data" / "release_0_5_9"
-LINES = [line.split(" ", 1) for line in (RELEASE / "surface.txt").read_text("utf-8").splitlines()]
+LINES = [line.split(" ", 1) for line in (RELEASE / "surface.lines").read_text("utf-8").splitlines()]
 NAMES = {name: json.loads(described) for name, described in LINES if name != "$"}
 COMMANDS = [json.loads(described) for name, described in LINES if name == "$"]
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
