@@ -15,13 +15,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore import cbor
-from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
 from peercore.node.errors import MessageTooLarge, SendQueueFull
+from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.delivery_send import refused
-
-logger = get_logger("peercore.node")
 
 _AT_ONCE = 1000
 """Deliveries at a time. Each peer that is away occupies one, so there have to be many."""
@@ -55,7 +52,7 @@ class Spill:
             self._deliver,
             concurrency=_AT_ONCE,
             on_delivered=self._gone,
-            on_failed=self._failed,
+            on_failed=lambda message, _: self._look_for(message.recipient_id),
             on_dead=lambda message, _: self._gone(message),
         )
 
@@ -120,20 +117,12 @@ class Spill:
         try:
             if isinstance(payload, dict) and payload.keys() == {_CBOR}:
                 payload = cbor.decode(base64.b64decode(payload[_CBOR]))
-            return await self._send(message.recipient_id, message.message_type, payload)
-        except (TypeError, ValueError) as error:  # again and again, and nothing behind it would ever go
-            logger.error(
-                "A message of type %r to the peer %s is dropped, it cannot be sent: %s",
-                message.message_type,
-                message.recipient_id,
-                error,
-                extra={"peer_id": message.recipient_id, "message_type": message.message_type},
-            )
-            return True
-
-    def _failed(self, message: Any, error: str) -> None:
-        if error != refused(False):  # a service that refuses a message is there, and is asked again at longer intervals
-            self._look_for(message.recipient_id)
+            accepted = await self._send(message.recipient_id, message.message_type, payload)
+        except (TypeError, ValueError) as error:
+            raise Undeliverable(f"a message of type {message.message_type!r} cannot be sent: {error}") from error
+        if not accepted:  # a temporary refusal raises LinkLost
+            raise Undeliverable(f"the peer refused a message of type {message.message_type!r}")
+        return True
 
     def _look_for(self, peer_id: str) -> None:
         if peer_id not in self._looked_for:

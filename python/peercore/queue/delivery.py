@@ -1,71 +1,85 @@
-"""DeliveryWorker: sends what the persistent queue holds, until it is delivered or given up (faults P6, P8, P24)."""
+"""DeliveryWorker: an outbox on the persistent queue."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import math
-import os
-import time
+from collections import Counter
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from peercore.queue.delivery_send import Send, Sender
-from peercore.queue.delivery_session import DeliverySession
-from peercore.queue.delivery_settings import Counters, LeasingQueue, Settings
+from peercore.base.logs import get_logger
+from peercore.base.options import check_choice, check_int, check_seconds
+from peercore.outbox.outbox import Outbox, Settings
+from peercore.outbox.sender import Sender, call_hook
+from peercore.outbox.store import SendResult, Verdict
 
-_ORDERS = ("recipient", "none")
+if TYPE_CHECKING:
+    from peercore.queue.messages import QueuedMessage
+    from peercore.queue.offline_queue import PersistentOfflineQueue
+
+logger = get_logger("services.persistent_offline_queue")
+
+_COUNTERS = (
+    "claimed delivered retried dead lost_leases released expired corrupt timed_out hook_errors cleaned queue_errors"
+)
 _numbers = itertools.count(1)
 
 
 class DeliveryWorker:
-    """Takes messages out of a queue, calls `send` for each, and records what became of them.
+    """Takes messages out of a queue, calls `send` for each, and records the results.
 
-    queue: PersistentOfflineQueue. Several workers, in any number of processes, may serve one file.
-    send: `send(message: QueuedMessage) -> bool`, async or plain. A truthy result means delivered; a falsy one or an
-        exception is a failed attempt, whose text is recorded. Plain functions run in the loop's default executor, which
-        has min(32, processors + 4) threads unless the program sets another.
-    concurrency: most sends at once (int >= 1).
-    per_recipient: most messages claimed for one recipient at a time (int >= 1); then others have their turn.
-    lease_seconds: how long a claimed message is kept from other workers (> 0). Renewed three times in that time while
-        the worker lives; after its death the message is sent again once the lease has run out.
-    order: "recipient": one send at a time to a recipient, by priority, creation time and row; the next one begins when
-        the last one's outcome is on disk. A message that failed holds back the later ones until its retry is due or it
-        is dead. A message of a higher priority that arrives while others of its recipient are claimed comes after
-        those. "none": up to `per_recipient` sends at once to a recipient, and failed ones hold nothing back.
-    poll_interval: seconds between looks for what was stored through other queue objects and by other processes (> 0).
-        What `queue` itself stores, and peers it marks online, wake the worker at once; retries are sent when due, or up
-        to a second later where thousands of recipients wait.
-    send_timeout: seconds from the call of `send` until it is cancelled and counts as failed (> 0; None: no limit).
-    drain_timeout: seconds `stop` waits for sends in progress before it cancels them (>= 0; None: no limit).
-    on_delivered(message), on_failed(message, error), on_dead(message, error): hooks, plain (called on the loop: keep
-        them short) or async. `on_failed` is for attempts that will be repeated, `on_dead` for the last one; `error` is
-        the recorded text. A hook that raises is logged, and delivery goes on. A hook may be missed when the process
-        dies or `stop` runs out of time.
-    cleanup_interval: seconds between calls of `queue.cleanup_expired()` (> 0; None: never).
-    name: of this worker in leases and logs.
-
-    Delivery is at least once. A message whose sender died, or whose outcome could not be recorded, is sent again:
-    `message.message_id` is the same every time, and receivers use it to recognise what they have had already. A plain
-    `send` that is cut off, by `send_timeout` or by `stop`, goes on in its thread and may overlap with the next attempt.
+    Delivery is at least once: a message whose sender died, or whose result could not be recorded, is sent again with
+    the same `message_id`, by which receivers recognise it. A plain `send` that is cut off by `send_timeout` or `stop`
+    goes on in its thread and may overlap with the next attempt.
 
     A message that kills its worker ends as a dead letter. Those that a dead worker may have been sending are sent again
     one at a time, and nothing else meanwhile (for up to 10 s each). Only a death during such a send counts as a failed
     attempt; the fifth is the last, whatever `max_retries` says.
 
-    Errors of the queue (file locked, disk full) are logged once as they begin and once as they end; the worker tries
-    again meanwhile. Corrupt rows are dead-lettered by the queue and counted here.
+    While the queue fails (file locked, disk full) the worker keeps trying, and logs the beginning and the end. It
+    belongs to the event loop that called `start`, and may be started again after `stop`, also on another loop.
 
-    Belongs to the event loop that called `start`, but for `stop`; may be started again after `stop`, on another loop as
-    well. Raises ValueError and TypeError for arguments out of range.
-    Source: contract persistent_offline_queue, part D (P6, P8, P9, P24, P26) and part E (leasing).
+    Parameters
+    ----------
+    queue
+        Several workers, in any number of processes, may serve one file.
+    send
+        `send(message) -> bool`, async or plain. A truthy result means delivered; a falsy one or an exception is a failed
+        attempt. A plain function runs in the loop's default executor.
+    concurrency, per_recipient
+        Max sends at once, and max messages claimed for one recipient at a time.
+    lease_seconds
+        How long a claimed message is kept from other workers after this one has died.
+    order
+        "recipient": one send at a time to a recipient, by priority and then by age. A failed message holds back the
+        later ones until it is delivered or dead. An urgent message does not overtake those that are claimed already.
+        "none": up to `per_recipient` sends at once to a recipient, and a failed message holds nothing back.
+    poll_interval
+        Seconds between scans for what other queue objects and processes have stored. Changes through `queue` wake the
+        worker at once. Retries are sent when due, or up to a second later where thousands of recipients wait.
+    send_timeout, drain_timeout
+        Seconds until a send is cancelled: as a failed attempt, or as untried during `stop`. None: no limit.
+    on_delivered, on_failed, on_dead
+        Hooks, plain (called on the loop) or async: `on_delivered(message)`, `on_failed(message, error)` for an attempt
+        that will be repeated, `on_dead(message, error)` for the last one. What they raise is logged. A hook may be
+        missed when the process dies or `stop` runs out of time.
+    cleanup_interval
+        Seconds between calls of `queue.cleanup_expired()`. None: never.
+    name
+        Of this worker, in leases and logs.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For an argument of the wrong type or out of range.
     """
 
     def __init__(
         self,
-        queue: LeasingQueue,
-        send: Send,
+        queue: PersistentOfflineQueue,
+        send: Callable[[QueuedMessage], Any],
         *,
         concurrency: int = 16,
         per_recipient: int = 16,
@@ -80,32 +94,30 @@ class DeliveryWorker:
         cleanup_interval: float | None = None,
         name: str | None = None,
     ) -> None:
-        if not hasattr(queue, "_claim"):
+        if not hasattr(queue, "_outbox_store"):
             raise TypeError(f"queue must be a PersistentOfflineQueue, not {type(queue).__name__}")
-        if order not in _ORDERS:
-            raise ValueError(f"order must be one of {_ORDERS}, got {order!r}")
-        for hook_name, hook in (("on_delivered", on_delivered), ("on_failed", on_failed), ("on_dead", on_dead)):
-            if hook is not None and not callable(hook):
-                raise TypeError(f"{hook_name} must be callable, not {type(hook).__name__}")
+        hooks = {"on_delivered": on_delivered, "on_failed": on_failed, "on_dead": on_dead}
+        for argument, function in {"send": send, **hooks}.items():
+            if not callable(function) and (function is not None or argument == "send"):
+                raise TypeError(f"{argument} must be callable, not {type(function).__name__}")
         self._queue = queue
         self._sender = Sender(send)
+        self._hooks = {"delivered": on_delivered, "retry": on_failed, "dead": on_dead}
         self._settings = Settings(
             name=name if name is not None else f"DeliveryWorker-{next(_numbers)}",
-            concurrency=_count("concurrency", concurrency),
-            per_recipient=_count("per_recipient", per_recipient),
-            lease_seconds=_seconds("lease_seconds", lease_seconds),
-            in_order=order == "recipient",
-            poll_interval=_seconds("poll_interval", poll_interval),
-            send_timeout=None if send_timeout is None else _seconds("send_timeout", send_timeout),
-            drain_timeout=None if drain_timeout is None else _seconds("drain_timeout", drain_timeout, zero=True),
-            cleanup_interval=None if cleanup_interval is None else _seconds("cleanup_interval", cleanup_interval),
-            on_delivered=on_delivered,
-            on_failed=on_failed,
-            on_dead=on_dead,
-            clock=self._now,
+            logger=logger,
+            on_result=self._report,
+            concurrency=check_int("concurrency", concurrency),
+            per_recipient=check_int("per_recipient", per_recipient),
+            in_order=check_choice("order", order, ("recipient", "none")) == "recipient",
+            lease_s=check_seconds("lease_seconds", lease_seconds),
+            poll_s=check_seconds("poll_interval", poll_interval),
+            cleanup_s=_optional_seconds("cleanup_interval", cleanup_interval),
+            send_timeout_s=_optional_seconds("send_timeout", send_timeout),
+            drain_timeout_s=_optional_seconds("drain_timeout", drain_timeout, allow_zero=True),
         )
-        self._counters = Counters()
-        self._session: DeliverySession | None = None
+        self._counters = Counter(dict.fromkeys(_COUNTERS.split(), 0))
+        self._outbox: Outbox | None = None
 
     @property
     def name(self) -> str:
@@ -115,89 +127,84 @@ class DeliveryWorker:
     @property
     def running(self) -> bool:
         """Whether it was started and not told to stop since."""
-        session = self._live()
-        return session is not None and not session.is_stopping
+        outbox = self._live()
+        return outbox is not None and not outbox.is_stopping
 
     async def start(self) -> None:
-        """Begin to deliver, in the background of the running loop; nothing when it does already.
+        """Begin to deliver in the background, after a `stop` in progress has ended. Does nothing if it runs already.
 
-        Opens the queue's file, and raises what that raises (sqlite3.Error). Waits for the end of a run that is being
-        stopped. Raises RuntimeError while the worker runs on another event loop.
+        Raises
+        ------
+        sqlite3.Error
+            If the queue's file cannot be opened.
+        RuntimeError
+            If the worker runs on another event loop.
         """
         await self._queue.initialize()
-        while (session := self._live()) is not None:
-            if session.is_stopping:
-                await _over(session)
-            elif session.loop is asyncio.get_running_loop():
+        while (outbox := self._live()) is not None:
+            if outbox.is_stopping:
+                await outbox.wait()
+            elif outbox.loop is asyncio.get_running_loop():
                 return
             else:
-                raise RuntimeError(f"{self.name} runs on another event loop")
-        owner = f"{self.name}:{os.getpid()}:{os.urandom(16).hex()}"
-        self._session = DeliverySession(self._queue, self._sender, self._settings, self._counters, owner)
-        self._session.start()
+                raise RuntimeError(f"{self.name} runs on another event loop; stop it first")
+        self._outbox = Outbox(self._queue._outbox_store(), self._sender, self._settings, self._counters)
 
     async def stop(self) -> None:
-        """End delivery, leaving no lease behind; nothing when not started.
+        """End delivery and release every lease. Does nothing if it does not run.
 
-        Messages that were claimed and not sent go back at once. Sends in progress have `drain_timeout` seconds, then
-        they are cancelled and their messages go back as well, as untried. Cancelling `stop` ends that time early; the
-        rest is done in the background. May be called from another loop than the worker's, as long as that one runs.
-        Called by `send` or a hook it does not wait: the end has to wait for them.
+        Sends in progress have `drain_timeout` seconds; cancelling `stop` ends that time early. May be called from
+        another loop while the worker's runs. Called by `send` or a hook, it does not wait.
         """
-        session = self._live()
-        if session is None:
+        if (outbox := self._live()) is None:
             return
-        session.request_stop_from_anywhere()
-        if session.is_delivering(asyncio.current_task()):
-            return
-        try:
-            await _over(session)
-        except asyncio.CancelledError:
-            session.hurry_from_anywhere()
-            raise
+        outbox.request_stop()
+        if not outbox.is_caller():
+            try:
+                await outbox.wait()
+            except asyncio.CancelledError:
+                outbox.abort()
+                raise
 
     async def run(self) -> None:
         """Deliver until `stop` is called or this call is cancelled, which stops the worker first."""
         await self.start()
-        session = self._live()
         try:
-            if session is not None:
-                await _over(session)
+            if (outbox := self._live()) is not None:
+                await outbox.wait()
         finally:
             await self.stop()
 
     async def idle(self) -> None:
-        """Wait until nothing is left to do now: nothing in progress, and nothing due by a fresh look into the file.
+        """Wait until nothing is in progress, and a new scan of the file finds nothing due.
 
-        Messages that wait for their retry, or for a recipient that is marked offline, or that another worker has,
-        are not waited for. Raises RuntimeError when the worker does not run on this loop, or stops meanwhile.
+        It does not wait for future retries, for recipients that are marked offline, or for other workers.
+
+        Raises
+        ------
+        RuntimeError
+            If the worker does not run on this loop, or stops meanwhile.
         """
-        session = self._live()
-        if session is None or session.loop is not asyncio.get_running_loop():
+        outbox = self._live()
+        if outbox is None or outbox.loop is not asyncio.get_running_loop():
             raise RuntimeError(f"{self.name} does not run on this event loop")
-        if not await session.idle():
+        if not await outbox.idle():
             raise RuntimeError(f"{self.name} was stopped")
 
     async def join(self) -> None:
-        """Same as `idle`, by the name it has for the standard library's queues."""
+        """The same as `idle`, under the name that the standard library's queues use."""
         await self.idle()
 
     def stats(self) -> dict[str, int]:
-        """What the worker has done since it was made, and what it is doing.
+        """Return what the worker has done since it was made, and what it is doing.
 
-        claimed, delivered, retried (failed attempts that will be repeated), dead (given up), lost_leases, released
-        (given back unsent), expired (past their time before their turn came), corrupt (rows given up by the queue),
-        timed_out, hook_errors, queue_errors, cleaned (rows deleted); now: in_flight, waiting (claimed, not being sent),
-        recipients_active.
+        Totals: claimed, delivered, retried (failed attempts that will be repeated), dead, lost_leases, released
+        (unsent), expired (while claimed), corrupt (unreadable rows), timed_out, hook_errors, queue_errors, cleaned (rows
+        deleted). Now: in_flight, waiting (claimed, not being sent), recipients_active.
         """
-        session = self._live()
-        schedule = None if session is None else session.schedule
-        return {
-            **vars(self._counters),
-            "in_flight": 0 if schedule is None else schedule.in_flight,
-            "waiting": 0 if schedule is None else schedule.waiting,
-            "recipients_active": 0 if schedule is None else schedule.recipients_active,
-        }
+        outbox = self._live()
+        gauges = ("in_flight", "waiting", "recipients_active")
+        return {**self._counters, **{name: getattr(outbox.schedule, name) if outbox else 0 for name in gauges}}
 
     async def __aenter__(self) -> DeliveryWorker:
         await self.start()
@@ -210,45 +217,26 @@ class DeliveryWorker:
 
     def __repr__(self) -> str:
         state = "running" if self.running else "stopped" if self._live() is None else "stopping"
-        counters = self._counters
-        return (
-            f"<{type(self).__name__} {self.name} {state} delivered={counters.delivered} retried={counters.retried} "
-            f"dead={counters.dead}>"
-        )
+        counts = " ".join(f"{name}={self._counters[name]}" for name in ("delivered", "retried", "dead"))
+        return f"<{type(self).__name__} {self.name} {state} {counts}>"
 
-    def _now(self) -> float:
-        """Epoch seconds of the queue's clock, by which leases and expiry are judged."""
-        now_us = self._queue._now()
-        return time.time() if now_us is None else now_us / 1e6
+    def _live(self) -> Outbox | None:
+        outbox = self._outbox
+        return None if outbox is None or outbox.has_ended() else outbox
 
-    def _live(self) -> DeliverySession | None:
-        """The run that is not over yet. One whose loop was closed under it is."""
-        session = self._session
-        if session is None:
-            return None
-        if not session.ended.done():
-            if not session.loop.is_closed():
-                return session
-            session.abandon()
-        self._session = None
-        return None
+    async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
+        name, message_id, peer_id = self.name, message.message_id, message.recipient_id
+        if verdict == "dead":
+            extra = {"worker": name, "message_id": message_id, "peer_id": peer_id}
+            logger.warning("%s: message %s for %.200r given up: %s", name, message_id, peer_id, result.error, extra=extra)
+        if (hook := self._hooks[verdict]) is None or self._outbox is None or self._outbox.is_aborted:
+            return
+        arguments = (message,) if result.error is None else (message, result.error)
+        if (error := await call_hook(hook, *arguments)) is not None:
+            self._counters["hook_errors"] += 1
+            extra = {"worker": name, "message_id": message_id}
+            logger.error("%s: a hook failed for message %s", name, message_id, exc_info=error, extra=extra)
 
 
-async def _over(session: DeliverySession) -> None:
-    await asyncio.shield(asyncio.wrap_future(session.ended))
-
-
-def _count(name: str, value: int) -> int:
-    if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError(f"{name} must be an int, not {type(value).__name__}")
-    if value < 1:
-        raise ValueError(f"{name} must be at least 1, got {value}")
-    return value
-
-
-def _seconds(name: str, value: float, *, zero: bool = False) -> float:
-    if not isinstance(value, int | float) or isinstance(value, bool):
-        raise TypeError(f"{name} must be a number of seconds, not {type(value).__name__}")
-    if not math.isfinite(value) or value < 0 or (value == 0 and not zero):
-        raise ValueError(f"{name} must be a finite number of seconds {'>= 0' if zero else '> 0'}, got {value!r}")
-    return float(value)
+def _optional_seconds(name: str, value: float | None, *, allow_zero: bool = False) -> float | None:
+    return None if value is None else check_seconds(name, value, allow_zero=allow_zero)

@@ -1,12 +1,11 @@
-"""What the offline queue hands out: v1.2's dataclasses and enums (contract A1)."""
+"""What the offline queue hands out: v1.2's dataclasses and enums."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
-from typing import Any, NamedTuple
+from typing import Any
 
 
 class MessageStatus(Enum):
@@ -56,18 +55,3 @@ class QueueStats:
     delivered: int
     failed: int
     by_recipient: dict[str, int]
-
-
-class Claim(NamedTuple):
-    """What a delivery worker got.
-
-    messages: leased to it. cursor: where to go on the next time; "" once all recipients were looked at. next_due: epoch
-    seconds of the earliest retry that is not due yet, or None. corrupt: ids of messages that were given up because
-    their row cannot be read. suspects: (id, give up) of messages that a worker may have been sending when it died.
-    """
-
-    messages: list[QueuedMessage]
-    cursor: str
-    next_due: float | None
-    corrupt: list[str]
-    suspects: Sequence[tuple[str, bool]] = ()

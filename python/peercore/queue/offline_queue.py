@@ -8,12 +8,12 @@ from typing import Any
 
 from peercore.queue import codec
 from peercore.queue.inspection import QueueInspection
-from peercore.queue.leases import QueueLeases
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.options import RETRY_LIMIT, new_owner
+from peercore.queue.store import SqliteStore
 
 
-class PersistentOfflineQueue(QueueInspection, QueueLeases):
+class PersistentOfflineQueue(QueueInspection):
     """Messages for agents that are not there, in an SQLite file that v1.2 processes can use at the same time.
 
     `await enqueue()` returning means the message is on disk. Delivery is at least once; `message_id` is the key by
@@ -158,6 +158,10 @@ class PersistentOfflineQueue(QueueInspection, QueueLeases):
         """Numbers of messages, all of one moment."""
         stats: QueueStats = await self._look("stats", self._factory)
         return stats
+
+    def _outbox_store(self) -> SqliteStore:
+        """Return what a DeliveryWorker delivers from."""
+        return SqliteStore(self)
 
     async def _get_pending_messages_for_test(self, recipient_id: str, limit: int) -> list[QueuedMessage]:
         """The list of `mark_peer_online` without its note."""

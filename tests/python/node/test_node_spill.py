@@ -135,7 +135,7 @@ async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry
     await queue.close()
 
 
-async def test_a_service_that_is_back_is_not_kept_waiting_either_nor_asked_on_when_it_refuses(
+async def test_a_service_that_is_back_is_not_kept_waiting_either_and_its_final_refusal_is_a_dead_letter(
     tmp_path, wall_clock, monkeypatch
 ):
     monkeypatch.setattr("peercore.node.spill._LOOK_AGAIN_S", 0.05)
@@ -154,9 +154,11 @@ async def test_a_service_that_is_back_is_not_kept_waiting_either_nor_asked_on_wh
         assert await node.send("old", "note", 1) is False
         await until(lambda: node._spill._worker.stats()["retried"])
         async with serving(OldService(), urlsplit(url).port):
-            await until(lambda: "note" in got)
-            await asyncio.sleep(0.3)
-            assert got.count("note") == 1
+            await until(lambda: not node._spill.behind("old"))
+    (dead,) = await queue.dead_letters()
+    assert got.count("note") == 1
+    assert "the peer refused a message of type 'note'" in (await queue.records())[0]["error_message"]
+    assert dead.recipient_id == "old"
     await queue.close()
 
 
@@ -178,9 +180,10 @@ async def test_what_cannot_be_sent_at_all_holds_back_nothing(tmp_path, caplog):
         assert await node.send("old", "note", 2) is False
         async with serving(service, int(url.rpartition(":")[2])):
             await until(lambda: not node._spill.behind("old"))
+    assert len(await queue.dead_letters()) == 1
     await queue.close()
     assert [payload for payload in got if payload != {}] == [1, 2]
-    assert "of type 'note' to the peer old is dropped" in caplog.text
+    assert "a message of type 'note' cannot be sent" in caplog.text
 
 
 async def test_the_limits_of_the_queue_are_those_of_the_node(tmp_path):

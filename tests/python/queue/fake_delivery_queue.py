@@ -1,4 +1,4 @@
-"""The part of the persistent queue that a DeliveryWorker uses, in memory, with what can go wrong on request."""
+"""A stand-in for the persistent queue and its store, which fails on request."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 
 from queue_files import WallClock
+
+from peercore.outbox.store import Claim
 
 FOREVER = datetime(2999, 1, 1, tzinfo=timezone.utc)
 
@@ -37,15 +39,6 @@ class Row:
     owner: str | None = None
     until: float = 0.0
     errors: list[str] = field(default_factory=list)
-
-
-@dataclass
-class FakeClaim:
-    messages: list[FakeMessage]
-    cursor: str
-    next_due: float | None
-    corrupt: list[str] = field(default_factory=list)
-    suspects: tuple = ()
 
 
 class FakeDeliveryQueue:
@@ -105,36 +98,39 @@ class FakeDeliveryQueue:
     async def initialize(self):
         await self._turn("initialize")
 
-    async def cleanup_expired(self, max_age_days=7):
+    def _outbox_store(self):
+        return self
+
+    async def cleanup(self):
         await self._turn("cleanup")
         self.cleaned += 1
         return 1
 
-    async def _claim(
+    async def claim(
         self, owner, *, lease_s, recipients, per_recipient, after="", named=None, in_order=True
-    ) -> FakeClaim:
+    ):
         await self._turn("claim")
-        claim = FakeClaim([], "", None)
+        claim = Claim([], "", None, [])
         served = 0
         named = named or {}
         self.claimed_for.append(named)
         names = list(named) or self._pending_recipients(after)
         for position, name in enumerate(names):
             if served == recipients:
-                claim.cursor = names[position - 1]
+                claim = claim._replace(cursor=names[position - 1])
                 break
             at_once = named.get(name, False)
             served += self._claim_recipient(owner, name, lease_s, per_recipient, at_once, in_order, claim)
         now = self._clock()
         later = [row.due for row in self.rows.values() if row.status == "pending" and row.due > now]
-        claim.next_due = min(later, default=None)
+        claim = claim._replace(next_due=min(later, default=None))
         await asyncio.sleep(0)
         return claim
 
-    async def _renew(self, owner, message_ids, lease_s):
+    async def renew(self, owner, messages, lease_s):
         await self._turn("renew")
         kept = []
-        for key in message_ids:
+        for key in (message.message_id for message in messages):
             row = self.rows.get(key)
             if row is not None and row.owner == owner and row.status == "pending":
                 row.until = self._clock() + lease_s
@@ -142,10 +138,10 @@ class FakeDeliveryQueue:
         await asyncio.sleep(0)
         return kept
 
-    async def _release(self, owner, message_ids):
+    async def release(self, owner, messages):
         await self._turn("release")
         released = 0
-        for key in message_ids:
+        for key in (message.message_id for message in messages):
             row = self.rows.get(key)
             if row is not None and row.owner == owner:
                 row.owner = None
@@ -153,27 +149,23 @@ class FakeDeliveryQueue:
         await asyncio.sleep(0)
         return released
 
-    async def _complete(self, message_id, owner):
-        await self._turn("complete")
-        row = self.rows.get(message_id)
-        if row is not None:
-            row.status, row.owner = "delivered", None
+    async def record(self, owner, message, result):
+        await self._turn("complete" if result.error is None else "fail")
+        if result.error is None:
+            row = self.rows[message.message_id]
+            verdict, row.status, row.owner = "delivered", "delivered", None
+        else:
+            verdict = self._failed(message.message_id, result.error, owner)
         await asyncio.sleep(0)
-        return row is not None
+        return verdict
 
-    async def _fail(self, message_id, error, owner, give_up=False):
-        await self._turn("fail")
-        answer = self._failed(message_id, error, owner)
-        await asyncio.sleep(0)
-        return answer
+    def now(self):
+        return self._clock()
 
-    def _now(self):
-        return round(self._clock() * 1e6)
-
-    def _watch(self, callback):
+    def watch(self, callback):
         self._watchers.append(callback)
 
-    def _unwatch(self, callback):
+    def unwatch(self, callback):
         self._watchers.remove(callback)
 
     # -- inside

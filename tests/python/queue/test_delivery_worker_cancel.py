@@ -163,8 +163,8 @@ async def test_a_send_that_somebody_cancels_is_untried():
     key = queue.put("a")
     async with DeliveryWorker(queue, gate.send) as worker:
         await until(lambda: gate.inside)
-        (held,) = worker._session.schedule.held()
-        held.task.cancel()
+        (task,) = worker._outbox._sends.values()
+        task.cancel()
         await until(lambda: gate.cancelled and gate.inside)
         gate.open()
         await worker.idle()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import sqlite3
 import threading
 import time
@@ -14,7 +13,6 @@ from fake_delivery_queue import FakeDeliveryQueue, locked
 from waiting import until
 
 from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.delivery_outage import Outage, retry_delay_s
 
 LOGGER = "services.persistent_offline_queue"
 
@@ -232,7 +230,7 @@ async def test_workers_share_a_queue_and_never_a_message(queue):
 
 async def test_what_a_dead_worker_held_is_delivered_when_its_leases_run_out(queue):
     keys = [queue.put("a") for _ in range(3)]
-    await queue._claim("dead", lease_s=30, recipients=10, per_recipient=10)
+    await queue.claim("dead", lease_s=30, recipients=10, per_recipient=10)
     async with DeliveryWorker(queue, accept, poll_interval=0.005) as worker:
         await worker.idle()
         assert queue.statuses() == dict.fromkeys(keys, "pending")
@@ -303,28 +301,3 @@ async def test_one_line_for_an_outage_of_everything(queue, caplog):
         await until(lambda: not queue.fail["cleanup"] and queue.cleaned)
     lines = [record.getMessage() for record in caplog.records]
     assert [line.split(": ")[1].startswith("the queue cannot") for line in lines] == [True, False]
-
-
-def test_delays_double_up_to_five_seconds():
-    assert [retry_delay_s(failures) for failures in (1, 2, 3, 7, 8, 10_000)] == [0.05, 0.1, 0.2, 3.2, 5.0, 5.0]
-
-
-def test_an_outage_is_over_when_everything_works_again(caplog):
-    caplog.set_level(logging.INFO, LOGGER)
-    outage = Outage("w")
-    outage.worked("claim")
-    outage.failed("claim", OSError("x"))
-    outage.failed("renew", OSError("y"))
-    outage.failed("claim", OSError("z"))
-    outage.worked("claim")
-    assert len(caplog.records) == 1
-    assert repr(outage) == "<Outage failing=['renew'] failures=3>"
-    outage.worked("renew")
-    assert [record.getMessage() for record in caplog.records] == [
-        "w: the queue cannot claim (OSError: x); trying again until it can",
-        "w: the queue works again",
-    ]
-    outage.failed("renew", OSError("y"))
-    outage.moot("renew")
-    outage.failed("claim", OSError("a new outage"))
-    assert len(caplog.records) == 4

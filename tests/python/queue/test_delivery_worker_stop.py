@@ -14,9 +14,8 @@ from delivery_waiting import TIMEOUT_S, Gate, assert_nothing_left
 from fake_delivery_queue import FakeDeliveryQueue, locked
 from waiting import until
 
+from peercore.outbox.schedule import Lease
 from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.delivery_schedule import Held
-from peercore.queue.delivery_session import DeliverySession
 
 
 @pytest.fixture
@@ -187,10 +186,8 @@ async def test_no_timer_outlives_it(queue):
     queue.put("a")
     async with worker:
         await worker.idle()
-    gc.collect()
-    assert not any(isinstance(found, DeliverySession) and not found.ended.done() for found in gc.get_objects())
     timers = [timer for timer in asyncio.get_running_loop()._scheduled if not timer.cancelled()]
-    assert not any("delivery" in repr(timer) or "DeliverySession" in repr(timer) for timer in timers)
+    assert timers == []
 
 
 # -- run
@@ -230,7 +227,7 @@ async def test_a_run_that_ends_on_a_fault_of_its_own_says_so(queue, caplog, monk
     worker = DeliveryWorker(queue, accept)
     await worker.start()
     await worker.idle()
-    monkeypatch.setattr(worker._session.schedule, "claimed", lambda *args, **kwargs: 1 / 0)
+    monkeypatch.setattr(worker._outbox.schedule, "claimed", lambda *args, **kwargs: 1 / 0)
     queue.put("a")
     with pytest.raises(ZeroDivisionError):
         await worker.run()
@@ -304,7 +301,7 @@ async def test_what_was_delivered_is_not_remembered(queue):
         await worker.idle()
         await asyncio.sleep(0)
         gc.collect()
-        held = [found for found in gc.get_objects() if isinstance(found, Held)]
+        held = [found for found in gc.get_objects() if isinstance(found, Lease)]
         assert not any(found.message.recipient_id.startswith("forgotten") for found in held)
 
 

@@ -125,9 +125,9 @@ async def test_a_failure_costs_no_look_at_others_either():
 
 async def test_retries_that_fall_due_one_after_the_other_are_looked_for_together():
     class SlowQueue(FakeDeliveryQueue):
-        async def _claim(self, owner, *, named=None, **options):
+        async def claim(self, owner, *, named=None, **options):
             await asyncio.sleep(0 if named else 0.02)
-            return await super()._claim(owner, named=named, **options)
+            return await super().claim(owner, named=named, **options)
 
     queue = SlowQueue(clock=time.time)
     for number in range(40):
@@ -190,5 +190,5 @@ async def test_a_cancelled_idle_leaves_nothing(queue):
         await until(lambda: gate.inside)
         waiting.cancel()
         await asyncio.wait([waiting])
-        assert worker._session._idle == []
+        assert worker._outbox._idle_waiters == []
         gate.open()

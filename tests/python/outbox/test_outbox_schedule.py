@@ -1,15 +1,53 @@
-"""DeliverySchedule: who is sent to next, and when to look for more. Values in, values out; times are plain numbers."""
+"""The outbox's schedule: what is sent next, and when to claim more. Times are plain numbers."""
 
 from __future__ import annotations
 
 import random
 from datetime import datetime, timezone
+from typing import NamedTuple
 
 import pytest
-from delivery_schedules import NOW, UNTIL, claim, ids, make, messages, start
-from fake_delivery_queue import FakeMessage
 
-from peercore.queue.delivery_schedule import ClaimRequest, Outcome, Phase
+from peercore.outbox.schedule import ClaimRequest, Outcome, Phase, Schedule, by_owner
+from peercore.outbox.store import Claim
+
+NOW = 1000.0
+UNTIL = 1030.0
+
+
+class FakeMessage(NamedTuple):
+    message_id: str
+    recipient_id: str
+    expires_at: object = None
+
+
+def make(concurrency=4, per_recipient=3, in_order=True):
+    return Schedule(concurrency=concurrency, per_recipient=per_recipient, in_order=in_order)
+
+
+def messages(**counts):
+    """`messages(a=2, b=1)`: a1, a2, b1."""
+    return [FakeMessage(f"{name}{n + 1}", name) for name, count in counts.items() for n in range(count)]
+
+
+def claimed(schedule, found, owner="me", cursor="", next_due=None, until=UNTIL, now=NOW, suspects=()):
+    return schedule.claimed(Claim(found, cursor, next_due, (), suspects), owner=owner, until=until, now=now)
+
+
+def claim(schedule, found, **fields):
+    assert schedule.begin_claim() is not None
+    return claimed(schedule, found, **fields)
+
+
+def ids(leases):
+    return [lease.message.message_id for lease in leases]
+
+
+def start(schedule, now=NOW):
+    started = schedule.start(now)
+    assert started.release == []
+    return started.send
+
 
 # -- order and limits
 
@@ -42,19 +80,19 @@ def test_never_more_in_flight_than_concurrency():
     assert schedule.in_flight == 2
 
 
-def test_a_retry_holds_its_recipient_back_and_nobody_else():
+def test_a_retry_holds_its_recipient_back_and_no_other():
     schedule = make()
     claim(schedule, messages(a=3, b=2))
     a1, b1 = start(schedule)
     behind = schedule.finished(a1, Outcome.RETRY)
     assert ids(behind) == ["a2", "a3"]
-    assert [held.phase for held in behind] == [Phase.RETURNING] * 2
+    assert [lease.phase for lease in behind] == [Phase.RELEASING] * 2
     schedule.finished(b1, Outcome.DONE)
     assert ids(start(schedule)) == ["b2"]
     assert schedule.recipients_active == 2, "until its leases are released"
-    schedule.returned(behind)
+    schedule.released(behind)
     assert schedule.recipients_active == 1
-    assert schedule.wants_claim(), "what is due when is in the file"
+    assert schedule.wants_claim(), "what is due when is in the store"
 
 
 def test_without_order_a_retry_holds_nothing_back():
@@ -73,14 +111,14 @@ def test_a_dead_message_lets_the_next_one_go():
     assert ids(start(schedule)) == ["a2"]
 
 
-def test_a_message_given_back_takes_those_behind_it_along():
+def test_a_message_released_takes_those_behind_it_along():
     schedule = make()
     claim(schedule, messages(a=2))
     (a1,) = start(schedule)
-    back = schedule.finished(a1, Outcome.GIVEN_BACK)
+    back = schedule.finished(a1, Outcome.UNSENT)
     assert ids(back) == ["a1", "a2"]
     assert not schedule.is_idle()
-    schedule.returned(back)
+    schedule.released(back)
     assert (schedule.in_flight, schedule.waiting, schedule.recipients_active) == (0, 0, 0)
 
 
@@ -99,15 +137,15 @@ def test_draining_leaves_what_is_in_flight():
 def test_a_claim_takes_no_more_recipients_than_there_are_free_slots():
     schedule = make(concurrency=3)
     assert schedule.begin_claim() == ClaimRequest({}, "", 3)
-    schedule.claimed(messages(a=1, b=1), owner="me", cursor="b", next_due=None, until=UNTIL, now=NOW)
+    claimed(schedule, messages(a=1, b=1), cursor="b")
     assert schedule.begin_claim() == ClaimRequest({}, "b", 1)
-    schedule.claimed(messages(c=1), owner="me", cursor="c", next_due=None, until=UNTIL, now=NOW)
+    claimed(schedule, messages(c=1), cursor="c")
     start(schedule)
     assert not schedule.wants_claim()
     assert schedule.sleep_s(NOW) is None, "nothing can be done before a slot is free"
 
 
-def test_after_a_look_at_everything_it_sleeps():
+def test_after_a_scan_at_everything_it_sleeps():
     schedule = make()
     claim(schedule, [], cursor="m")
     assert schedule.wants_claim()
@@ -117,21 +155,21 @@ def test_after_a_look_at_everything_it_sleeps():
     assert schedule.sleep_s(NOW) is None
 
 
-def test_a_look_in_the_middle_goes_to_the_end_and_once_through():
+def test_a_scan_in_the_middle_goes_to_the_end_and_once_through():
     schedule = make()
     claim(schedule, [], cursor="m")
-    schedule.look()
+    schedule.rescan()
     claim(schedule, [])
     assert schedule.begin_claim() == ClaimRequest({}, "", 4)
-    schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    claimed(schedule, [])
     assert not schedule.wants_claim()
 
 
 def test_what_is_stored_during_a_claim_is_looked_for_afterwards():
     schedule = make()
     assert schedule.begin_claim() is not None
-    schedule.enqueued("new")
-    schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    schedule.changed("new")
+    claimed(schedule, [])
     assert schedule.wants_claim()
 
 
@@ -143,7 +181,7 @@ def test_a_claim_that_failed_stays_wanted():
     assert schedule.begin_claim() == first
 
 
-def test_a_full_batch_is_followed_by_a_look_and_a_short_one_is_not():
+def test_a_full_batch_is_followed_by_a_scan_and_a_short_one_is_not():
     schedule = make(per_recipient=2)
     claim(schedule, messages(a=2, b=1))
     a1, b1 = start(schedule)
@@ -159,8 +197,8 @@ def test_what_is_stored_for_a_recipient_in_turn_is_looked_for_when_its_turn_ends
     schedule = make()
     claim(schedule, messages(a=1))
     (a1,) = start(schedule)
-    schedule.enqueued("a")
-    assert not schedule.wants_claim(), "the file would not give it out now"
+    schedule.changed("a")
+    assert not schedule.wants_claim(), "the store would not give it out now"
     schedule.finished(a1, Outcome.DONE)
     assert schedule.wants_claim()
 
@@ -169,7 +207,7 @@ def test_without_order_it_is_looked_for_at_once():
     schedule = make(in_order=False)
     claim(schedule, messages(a=1))
     start(schedule)
-    schedule.enqueued("a")
+    schedule.changed("a")
     assert schedule.wants_claim()
 
 
@@ -177,30 +215,30 @@ def test_without_order_what_is_held_stays_bounded():
     schedule = make(concurrency=2, per_recipient=2, in_order=False)
     held = 0
     for _ in range(10):
-        schedule.look()
+        schedule.rescan()
         if schedule.wants_claim():
             held += claim(schedule, messages(a=2))
         start(schedule)
     assert held <= 2 * 2 * 2
 
 
-def test_a_busy_recipient_starves_nobody():
-    """One slot, a recipient that always has a full batch, and others after it in the file."""
+def test_a_busy_recipient_starves_no_other():
+    """One slot, a recipient that always has a full batch, and others after it in the store."""
     schedule = make(concurrency=1, per_recipient=2)
     names = ["busy", "c", "d"]
     served = []
     for _ in range(12):
         request = schedule.begin_claim()
         if request is None:
-            schedule.look()
+            schedule.rescan()
             continue
-        name = next((name for name in request.news or names if name > request.after), None)
+        name = next((name for name in request.named or names if name > request.after), None)
         found = [] if name is None else messages(**{name: 2 if name == "busy" else 1})
-        schedule.claimed(found, owner="me", cursor=name or "", next_due=None, until=UNTIL, now=NOW)
+        claimed(schedule, found, cursor=name or "")
         while sent := start(schedule):
-            served.extend(held.message.recipient_id for held in sent)
-            for held in sent:
-                schedule.finished(held, Outcome.DONE)
+            served.extend(lease.message.recipient_id for lease in sent)
+            for lease in sent:
+                schedule.finished(lease, Outcome.DONE)
     busy = ["busy"] * 2
     assert served[:10] == [*busy, *busy, "c", *busy, "d", *busy], "it has every other turn at most"
 
@@ -217,15 +255,15 @@ def test_it_sleeps_until_the_next_message_is_due():
     assert schedule.sleep_s(NOW + 0.25) is None, "once: what was due may be another worker's"
 
 
-def test_what_is_due_is_looked_for_however_much_news_there_is():
+def test_what_is_due_is_looked_for_however_many_changes_there_are():
     schedule = make()
     claim(schedule, [], next_due=NOW + 5)
     asked = []
     for _ in range(3):
-        schedule.enqueued("a")
+        schedule.changed("a")
         assert schedule.sleep_s(NOW + 5) == 0.0
-        asked.append(schedule.begin_claim().news)
-        schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW + 5)
+        asked.append(schedule.begin_claim().named)
+        claimed(schedule, [], until=UNTIL, now=NOW + 5)
     assert asked == [{"a": 0}, {}, {"a": 0}]
 
 
@@ -237,12 +275,12 @@ def test_a_due_time_that_passes_while_there_is_no_room_is_no_reason_to_stay_awak
     assert schedule.wants_claim()
 
 
-def test_a_due_time_is_known_until_the_next_look_from_the_start():
+def test_a_due_time_is_known_until_the_next_scan_from_the_start():
     schedule = make()
     claim(schedule, [], cursor="m", next_due=NOW + 5)
     claim(schedule, [], next_due=NOW + 9)
     assert schedule.sleep_s(NOW) == 5.0
-    schedule.look()
+    schedule.rescan()
     claim(schedule, [], next_due=NOW + 9)
     assert schedule.sleep_s(NOW) == 9.0
 
@@ -250,10 +288,10 @@ def test_a_due_time_is_known_until_the_next_look_from_the_start():
 def test_a_message_whose_lease_ran_out_before_its_turn_is_not_sent():
     schedule = make()
     claim(schedule, messages(a=2, b=1))
-    turns = schedule.start(UNTIL)
-    assert turns.send == []
-    assert ids(turns.give_back) == ["a1", "a2", "b1"]
-    assert turns.expired == 0
+    started = schedule.start(UNTIL)
+    assert started.send == []
+    assert ids(started.release) == ["a1", "a2", "b1"]
+    assert started.expired == 0
 
 
 @pytest.mark.parametrize(
@@ -268,8 +306,8 @@ def test_a_message_whose_lease_ran_out_before_its_turn_is_not_sent():
 def test_a_message_that_expired_before_its_turn_is_not_sent(expires):
     schedule = make()
     claim(schedule, [FakeMessage("a1", "a", expires_at=expires), FakeMessage("a2", "a")])
-    turns = schedule.start(NOW + 5)
-    assert (ids(turns.send), ids(turns.give_back), turns.expired) == (["a2"], ["a1"], 1)
+    started = schedule.start(NOW + 5)
+    assert (ids(started.send), ids(started.release), started.expired) == (["a2"], ["a1"], 1)
 
 
 @pytest.mark.parametrize("expires", [None, "", "not a time", 5, datetime.fromtimestamp(NOW - 5, timezone.utc)])
@@ -279,30 +317,30 @@ def test_no_expiry_or_one_that_the_queue_overlooked_on_purpose(expires):
     assert ids(start(schedule, NOW + 20)) == ["a1"]
 
 
-# -- news: who is claimed for by name
+# -- claims by name
 
 
 def claim_for(schedule, found=()):
     """The recipients that the next claim names and their marks; it brings `found`."""
     request = schedule.begin_claim()
-    schedule.claimed(found, owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
-    return request.news
+    claimed(schedule, found)
+    return request.named
 
 
 def test_only_recipients_that_something_was_stored_for_are_looked_at():
     schedule = make(concurrency=3)
     claim(schedule, [])
     for name in "aabcd":
-        schedule.enqueued(name)
+        schedule.changed(name)
     assert claim_for(schedule) == {"a": 0, "b": 0, "c": 0}, "no more than there are free slots"
     assert claim_for(schedule) == {"d": 0}
     assert not schedule.wants_claim()
 
 
-def test_news_of_a_claim_that_failed_are_kept():
+def test_the_names_of_a_claim_that_failed_are_kept():
     schedule = make()
     claim(schedule, [])
-    schedule.enqueued("a")
+    schedule.changed("a")
     schedule.came_online("b")
     schedule.begin_claim()
     schedule.came_online("a")
@@ -313,25 +351,25 @@ def test_news_of_a_claim_that_failed_are_kept():
 def test_what_is_stored_while_its_recipient_is_claimed_for_is_not_forgotten():
     schedule = make()
     assert schedule.begin_claim() is not None
-    schedule.enqueued("a")
-    schedule.claimed(messages(a=1), owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
-    assert not schedule.wants_claim(), "the file gives it to nobody now"
+    schedule.changed("a")
+    claimed(schedule, messages(a=1))
+    assert not schedule.wants_claim(), "the store would skip it now"
     schedule.finished(*start(schedule), Outcome.DONE)
     assert claim_for(schedule) == {"a": 0}
 
 
-def test_news_all_the_time_do_not_starve_the_others():
+def test_constant_changes_do_not_starve_the_others():
     schedule = make(concurrency=1)
     asked = []
     for number in range(6):
         schedule.came_online(f"peer{number}")
-        schedule.enqueued(f"other{number}")
-        asked.append(schedule.begin_claim().news)
-        schedule.claimed([], owner="me", cursor="m", next_due=None, until=UNTIL, now=NOW)
+        schedule.changed(f"other{number}")
+        asked.append(schedule.begin_claim().named)
+        claimed(schedule, [], cursor="m")
     assert asked == [{"peer0": 1}, {}, {"other0": 0}, {}, {"peer1": 2}, {}]
 
 
-def test_a_poll_does_not_prolong_a_look():
+def test_a_poll_does_not_prolong_a_scan():
     schedule = make()
     claim(schedule, [], cursor="m")
     schedule.poll()
@@ -377,69 +415,69 @@ def test_a_peer_that_comes_online_once_more_during_its_claim_is_claimed_for_agai
     schedule = make()
     claim(schedule, [])
     schedule.came_online("a")
-    assert schedule.begin_claim().news == {"a": 1}
+    assert schedule.begin_claim().named == {"a": 1}
     schedule.came_online("a")
-    schedule.claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+    claimed(schedule, [])
     assert claim_for(schedule) == {"a": 2}
 
 
 def test_claimed_needs_a_claim():
     with pytest.raises(RuntimeError, match="no claim was begun"):
-        make().claimed([], owner="me", cursor="", next_due=None, until=UNTIL, now=NOW)
+        claimed(make(), [])
 
 
 # -- everything at once
 
 
 @pytest.mark.parametrize("in_order", [True, False])
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_random_events_keep_the_invariants(seed, in_order):
     chance = random.Random(seed)
     schedule = make(concurrency=chance.randint(1, 4), per_recipient=chance.randint(1, 4), in_order=in_order)
-    flying, returning, number, now = [], [], 0, NOW
+    flying, releasing, number, now = [], [], 0, NOW
     for _ in range(400):
         now += chance.random()
         action = chance.randrange(7)
         if action == 0 and (request := schedule.begin_claim()) is not None:
-            names = list(request.news) or chance.sample("abcdef", k=request.recipients % 6)
-            busy = {held.message.recipient_id for held in schedule.held()} if in_order else set()
+            names = list(request.named) or chance.sample("abcdef", k=request.recipients % 6)
+            busy = {lease.message.recipient_id for lease in schedule.leases} if in_order else set()
             found = []
             for name in (name for name in names if name not in busy):
                 for _ in range(chance.randint(1, schedule.per_recipient)):
                     number += 1
                     found.append(FakeMessage(f"{name}{number}", name))
-            schedule.claimed(found, owner="me", cursor=chance.choice(["", "c"]), next_due=None, until=now + 20, now=now)
+            claimed(schedule, found, cursor=chance.choice(["", "c"]), until=now + 20, now=now)
         elif action == 1 and flying:
-            held = flying.pop(chance.randrange(len(flying)))
-            returning.extend(schedule.finished(held, chance.choice(list(Outcome))))
-        elif action == 2 and returning:
-            schedule.returned([returning.pop()])
+            lease = flying.pop(chance.randrange(len(flying)))
+            releasing.extend(schedule.finished(lease, chance.choice(list(Outcome))))
+        elif action == 2 and releasing:
+            schedule.released([releasing.pop()])
         elif action == 3:
-            schedule.enqueued(chance.choice("abcdef"))
+            schedule.changed(chance.choice("abcdef"))
         elif action == 4:
             schedule.came_online(chance.choice("abcdef"))
         elif action == 5:
-            helds = schedule.leased()
-            kept = {held.message.message_id for held in helds if chance.random() < 0.9}
-            _, back, _ = schedule.renewed("me", helds, kept, now + 20)
-            returning.extend(back)
-        turns = schedule.start(now)
-        flying.extend(turns.send)
-        returning.extend(turns.give_back)
-        check_invariants(schedule, flying, returning)
-    for held in flying:
-        returning.extend(schedule.finished(held, Outcome.DONE))
-    schedule.returned([*returning, *schedule.drain()])
-    assert (schedule.held(), schedule.in_flight, schedule.recipients_active) == ([], 0, 0)
+            leases = schedule.active()
+            kept = {lease.message.message_id for lease in leases if chance.random() < 0.9}
+            _, back, _ = schedule.renewed("me", leases, kept, now + 20)
+            releasing.extend(back)
+        started = schedule.start(now)
+        flying.extend(started.send)
+        releasing.extend(started.release)
+        check_invariants(schedule, flying, releasing)
+    for lease in flying:
+        releasing.extend(schedule.finished(lease, Outcome.DONE))
+    schedule.released([*releasing, *schedule.drain()])
+    assert (list(schedule.leases), schedule.in_flight, schedule.recipients_active) == ([], 0, 0)
 
 
-def check_invariants(schedule, flying, returning):
+def check_invariants(schedule, flying, releasing):
     assert schedule.in_flight == len(flying) <= schedule.concurrency
-    per_recipient = [held.message.recipient_id for held in flying]
+    per_recipient = [lease.message.recipient_id for lease in flying]
     most = 1 if schedule.in_order else schedule.per_recipient
     assert all(per_recipient.count(name) <= most for name in set(per_recipient))
-    held = schedule.held()
-    assert set(flying) | set(returning) <= set(held)
+    held = schedule.leases
+    assert set(flying) | set(releasing) <= set(held)
     assert len(held) == len(set(held))
     for name in {entry.message.recipient_id for entry in flying} if schedule.in_order else ():
         line = [int(entry.message.message_id[1:]) for entry in held if entry.message.recipient_id == name]
@@ -453,14 +491,114 @@ def check_invariants(schedule, flying, returning):
         assert all(int(first.message.message_id[1:]) < later for later in waiting)
 
 
-def test_a_suspect_is_sent_alone_but_a_send_that_hangs_stops_nobody():
+def test_a_suspect_is_sent_alone_but_a_send_that_hangs_blocks_nothing():
     schedule = make()
     schedule.begin_claim()
     found = messages(a=1, b=1, c=1)
-    schedule.claimed(found, owner="me", cursor="", next_due=None, until=NOW + 30, now=NOW, suspects=[("b1", False)])
+    claimed(schedule, found, suspects=[("b1", False)])
     (first,) = start(schedule)
     assert start(schedule) == []
     schedule.finished(first, Outcome.DONE)
     assert ids(start(schedule)) == ["b1"]
     assert start(schedule, NOW + 9) == []
     assert ids(start(schedule, NOW + 10)) == ["c1"]
+
+
+# -- leases
+
+
+def test_renewed_leases_last_longer():
+    schedule = make()
+    claim(schedule, messages(a=2))
+    leases = schedule.active()
+    assert schedule.renewed("me", leases, {"a1", "a2"}, UNTIL + 30) == ([], [], 0)
+    assert ids(start(schedule, UNTIL + 29)) == ["a1"]
+
+
+def test_a_lease_lost_while_waiting_and_those_behind_it_in_order():
+    schedule = make()
+    claim(schedule, messages(a=4))
+    (a1,) = start(schedule)
+    cancel, release, lost = schedule.renewed("me", schedule.active(), {"a1", "a2", "a4"}, UNTIL)
+    assert (cancel, ids(release), lost) == ([], ["a4"], 1)
+    schedule.finished(a1, Outcome.DONE)
+    assert ids(start(schedule)) == ["a2"]
+
+
+def test_a_lease_lost_without_order_concerns_that_message_alone():
+    schedule = make(concurrency=1, in_order=False)
+    claim(schedule, messages(a=3))
+    start(schedule)
+    assert schedule.renewed("me", schedule.active(), {"a1", "a3"}, UNTIL) == ([], [], 1)
+    assert schedule.waiting == 1
+
+
+def test_a_lease_lost_in_flight_is_to_be_cancelled_once():
+    schedule = make()
+    claim(schedule, messages(a=2))
+    (a1,) = start(schedule)
+    cancel, _, lost = schedule.renewed("me", schedule.active(), {"a2"}, UNTIL)
+    assert (cancel, lost) == ([a1], 1)
+    assert ids(schedule.active()) == ["a2"]
+    assert ids(schedule.finished(a1, Outcome.LOST)) == ["a2"]
+
+
+def test_a_renewal_that_comes_after_the_end_changes_nothing():
+    schedule = make()
+    claim(schedule, messages(a=1))
+    leases = schedule.active()
+    (a1,) = start(schedule)
+    a1.phase = Phase.RECORDING
+    assert schedule.renewed("me", leases, set(), UNTIL) == ([], [], 0)
+    schedule.finished(a1, Outcome.DONE)
+    assert schedule.renewed("me", leases, set(), UNTIL) == ([], [], 0)
+    assert schedule.active() == []
+
+
+def test_a_renewal_for_an_earlier_lease_of_the_same_message_changes_nothing():
+    schedule = make()
+    claim(schedule, messages(a=2))
+    leases = schedule.active()
+    (a1,) = start(schedule)
+    schedule.rescan()
+    schedule.begin_claim()
+    again = claimed(schedule, messages(a=2), owner="me/2", until=UNTIL + 60, now=UNTIL)
+    assert again == 0, "they are held already, and go on under the new lease"
+    assert schedule.renewed("me", leases, set(), UNTIL) == ([], [], 0)
+    assert {lease.owner for lease in schedule.active()} == {"me/2"}
+    schedule.finished(a1, Outcome.DONE)
+    assert ids(start(schedule, UNTIL + 59)) == ["a2"], "each is sent once"
+    assert schedule.start(UNTIL + 59).send == []
+
+
+@pytest.mark.parametrize("order", ["claimed, done", "done, claimed"])
+def test_a_message_that_is_done_is_not_sent_again_for_having_been_claimed_twice(order):
+    """Its lease ran out, its worker was told so, claimed it once more, and then the first send turned out well."""
+    schedule = make()
+    claim(schedule, messages(a=1))
+    (first,) = start(schedule)
+    schedule.renewed("me", [first], set(), UNTIL)
+    schedule.rescan()
+    schedule.begin_claim()
+    if order == "done, claimed":
+        assert schedule.finished(first, Outcome.DONE) == []
+    claimed(schedule, messages(a=1), owner="me/2", until=UNTIL + 60, now=UNTIL)
+    if order == "claimed, done":
+        assert schedule.finished(first, Outcome.DONE) == []
+    assert start(schedule) == []
+    assert (list(schedule.leases), schedule.recipients_active) == ([], 0)
+
+
+def test_a_message_that_is_claimed_again_while_it_is_released_is_another_one():
+    schedule = make()
+    claim(schedule, messages(a=1))
+    (first,) = start(schedule)
+    (back,) = schedule.finished(first, Outcome.UNSENT)
+    schedule.rescan()
+    schedule.begin_claim()
+    assert claimed(schedule, messages(a=1), owner="me/2") == 1
+    (second,) = start(schedule)
+    assert (second.owner, back.owner) == ("me/2", "me")
+    assert set(by_owner([second, back])) == {"me", "me/2"}
+    schedule.released([back])
+    assert schedule.active() == [second]

@@ -1,0 +1,447 @@
+"""The outbox: claims messages from a store, sends them, and records the results."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import contextvars
+import functools
+import logging
+import math
+import os
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from peercore import _core
+from peercore.base.backoff import backoff_delay
+from peercore.outbox.schedule import Lease, Outcome, Phase, Schedule, by_owner
+from peercore.outbox.sender import GuardedTask, Sender, ends_task
+from peercore.outbox.store import Message, SendResult, Store, Verdict
+
+_T = TypeVar("_T")
+
+_OUTCOMES = {"delivered": Outcome.DONE, "dead": Outcome.DONE, "retry": Outcome.RETRY, "lost": Outcome.LOST}
+_store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
+
+
+@dataclass(frozen=True)
+class Settings:
+    """How an outbox works. Times are in seconds."""
+
+    name: str  # in leases and logs
+    logger: logging.Logger
+    on_result: Callable[[Message, Verdict, SendResult], Awaitable[None]]  # after an attempt was recorded
+    concurrency: int  # this and the next two: see Schedule
+    per_recipient: int = 1
+    in_order: bool = True
+    lease_s: float = math.inf
+    poll_s: float | None = None  # between scans for changes that the store does not announce
+    cleanup_s: float | None = None
+    send_timeout_s: float | None = None
+    drain_timeout_s: float | None = None  # the grace period of `stop`
+
+
+class Outbox:
+    """Delivers from a store on the running loop, from its construction until it is stopped.
+
+    One task claims, and there is one for each send and for each release or renewal of leases. Only a send or a hook can
+    be cancelled, so no lease is left behind. Cancelling the claiming task, as a loop that shuts down does, aborts.
+
+    Calls of the store are repeated while it fails. An outage is logged once as it begins and once as it ends.
+    `counters` is added to. `request_stop`, `abort` and `wait` may be used from any thread.
+    """
+
+    def __init__(self, store: Store, sender: Sender, settings: Settings, counters: Counter[str]) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.schedule = Schedule(
+            concurrency=settings.concurrency, per_recipient=settings.per_recipient, in_order=settings.in_order
+        )
+        self._store = store
+        self._sender = sender
+        self._settings = settings
+        self._counters = counters
+        self._context = contextvars.copy_context()
+        self._owner_prefix = f"{settings.name}:{os.getpid()}:{os.urandom(16).hex()}/"
+        self._claims = 0
+        self._scan_s = 0.0  # how long the last scan took
+        self._tasks: set[GuardedTask] = set()  # those that the end waits for
+        self._sends: dict[Lease, GuardedTask] = {}
+        self._idle_waiters: list[asyncio.Future[None]] = []
+        self._wakeup: asyncio.Future[None] | None = None
+        self._stopping: asyncio.Future[None] = self.loop.create_future()
+        self._aborted: asyncio.Future[None] = self.loop.create_future()
+        self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self._drain_timer: asyncio.TimerHandle | None = None
+        self._failing: set[str] = set()  # operations of the store
+        self._error: BaseException | None = None
+        self._watching = True
+        store.watch(self._on_store_change)
+        main = self._spawn(self._run(), self._end, tracked=False)
+        main.on_ignored_cancel = self._abort
+
+    # -- life cycle
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether it was told to stop."""
+        return self._stopping.done()
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the grace period is over."""
+        return self._aborted.done()
+
+    def has_ended(self) -> bool:
+        """Whether nothing of it runs any more. If its loop was closed under it, its leases are left to expire."""
+        if self.loop.is_closed():
+            self._unwatch()
+        return self._ended.done() or self.loop.is_closed()
+
+    def is_caller(self) -> bool:
+        """Whether the current task is one of its sends or hooks, which must not wait for its end."""
+        return asyncio.current_task() in self._tasks
+
+    def owns(self, owner: object) -> bool:
+        """Whether it has claimed under this name."""
+        return isinstance(owner, str) and owner.startswith(self._owner_prefix)
+
+    def request_stop(self) -> None:
+        """Start no more sends, and abort when the grace period is over."""
+        self._on_loop(self._stop)
+
+    def abort(self) -> None:
+        """Stop, and cancel the sends and hooks in progress. Their messages are released as untried."""
+        self._on_loop(self._abort)
+
+    async def wait(self) -> None:
+        """Wait for the end. Raises the error that caused it, if any."""
+        await asyncio.shield(asyncio.wrap_future(self._ended))
+
+    async def idle(self) -> bool:
+        """Wait until nothing is in progress and a new scan finds nothing due; False if it is stopped before."""
+        if self.is_stopping:
+            return False
+        self._on_store_change(None, False)
+        waiter: asyncio.Future[None] = self.loop.create_future()
+        self._idle_waiters.append(waiter)
+        try:
+            await asyncio.wait((waiter, self._stopping), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._idle_waiters.remove(waiter)
+        return waiter.done()
+
+    async def _run(self) -> None:
+        settings = self._settings
+        periodic = [
+            self._spawn(job(interval), self._abort, tracked=False)
+            for job, interval in (
+                (self._keep_renewing, settings.lease_s / 3),
+                (self._keep_polling, settings.poll_s),
+                (self._keep_cleaning, settings.cleanup_s),
+            )
+            if interval is not None and interval < math.inf
+        ]
+        for task in periodic:
+            task.cancellable = True
+        try:
+            await self._keep_claiming()
+        except Exception as error:
+            self._crashed(error)
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+        for task in periodic:
+            task.cancel()
+        await asyncio.gather(*periodic, return_exceptions=True)
+
+    def _stop(self) -> None:
+        if not self.is_stopping:
+            self._stopping.set_result(None)
+            if self._settings.drain_timeout_s is not None:
+                self._drain_timer = self.loop.call_later(self._settings.drain_timeout_s, self._abort)
+            self._advance()
+
+    def _abort(self) -> None:
+        self._stop()
+        if not self.is_aborted:
+            self._aborted.set_result(None)
+            for task in self._sends.values():
+                task.cancel()
+
+    def _crashed(self, error: BaseException) -> None:
+        self._log(logging.ERROR, "a task ended unexpectedly", exc_info=error)
+        self._error = self._error or error
+        self._abort()
+
+    def _end(self) -> None:
+        self._abort()
+        if self._drain_timer is not None:
+            self._drain_timer.cancel()
+        self._unwatch()
+        if self._error is None:
+            self._ended.set_result(None)
+        else:
+            self._ended.set_exception(self._error)
+
+    def _unwatch(self) -> None:
+        if self._watching:
+            self._watching = False
+            self._store.unwatch(self._on_store_change)
+
+    def _on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
+        if asyncio._get_running_loop() is self.loop:
+            function(*arguments)
+        else:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(function, *arguments)
+
+    def _spawn(self, work: Coroutine[Any, Any, None], then: Callable[[], None], *, tracked: bool = True) -> GuardedTask:
+        """Run `work` in a copy of the starter's context, and call `then` however it ends."""
+
+        def ended(_: object) -> None:
+            self._tasks.discard(task)
+            if not task.cancelled() and (error := task.exception()) is not None:
+                self._crashed(error)
+            then()
+
+        task = self._context.run(GuardedTask, work, loop=self.loop)
+        task.add_done_callback(ended)
+        if tracked:
+            self._tasks.add(task)
+        return task
+
+    def _log(self, level: int, text: str, *arguments: Any, exc_info: BaseException | None = None, **extra: Any) -> None:
+        name = self._settings.name
+        self._settings.logger.log(
+            level, f"%s: {text}", name, *arguments, exc_info=exc_info, extra={"worker": name, **extra}
+        )
+
+    # -- claiming
+
+    def _on_store_change(self, recipient_id: str | None, online: bool) -> None:
+        if recipient_id is None:
+            self._on_loop(self.schedule.rescan)
+        else:
+            self._on_loop(self.schedule.came_online if online else self.schedule.changed, recipient_id)
+        self._on_loop(self._wake_if_needed)
+
+    async def _keep_claiming(self) -> None:
+        failures = 0
+        while not self.is_stopping:
+            if not await self._claim():
+                await asyncio.wait([self._stopping], timeout=_store_backoff_s(failures))
+                failures += 1
+                continue
+            failures = 0
+            self._advance()
+            # Where many wait, a retry falls due all the time. The slower a scan is, the more of them share one, up to a
+            # second's worth, so that others get at the store in between.
+            late_s = min(10 * self._scan_s, 1.0)
+            while not self.is_stopping and (delay := self.schedule.sleep_s(self._store.now() - late_s)) != 0.0:
+                self._wakeup = self.loop.create_future()
+                timer = None if delay is None else self.loop.call_later(delay, self._wake)
+                await self._wakeup
+                if timer is not None:
+                    timer.cancel()
+
+    async def _claim(self) -> bool:
+        """Claim what the schedule asks for, if anything. Returns False if the store failed."""
+        request = self.schedule.begin_claim()
+        if request is None:
+            return True
+        self._claims += 1
+        owner, settings = f"{self._owner_prefix}{self._claims}", self._settings
+        began, now = self.loop.time(), self._store.now()
+        claiming = self._store.claim(
+            owner,
+            lease_s=settings.lease_s,
+            recipients=request.recipients,
+            per_recipient=settings.per_recipient,
+            after=request.after,
+            named={recipient_id: mark > 0 for recipient_id, mark in request.named.items()},
+            in_order=settings.in_order,
+        )
+        if (claim := await self._try("claim messages", claiming)) is None:
+            self.schedule.claim_failed()
+            return False
+        if not request.named:
+            self._scan_s = self.loop.time() - began + (self._scan_s if request.after else 0.0)
+        self._counters["claimed"] += self.schedule.claimed(claim, owner=owner, until=now + settings.lease_s, now=now)
+        self._counters["corrupt"] += len(claim.corrupt)
+        return True
+
+    def _wake(self) -> None:
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
+
+    def _wake_if_needed(self) -> None:
+        if self._wakeup is not None and not self._wakeup.done() and (self.is_stopping or self.schedule.wants_claim()):
+            self._wakeup.set_result(None)
+
+    async def _keep_polling(self, interval: float) -> None:
+        while True:
+            await asyncio.sleep(interval)
+            self.schedule.poll()
+            self._advance()  # also ends a wait for a suspect that has timed out
+
+    async def _keep_cleaning(self, interval: float) -> None:
+        while True:
+            await asyncio.sleep(interval)
+            cleaned = await self._try("clean up", self._store.cleanup())
+            self._counters["cleaned"] += cleaned or 0
+
+    # -- sending
+
+    def _advance(self) -> None:
+        """Act on a change of the schedule, without a loop iteration in between."""
+        if self.is_stopping:
+            self._release_soon(self.schedule.drain())
+        else:
+            started = self.schedule.start(self._store.now())
+            self._counters["expired"] += started.expired
+            for lease in started.send:
+                self._sends[lease] = self._spawn(self._deliver(lease), functools.partial(self._finished, lease))
+            self._release_soon(started.release)
+        if self._idle_waiters and self.schedule.is_idle():
+            for waiter in self._idle_waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
+        self._wake_if_needed()
+
+    def _finished(self, lease: Lease) -> None:
+        del self._sends[lease]
+        self._release_soon(self.schedule.finished(lease, lease.outcome))
+        self._advance()
+
+    async def _deliver(self, lease: Lease) -> None:
+        """Send a message, record the result and report it. Sets `lease.outcome`."""
+        if lease.until <= self._store.now():  # the loop was blocked since this task was made
+            return
+        result = SendResult(_core.WORKER_DIED, final=True) if lease.give_up else await self._send(lease)
+        lease.phase = Phase.RECORDING
+        if result is None:
+            if lease.lost:
+                lease.outcome = Outcome.LOST
+            return
+        message, delivered = lease.message, result.error is None
+        operation = "record a delivery" if delivered else "record a failure"
+        verdict = await self._retry(operation, lambda: self._store.record(lease.owner, message, result))
+        if verdict is None:
+            text = "message %s was %s, which could not be recorded: it will be sent again"
+            what = "delivered" if delivered else "tried"
+            self._log(logging.WARNING, text, message.message_id, what, message_id=message.message_id)
+            return
+        lease.phase, lease.outcome = Phase.REPORTING, _OUTCOMES[verdict]
+        if verdict == "lost":
+            self._counters["lost_leases"] += not lease.lost
+            return
+        self._counters["retried" if verdict == "retry" else verdict] += 1
+        self._sends[lease].cancellable = True
+        await self._settings.on_result(message, verdict, result)
+
+    async def _send(self, lease: Lease) -> SendResult | None:
+        """Make one attempt; None if it was cancelled or not begun."""
+        if lease.suspect:
+            marking = self._store.renew(lease.owner, [lease.message], self._settings.lease_s, alone=True)
+            if (kept := await self._try("renew leases", marking)) is not None and not kept:
+                lease.lost = True
+        if lease.lost or self.is_aborted:
+            return None
+        task, seconds = self._sends[lease], self._settings.send_timeout_s
+        timer: asyncio.TimerHandle | None = None
+        timed_out = False
+
+        def time_out() -> None:
+            nonlocal timed_out
+            timed_out = not (self.is_aborted or (lease.lost and task.cancel_requested))
+            task.cancel()
+
+        def start_timer() -> None:
+            nonlocal timer
+            if seconds is not None and lease.phase is Phase.SENDING:
+                timer = self.loop.call_later(seconds, time_out)
+
+        task.cancellable = True
+        try:
+            return await self._sender(lease.message, None if seconds is None else start_timer)
+        except asyncio.CancelledError:
+            self._counters["timed_out"] += timed_out
+            return SendResult(f"send took longer than {seconds:g} s") if timed_out else None
+        except SystemExit:
+            lease.outcome = Outcome.LOST  # the lease expires as after a crash, so that this death is counted
+            raise
+        finally:
+            task.guard()
+            if timer is not None:
+                timer.cancel()
+
+    # -- leases
+
+    async def _keep_renewing(self, interval: float) -> None:
+        failures = 0
+        while True:
+            await asyncio.sleep(min(interval, _store_backoff_s(failures - 1)) if failures else interval)
+            failed: list[str] = []
+            if groups := by_owner(self.schedule.active()):
+                # All in one loop iteration, so that they share a transaction.
+                await asyncio.wait([self._spawn(self._renew(*each, failed), self._advance) for each in groups.items()])
+            else:
+                self._failing.discard("renew leases")
+            failures = failures + 1 if failed else 0
+
+    async def _renew(self, owner: str, leases: list[Lease], failed: list[str]) -> None:
+        lease_s = self._settings.lease_s
+        until = self._store.now() + lease_s
+        kept = await self._try("renew leases", self._store.renew(owner, [each.message for each in leases], lease_s))
+        if kept is None:
+            failed.append(owner)
+            return
+        cancel, release, lost = self.schedule.renewed(owner, leases, set(kept), until)
+        self._counters["lost_leases"] += lost
+        if not self._sender.in_thread:  # a thread would go on, and its delivery would not be recorded
+            for lease in cancel:
+                self._sends[lease].cancel()
+        self._release_soon(release)
+
+    def _release_soon(self, leases: list[Lease]) -> None:
+        if leases:
+            self._spawn(self._release(leases), self._advance)
+
+    async def _release(self, leases: list[Lease]) -> None:
+        for owner, group in by_owner(leases).items():
+            release = functools.partial(self._store.release, owner, [lease.message for lease in group])
+            if (count := await self._retry("release leases", release)) is None:
+                self._log(logging.WARNING, "%d leases were not released and will run out", len(group), count=len(group))
+            self._counters["released"] += count or 0
+        self.schedule.released(leases)
+
+    # -- a store that fails
+
+    async def _try(self, operation: str, call: Awaitable[_T]) -> _T | None:
+        """Return the result of a call of the store, or None if it failed."""
+        try:
+            result = await call
+        except (Exception, asyncio.CancelledError) as error:
+            if ends_task(error):
+                raise
+            self._counters["queue_errors"] += 1
+            if not self._failing:
+                text = "the queue cannot %s (%s: %s); trying again until it can"
+                self._log(logging.WARNING, text, operation, type(error).__name__, error)
+            self._failing.add(operation)
+            return None
+        if operation in self._failing:
+            self._failing.remove(operation)
+            if not self._failing:
+                self._log(logging.WARNING, "the queue works again")
+        return result
+
+    async def _retry(self, operation: str, call: Callable[[], Awaitable[_T]]) -> _T | None:
+        """Repeat a call of the store until it succeeds; None if the outbox is aborted first."""
+        failures = 0
+        while (result := await self._try(operation, call())) is None and not self.is_aborted:
+            await asyncio.wait([self._aborted], timeout=_store_backoff_s(failures))
+            failures += 1
+        return result

@@ -1,0 +1,400 @@
+"""What an outbox does next: which message to send, and when to claim more. No loop, no clock, no store."""
+
+from __future__ import annotations
+
+import enum
+import itertools
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from typing import NamedTuple
+
+from peercore.outbox.store import Claim, Message
+
+_MAX_NAMED = 1000
+"""Recipients that one claim names, which bounds how long it locks the store."""
+_MAX_ALONE_S = 10.0
+"""How long a suspect waits for other sends, and they for it: one send that hangs must not stop all."""
+
+
+class Phase(enum.Enum):
+    """Where a claimed message is."""
+
+    WAITING = enum.auto()
+    SENDING = enum.auto()
+    RECORDING = enum.auto()
+    REPORTING = enum.auto()  # the store has ended the lease, and a hook runs
+    RELEASING = enum.auto()
+    GONE = enum.auto()
+
+
+class Outcome(enum.Enum):
+    """How a send ended."""
+
+    DONE = enum.auto()  # delivered or dead: the recipient's next message may go
+    RETRY = enum.auto()  # failed: holds back the later ones where order is kept
+    LOST = enum.auto()  # another owner has the lease
+    UNSENT = enum.auto()  # not begun, or cancelled: the lease has to be released
+
+
+@dataclass(eq=False, slots=True)
+class Lease:
+    """A claimed message. A message that is claimed again gets another lease."""
+
+    message: Message
+    owner: str  # unique to the claim, so that a late call for an earlier lease cannot affect a later one
+    until: float
+    expires: float | None
+    phase: Phase = Phase.WAITING
+    online_mark: int = 0  # the newest one when the send began
+    lost: bool = False
+    suspect: bool = False  # a worker died with it, so it is sent alone
+    give_up: bool = False  # too many workers have died with it
+    outcome: Outcome = Outcome.UNSENT
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has to be renewed."""
+        return self.phase in (Phase.WAITING, Phase.SENDING, Phase.RECORDING) and not self.lost
+
+
+class ClaimRequest(NamedTuple):
+    """Claim for the `named` recipients, or else scan for up to `recipients` after the cursor `after`."""
+
+    named: dict[str, int]  # recipient -> the mark of its coming online; 0 if its back-off applies
+    after: str
+    recipients: int
+
+
+class Started(NamedTuple):
+    """What `Schedule.start` decided."""
+
+    send: list[Lease]
+    release: list[Lease]
+    expired: int  # of those to release
+
+
+@dataclass(slots=True)
+class _Recipient:
+    waiting: deque[Lease] = field(default_factory=deque)
+    in_flight: int = 0
+    releasing: int = 0
+
+
+class Schedule:
+    """The rules of delivery: who is sent to, in which order, how much at once, and when to ask the store.
+
+    concurrency: max sends at once. per_recipient: max messages claimed for one recipient, and without order also its max
+    sends at once. in_order: one send at a time to a recipient; a failed message holds back the later ones.
+
+    A claim either names the recipients that have changed (a message was stored, a send failed, a batch was full), or
+    continues a scan of all recipients, which runs when a retry is due and at each poll. The two alternate, so that a busy
+    recipient starves no other. A claim takes no more recipients than there are free slots.
+
+    Times are seconds on the store's clock. Not thread-safe.
+    """
+
+    def __init__(self, *, concurrency: int, per_recipient: int, in_order: bool) -> None:
+        self.concurrency = concurrency
+        self.per_recipient = per_recipient
+        self.in_order = in_order
+        self.in_flight = 0
+        self.leases: dict[Lease, None] = {}
+        self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)
+        self._ready: OrderedDict[str, None] = OrderedDict()  # round robin
+        self._latest: dict[str, Lease] = {}  # by message id
+        self._changed: dict[str, int] = {}  # as `ClaimRequest.named`: they may have unclaimed messages
+        self._online_mark = 0
+        self._last_was_named = False
+        self._request: ClaimRequest | None = None
+        self._done_during_claim: set[str] = set()
+        self._cursor = ""
+        self._scans_left = 1  # including the one in progress
+        self._next_due: float | None = None
+        self._last_start = 0.0
+        self._alone: Lease | None = None  # the suspect in flight, if nothing was started after it
+
+    @property
+    def recipients_active(self) -> int:
+        """Recipients with claimed messages."""
+        return len(self._recipients)
+
+    @property
+    def waiting(self) -> int:
+        """Messages that are claimed and not being sent."""
+        return len(self.leases) - self.in_flight
+
+    # -- changes in the store
+
+    def rescan(self) -> None:
+        """Anything may have changed: scan all recipients, also those that a running scan has passed."""
+        is_scanning = self._cursor != "" or (self._request is not None and not self._request.named)
+        self._scans_left = 2 if is_scanning else 1
+
+    def poll(self) -> None:
+        """Scan all recipients, unless a scan is running."""
+        self._scans_left = max(1, self._scans_left)
+
+    def changed(self, recipient_id: str, online_mark: int = 0) -> None:
+        """The recipient may have unclaimed messages."""
+        self._changed[recipient_id] = max(online_mark, self._changed.get(recipient_id, 0))
+
+    def came_online(self, recipient_id: str) -> None:
+        """The recipient is reachable: its messages are due despite their back-off."""
+        self._online_mark += 1
+        self.changed(recipient_id, self._online_mark)
+
+    # -- claiming
+
+    def wants_claim(self) -> bool:
+        """Whether `begin_claim` would return a request."""
+        return self._request is None and self._next_request() is not None
+
+    def begin_claim(self) -> ClaimRequest | None:
+        """Return what to claim now; None if there is no need or no room. One claim at a time."""
+        request = self._request = self._next_request()
+        self._done_during_claim.clear()
+        if request is not None:
+            for recipient_id in request.named:
+                del self._changed[recipient_id]
+            if not request.named and request.after == "":
+                self._next_due = None
+        return request
+
+    def claim_failed(self) -> None:
+        """The claim has failed and has to be repeated."""
+        for recipient_id, mark in self._end_claim().named.items():
+            self.changed(recipient_id, mark)
+
+    def claimed(self, claim: Claim, *, owner: str, until: float, now: float) -> int:
+        """Take in a claim whose leases end at `until`, and return the number of new messages."""
+        request = self._end_claim()
+        counts = Counter(each.recipient_id for each in claim.messages if self._add(each, owner, until, now))
+        for recipient_id, count in counts.items():
+            if count >= self.per_recipient or claim.corrupt:  # corrupt messages took up room in the batch
+                self.changed(recipient_id, request.named.get(recipient_id, 0))
+            self._update(recipient_id)
+        for message_id, give_up in claim.suspects:
+            lease = self._latest.get(message_id)
+            if lease is not None and lease.phase is Phase.WAITING:
+                lease.suspect, lease.give_up = not give_up, give_up
+        if claim.next_due is not None and (self._next_due is None or claim.next_due < self._next_due):
+            self._next_due = claim.next_due
+        self._last_was_named = bool(request.named)
+        if not request.named:
+            self._cursor = claim.cursor
+            if claim.cursor == "":
+                self._scans_left = max(0, self._scans_left - 1)
+        if claim.corrupt:
+            self.rescan()
+        return counts.total()
+
+    def sleep_s(self, now: float) -> float | None:
+        """Return the seconds until the next claim, unless something happens first; None: no claim is planned."""
+        is_due = self._next_due is not None and self._next_due <= now
+        if is_due:
+            self.rescan()
+        if self._next_request() is not None:
+            return 0.0
+        return None if self._next_due is None or is_due else self._next_due - now
+
+    def is_idle(self) -> bool:
+        """Whether nothing is claimed and, as far as is known, nothing is due."""
+        return not (self._recipients or self._scans_left or self._changed or self._request)
+
+    def _next_request(self) -> ClaimRequest | None:
+        if self.in_order:
+            room = self.concurrency - len(self._recipients)
+        else:
+            is_full = self._ready or len(self.leases) >= self.concurrency * self.per_recipient
+            room = 0 if is_full else self.concurrency - self.in_flight
+        if room <= 0:
+            return None
+        if self._changed and not (self._last_was_named and self._scans_left > 0):
+            claimable = (each for each in self._changed.items() if self._is_claimable(*each))
+            if named := dict(itertools.islice(claimable, min(room, _MAX_NAMED))):
+                return ClaimRequest(named, "", room)
+        return ClaimRequest({}, self._cursor, room) if self._scans_left > 0 else None
+
+    def _is_claimable(self, recipient_id: str, online_mark: int) -> bool:
+        # Where order is kept, the store skips a recipient that has any lease, also one of this outbox.
+        recipient = self._recipients.get(recipient_id)
+        if recipient is None:
+            return True
+        return not (self.in_order or online_mark or recipient.waiting) and recipient.in_flight < self.per_recipient
+
+    def _end_claim(self) -> ClaimRequest:
+        request, self._request = self._request, None
+        if request is None:
+            raise RuntimeError("no claim was begun")
+        return request
+
+    def _add(self, message: Message, owner: str, until: float, now: float) -> bool:
+        if message.message_id in self._done_during_claim:
+            return False
+        known = self._latest.get(message.message_id)
+        if known is not None and known.is_active:
+            # Its lease expired here and no other owner took it: it goes on under the new one, and is sent once.
+            known.owner, known.until = owner, until
+            return False
+        expires = to_epoch(message.expires_at)
+        # A store that returns an expired message was told to.
+        lease = Lease(message, owner, until, expires if expires is not None and expires > now else None)
+        self.leases[lease] = None
+        self._latest[message.message_id] = lease
+        self._recipients[message.recipient_id].waiting.append(lease)
+        return True
+
+    # -- sending
+
+    def start(self, now: float) -> Started:
+        """Take as many messages as may be sent now, from one recipient after another."""
+        send: list[Lease] = []
+        release: list[Lease] = []
+        expired = 0
+        while self._ready and self.in_flight < self.concurrency:
+            recipient_id = next(iter(self._ready))
+            recipient = self._recipients[recipient_id]
+            lease = recipient.waiting[0]
+            if (lease.suspect or self._alone) and self.in_flight and 0 <= now - self._last_start < _MAX_ALONE_S:
+                break
+            del self._ready[recipient_id]
+            if lease.until <= now:
+                self.changed(recipient_id)
+                release += self._withdraw(recipient.waiting)
+            elif lease.expires is not None and lease.expires <= now:
+                expired += 1
+                release += self._withdraw([lease])
+            else:
+                recipient.waiting.popleft()
+                recipient.in_flight += 1
+                self.in_flight += 1
+                lease.phase, lease.online_mark = Phase.SENDING, self._online_mark
+                self._last_start, self._alone = now, lease if lease.suspect else None
+                send.append(lease)
+                self._update(recipient_id)
+        return Started(send, release, expired)
+
+    def finished(self, lease: Lease, outcome: Outcome) -> list[Lease]:
+        """End a send, and return the leases to release: its own, or those that it holds back."""
+        message_id, recipient_id = lease.message.message_id, lease.message.recipient_id
+        recipient = self._recipients[recipient_id]
+        recipient.in_flight -= 1
+        self.in_flight -= 1
+        if lease is self._alone:
+            self._alone = None
+        release: list[Lease] = []
+        if outcome is Outcome.UNSENT:
+            lease.phase = Phase.RELEASING
+            recipient.releasing += 1
+            release.append(lease)
+        else:
+            self._forget(lease)
+        if outcome is Outcome.DONE:  # it must not be sent again for having been claimed twice
+            if self._request is not None:
+                self._done_during_claim.add(message_id)
+            if (twin := self._latest.get(message_id)) is not None and twin.phase is Phase.WAITING:
+                recipient.waiting.remove(twin)
+                self._forget(twin)
+        else:
+            if self._changed.get(recipient_id, 0) <= lease.online_mark:
+                self._changed[recipient_id] = 0  # it has failed since it came online: its back-off applies again
+            if self.in_order:
+                release += self._withdraw(recipient.waiting)
+        self._update(recipient_id)
+        return release
+
+    # -- leases
+
+    def drain(self) -> list[Lease]:
+        """Return every waiting lease, to be released."""
+        return self._withdraw(lease for recipient in self._recipients.values() for lease in recipient.waiting)
+
+    def released(self, leases: Iterable[Lease]) -> None:
+        """These have been released, or will expire."""
+        for lease in leases:
+            self._recipients[lease.message.recipient_id].releasing -= 1
+            self._forget(lease)
+            self._update(lease.message.recipient_id)
+
+    def active(self) -> list[Lease]:
+        """Return the leases to renew."""
+        return [lease for lease in self.leases if lease.is_active]
+
+    def renewed(
+        self, owner: str, leases: Iterable[Lease], kept: Collection[str], until: float
+    ) -> tuple[list[Lease], list[Lease], int]:
+        """Extend the leases whose message ids are in `kept`; the others are lost.
+
+        Returns the sends to cancel, the leases to release, and the number lost. Where order is kept, what waited behind
+        a lost message is released, because its new owner needs the rest too.
+        """
+        cancel: list[Lease] = []
+        release: list[Lease] = []
+        lost = 0
+        for lease in leases:
+            if lease.owner != owner:
+                continue  # claimed again meanwhile
+            if lease.message.message_id in kept:
+                lease.until = max(lease.until, until)
+            elif lease.phase is Phase.SENDING:
+                lease.lost = True
+                lost += 1
+                cancel.append(lease)
+            elif lease.phase is Phase.WAITING:
+                lost += 1
+                waiting = self._recipients[lease.message.recipient_id].waiting
+                if self.in_order:
+                    release += self._withdraw(list(waiting)[waiting.index(lease) + 1 :])
+                waiting.remove(lease)
+                self._forget(lease)
+                self.changed(lease.message.recipient_id)
+                self._update(lease.message.recipient_id)
+        return cancel, release, lost
+
+    def _withdraw(self, waiting: Iterable[Lease]) -> list[Lease]:
+        leases = list(waiting)
+        for lease in leases:
+            recipient = self._recipients[lease.message.recipient_id]
+            recipient.waiting.remove(lease)
+            recipient.releasing += 1
+            lease.phase = Phase.RELEASING
+            self._update(lease.message.recipient_id)
+        return leases
+
+    def _forget(self, lease: Lease) -> None:
+        lease.phase = Phase.GONE
+        del self.leases[lease]
+        if self._latest.get(lease.message.message_id) is lease:
+            del self._latest[lease.message.message_id]
+
+    def _update(self, recipient_id: str) -> None:
+        """Put a recipient into the round robin if it can send, and forget it if it has no lease."""
+        recipient = self._recipients[recipient_id]
+        if recipient.waiting and recipient.in_flight < (1 if self.in_order else self.per_recipient):
+            self._ready[recipient_id] = None
+        else:
+            self._ready.pop(recipient_id, None)
+        if not (recipient.waiting or recipient.in_flight or recipient.releasing):
+            del self._recipients[recipient_id]
+
+
+def by_owner(leases: Iterable[Lease]) -> dict[str, list[Lease]]:
+    """Group leases by their claim."""
+    groups: dict[str, list[Lease]] = {}
+    for lease in leases:
+        groups.setdefault(lease.owner, []).append(lease)
+    return groups
+
+
+def to_epoch(when: datetime | str | None) -> float | None:
+    """Return the epoch seconds of a datetime or its ISO text, in UTC if it has no zone; None for anything else."""
+    if isinstance(when, str):
+        try:
+            when = datetime.fromisoformat(when)
+        except ValueError:
+            return None
+    if not isinstance(when, datetime):
+        return None
+    return (when if when.tzinfo is not None else when.replace(tzinfo=timezone.utc)).timestamp()

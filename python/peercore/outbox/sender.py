@@ -1,0 +1,194 @@
+"""Calling the user's send function and hooks, plain or async."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import os
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from peercore.outbox.store import Message, SendResult
+
+_MAX_ERROR_LENGTH = 1000
+_ASYNCIO_FOLDER = os.path.dirname(asyncio.__file__) + os.sep
+
+
+class Undeliverable(Exception):
+    """Raised by a send function when no retry can succeed: the message becomes a dead letter."""
+
+
+class GuardedTask(asyncio.Task[None]):
+    """A task that ignores `cancel()` unless it is `cancellable`.
+
+    A loop that shuts down cancels every task and waits for them. These first finish what they do in the store.
+    """
+
+    cancellable = False
+    cancel_requested = False  # `Task.cancelling` needs Python 3.11
+    on_ignored_cancel: Callable[[], None] | None = None
+
+    def cancel(self, msg: Any | None = None) -> bool:
+        """Cancel the task if it is `cancellable`, or else call `on_ignored_cancel`."""
+        if self.cancellable:
+            self.cancel_requested = True
+            return super().cancel(msg)
+        if self.on_ignored_cancel is not None:
+            self.on_ignored_cancel()
+        return False
+
+    def guard(self) -> None:
+        """Ignore cancellation again, and forget earlier requests."""
+        self.cancellable = self.cancel_requested = False
+        if sys.version_info >= (3, 11):
+            while self.cancelling() > 0:
+                self.uncancel()
+
+
+def is_cancelled() -> bool:
+    """Whether the current task was asked to end. If not, a CancelledError is an error like any other."""
+    task: Any = asyncio.current_task()
+    if isinstance(task, GuardedTask):
+        return task.cancel_requested
+    return not hasattr(task, "cancelling") or task.cancelling() > 0  # Python 3.10 does not tell
+
+
+def ends_task(error: BaseException) -> bool:
+    """Whether an exception from the user's code must propagate. Some others are no Exception either: a Rust panic."""
+    if isinstance(error, asyncio.CancelledError):
+        return is_cancelled()
+    return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
+
+
+async def call_hook(hook: Callable[..., Any] | None, *arguments: Any) -> BaseException | None:
+    """Call a plain or async hook on the loop, and return what it raised."""
+    try:
+        if hook is not None and inspect.isawaitable(value := hook(*arguments)):
+            await value
+    except BaseException as error:
+        if ends_task(error):
+            raise
+        return error
+    return None
+
+
+class Sender:
+    """Calls `send(*arguments(message))`. A truthy result means delivered.
+
+    in_thread: run a plain function in the default executor, in the caller's context. An awaitable that it returns is
+    awaited on the loop. may_use_loop: call it on the loop once it turns out to make awaitables. thread_grace_s: how long
+    a cancelled call waits for its thread, which cannot be stopped and whose result may save a second delivery.
+    """
+
+    def __init__(
+        self,
+        send: Callable[..., Any],
+        arguments: Callable[[Message], tuple[Any, ...]] = lambda message: (message,),
+        *,
+        in_thread: bool = True,
+        may_use_loop: bool = False,
+        thread_grace_s: float = 0.0,
+    ) -> None:
+        self._send = send
+        self._arguments = arguments
+        self._may_use_loop = may_use_loop
+        self._thread_grace_s = thread_grace_s
+        self.in_thread = in_thread and not _is_async(send)
+
+    async def __call__(self, message: Message, on_start: Callable[[], None] | None = None) -> SendResult:
+        """Make one attempt. `on_start` is called on the loop when `send` begins, after any wait for a thread."""
+        arguments, cancelled = self._arguments(message), False
+        try:
+            if self.in_thread:
+                call, cancelled = await self._run_in_thread(arguments, on_start)
+                value = self._value_of(call, arguments, cancelled)
+            else:
+                if on_start is not None:
+                    on_start()
+                value = self._send(*arguments)
+            if inspect.isawaitable(value):
+                self.in_thread = self.in_thread and not self._may_use_loop
+                value = await value
+            text = None if value else _storable(f"send returned {_describe(repr, value)}")
+            return SendResult(text, cancelled=cancelled)
+        except BaseException as error:
+            if ends_task(error):
+                raise
+            text = _describe(str, error)
+            text = _storable(f"{type(error).__name__}: {text}" if text else type(error).__name__)
+            return SendResult(text, error, isinstance(error, Undeliverable), cancelled)
+
+    async def _run_in_thread(
+        self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None
+    ) -> tuple[asyncio.Future[Any], bool]:
+        """Return the finished call, and whether the caller was cancelled meanwhile."""
+        loop = asyncio.get_running_loop()
+        first = threading.Lock()  # taken by the thread as it begins, or by the cancelled caller so that it never does
+
+        def run() -> Any:
+            if not first.acquire(blocking=False):
+                return None
+            if on_start is not None:
+                loop.call_soon_threadsafe(on_start)
+            try:
+                return self._send(*arguments)
+            except StopIteration as error:  # which a future cannot hold
+                raise RuntimeError("send raised StopIteration") from error
+
+        call = loop.run_in_executor(None, contextvars.copy_context().run, run)
+        try:
+            await asyncio.wait([call])
+        except asyncio.CancelledError:
+            try:
+                if not first.acquire(blocking=False) and self._thread_grace_s:
+                    await asyncio.wait([call], timeout=self._thread_grace_s)
+                    if call.done():
+                        return call, True
+            finally:
+                call.cancel()
+            raise
+        return call, False
+
+    def _value_of(self, call: asyncio.Future[Any], arguments: tuple[Any, ...], cancelled: bool) -> Any:
+        try:
+            value = call.result()
+        except RuntimeError as error:
+            if cancelled or not (self._may_use_loop and _raised_by_asyncio(error)):
+                raise
+            self.in_thread = False  # it makes a Task or a Future, which needs the loop
+            return self._send(*arguments)
+        if cancelled and inspect.isawaitable(value):  # the work is in it, and has not begun
+            if inspect.iscoroutine(value):
+                value.close()
+            raise asyncio.CancelledError
+        return value
+
+
+def _is_async(function: Any) -> bool:
+    while isinstance(function, functools.partial):
+        function = function.func
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def _raised_by_asyncio(error: BaseException) -> bool:
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    return trace is not None and trace.tb_frame.f_code.co_filename.startswith(_ASYNCIO_FOLDER)
+
+
+def _storable(text: str) -> str:
+    """Return `text` as a database column can hold it: of bounded length, without lone surrogates and NULs."""
+    text = text if len(text) <= _MAX_ERROR_LENGTH else f"{text[:_MAX_ERROR_LENGTH]}... ({len(text)} characters)"
+    return text.encode("utf-8", "backslashreplace").decode("utf-8").replace("\0", "\\x00")
+
+
+def _describe(to_text: Callable[[Any], str], value: object) -> str:
+    try:
+        return to_text(value)
+    except Exception as error:  # a broken __str__ must not hide the failure
+        return f"<{type(value).__name__} whose {to_text.__name__}() raised {type(error).__name__}>"

@@ -1,0 +1,87 @@
+"""What an outbox needs from the place where messages are kept."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Literal, NamedTuple, Protocol
+
+Message = Any
+"""Has a unique `message_id`, a `recipient_id`, and `expires_at`: a datetime, its ISO text, or None."""
+
+Verdict = Literal["delivered", "retry", "dead", "lost"]
+"""What a store made of an attempt. "lost": nothing was recorded, because the lease is no longer the caller's."""
+
+Watcher = Callable[[str | None, bool], None]
+"""`watcher(recipient_id, online)`: messages were stored for a recipient (None: for any), or it came online."""
+
+
+class SendResult(NamedTuple):
+    """How one attempt ended."""
+
+    error: str | None = None  # None: delivered
+    exception: BaseException | None = None
+    final: bool = False  # do not retry, however many attempts are left
+    cancelled: bool = False  # the caller was cancelled, but the send finished in its thread
+
+
+class Claim(NamedTuple):
+    """What `Store.claim` found."""
+
+    messages: list[Message]  # leased to the caller, in sending order
+    cursor: str  # where a scan goes on; "" after the last recipient
+    next_due: float | None  # when the earliest future retry is due
+    corrupt: Sequence[str] = ()  # ids of unreadable messages, now dead letters
+    suspects: Sequence[tuple[str, bool]] = ()  # (id, give up) of messages that a worker died with
+
+
+class Store(Protocol):
+    """Messages with their order, retry times and leases. Several outboxes may share one.
+
+    A leased message is claimed by no other owner until the lease is released or expires. The store decides when a
+    failed message is due again, and when it is dead. Any call may raise, and must be safe to repeat.
+
+    The tasks that call a store ignore `cancel()`, so that no lease is left behind. A store that enforces a timeout by
+    cancellation has to run the operation in a task of its own.
+    """
+
+    def now(self) -> float:
+        """Return the time, in seconds, by which leases, retries and expiry are judged."""
+
+    def watch(self, watcher: Watcher) -> None:
+        """Call `watcher`, on any thread, after the changes that the store learns of. Polling finds the others."""
+
+    def unwatch(self, watcher: Watcher) -> None:
+        """Undo `watch`."""
+
+    async def claim(
+        self,
+        owner: str,
+        *,
+        lease_s: float,
+        recipients: int,
+        per_recipient: int,
+        after: str,
+        named: dict[str, bool],
+        in_order: bool,
+    ) -> Claim:
+        """Lease the first due messages of up to `recipients` recipients that are not marked offline.
+
+        after: the cursor of the previous claim. named: if not empty, no other recipient needs to be considered; those
+        with True are served despite their back-off and offline mark. in_order: stop at a recipient's first message that
+        is not due, and skip recipients that have a leased message.
+        """
+
+    async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Collection[str]:
+        """Extend the leases that `owner` still has, and return the ids of those messages.
+
+        alone: the owner sends nothing else, so an expiry of this lease counts as a failed attempt.
+        """
+
+    async def release(self, owner: str, messages: list[Message]) -> int:
+        """End the leases without counting an attempt, and return how many `owner` had."""
+
+    async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
+        """Record an attempt and end the lease. A delivery counts even if the lease has expired."""
+
+    async def cleanup(self) -> int:
+        """Delete what is no longer needed, and return the number of messages."""
