@@ -76,7 +76,7 @@ class Outbox:
         self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._drain_timer: asyncio.TimerHandle | None = None
         self._failing: set[str] = set()  # operations of the store
-        self._error: BaseException | None = None
+        self._error: Exception | None = None
         self._watching = True
         store.watch(self._on_store_change)
         main = self._spawn(self._run(), self._end, tracked=False)
@@ -97,7 +97,7 @@ class Outbox:
     def has_ended(self) -> bool:
         """Whether nothing of it runs any more. If its loop was closed under it, its leases are left to expire."""
         if self.loop.is_closed():
-            self._unwatch()
+            self.unwatch()
         return self._ended.done() or self.loop.is_closed()
 
     def is_caller(self) -> bool:
@@ -172,20 +172,22 @@ class Outbox:
 
     def _crashed(self, error: BaseException) -> None:
         self._log(logging.ERROR, "a task ended unexpectedly", exc_info=error)
-        self._error = self._error or error
+        if isinstance(error, Exception):  # KeyboardInterrupt and SystemExit have left the loop already
+            self._error = self._error or error
         self._abort()
 
     def _end(self) -> None:
         self._abort()
         if self._drain_timer is not None:
             self._drain_timer.cancel()
-        self._unwatch()
+        self.unwatch()
         if self._error is None:
             self._ended.set_result(None)
         else:
             self._ended.set_exception(self._error)
 
-    def _unwatch(self) -> None:
+    def unwatch(self) -> None:
+        """Stop listening to the store. The end does this, unless the loop was closed before."""
         if self._watching:
             self._watching = False
             self._store.unwatch(self._on_store_change)

@@ -85,12 +85,12 @@ class _Recipient:
 class Schedule:
     """The rules of delivery: who is sent to, in which order, how much at once, and when to ask the store.
 
-    concurrency: max sends at once. per_recipient: max messages claimed for one recipient, and without order also its max
-    sends at once. in_order: one send at a time to a recipient; a failed message holds back the later ones.
+    concurrency: max sends at once. per_recipient: max messages claimed for one recipient, and without order also its
+    max sends at once. in_order: one send at a time to a recipient; a failed message holds back the later ones.
 
     A claim either names the recipients that have changed (a message was stored, a send failed, a batch was full), or
-    continues a scan of all recipients, which runs when a retry is due and at each poll. The two alternate, so that a busy
-    recipient starves no other. A claim takes no more recipients than there are free slots.
+    continues a scan of all recipients, which runs when a retry is due and at each poll. The two alternate, so that a
+    busy recipient starves no other. A claim takes no more recipients than there are free slots.
 
     Times are seconds on the store's clock. Not thread-safe.
     """

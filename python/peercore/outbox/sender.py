@@ -80,8 +80,8 @@ class Sender:
     """Calls `send(*arguments(message))`. A truthy result means delivered.
 
     in_thread: run a plain function in the default executor, in the caller's context. An awaitable that it returns is
-    awaited on the loop. may_use_loop: call it on the loop once it turns out to make awaitables. thread_grace_s: how long
-    a cancelled call waits for its thread, which cannot be stopped and whose result may save a second delivery.
+    awaited on the loop. may_use_loop: call it on the loop once it turns out to make awaitables. thread_grace_s: how
+    long a cancelled call waits for its thread, which cannot be stopped and whose result may save a second delivery.
     """
 
     def __init__(

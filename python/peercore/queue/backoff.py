@@ -1,15 +1,14 @@
-"""ExponentialBackoff: how long to wait before a message is sent again (contract, persistent_offline_queue, part B)."""
+"""ExponentialBackoff: how long to wait before a message is sent again."""
 
 from __future__ import annotations
 
-import random
 from typing import Any
 
+from peercore.base.backoff import backoff_delay
 from peercore.compat import check_compat
 
-LEAST_DELAY_S = 0.1
-_LARGEST_EXPONENT = 1e9
-"""Far beyond where any factor but 1 has left the range of a float, and small enough to be one."""
+MIN_DELAY_S = 0.1
+_MAX_EXPONENT = 1e9  # a larger int may not fit a float, and the delay no longer changes
 
 # Objects of their own, so that an argument that was left out can be told from one of the same value.
 _INITIAL_DELAY = float("1.0")
@@ -18,18 +17,25 @@ _JITTER_PERCENT = float("0.2")
 
 
 class ExponentialBackoff:
-    """Delays that grow by a factor up to a cap, with jitter.
+    """Delays that grow by a factor up to a cap, with jitter. The attributes may be changed at any time.
 
-    initial_delay, max_delay: seconds. multiplier: growth per failure. jitter_percent: largest deviation in either
-    direction as a fraction of the delay, uniformly distributed; 0.2 unless given, 0 where one of the alternate names
-    below is used.
-    base_delay, exponential_base: other names of `initial_delay` and `multiplier`.
-    cap_before_jitter: apply the cap before the jitter, as v1.2 did, so that a delay can exceed `max_delay` by the
-    jitter. Otherwise no delay exceeds `max_delay` (fault M7). compat: "v1.2" selects v1.2's side.
+    Parameters
+    ----------
+    initial_delay, max_delay
+        Seconds.
+    multiplier
+        Growth for each failure.
+    jitter_percent
+        Max deviation in either direction, as a fraction of the delay. 0 by default if an alias is used.
+    base_delay, exponential_base
+        Aliases of `initial_delay` and `multiplier`.
+    cap_before_jitter, compat
+        True, or "v1.2", lets the jitter take a delay beyond `max_delay`, as in v1.2.
 
-    The numbers are attributes under both names; a change takes effect with the next delay. Raises TypeError for a
-    number that is given under both names, ValueError for an unknown `compat`.
-    Source: contract parts B, C and E. Thread-safe.
+    Raises
+    ------
+    TypeError
+        If a number is given under both of its names.
     """
 
     def __init__(
@@ -52,19 +58,14 @@ class ExponentialBackoff:
         self.cap_before_jitter = check_compat(compat) or cap_before_jitter
 
     def get_delay(self, retry_count: int) -> float:
-        """Seconds to wait after `retry_count` failures: float, at least 0.1, for any int however large (fault M8)."""
-        exponent = max(-_LARGEST_EXPONENT, min(_LARGEST_EXPONENT, retry_count))
-        try:
-            grown = self.initial_delay * float(self.multiplier) ** exponent
-        except OverflowError:
-            grown = self.max_delay if self.initial_delay > 0 else 0.0
-        delay = float(min(grown, self.max_delay))
-        jitter = delay * self.jitter_percent
-        if jitter:
-            delay += random.uniform(-jitter, jitter)
-            if not self.cap_before_jitter:
-                delay = min(delay, self.max_delay)
-        return delay if delay > LEAST_DELAY_S else LEAST_DELAY_S
+        """Return the seconds to wait after `retry_count` failures: at least 0.1, and finite however large the count."""
+        exponent = max(-_MAX_EXPONENT, min(_MAX_EXPONENT, retry_count))
+        delay = backoff_delay(
+            exponent, self.initial_delay, self.max_delay, multiplier=self.multiplier, jitter=self.jitter_percent
+        )
+        if not self.cap_before_jitter:
+            delay = float(min(delay, self.max_delay))
+        return delay if delay > MIN_DELAY_S else MIN_DELAY_S
 
     @property
     def base_delay(self) -> float:

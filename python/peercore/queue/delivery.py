@@ -46,8 +46,8 @@ class DeliveryWorker:
     queue
         Several workers, in any number of processes, may serve one file.
     send
-        `send(message) -> bool`, async or plain. A truthy result means delivered; a falsy one or an exception is a failed
-        attempt. A plain function runs in the loop's default executor.
+        `send(message) -> bool`, async or plain. A truthy result means delivered; a falsy one or an exception is a
+        failed attempt. A plain function runs in the loop's default executor.
     concurrency, per_recipient
         Max sends at once, and max messages claimed for one recipient at a time.
     lease_seconds
@@ -199,8 +199,8 @@ class DeliveryWorker:
         """Return what the worker has done since it was made, and what it is doing.
 
         Totals: claimed, delivered, retried (failed attempts that will be repeated), dead, lost_leases, released
-        (unsent), expired (while claimed), corrupt (unreadable rows), timed_out, hook_errors, queue_errors, cleaned (rows
-        deleted). Now: in_flight, waiting (claimed, not being sent), recipients_active.
+        (unsent), expired (while claimed), corrupt (unreadable rows), timed_out, hook_errors, queue_errors, cleaned
+        (rows deleted). Now: in_flight, waiting (claimed, not being sent), recipients_active.
         """
         outbox = self._live()
         gauges = ("in_flight", "waiting", "recipients_active")
@@ -228,7 +228,9 @@ class DeliveryWorker:
         name, message_id, peer_id = self.name, message.message_id, message.recipient_id
         if verdict == "dead":
             extra = {"worker": name, "message_id": message_id, "peer_id": peer_id}
-            logger.warning("%s: message %s for %.200r given up: %s", name, message_id, peer_id, result.error, extra=extra)
+            logger.warning(
+                "%s: message %s for %.200r given up: %s", name, message_id, peer_id, result.error, extra=extra
+            )
         if (hook := self._hooks[verdict]) is None or self._outbox is None or self._outbox.is_aborted:
             return
         arguments = (message,) if result.error is None else (message, result.error)

@@ -1,55 +1,80 @@
-"""The in-memory MessageQueue that v1.2 keeps inside peer_service (contract, persistent_offline_queue, part B)."""
+"""MessageQueue: an outbox in memory, with the interface that v1.2 has inside `peer_service`."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
-import inspect
+import time
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from datetime import datetime, timedelta, timezone
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Optional
 
 from peercore import _core
-from peercore.base.waiting import end_task
+from peercore.base.fork import reset_after_fork
+from peercore.base.logs import get_logger
+from peercore.base.options import check_choice, check_int
+from peercore.base.waiting import end_task, wait_for
 from peercore.compat import check_compat
-from peercore.queue import handover
-from peercore.queue.backoff import ExponentialBackoff
-from peercore.queue.retry_messages import DeadLetter, QueuedMessage
-from peercore.queue.retry_sending import RetryRun, Sender, SendFunc, attempt, logger, process_due
-from peercore.queue.retry_state import RetryState
-from peercore.queue.retry_view import WaitingView
+from peercore.outbox.memory import Lane, MemoryStore
+from peercore.outbox.outbox import Outbox, Settings
+from peercore.outbox.schedule import to_epoch
+from peercore.outbox.sender import Sender, call_hook
+from peercore.outbox.store import SendResult
+from peercore.queue.backoff import MIN_DELAY_S, ExponentialBackoff
+from peercore.queue.retry_messages import DeadLetter, MessageEntry, QueuedMessage, WaitingView
 
 if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
-DEFAULT_MAX_QUEUE_SIZE = 100_000
-DEFAULT_CONCURRENCY = 16
-DEFAULT_DEAD_LETTERS = 1000
+logger = get_logger("services.peer_service")
+
+SendFunc = Callable[[str, str, dict[str, Any]], Any]
+
+_GRACE_S = 5.0  # for sends that a stop cannot cancel: those in threads, and those of other callers
+_MAX_DELAY_S = 366 * 86400.0  # a datetime cannot hold any number of seconds
+_ROUND_PAUSE_S, _ROUND_ERROR_PAUSE_S = 1.0, 5.0  # as in v1.2
+_SENDS_PER_YIELD = 64  # in case `send_func` never waits
+_HANDOVER_BATCH = 100  # messages that share a commit
+_HANDOVER_POLL_S = 0.05  # the senders that it waits for may be on other loops
+_send_arguments = attrgetter("message.target_id", "message.message_type", "message.payload")
 
 
-class MessageQueue(RetryState):
-    """Messages kept in memory and sent again until they arrive or are given up. At least once, never exactly once.
+class MessageQueue:
+    """Keeps messages in memory and sends them until they arrive or are given up. Delivery is at least once.
 
-    max_retries: failed attempts after which a message is discarded; 0 is the same as 1. backoff: object with
-    `get_delay(retry_count) -> seconds`; default `ExponentialBackoff()`.
-    max_queue_size: most waiting messages (int >= 1; None: no bound). on_full: "error" (`enqueue` raises
-    `asyncio.QueueFull`) or "drop_oldest" (the oldest waiting one is discarded).
-    per_target_order: messages to one target go one at a time, in order; one that failed holds back the later ones until
-    it has arrived or is given up. False: a failed message goes to the back, as in v1.2. Targets never wait for each
-    other, up to `concurrency` (int >= 1) sends at once.
-    send_in_thread: run plain (not async) send functions in the default executor, with the sender's context variables;
-    they must not block the loop. Those that turn out to make awaitables are called on the loop. False: call every one
-    on the loop.
-    on_discard: called with a `DeadLetter` for each message given up, plain or async; its errors are logged.
-    dead_letter_size: how many of those `dead_letters()` keeps, the newest (int >= 0).
-    persistent, sender_id: a `PersistentOfflineQueue` that takes what still waits when the processor is stopped, in this
-    sender's name; see `hand_over`.
-    clock: callable returning epoch seconds, by which back-off is measured and shown in place of both clocks.
-    compat: "v1.2" for no bound, v1.2's back-off, one send at a time in v1.2's order, and calls on the loop.
+    It is used from one event loop, but other loops and threads may enqueue. Back-off is measured on the monotonic clock
+    and shown as `next_retry_at`; a change of that date counts from the next `_process_queue` on.
 
-    Source: contract part B, faults M1-M13, part E. Used from one event loop as in v1.2; other loops and threads may
-    enqueue as well. Back-off is measured on the monotonic clock; `next_retry_at` shows it as a date, and changing that
-    date in `_queue` counts from the next `_process_queue` on. Raises ValueError and TypeError for arguments out of
-    range.
+    Parameters
+    ----------
+    max_retries
+        Failed attempts after which a message is discarded; 0 is the same as 1.
+    backoff
+        An object with `get_delay(retry_count) -> seconds`; `ExponentialBackoff()` by default.
+    max_queue_size, on_full
+        Max waiting messages (None: no limit), and what happens beyond it: "error" or "drop_oldest".
+    per_target_order
+        Send to a target one at a time; a failed message holds back the later ones. False: it goes to the back.
+    concurrency
+        Max sends at once.
+    send_in_thread
+        Run a plain send function in the default executor, unless it turns out to make awaitables.
+    on_discard, dead_letter_size
+        A hook, plain or async, for each `DeadLetter`; and how many of those `dead_letters()` keeps.
+    persistent, sender_id
+        The queue that takes over, in this sender's name, what still waits when the processor is stopped.
+    clock
+        Returns epoch seconds; replaces both the monotonic and the wall clock.
+    compat
+        "v1.2" for no size limit, v1.2's back-off, one send at a time in v1.2's order, and calls on the loop.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For an argument of the wrong type or out of range.
     """
 
     def __init__(
@@ -57,13 +82,13 @@ class MessageQueue(RetryState):
         max_retries: int = 3,
         backoff: Optional[ExponentialBackoff] = None,  # noqa: UP045
         *,
-        max_queue_size: int | None = DEFAULT_MAX_QUEUE_SIZE,
+        max_queue_size: int | None = 100_000,
         on_full: str = "error",
         per_target_order: bool = True,
-        concurrency: int = DEFAULT_CONCURRENCY,
+        concurrency: int = 16,
         send_in_thread: bool = True,
         on_discard: Callable[[DeadLetter], Any] | None = None,
-        dead_letter_size: int = DEFAULT_DEAD_LETTERS,
+        dead_letter_size: int = 1000,
         persistent: PersistentOfflineQueue | None = None,
         sender_id: str | None = None,
         clock: Callable[[], float] | None = None,
@@ -71,42 +96,52 @@ class MessageQueue(RetryState):
     ) -> None:
         v1_2 = check_compat(compat)
         if max_queue_size is not None:
-            _check_least("max_queue_size", max_queue_size, 1)
-        _check_least("concurrency", concurrency, 1)
-        _check_least("dead_letter_size", dead_letter_size, 0)
-        if on_full not in ("error", "drop_oldest"):
-            raise ValueError(f"on_full must be 'error' or 'drop_oldest', got {on_full!r}")
+            _check_count("max_queue_size", max_queue_size, 1)
+        _check_count("concurrency", concurrency, 1)
+        _check_count("dead_letter_size", dead_letter_size, 0)
         if (persistent is None) != (sender_id is None):
-            raise ValueError("persistent and sender_id belong together: messages are handed over in a sender's name")
-        super().__init__(in_order=per_target_order and not v1_2, dead_letter_size=dead_letter_size, clock=clock)
+            raise ValueError("persistent and sender_id must be given together: stored messages need a sender")
         self.max_retries = max_retries
         self.backoff = backoff or ExponentialBackoff(compat=compat)
         self.max_queue_size = None if v1_2 else max_queue_size
-        self.on_full = on_full
+        self.on_full = check_choice("on_full", on_full, ("error", "drop_oldest"))
         self.concurrency = 1 if v1_2 else concurrency
         self.send_in_thread = send_in_thread and not v1_2
         self.on_discard = on_discard
         self.persistent = persistent
         self.sender_id = sender_id
-        self._lock = asyncio.Lock()  # v1.2's: kept for callers that take it, unused here
-        self._retry_task: asyncio.Task[None] | None = None
-        self._run: RetryRun | None = None
-        self._ending: asyncio.Task[None] | None = None
+        self._wall = clock or time.time
+        self._store = MemoryStore(
+            in_order=per_target_order and not v1_2, clock=clock or time.monotonic, on_result=self._on_result
+        )
+        self._stats = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}  # these three under the store's lock
+        self._counters = {"refused_full": 0, "dropped_oldest": 0, "handed_over": 0}
+        self._dead_letters: deque[DeadLetter] = deque(maxlen=dead_letter_size)
+        self._reset_processor()
+        reset_after_fork(self, MessageQueue._reset_processor)
 
-    # -- putting in
+    def _reset_processor(self) -> None:
+        self._lock = asyncio.Lock()  # v1.2's: unused here, kept for callers that take it
+        self._retry_task: asyncio.Task[None] | None = None
+        self._outbox: Outbox | None = None
+        self._stopping: asyncio.Task[None] | None = None
+
+    # -- enqueueing
 
     async def enqueue(self, target_id: str, message_type: str, payload: dict) -> None:  # type: ignore[type-arg]
-        """Append a message, with a copy of its payload, and wake the processor. Does not wait.
+        """Append a message with a copy of its payload, and wake the processor.
 
-        Raises asyncio.QueueFull under `on_full="error"`, ValueError for a payload that is nested too deep.
+        Raises
+        ------
+        asyncio.QueueFull
+            If the queue is full and `on_full` is "error".
+        ValueError
+            If the payload is nested too deep.
         """
-        message = QueuedMessage(target_id, message_type, _copy(payload))
-        with self._guard:
-            _, letter = self._put(message)
-        if self._run is not None:
-            self._run.wake()
-        if letter is not None:
-            await self._tell_discarded(letter)
+        dropped = self._put(MessageEntry(QueuedMessage(target_id, message_type, _copy(payload))))
+        self._store.notify()
+        if dropped is not None:
+            await self._report(dropped)
 
     async def send_or_queue(
         self,
@@ -115,198 +150,378 @@ class MessageQueue(RetryState):
         message_type: str,
         payload: dict,  # type: ignore[type-arg]
     ) -> bool:
-        """Send now, and keep the message in the queue if that fails: what v1.2's PeerService leaves out (fault M11).
+        """Send now, and keep the message in the queue if that fails or is cancelled. Raises as `enqueue` does.
 
-        Returns True when it was sent. False: it is in the queue, because the attempt failed (which does not count
-        towards `max_retries`; the first retry follows after `get_delay(0)`), or because earlier messages to this target
-        are waiting or under way and it must not overtake them. A cancelled call leaves it in the queue as well.
+        v1.2's `PeerService.send_message` returns before it enqueues, so its queue stays empty. The service has to call
+        this method itself, with a function that makes one attempt.
 
-        v1.2's `PeerService.send_message` returns before the statement that enqueues, so nothing ever enters its queue,
-        and no class put in its place can change that: the service itself has to call
-        ``await self._queue.send_or_queue(send_once, target_id, message_type, payload)`` with its single-attempt sender,
-        or `enqueue` where that one returns something falsy. Errors as `enqueue`; those of `send_func` are failures.
+        Returns
+        -------
+        bool
+            True if it was sent. False if it is queued: the attempt failed, which does not count towards `max_retries`,
+            or it must not overtake earlier messages to its target.
         """
-        message = QueuedMessage(target_id, message_type, _copy(payload))
+        entry, store = MessageEntry(QueuedMessage(target_id, message_type, _copy(payload))), self._store
         owner = asyncio.current_task() or object()  # by which `stop_retry_processor` knows a call from `send_func`
-        with self._guard:
-            entry, letter = self._put(message)
-            lane = entry.lane
-            mine = lane.head is entry and self._schedule.claim_lane(lane, owner)
-            mine = mine and self._schedule.take(lane, owner, self._now()) is entry
+        with store.lock:
+            dropped = self._put(entry)
+            leased = entry.lane.head is entry and store.lease(entry.lane, owner)
+            if leased:
+                store.take(entry.lane, owner)
         try:
-            if letter is not None:
-                await self._tell_discarded(letter)
-            sender = Sender(send_func, self.send_in_thread)
-            return mine and await attempt(self, sender, lane, entry, owner, counted=False)
+            if dropped is not None:
+                await self._report(dropped)
+            return leased and await self._attempt(self._sender(send_func), entry, owner, counted=False)
         finally:
-            if mine:  # else the owner may be an outer call in this task, whose `send_func` has made this one
-                self._release(lane, owner)
-            self._wake()
+            if leased:  # else the owner may be an outer call in this task
+                store.end_lease(entry.lane, owner)
+            store.notify()
 
-    # -- looking
+    def _put(self, entry: MessageEntry) -> MessageEntry | None:
+        """Append an entry, and return the one that was dropped for it."""
+        store, dropped = self._store, None
+        with store.lock:
+            if self.max_queue_size is not None and len(store.waiting) >= self.max_queue_size:
+                if self.on_full == "error":
+                    self._counters["refused_full"] += 1
+                    raise asyncio.QueueFull(f"{len(store.waiting)} messages are waiting already (max_queue_size)")
+                if (dropped := store.oldest()) is not None:
+                    store.remove(dropped)
+                    self._counters["dropped_oldest"] += 1
+                    self._discard(dropped, "dropped_oldest", None)
+            store.put(entry, entry.message.target_id)
+            self._stats["queued"] += 1
+        return dropped
+
+    # -- statistics
 
     def get_queue_size(self) -> int:
-        """Number of waiting messages, without those being sent (`counters` has those)."""
-        return len(self._schedule.waiting)
+        """Return the number of waiting messages, without those being sent."""
+        return len(self._store.waiting)
 
     def get_stats(self) -> dict[str, int]:
-        """A copy of the counters: queued (messages), sent (messages), failed (attempts), discarded (messages)."""
+        """Return the totals: queued, sent and discarded messages, and failed attempts."""
         return dict(self._stats)
 
     @property
     def counters(self) -> dict[str, int]:
-        """What v1.2 has no counter for: in_flight (being sent now), refused_full, dropped_oldest, handed_over."""
-        return {"in_flight": self._schedule.in_flight, **self._counters}
+        """What v1.2 does not count: in_flight (being sent now), refused_full, dropped_oldest, handed_over."""
+        return {"in_flight": self._store.in_flight, **self._counters}
 
     def dead_letters(self) -> list[DeadLetter]:
-        """The messages given up last, oldest first."""
+        """Return the messages that were given up last, oldest first."""
         return list(self._dead_letters)
-
-    # -- sending
-
-    async def start_retry_processor(self, send_func: SendFunc) -> None:
-        """Send in the background, on this loop: at once what is there, then whatever comes or becomes due.
-
-        send_func(target_id, message_type, payload): async or plain; truthy means delivered, falsy or an exception is a
-        failed attempt. Nothing happens if the processor runs already; one whose loop has ended is replaced (fault M13).
-        """
-        task = self._retry_task
-        if task is not None and not task.done() and not task.get_loop().is_closed():
-            return
-        self._abandon(self._run)
-        self._run = RetryRun(self, send_func)
-        self._retry_task = self._run.loop.create_task(self._run.run())
-
-    async def stop_retry_processor(self) -> None:
-        """Stop sending. What is being sent goes back to its place (fault M1); with `persistent`, all is handed over.
-
-        A plain function that is under way in a thread is waited for, up to 5 s; with `persistent` so are calls of
-        `send_or_queue`, and what they are still sending then is handed over as well. An error of the hand-over is
-        logged, and the messages stay here. Does nothing else when the processor does not run. Can be cancelled.
-
-        Called by the processor's own `send_func` or `on_discard` it returns at once and goes on in the background; they
-        are cancelled where they wait next. With `persistent` it returns at once to those of `send_or_queue` as well,
-        but does not cancel them; a call from elsewhere waits until all is handed over.
-        """
-        task, run, here = self._retry_task, self._run, asyncio.current_task()
-        self._retry_task = self._run = None
-        ending = self._end(run, task)
-        if run is not None and here in (task, *run.senders):
-            run.ending = True
-            self._ending = asyncio.create_task(ending)
-        elif self.persistent is not None and here in self._owners():  # the hand-over waits for its message
-            self._ending = asyncio.create_task(ending)
-        else:
-            await ending
-
-    async def _end(self, run: RetryRun | None, task: asyncio.Task[None] | None) -> None:
-        try:
-            if task is not None:
-                await end_task(task)
-        finally:
-            self._abandon(run)
-        if self.persistent is not None:
-            await handover.finish(self)
-
-    async def hand_over(self) -> int:
-        """Move everything that waits into the persistent queue (fault M10); how many messages that were.
-
-        They get a full number of attempts there, and ids that a repeated call uses again, so that an interrupted one
-        leaves no doubles. A message leaves this queue once it is on disk. Raises ValueError without `persistent`;
-        otherwise the first error after all have been tried, and what failed stays here.
-        """
-        if self.persistent is None or self.sender_id is None:
-            raise ValueError("there is nothing to hand over to: give MessageQueue persistent= and sender_id=")
-        return await handover.move(self, self.persistent, self.sender_id)
-
-    async def _process_queue(self, send_func: SendFunc) -> Optional[float]:  # noqa: UP045
-        """Send every message that is due now, once, and wait for the answers. What arrives meanwhile is left.
-
-        Returns the epoch of the earliest of the messages that were not due yet, None if there were none. As in v1.2,
-        those that fail in this round do not count.
-        """
-        return await process_due(self, send_func)
-
-    def _overrides_processing(self) -> bool:
-        return getattr(self._process_queue, "__func__", None) is not _OWN_PROCESSING
-
-    async def _tell_discarded(self, letter: DeadLetter) -> None:
-        message = letter.message
-        logger.warning(
-            "Message for %.200r given up after %d failed attempts: %s, %.200r",
-            message.target_id,
-            message.retry_count,
-            letter.reason,
-            letter.error,
-            extra={
-                "peer_id": str(message.target_id)[:200],
-                "attempts": message.retry_count,
-                "reason": letter.reason,
-            },
-        )
-        if self.on_discard is None:
-            return
-        try:
-            told = self.on_discard(letter)
-            if inspect.isawaitable(told):
-                await told
-        except (KeyboardInterrupt, SystemExit, GeneratorExit, asyncio.CancelledError):
-            raise
-        except BaseException:  # a panic in a Rust extension is no Exception
-            logger.exception("on_discard failed")
-
-    def _forget_processor(self) -> None:
-        self._lock = asyncio.Lock()
-        self._retry_task = self._run = self._ending = None
-
-    def _wake(self) -> None:
-        run = self._run
-        if run is not None:
-            run.wake()
-
-    def _abandon(self, run: RetryRun | None) -> None:
-        """What a processor that is no more was sending goes back."""
-        if run is not None:
-            run.ending = True
-            self._reclaim(run)
-            self._wake()  # another may have been started since
-
-    # -- state, under v1.2's private names
-
-    @property
-    def _max_retries(self) -> int:
-        """`max_retries`, as some callers spell it."""
-        return self.max_retries
-
-    @property
-    def _queue(self) -> WaitingView:
-        """The waiting messages, live and in order."""
-        return WaitingView(self)
-
-    @_queue.setter
-    def _queue(self, messages: Iterable[QueuedMessage]) -> None:
-        WaitingView(self).replace(list(messages))
 
     def __repr__(self) -> str:
         return (
-            f"<{type(self).__name__} waiting={self.get_queue_size()} in_flight={self._schedule.in_flight} "
+            f"<{type(self).__name__} waiting={self.get_queue_size()} in_flight={self._store.in_flight} "
             f"sent={self._stats['sent']} discarded={self._stats['discarded']}"
             f"{' started' if self._retry_task is not None else ''}>"
         )
 
+    # -- the processor
 
-_OWN_PROCESSING = MessageQueue._process_queue
+    async def start_retry_processor(self, send_func: SendFunc) -> None:
+        """Send in the background, on this loop. Does nothing if the processor runs, unless its loop has ended.
+
+        Parameters
+        ----------
+        send_func
+            `send_func(target_id, message_type, payload)`, async or plain. A truthy result means delivered; a falsy one
+            or an exception is a failed attempt.
+        """
+        task = self._retry_task
+        if task is None or task.done() or task.get_loop().is_closed():
+            self._release_leases_of(self._outbox)
+            self._retry_task = asyncio.create_task(self._process(send_func))
+
+    async def stop_retry_processor(self) -> None:
+        """Stop sending. Messages in flight go back to their place; with `persistent`, all are handed over.
+
+        It waits up to 5 s for a plain function in a thread, and with `persistent` for calls of `send_or_queue`. If the
+        hand-over fails, that is logged and the messages stay here. Called by a `send_func` or an `on_discard` that it
+        would have to wait for, it returns at once and goes on in the background.
+        """
+        task, outbox, caller = self._retry_task, self._outbox, asyncio.current_task()
+        self._retry_task = self._outbox = None
+        if outbox is not None:
+            outbox.request_stop()
+        is_processor = caller is task or (outbox is not None and outbox.is_caller())
+        if is_processor or (self.persistent is not None and caller in self._store.owners()):
+            self._stopping = asyncio.create_task(self._stop(task, outbox))
+        else:
+            await self._stop(task, outbox)
+
+    async def _stop(self, task: asyncio.Task[None] | None, outbox: Outbox | None) -> None:
+        try:
+            if task is not None:
+                await end_task(task)
+        finally:
+            self._release_leases_of(outbox)
+        if self.persistent is not None:
+            await self._hand_over_all()
+
+    def _release_leases_of(self, outbox: Outbox | None) -> None:
+        """For an outbox that cannot be waited for: it is on another loop, or its loop was closed."""
+        if outbox is not None:
+            outbox.unwatch()
+            self._store.end_leases(outbox.owns)
+            self._store.notify()
+
+    async def _process(self, send_func: SendFunc) -> None:
+        await asyncio.sleep(0)  # an eager task begins before it is `_retry_task`
+        while self._retry_task is asyncio.current_task():
+            await (self._run_round(send_func) if self._is_overridden() else self._run_outbox(send_func))
+
+    def _is_overridden(self) -> bool:
+        return getattr(self._process_queue, "__func__", None) is not _OWN_PROCESS_QUEUE
+
+    async def _run_outbox(self, send_func: SendFunc) -> None:
+        """Deliver until cancelled, or until a caller replaces `_process_queue`."""
+
+        def follow_changes(*_: object) -> None:
+            if (current := self._outbox) is not None:
+                current.schedule.concurrency = self.concurrency
+                if self._is_overridden():
+                    current.request_stop()
+
+        self._store.watch(follow_changes)
+        settings = Settings("MessageQueue", logger, lambda entry, *_: self._report(entry), self.concurrency)
+        outbox = self._outbox = Outbox(self._store, self._sender(send_func), settings, Counter())
+        try:
+            await outbox.wait()
+        except asyncio.CancelledError:
+            outbox.abort()
+            await outbox.wait()
+            raise
+        finally:
+            self._store.unwatch(follow_changes)
+            self._release_leases_of(outbox)
+
+    async def _run_round(self, send_func: SendFunc) -> None:
+        """One iteration of v1.2's loop, for a caller that has replaced `_process_queue`."""
+        loop, changed = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake(*_: object) -> None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(changed.set)
+
+        self._store.watch(wake)
+        try:
+            try:
+                epoch = await self._process_queue(send_func)
+                pause_s = _ROUND_PAUSE_S if epoch is None else max(_ROUND_PAUSE_S, epoch - self._wall())
+            except Exception:
+                logger.exception("Processing the message queue failed")
+                pause_s = _ROUND_ERROR_PAUSE_S
+            with contextlib.suppress(asyncio.TimeoutError):
+                await wait_for(changed.wait(), pause_s)
+        finally:
+            self._store.unwatch(wake)
+
+    # -- sending in the caller's task
+
+    async def _process_queue(self, send_func: SendFunc) -> Optional[float]:  # noqa: UP045
+        """Send every message that is due now, once. What arrives meanwhile is left.
+
+        Returns the epoch of the earliest message that was not due, or None. As in v1.2, new failures do not count.
+        """
+        store, sender, owner = self._store, self._sender(send_func), object()
+        with store.lock:
+            store.reschedule(lambda entry: entry.follow_date(self._due_at))
+            lanes = deque(sorted(store.lease_due(owner), key=lambda lane: lane.head.position))
+            now, last, retry = store.now(), store.last_position, store.next_retry()
+        next_epoch = None if retry is None else to_epoch(retry.message.next_retry_at)
+        in_processor = asyncio.current_task() is self._retry_task  # which must not wake itself
+
+        def take(lane: Lane) -> MessageEntry | None:
+            with store.lock:
+                head = lane.head
+                is_due = head is not None and head.position <= last and (head.due is None or head.due <= now)
+                return store.take(lane, owner) if is_due else None
+
+        async def send() -> None:
+            attempts = 0
+            while lanes:
+                lane = lanes.popleft()
+                while (entry := take(lane)) is not None:
+                    await self._attempt(sender, entry, owner)
+                    attempts += 1
+                    if attempts % _SENDS_PER_YIELD == 0:
+                        await asyncio.sleep(0)
+                store.end_lease(lane, owner)
+                if not in_processor:
+                    store.notify()
+
+        # The caller sends too, so that with one target `send_func` sees the same current task as in v1.2.
+        helpers = [asyncio.ensure_future(send()) for _ in range(min(len(lanes), self.concurrency) - 1)]
+        try:
+            await send()
+            if helpers:
+                await asyncio.wait(helpers)
+        except GeneratorExit:  # the loop is closed
+            raise
+        except BaseException:
+            if running := [helper for helper in helpers if helper.cancel()]:
+                await asyncio.wait(running)
+            raise
+        finally:
+            store.end_leases(lambda each: each is owner)
+            if not in_processor:
+                store.notify()
+        for helper in helpers:
+            if not helper.cancelled():
+                helper.result()
+        return next_epoch
+
+    def _sender(self, send_func: SendFunc) -> Sender:
+        return Sender(
+            send_func, _send_arguments, in_thread=self.send_in_thread, may_use_loop=True, thread_grace_s=_GRACE_S
+        )
+
+    async def _attempt(self, sender: Sender, entry: MessageEntry, owner: object, *, counted: bool = True) -> bool:
+        result = await sender(entry)
+        if self._store.settle(owner, entry, result, counted=counted) == "dead":
+            await self._report(entry)
+        if result.cancelled:
+            raise asyncio.CancelledError
+        return result.error is None
+
+    # -- results
+
+    def _on_result(self, entry: MessageEntry, result: SendResult, counted: bool) -> float | None:
+        """Count an attempt, and return the seconds until the retry; None if there is none."""
+        if result.error is None:
+            self._stats["sent"] += 1
+            return None
+        self._stats["failed"] += 1
+        message = entry.message
+        message.retry_count += counted
+        if message.retry_count >= max(1, self.max_retries):
+            self._discard(entry, "max_retries", None if result.exception is None else result.error)
+            return None
+        try:
+            delay_s = float(self.backoff.get_delay(message.retry_count))
+        except Exception:
+            delay_s = ExponentialBackoff().max_delay
+            logger.exception("The back-off failed for retry %d; waiting %g s", message.retry_count, delay_s)
+        delay_s = min(delay_s, _MAX_DELAY_S) if delay_s > 0 else MIN_DELAY_S
+        entry.known_date = message.next_retry_at = self._date() + timedelta(seconds=delay_s)
+        logger.debug("Sending to %.200r failed, attempt %d: %s", message.target_id, message.retry_count, result.error)
+        return delay_s
+
+    def _discard(self, entry: MessageEntry, reason: str, error: str | None) -> None:
+        self._stats["discarded"] += 1
+        entry.letter = DeadLetter(entry.message, reason, error, self._date())
+        self._dead_letters.append(entry.letter)
+
+    async def _report(self, entry: MessageEntry) -> None:
+        """Log an entry and call the hook, if it was discarded."""
+        if (letter := entry.letter) is None:
+            return
+        target_id, attempts = entry.message.target_id, entry.message.retry_count
+        text = "Message for %.200r given up after %d failed attempts: %s, %.200r"
+        extra = {"peer_id": str(target_id)[:200], "attempts": attempts, "reason": letter.reason}
+        logger.warning(text, target_id, attempts, letter.reason, letter.error, extra=extra)
+        if (error := await call_hook(self.on_discard, letter)) is not None:
+            logger.error("on_discard failed", exc_info=error)
+
+    def _date(self) -> datetime:
+        return datetime.fromtimestamp(self._wall(), timezone.utc)
+
+    def _due_at(self, date: datetime | None) -> float | None:
+        """Convert a date to the store's clock."""
+        epoch = to_epoch(date)
+        return None if epoch is None else self._store.now() + epoch - self._wall()
+
+    # -- the hand-over
+
+    async def hand_over(self) -> int:
+        """Move every waiting message into the persistent queue, and return their number.
+
+        They get a full number of attempts there. A message leaves this queue once it is on disk, and keeps its id when
+        the call is repeated, so an interrupted call leaves no duplicates. What cannot be stored stays here, and the
+        first such error is raised after all were tried.
+
+        Raises
+        ------
+        ValueError
+            If the queue was made without `persistent`.
+        """
+        persistent, sender_id, store, owner = self.persistent, self.sender_id, self._store, object()
+        if persistent is None or sender_id is None:
+            raise ValueError("there is no queue to hand over to: give MessageQueue persistent= and sender_id=")
+
+        async def move(entry: MessageEntry) -> None:
+            entry.stored_id = entry.stored_id or _core.new_message_id()
+            await persistent.enqueue(sender_id, *_send_arguments(entry), message_id=entry.stored_id)
+            with store.lock:
+                store.remove(entry)
+                self._counters["handed_over"] += 1
+
+        with store.lock:
+            entries = [each for each in store.entries() if each.lane.owner is owner or store.lease(each.lane, owner)]
+        errors: list[BaseException] = []
+        try:
+            for start in range(0, len(entries), _HANDOVER_BATCH):
+                moves = map(move, entries[start : start + _HANDOVER_BATCH])
+                errors += [each for each in await asyncio.gather(*moves, return_exceptions=True) if each is not None]
+        finally:
+            store.end_leases(lambda each: each is owner)
+            store.notify()
+        if errors:
+            raise errors[0]
+        return len(entries)
+
+    async def _hand_over_all(self) -> None:
+        """Hand over what waits, then what others are sending: after the grace period, at the risk of a duplicate."""
+        await self._hand_over_waiting()
+        if not self._store.owners():
+            return
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _GRACE_S
+        while self._retry_task is None and self._store.owners() and loop.time() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_HANDOVER_POLL_S)
+        if self._retry_task is None:  # else a new processor sends the rest
+            self._store.end_leases(lambda _: True)
+            await self._hand_over_waiting()
+
+    async def _hand_over_waiting(self) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _GRACE_S  # new messages may keep coming
+        try:
+            while await self.hand_over() and self._retry_task is None and loop.time() < deadline:
+                pass
+        except Exception:
+            logger.exception("%d messages could not be handed over and stay in memory", self.get_queue_size())
+
+    # -- v1.2's private names
+
+    @property
+    def _max_retries(self) -> int:
+        return self.max_retries
+
+    @property
+    def _queue(self) -> WaitingView:
+        return WaitingView(self._store, self._due_at)
+
+    @_queue.setter
+    def _queue(self, messages: Iterable[QueuedMessage]) -> None:
+        messages = list(messages)  # it may be a view of this queue
+        with self._store.lock:
+            self._queue.clear()
+            self._queue.extend(messages)
+
+
+_OWN_PROCESS_QUEUE = MessageQueue._process_queue
 
 
 def _copy(payload: Any) -> Any:
     try:
         return _core.snapshot(payload)
-    except (TypeError, copy.Error):  # it holds a lock, a socket or a generator: v1.2 takes that, and copies nothing
+    except (TypeError, copy.Error):  # it holds a lock, a socket or a generator: v1.2 accepts that, and copies nothing
         return copy.copy(payload) if isinstance(payload, dict) else payload
 
 
-def _check_least(name: str, value: Any, least: int) -> None:
-    if not isinstance(value, int):
-        raise TypeError(f"{name} must be an int, not {type(value).__name__}")
-    if value < least:
-        raise ValueError(f"{name} must be at least {least}, got {value}")
+def _check_count(name: str, value: Any, minimum: int) -> None:
+    check_int(name, int(value) if isinstance(value, bool) else value, minimum=minimum)

@@ -1,4 +1,4 @@
-"""v1.2's `services.persistent_offline_queue`, native (contract: persistent_offline_queue, part A).
+"""v1.2's `services.persistent_offline_queue`, on the native engine.
 
 Importing it configures no logging, opens no file and starts no thread.
 """
@@ -31,7 +31,7 @@ __all__ = [
     "logger",
 ]
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles and reprs name this module, as in v1.2, not the private ones.
 for _public in (
     MessageStatus,
     PeerStatus,

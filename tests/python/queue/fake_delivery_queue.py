@@ -106,9 +106,7 @@ class FakeDeliveryQueue:
         self.cleaned += 1
         return 1
 
-    async def claim(
-        self, owner, *, lease_s, recipients, per_recipient, after="", named=None, in_order=True
-    ):
+    async def claim(self, owner, *, lease_s, recipients, per_recipient, after="", named=None, in_order=True):
         await self._turn("claim")
         claim = Claim([], "", None, [])
         served = 0

@@ -317,7 +317,7 @@ async def test_dates_changed_by_hand_count(zone):
 def test_steps_of_the_wall_clock_neither_hasten_nor_delay_a_retry(monkeypatch):
     queue = MessageQueue(backoff=ExponentialBackoff(5.0, jitter_percent=0))
     monotonic, wall = [100.0], [1e9]
-    queue._now, queue._wall = lambda: monotonic[0], lambda: wall[0]
+    queue._store.now, queue._wall = lambda: monotonic[0], lambda: wall[0]
     calls = []
 
     async def refuse(*_):

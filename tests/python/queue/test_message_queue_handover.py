@@ -1,4 +1,4 @@
-"""What waits in memory moves to the queue on disk when the processor stops (fault M10), with the real queue."""
+"""What waits in memory moves to the queue on disk when the processor stops, with the real queue."""
 
 import asyncio
 import sqlite3
@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 from waiting import until
 
-from peercore.queue import handover
+from peercore.queue import retry_queue
 from peercore.services.message_queue import ExponentialBackoff, MessageQueue
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -44,7 +44,7 @@ async def test_what_waits_is_on_disk_after_the_stop_in_its_order(tmp_path):
 
 @pytest.mark.parametrize("answers", [True, False])
 async def test_what_waits_behind_a_send_of_somebody_else_is_handed_over_too(answers, tmp_path, monkeypatch):
-    monkeypatch.setattr(handover, "THREAD_GRACE_S", 60.0 if answers else 0.1)
+    monkeypatch.setattr(retry_queue, "_GRACE_S", 60.0 if answers else 0.1)
     gate = asyncio.Event()
 
     async def slow(*_):
@@ -75,7 +75,7 @@ async def test_what_is_enqueued_during_the_stop_is_handed_over_too(tmp_path):
         await fill(queue, 3)
         stopping = asyncio.create_task(queue.stop_retry_processor())
         await asyncio.sleep(0)
-        assert queue._owners(), "the first ones are on their way"
+        assert queue._store.owners(), "the first ones are on their way"
         await queue.enqueue("t0", "m", {"n": 3})
         assert not stopping.done()
         await stopping
@@ -93,7 +93,7 @@ async def test_a_function_that_sends_at_once_may_stop_the_processor(tmp_path):
         queue = MessageQueue(persistent=disk, sender_id="me")
         await queue.enqueue("t1", "m", {"n": 0})
         assert await queue.send_or_queue(send, "t0", "m", {"n": 1})
-        await queue._ending
+        await queue._stopping
         assert (await disk.get_stats()).by_recipient == {"t1": 1}
 
 

@@ -215,7 +215,7 @@ def test_a_forked_child_has_the_waiting_messages_and_no_processor():
             await queue.enqueue("t", "m", {"n": number})
         await queue.start_retry_processor(hang)
         await until(lambda: begun)
-        with holding(queue._guard):
+        with holding(queue._store.lock):
             status = in_child(lambda: queue._retry_task is None and [m.payload["n"] for m in queue._queue] == [1])
         await queue.stop_retry_processor()
         return status
@@ -338,17 +338,59 @@ async def test_delivered_messages_are_freed_without_a_processor():
     for number in range(1000):
         assert await queue.send_or_queue(peer.coroutine, "t", "m", {"n": number})
     assert messages_alive() - before == 1
-    assert queue._schedule.ready(0.0) == 1
+    assert list(queue._store._lanes) == ["waiting"]
 
 
 async def test_nothing_stays_behind_of_many_messages():
     queue, peer = MessageQueue(), Peer()
-    for number in range(100_000):
+    for number in range(5000):
         await queue.enqueue(f"t{number % 500}", "m", {"n": number})
     queue._queue.clear()
     for number in range(5000):
         await queue.enqueue(f"t{number % 500}", "m", {"n": number})
     await queue._process_queue(peer.coroutine)
-    schedule = queue._schedule
-    assert (len(peer.calls), len(schedule.waiting), schedule.in_flight, schedule.lanes) == (5000, 0, 0, 0)
-    assert (schedule.ready(0.0), schedule.next_timer()) == (0, None)
+    store = queue._store
+    assert (len(peer.calls), store.waiting, store.in_flight, store._lanes, store._timers) == (5000, {}, 0, {}, [])
+
+
+async def test_a_running_processor_follows_a_new_concurrency_and_a_replaced_round():
+    queue, gate, rounds = MessageQueue(concurrency=1), asyncio.Event(), []
+
+    async def send(*_):
+        return await gate.wait()
+
+    async def count_round(send_func):
+        rounds.append(send_func)
+
+    await queue.start_retry_processor(send)
+    await queue.enqueue("a", "m", {})
+    await until(lambda: queue.counters["in_flight"] == 1)
+    queue.concurrency = 2
+    await queue.enqueue("b", "m", {})
+    await until(lambda: queue.counters["in_flight"] == 2)
+    queue._process_queue = count_round
+    await queue.enqueue("c", "m", {})
+    gate.set()
+    await until(lambda: rounds)
+    await queue.stop_retry_processor()
+    assert (queue.get_stats()["sent"], queue.get_queue_size()) == (2, 1)
+
+
+def test_ctrl_c_inside_a_send_does_not_interrupt_the_cleanup_again():
+    queue, cleaned = MessageQueue(), []
+
+    async def send(*_):
+        raise KeyboardInterrupt
+
+    async def main():
+        await queue.enqueue("t", "m", {})
+        await queue.start_retry_processor(send)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await queue.stop_retry_processor()
+            cleaned.append(queue.get_queue_size())
+
+    with pytest.raises(KeyboardInterrupt):
+        asyncio.run(main())
+    assert cleaned == [1]

@@ -11,7 +11,7 @@ import pytest
 from message_queue_peer import Peer
 from waiting import until
 
-from peercore.queue import retry_sending
+from peercore.queue import retry_queue
 from peercore.services.message_queue import MessageQueue
 
 TENANT = contextvars.ContextVar("TENANT", default="nobody")
@@ -106,8 +106,7 @@ async def test_a_send_function_that_raises_cancelled_error_ends_neither_the_proc
     await until(lambda: len(calls) == 2)
     await asyncio.sleep(0.05)
     assert calls == [0, 1]  # and not over and over
-    # Python 3.10 cannot tell it from a cancelled sender: put back, and not counted.
-    assert queue.get_stats()["failed"] == hasattr(asyncio.Task, "cancelling")
+    assert queue.get_stats()["failed"] == 1
     assert (queue.get_queue_size(), queue._retry_task.done()) == (1, False)
     await queue.stop_retry_processor()
 
@@ -197,7 +196,7 @@ async def test_an_answer_that_delivers_nothing_keeps_the_message_of_a_cancelled_
 
 
 async def test_stopping_does_not_wait_for_ever_for_a_thread(monkeypatch):
-    monkeypatch.setattr(retry_sending, "THREAD_GRACE_S", 0.01)
+    monkeypatch.setattr(retry_queue, "_GRACE_S", 0.01)
     release, begun, queue = threading.Event(), threading.Event(), MessageQueue()
 
     def send(*_):
