@@ -1,4 +1,4 @@
-"""Messages on their way out of the WebSocket pool: one at a time, into the queue of an absent peer, and from it."""
+"""The WebSocket pool's outgoing messages: sending one, queueing it for an absent peer, and flushing that queue."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.pool.websocket_link import LIVE, QUEUED, Heartbeat, Line, Link, cancel, running_loop
+from peercore.base.wait_queue import WaitQueue
+from peercore.pool.websocket_link import LIVE, QUEUED, Heartbeat, Link, cancel, running_loop
 
 if TYPE_CHECKING:
     from peercore.pool.websocket_pool import WebSocketConnectionPool
@@ -17,7 +18,7 @@ logger = get_logger("services.connection_pool")
 
 
 def keep(pool: WebSocketConnectionPool, peer_id: str, message: dict[str, Any]) -> None:
-    """Put a copy of a message into the peer's queue; not pings, and not for ids that nobody registered."""
+    """Queue a copy of a message, unless it is a ping or the peer is not registered."""
     if type(message) is Heartbeat or (peer_id not in pool._configs and not pool._options.queue_unknown_peers):
         return
     pool._message_queues[peer_id].put(_core.snapshot(message))
@@ -25,7 +26,7 @@ def keep(pool: WebSocketConnectionPool, peer_id: str, message: dict[str, Any]) -
 
 
 async def deliver(pool: WebSocketConnectionPool, peer_id: str, link: Link, message: dict[str, Any]) -> bool:
-    """Send over this connection; False when its socket failed. Raises what tells that the message is not JSON."""
+    """Send over this connection; False when its socket failed. Raises if the message is not JSON."""
     try:
         await link.websocket.send_json(message)
     except Exception as error:
@@ -41,7 +42,7 @@ async def deliver(pool: WebSocketConnectionPool, peer_id: str, link: Link, messa
 
 
 def is_json(message: Any) -> bool:
-    """Tell whether a message has a JSON text: if not, no socket is to blame that it was not sent."""
+    """Whether a message can be serialized. If not, a failed send is not the socket's fault."""
     try:
         json.dumps(message)
     except (TypeError, ValueError, RecursionError):
@@ -50,30 +51,34 @@ def is_json(message: Any) -> bool:
 
 
 def begin(pool: WebSocketConnectionPool, peer_id: str, link: Link, before: asyncio.Task[None] | None) -> None:
-    """Send what waits for a peer that has just connected; live messages wait for the end of it.
+    """Start to flush the queue of a peer that has just connected. Live messages wait for the end.
 
-    before: the same on the connection that was there, which ends first: it may just have sent the oldest message.
+    before: the flush on the previous connection. It has to end first, as it may just have sent the oldest message.
     """
     queue = pool._message_queues[peer_id]
-    if queue.line.loop is not running_loop():
-        queue.line = Line()
-    line, place = queue.line, queue.line.enter(QUEUED)
+    if queue.waiters is None or queue.loop is not running_loop():  # the waiters of a closed loop never leave
+        queue.waiters, queue.loop = WaitQueue(), running_loop()
+    waiters, waiter = queue.waiters, queue.waiters.add(QUEUED)
     link.flushing = asyncio.create_task(_flush(pool, peer_id, link, cancel(before)))
-    link.flushing.add_done_callback(lambda _: line.leave(place))
+    link.flushing.add_done_callback(lambda _: waiters.remove(waiter))
 
 
 async def finished(pool: WebSocketConnectionPool, peer_id: str, link: Link) -> None:
-    """Wait for the end of the flush, at most the peer's `connection_timeout`: a peer may read no further for now."""
+    """Wait for the end of the flush, at most the peer's `connection_timeout`: the peer may have stopped reading."""
     config = pool._configs.get(peer_id)
     if link.flushing is not None:
         await asyncio.wait([link.flushing], timeout=10.0 if config is None else config.connection_timeout)
 
 
 async def ready(pool: WebSocketConnectionPool, peer_id: str, rank: int = LIVE) -> Link | None:
-    """Return a peer's connection, None without one, when all messages that come before have had their turn."""
+    """Wait for the messages that go first, then return the peer's connection, if it has one."""
     queue = pool._message_queues.get(peer_id)
-    if queue is not None and queue.line and queue.line.loop is running_loop():
-        await queue.line.turn(rank)
+    if queue is not None and (waiters := queue.waiters) and queue.loop is running_loop():
+        waiter = waiters.add(rank)
+        try:
+            await waiter.wait()
+        finally:
+            waiters.remove(waiter)
     return pool._link(peer_id)
 
 
@@ -93,5 +98,5 @@ async def _flush(pool: WebSocketConnectionPool, peer_id: str, link: Link, before
             )
             sent = True
             queue.dropped += 1
-        if sent:  # until then it stays: another connection may take the place of this one at any time
+        if sent:  # until then it stays: another connection may replace this one at any time
             queue.remove_sent(item)

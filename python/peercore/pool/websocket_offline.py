@@ -1,13 +1,14 @@
-"""Messages that wait until their peer connects: in order, bounded per peer, with an expiry (faults F4, F5)."""
+"""Messages that wait until their peer connects: in order, bounded for each peer, with an expiry."""
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, MutableSequence
-from typing import Any, overload
+from collections.abc import Callable, MutableSequence
+from typing import Any
 
-from peercore.pool.websocket_link import Line
+from peercore.base.wait_queue import WaitQueue
 
 Message = dict[str, Any]
 
@@ -15,12 +16,11 @@ Message = dict[str, Any]
 class OfflineMessages(MutableSequence[Message]):
     """The messages that wait for one peer, oldest first; for callers a list of dicts, as in v1.2.
 
-    limit: most messages kept (int >= 0; None: no bound); the oldest makes room. ttl: seconds a message is worth
-    sending (None: for ever). clock: callable returning monotonic seconds. dropped, expired: how many went either way.
-    line: while they are sent, live messages wait in it.
+    limit: max messages (None: no limit). ttl: seconds until a message expires (None: never). clock: returns monotonic
+    seconds. waiters: the live messages that wait for a flush to end.
     """
 
-    __slots__ = ("_clock", "_items", "_limit", "_ttl", "dropped", "expired", "line")
+    __slots__ = ("_clock", "_items", "_limit", "_ttl", "dropped", "expired", "loop", "waiters")
     __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, limit: int | None, ttl: float | None, clock: Callable[[], float]) -> None:
@@ -30,20 +30,21 @@ class OfflineMessages(MutableSequence[Message]):
         self._clock = clock
         self.dropped = 0
         self.expired = 0
-        self.line = Line()
+        self.waiters: WaitQueue | None = None
+        self.loop: asyncio.AbstractEventLoop | None = None  # of `waiters`
 
     def put(self, message: Message) -> None:
-        """Append; beyond the limit the oldest goes."""
+        """Append a message. Beyond the limit the oldest is dropped."""
         self._items.append((self._clock(), message))
         self._bound()
 
     def oldest(self) -> tuple[float, Message] | None:
-        """Return the oldest that is still worth sending, with the instant it was put in; None: empty."""
+        """Return the oldest message that has not expired, and when it was queued."""
         self._expire()
         return self._items[0] if self._items else None
 
     def remove_sent(self, item: tuple[float, Message]) -> None:
-        """Take out what `oldest` gave, unless it has made room for others or has expired since."""
+        """Remove what `oldest` returned, unless it was dropped or has expired since."""
         if self._items and self._items[0] is item:
             self._items.popleft()
 
@@ -60,7 +61,7 @@ class OfflineMessages(MutableSequence[Message]):
 
     @property
     def waiting(self) -> int:
-        """How many are worth sending. Leaves those that are not, so that any thread may ask."""
+        """The number of messages that have not expired. Removes none, so that any thread may ask."""
         oldest = -math.inf if self._ttl is None else self._clock() - self._ttl
         return sum(put_at > oldest for put_at, _ in list(self._items))
 
@@ -73,20 +74,12 @@ class OfflineMessages(MutableSequence[Message]):
         self._expire()
         return len(self._items)
 
-    @overload
-    def __getitem__(self, index: int) -> Message: ...
-    @overload
-    def __getitem__(self, index: slice) -> list[Message]: ...
-    def __getitem__(self, index: int | slice) -> Message | list[Message]:
+    def __getitem__(self, index: int | slice) -> Any:
         self._expire()
         if isinstance(index, slice):
             return [message for _, message in self._items][index]
         return self._items[index][1]
 
-    @overload
-    def __setitem__(self, index: int, value: Message) -> None: ...
-    @overload
-    def __setitem__(self, index: slice, value: Iterable[Message]) -> None: ...
     def __setitem__(self, index: int | slice, value: Any) -> None:
         if isinstance(index, slice):
             messages = list(self)
@@ -112,13 +105,13 @@ class OfflineMessages(MutableSequence[Message]):
 
 
 class OfflineMap(dict[str, OfflineMessages]):
-    """Peer id -> OfflineMessages, made when asked for by `[]`, as v1.2's default dictionary."""
+    """Peer id -> OfflineMessages, created on first access like v1.2's defaultdict."""
 
     def __init__(self, make: Callable[[], OfflineMessages]) -> None:
         super().__init__()
         self._make = make
-        self._gone_dropped = 0
-        self._gone_expired = 0
+        self._forgotten_dropped = 0
+        self._forgotten_expired = 0
 
     def __missing__(self, peer_id: str) -> OfflineMessages:
         messages = self[peer_id] = self._make()
@@ -128,8 +121,8 @@ class OfflineMap(dict[str, OfflineMessages]):
         """Drop a peer's messages, which count as dropped; no error for an unknown id."""
         messages = self.pop(peer_id, None)
         if messages is not None:
-            self._gone_dropped += messages.dropped + len(messages)
-            self._gone_expired += messages.expired
+            self._forgotten_dropped += messages.dropped + len(messages)
+            self._forgotten_expired += messages.expired
 
     @property
     def waiting(self) -> int:
@@ -138,10 +131,10 @@ class OfflineMap(dict[str, OfflineMessages]):
 
     @property
     def dropped(self) -> int:
-        """Messages that went to make room, or with their peer."""
-        return self._gone_dropped + sum(messages.dropped for messages in self.values())
+        """Messages dropped to make room, or with their peer."""
+        return self._forgotten_dropped + sum(messages.dropped for messages in self.values())
 
     @property
     def expired(self) -> int:
-        """Messages that were not worth sending any more."""
-        return self._gone_expired + sum(messages.expired for messages in self.values())
+        """Messages whose time to live has ended."""
+        return self._forgotten_expired + sum(messages.expired for messages in self.values())
