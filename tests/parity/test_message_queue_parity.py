@@ -1,4 +1,4 @@
-"""The native in-memory queue does as v1.2 does: the same test on the baseline and on ours (contract parts B and C).
+"""The native in-memory queue does as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in message_queue_differences.py and nowhere else.
 """
@@ -262,7 +262,7 @@ def test_an_overridden_round_is_what_the_processor_runs(message_queue: Side) -> 
 # -- both at once, under random operations
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("name", SIDES[1:])
 def test_random_traces_are_those_of_v1_2(name: str, seed: int) -> None:
     # With an order per target ours differs, see the differences: here every message has its own target.

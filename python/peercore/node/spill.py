@@ -1,7 +1,7 @@
-"""What a link cannot take now waits on disk, in a PersistentOfflineQueue, and follows later.
+"""A node's outbox on disk: messages that a link cannot take now are stored and sent later.
 
-The file's payloads are JSON, which has neither bytes nor numbers as keys. So a message's payload stands there as an
-object of one text, `peercore cbor`: its CBOR in base64. Older files hold the payload itself.
+The file's payloads are JSON, which has neither bytes nor numbers as keys. So a payload is stored as
+`{"peercore cbor": its CBOR in base64}`. Older files hold the payload itself.
 """
 
 from __future__ import annotations
@@ -20,15 +20,11 @@ from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
 
-_AT_ONCE = 1000
-"""Deliveries at a time. Each peer that is away occupies one, so there have to be many."""
-_ATTEMPTS = 1_000_000
-"""In effect without limit: messages are given up for their age, not for the number of attempts."""
-_LOOK_AGAIN_S = 5.0
-"""How often to see whether a peer is back. By itself the queue would wait for up to five minutes."""
+_CONCURRENCY = 1000  # each absent peer occupies one send
+_MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
+_PROBE_INTERVAL_S = 5.0  # between checks whether a peer is back; the queue's back-off grows to five minutes
 _CBOR = "peercore cbor"
-_PRIORITY, _FIRST = 5, 1
-"""Of messages in the queue, and of urgent ones."""
+_NORMAL_PRIORITY, _URGENT_PRIORITY = 5, 1
 
 Send = Callable[[str, str, Any], Awaitable[bool]]
 
@@ -36,7 +32,7 @@ Send = Callable[[str, str, Any], Awaitable[bool]]
 class Spill:
     """Keeps a node's messages in `queue`, and sends them by `send` in the order in which they came.
 
-    While anything of a peer waits here, what follows has to wait behind it: see `behind`.
+    While a peer has stored messages, new ones must be stored too, or they would overtake: see `behind`.
     """
 
     def __init__(self, own_id: str, queue: Any, send: Send) -> None:
@@ -45,37 +41,37 @@ class Spill:
         self._send = send
         self._waiting: Counter[str] = Counter()
         self._last: dict[str, str] = {}  # peer -> id of the message that came last
-        self._looked_for: set[str] = set()
+        self._probing: set[str] = set()
         self._may_be_back: Callable[[str], bool] = lambda _: False
         self._worker = DeliveryWorker(
             queue,
             self._deliver,
-            concurrency=_AT_ONCE,
-            on_delivered=self._gone,
-            on_failed=lambda message, _: self._look_for(message.recipient_id),
-            on_dead=lambda message, _: self._gone(message),
+            concurrency=_CONCURRENCY,
+            on_delivered=self._ended,
+            on_failed=lambda message, _: self._probe_later(message.recipient_id),
+            on_dead=lambda message, _: self._ended(message),
         )
 
     async def open(self) -> None:
-        """Open the queue's file, and see whose messages wait there. Raises what that raises (sqlite3.Error)."""
+        """Open the queue's file and count its messages. Raises sqlite3.Error."""
         await self._queue.initialize()
         self._waiting = Counter((await self._queue.get_stats()).by_recipient)
 
     async def start(self, may_be_back: Callable[[str], bool]) -> None:
-        """Begin to send what is there, from an earlier run too. may_be_back: whether to try a peer that was away."""
+        """Start to send, also what an earlier run has left. may_be_back: whether to try an absent peer again."""
         self._may_be_back = may_be_back
         for peer_id in self._waiting:
-            self._look_for(peer_id)
+            self._probe_later(peer_id)
         await self._worker.start()
 
     async def stop(self, timeout: float) -> None:
-        """Leave the rest on disk. timeout: seconds for what is being sent."""
+        """Leave the rest on disk. timeout: the grace period for sends in progress, in seconds."""
         with contextlib.suppress(asyncio.TimeoutError):
             await wait_for(self._worker.stop(), timeout)
-        await self._worker.stop()  # its end, which the time-out has hastened
+        await self._worker.stop()  # a timeout has aborted it: wait for the end
         self._waiting.clear()
         self._last.clear()
-        self._looked_for.clear()
+        self._probing.clear()
 
     def behind(self, peer_id: str) -> bool:
         """Whether messages to the peer wait here."""
@@ -100,8 +96,8 @@ class Spill:
                 peer_id,
                 message_type,
                 stored,
-                _FIRST if urgent else _PRIORITY,
-                max_retries=_ATTEMPTS,
+                _URGENT_PRIORITY if urgent else _NORMAL_PRIORITY,
+                max_retries=_MAX_ATTEMPTS,
                 message_id=message_id,
             )
         except BaseException as error:
@@ -109,7 +105,7 @@ class Spill:
                 self._waiting[peer_id] -= 1
             if isinstance(error, PayloadTooLarge | QueueFull):
                 kind = MessageTooLarge if isinstance(error, PayloadTooLarge) else SendQueueFull
-                raise kind(f"a message to the peer {peer_id} cannot wait on disk: {error}") from error
+                raise kind(f"a message to the peer {peer_id} cannot be stored: {error}") from error
             raise
 
     async def _deliver(self, message: Any) -> bool:
@@ -124,24 +120,24 @@ class Spill:
             raise Undeliverable(f"the peer refused a message of type {message.message_type!r}")
         return True
 
-    def _look_for(self, peer_id: str) -> None:
-        if peer_id not in self._looked_for:
-            self._looked_for.add(peer_id)
-            asyncio.get_running_loop().call_later(_LOOK_AGAIN_S, self._look, peer_id)
+    def _probe_later(self, peer_id: str) -> None:
+        if peer_id not in self._probing:
+            self._probing.add(peer_id)
+            asyncio.get_running_loop().call_later(_PROBE_INTERVAL_S, self._probe, peer_id)
 
-    def _look(self, peer_id: str) -> None:
-        self._looked_for.discard(peer_id)
+    def _probe(self, peer_id: str) -> None:
+        self._probing.discard(peer_id)
         if not self.behind(peer_id):
             return
         if self._may_be_back(peer_id):
             self._queue._notify(peer_id, True)
         else:
-            self._look_for(peer_id)
+            self._probe_later(peer_id)
 
-    def _gone(self, message: Any) -> None:
+    def _ended(self, message: Any) -> None:
         peer_id = message.recipient_id
         self._waiting[peer_id] -= 1
-        # Of those that became too old nobody is told; but what came before the last one is gone when that is.
+        # Expired messages are not reported. But once the newest message has ended, so have all before it.
         if self._waiting[peer_id] <= 0 or self._last.get(peer_id) == message.message_id:
             del self._waiting[peer_id]
             self._last.pop(peer_id, None)

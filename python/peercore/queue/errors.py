@@ -1,4 +1,4 @@
-"""What the offline queue raises beyond sqlite3's own classes. Each one is a kind of what v1.2's callers catch."""
+"""What the offline queue raises beyond sqlite3's own classes. Each subclasses one that v1.2's callers catch."""
 
 from __future__ import annotations
 

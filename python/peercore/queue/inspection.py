@@ -1,4 +1,4 @@
-"""Looking into the queue's file and putting it right: what the command line and operators use."""
+"""Inspecting and repairing the queue's file, for operators and the command line."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _REPLAY_US = 72 * US_PER_HOUR
 
 
 class QueueInspection(QueueHandle):
-    """The queue's additions to v1.2 for those who look at it from outside."""
+    """The queue's methods for inspection and repair, which v1.2 does not have."""
 
     async def iter_pending(self, recipient_id: str, batch: int = 100) -> AsyncIterator[QueuedMessage]:
-        """Yield every pending message of a recipient, in the order at the start (fault P7).
+        """Yield every pending message of a recipient, in the order at the start.
 
-        What has been delivered, given up or leased meanwhile is left out; what came meanwhile is not seen.
+        Messages that are delivered, given up, leased or enqueued meanwhile are left out.
         """
         if batch < 1:
             raise ValueError(f"batch must be at least 1, got {batch}")
@@ -34,9 +34,9 @@ class QueueInspection(QueueHandle):
                 yield message
 
     async def find(self, message_id: str) -> QueuedMessage | None:
-        """The message with this id, whatever its status; None if there is none, or its row cannot be read.
+        """Return the message with this id, whatever its status; None if there is none, or its row cannot be read.
 
-        After a cancelled `enqueue` it tells whether the message is in.
+        After a cancelled `enqueue` it tells whether the message was stored.
         """
         undecided = self._undecided
         if undecided is not None:
@@ -47,13 +47,13 @@ class QueueInspection(QueueHandle):
         return found
 
     async def dead_letters(self, *, recipient_id: str | None = None, limit: int = 100) -> list[QueuedMessage]:
-        """Messages that failed for good, oldest first. `replay` brings them back."""
+        """Return the messages that were given up, oldest first. `replay` brings them back."""
         found: list[QueuedMessage] = await self._look("dead", self._factory, recipient_id, limit)
         self._tell_unreadable()
         return found
 
     async def attempts(self, message_id: str) -> list[dict[str, Any]]:
-        """Failed attempts, oldest first: dicts of `attempted_at`, `error_message` (text or None), `success` (bool)."""
+        """Return the failed attempts, oldest first: dicts of `attempted_at`, `error_message` and `success`."""
         found: list[dict[str, Any]] = await self._look("attempts", message_id)
         return found
 
@@ -66,7 +66,7 @@ class QueueInspection(QueueHandle):
         after_id: int = 0,
         limit: int = 100,
     ) -> list[dict[str, Any]]:
-        """Rows as they are stored, unreadable ones too, by ascending `id` beyond `after_id`.
+        """Return rows as they are stored, unreadable ones too, by ascending `id` beyond `after_id`.
 
         Each has the columns of table `messages` in their order, then `failed_at`, `lease_owner` and `lease_until`, None
         where absent.
@@ -80,9 +80,9 @@ class QueueInspection(QueueHandle):
     async def replay(
         self, *, message_ids: Iterable[str] | None = None, recipient_id: str | None = None, dry_run: bool = False
     ) -> int:
-        """Make failed messages pending again; how many, with `dry_run` how many it would be.
+        """Make failed messages pending again, and return their number. `dry_run` only counts.
 
-        They have no retries behind them, are due at once and expire in 72 hours at the earliest.
+        Their retry count is reset; they are due at once and expire in 72 hours at the earliest.
         """
         filter_ = _filter("failed", recipient_id, message_ids=message_ids)
         if message_ids is not None and not filter_["message_ids"]:
@@ -105,9 +105,9 @@ class QueueInspection(QueueHandle):
         older_than: datetime | None = None,
         dry_run: bool = False,
     ) -> dict[str, int]:
-        """Delete messages; their number by status. older_than: created before this time (aware, or taken for UTC).
+        """Delete messages, and return their number by status. `dry_run` only counts.
 
-        With `dry_run` nothing is deleted. Deletes in slices, so that others get at the file in between.
+        older_than: created before this time (UTC if naive). Deletes in batches, so the file is never locked for long.
         """
         filter_ = _filter(status, recipient_id, older_than)
         counts: dict[str, int] = await self._look("count", filter_)
@@ -149,7 +149,7 @@ def _filter(
     older_than: datetime | None = None,
     message_ids: Iterable[str] | None = None,
 ) -> dict[str, Any]:
-    """The engine's filter; None takes everything."""
+    """Return the engine's filter. None matches everything."""
     before = None
     if older_than is not None:
         aware = older_than if older_than.tzinfo is not None else older_than.replace(tzinfo=timezone.utc)

@@ -1,4 +1,4 @@
-"""What the offline queue hands out: v1.2's dataclasses and enums."""
+"""What the offline queue returns: v1.2's dataclasses and enums."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class QueuedMessage:
 
 @dataclass
 class QueueStats:
-    """Number of messages by status, of one look at the file. `by_recipient` counts pending ones."""
+    """Numbers of messages by status, from one snapshot. `by_recipient` counts pending ones."""
 
     total_messages: int
     pending: int

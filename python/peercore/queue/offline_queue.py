@@ -1,4 +1,4 @@
-"""PersistentOfflineQueue: v1.2's queue on the native engine (contract part A)."""
+"""PersistentOfflineQueue: v1.2's queue on the native engine."""
 
 from __future__ import annotations
 
@@ -16,24 +16,41 @@ from peercore.queue.store import SqliteStore
 class PersistentOfflineQueue(QueueInspection):
     """Messages for agents that are not there, in an SQLite file that v1.2 processes can use at the same time.
 
-    `await enqueue()` returning means the message is on disk. Delivery is at least once; `message_id` is the key by
-    which a receiver knows a message it has seen. May be used from several event loops and threads.
+    When `enqueue` returns, the message is on disk. Delivery is at least once; a receiver recognises a duplicate by its
+    `message_id`. May be used from several event loops and threads. Calls raise sqlite3's exceptions, as in v1.2, and
+    those of `peercore.queue.errors`.
 
-    db_path: the file; its folder is made at once, the file by the first call. Options (contract part E):
-    precise_created_at: `created_at` with microseconds. text_timestamps: times of messages as the stored str.
-    return_expired: lists hold messages past their expiry. respect_backoff: `mark_peer_online` leaves out messages
-    whose retry is not due. lease_seconds: what `mark_peer_online` and `get_messages_for_retry` return is nobody else's
-    for so long. online_batch: most messages that `mark_peer_online` returns. keep_failed: cleanup leaves failed
-    messages. journal_mode: "delete", "wal" or None, as found. busy_timeout: seconds to wait for other processes' locks.
-    retry_jitter: share (0 to 1) by which delays are lengthened at random. strict_close: calls after `close()` raise
-    sqlite3.ProgrammingError. raise_on_corrupt: an unreadable row fails the list it is in. compact_json: payload text
-    without spaces. max_payload_bytes, max_messages_per_recipient, max_bytes_per_recipient, max_messages, max_bytes:
-    bounds on what is pending (int, or None). on_full: "error" raises QueueFull, "drop_oldest" deletes the oldest,
-    "block" waits for room. read_only: nothing is created or changed. clock: callable returning epoch seconds. compat:
-    "v1.2" selects v1.2's side of all of these.
+    Parameters
+    ----------
+    db_path
+        The file. Its folder is created at once, the file by the first call.
+    max_payload_bytes, max_messages, max_bytes, max_messages_per_recipient, max_bytes_per_recipient
+        Limits on pending messages; None: no limit.
+    on_full
+        "error" raises QueueFull, "drop_oldest" deletes the oldest message, "block" waits for room.
+    lease_seconds
+        How long the messages that `mark_peer_online` and `get_messages_for_retry` return are kept from other callers.
+    online_batch, respect_backoff
+        Max messages that `mark_peer_online` returns, and whether it leaves out those whose retry is not due.
+    retry_jitter
+        The fraction (0 to 1) by which retry delays are lengthened at random.
+    return_expired, raise_on_corrupt, keep_failed
+        Whether lists include expired messages, an unreadable row fails its list, and cleanup keeps failed messages.
+    precise_created_at, text_timestamps, compact_json
+        Store `created_at` with microseconds; return times as the stored text; store payloads without spaces.
+    journal_mode, busy_timeout
+        "delete", "wal", or None to keep the file's; and the seconds to wait for the locks of other processes.
+    read_only, strict_close
+        Create and change nothing; raise sqlite3.ProgrammingError for calls after `close`.
+    clock
+        Returns epoch seconds.
+    compat
+        "v1.2" selects v1.2's behaviour for all of these.
 
-    Raises ValueError and TypeError for options out of range; calls raise sqlite3's classes, as v1.2's did, and those of
-    peercore.queue.errors. Source: contract parts A, D, E.
+    Raises
+    ------
+    TypeError, ValueError
+        For an option of the wrong type or out of range.
     """
 
     def __init__(self, db_path: str = "data/offline_queue.db", **options: Any) -> None:
@@ -53,18 +70,30 @@ class PersistentOfflineQueue(QueueInspection):
         *,
         message_id: str | None = None,
     ) -> str:
-        """Store a message; its id. When it returns, the message is on disk.
+        """Store a message and return its id. A cancelled call stores all of it or nothing: `find` tells which.
 
-        payload: any JSON value. priority: lower comes first; any number, also as text. ttl_hours: positive, may be a
-        float. max_retries: number of failures until it is given up for good; 0 counts as 1, infinity has no limit.
-        message_id: the caller's own (1 to 255 characters; default: a new UUID4). The same id with the same content
-        again stores nothing and succeeds, so a call whose outcome is not known can be repeated. A cancelled call leaves
-        the message wholly in or wholly out: `find` tells.
+        Parameters
+        ----------
+        payload
+            Any JSON value.
+        priority
+            Lower comes first. Any number, also as text.
+        ttl_hours
+            Positive; may be a float.
+        max_retries
+            Failed attempts after which it is given up; 0 counts as 1, infinity is no limit.
+        message_id
+            1 to 255 characters; a new UUID4 by default. Repeating a call with the same id and content stores nothing
+            and succeeds.
 
-        Raises TypeError for a payload that is no JSON, ValueError for NaN or more than 500 levels in it and for
-        ttl_hours <= 0, PayloadTooLarge, QueueFull, MessageIdConflict, OverflowError for a time beyond the year 9999,
-        sqlite3.IntegrityError for None where text is required, sqlite3.OperationalError when the file cannot be
-        written: then nothing was stored. Source: contract A2.
+        Raises
+        ------
+        TypeError, ValueError, OverflowError
+            For a payload that is not JSON, has NaN or more than 500 levels; for `ttl_hours` <= 0 or past the year 9999.
+        PayloadTooLarge, QueueFull, MessageIdConflict
+            See `peercore.queue.errors`.
+        sqlite3.IntegrityError, sqlite3.OperationalError
+            For None where text is required; if the file cannot be written. Nothing was stored.
         """
         if self._initialize_is_overridden():
             await self.initialize()
@@ -94,10 +123,9 @@ class PersistentOfflineQueue(QueueInspection):
         return stored
 
     async def mark_peer_online(self, peer_id: str) -> list[QueuedMessage]:
-        """Note that the peer is online; its first pending messages, by priority, time and order of arrival.
+        """Mark the peer online, and return its first pending messages by priority and age.
 
-        At most `online_batch`; `iter_pending` gives all. They stay pending; with `lease_seconds` nobody else gets them
-        until then.
+        At most `online_batch`; `iter_pending` gives all. They stay pending, and are leased if `lease_seconds` is set.
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
@@ -110,18 +138,17 @@ class PersistentOfflineQueue(QueueInspection):
         return messages
 
     async def mark_peer_offline(self, peer_id: str) -> None:
-        """Note that the peer is offline. Only status and last_seen of its row change (fault P13)."""
+        """Mark the peer offline. Only the status and `last_seen` of its row change."""
         await self._change("set_peer", codec.text(peer_id, "peers.peer_id"), False, self._now())
 
     async def mark_delivered(self, message_id: str) -> None:
-        """Note that a message was delivered; also one that was given up. An unknown id is ignored."""
+        """Mark a message delivered, also one that was given up. An unknown id is ignored."""
         await self._change("mark_delivered", codec.known_id(message_id), self._now())
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
-        """Note a failed attempt: True if it will be retried, False if it was the last, or the message is not pending.
+        """Record a failed attempt: True if it will be retried, False if it was the last, or the message is not pending.
 
-        The delay is min(300, 2 ** failures) seconds and up to `retry_jitter` of that. The error is kept for each
-        attempt (`attempts`). Source: contract A3.
+        The delay is min(300, 2 ** failures) seconds plus jitter. `attempts` returns the recorded errors.
         """
         name, reason, chance = codec.known_id(message_id), codec.reason(error), random.random()
         retried: bool = await self._change("mark_failed", name, reason, "", self._now(), chance, False, False)
@@ -130,10 +157,10 @@ class PersistentOfflineQueue(QueueInspection):
     async def get_messages_for_retry(
         self, *, limit: int | None = RETRY_LIMIT, include_offline: bool = False
     ) -> list[QueuedMessage]:
-        """Pending messages whose scheduled retry is due, by priority; those of peers marked offline are left out.
+        """Return the pending messages whose retry is due, by priority, without those of peers marked offline.
 
-        limit: most of them (int >= 1; None: all). With `compat="v1.2"` all, of all recipients. Messages that were never
-        attempted have no schedule and are not among them (contract, fault P8): DeliveryWorker delivers both.
+        limit: max messages; None: all. With `compat="v1.2"` it returns all, of all recipients. Messages that were never
+        attempted have no retry time and are not included; DeliveryWorker delivers both kinds.
         """
         if self._options.v1_2:
             limit, include_offline = None, True
@@ -147,15 +174,15 @@ class PersistentOfflineQueue(QueueInspection):
         return found
 
     async def cleanup_expired(self, max_age_days: int = 7) -> int:
-        """Delete pending messages past their expiry, and delivered and failed ones older than that; how many.
+        """Delete expired messages, and delivered and failed ones older than `max_age_days`; return their number.
 
-        Failed ones by the time of failure, or of creation where that is not known; `keep_failed` leaves them.
-        `counters` has the numbers by kind. Deletes in slices, so that others get at the file in between.
+        The age of a failed message counts from its failure if that is known; `keep_failed` keeps them all.
+        `counters` has the numbers by kind. Deletes in batches, so that the file is never locked for long.
         """
         return await self._change_in_slices("cleanup", codec.days_us(max_age_days), self._now())
 
     async def get_stats(self) -> QueueStats:
-        """Numbers of messages, all of one moment."""
+        """Return the numbers of messages, from one snapshot."""
         stats: QueueStats = await self._look("stats", self._factory)
         return stats
 
@@ -164,10 +191,10 @@ class PersistentOfflineQueue(QueueInspection):
         return SqliteStore(self)
 
     async def _get_pending_messages_for_test(self, recipient_id: str, limit: int) -> list[QueuedMessage]:
-        """The list of `mark_peer_online` without its note."""
+        """Return what `mark_peer_online` would, without marking the peer."""
         recipient = codec.text(recipient_id, "messages.recipient_id")
-        most = limit if limit >= 0 else 2**62  # as SQLite takes a negative one
-        messages: list[QueuedMessage] = await self._look("pending", self._factory, recipient, most, self._now())
+        count = limit if limit >= 0 else 2**62  # a negative limit is none, as in SQLite
+        messages: list[QueuedMessage] = await self._look("pending", self._factory, recipient, count, self._now())
         self._tell_unreadable()
         return messages
 

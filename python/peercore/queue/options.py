@@ -1,4 +1,4 @@
-"""The options of the offline queue, checked and put into the engine's words (contract part E)."""
+"""The offline queue's options: their defaults, their checks, and what the engine gets."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from peercore.compat import V1_2, check_compat, side
 DEFAULT_MAX_PAYLOAD_BYTES = 16 * 2**20
 DEFAULT_MAX_PER_RECIPIENT = 1_000_000
 DEFAULT_MAX_MESSAGES = 10_000_000
-RETRY_LIMIT = 1000
-"""Messages that `get_messages_for_retry` returns at the most, unless told otherwise (fault P9)."""
+RETRY_LIMIT = 1000  # the default `limit` of `get_messages_for_retry`
 
-_V1_2_SIDE: dict[str, Any] = {
+_V1_2_OPTIONS: dict[str, Any] = {
     "text_timestamps": True,
     "return_expired": True,
     "keep_failed": True,
@@ -32,7 +31,7 @@ _V1_2_SIDE: dict[str, Any] = {
 
 @dataclass
 class QueueOptions:
-    """Everything that the constructor of PersistentOfflineQueue takes by keyword, with what `compat` decides."""
+    """The keyword arguments of PersistentOfflineQueue."""
 
     precise_created_at: bool = False
     text_timestamps: bool = False
@@ -58,10 +57,10 @@ class QueueOptions:
     compat: str | None = None
 
     def __post_init__(self) -> None:
-        """Check what the engine does not, and let `compat` choose. ValueError and TypeError name the option."""
+        """Apply `compat`, and check what the engine does not."""
         self.compat = side(check_compat(self.compat))
         if self.v1_2:
-            for name, value in _V1_2_SIDE.items():
+            for name, value in _V1_2_OPTIONS.items():
                 setattr(self, name, value)
         self._check_types()
         if self.lease_seconds is not None and not 0 < self.lease_seconds < math.inf:
@@ -84,11 +83,11 @@ class QueueOptions:
                 if not isinstance(value, types):
                     raise TypeError(f"{name} must be {wanted}, not {type(value).__name__}")
         if self.clock is not None and not callable(self.clock):
-            raise TypeError("clock must be callable")
+            raise TypeError(f"clock must be callable, not {type(self.clock).__name__}")
 
     @property
     def v1_2(self) -> bool:
-        """Whether v1.2's side of every decision was chosen."""
+        """Whether `compat` selects v1.2's behaviour."""
         return self.compat == V1_2
 
     def for_engine(self) -> dict[str, Any]:
@@ -115,11 +114,11 @@ class QueueOptions:
 
 
 def keyword_parameters() -> list[inspect.Parameter]:
-    """The options as a signature shows them."""
+    """Return the options as the parameters of a signature."""
     kind = inspect.Parameter.KEYWORD_ONLY
     return [inspect.Parameter(each.name, kind, default=each.default) for each in fields(QueueOptions)]
 
 
 def new_owner() -> str:
-    """A name under which one object holds leases, like no other."""
+    """Return a unique name for the owner of leases."""
     return f"{os.getpid()}-{_core.new_message_id()}"

@@ -166,7 +166,7 @@ async def _private_alias(side: Side, clock: Clock) -> Any:
 DIFFERENCES = [
     Difference(
         "order within a target",
-        "M6",
+        "_process_queue",
         "a message that failed holds back the later ones to its target; v1.2 sends those first",
         _order_within_a_target,
         v1_2=[0, 1, 2, 0],
@@ -175,8 +175,8 @@ DIFFERENCES = [
     ),
     Difference(
         "slow target",
-        "M5",
-        "targets do not wait for each other; compat sends one by one, as the contract's part B has it",
+        "_process_queue",
+        "targets do not wait for each other; compat sends one by one, as v1.2 does",
         _slow_target,
         v1_2=["slow", "quick"],
         native=["quick", "slow"],
@@ -184,7 +184,7 @@ DIFFERENCES = [
     ),
     Difference(
         "stop while sending",
-        "M1, part E",
+        "stop_retry_processor",
         "what is being sent goes back to its place; v1.2 loses everything taken for the round",
         _stop_while_sending,
         v1_2=[],
@@ -193,7 +193,7 @@ DIFFERENCES = [
     ),
     Difference(
         "cancelled round",
-        "M1",
+        "_process_queue",
         "the same where `_process_queue` itself is cancelled",
         _cancelled_round,
         v1_2=[],
@@ -202,7 +202,7 @@ DIFFERENCES = [
     ),
     Difference(
         "enqueue during a back-off",
-        "M2",
+        "_retry_loop",
         "a new message wakes the processor; v1.2 sleeps on, here until second 40",
         _enqueue_during_back_off,
         v1_2=[0],
@@ -211,7 +211,7 @@ DIFFERENCES = [
     ),
     Difference(
         "short back-off",
-        "part B, loop timing",
+        "_retry_loop",
         "a retry comes when it is due; v1.2 sleeps for a second at least",
         _pause_after_a_round,
         v1_2=[0.0, 1.0, 2.0],
@@ -220,7 +220,7 @@ DIFFERENCES = [
     ),
     Difference(
         "plain send function",
-        "M3",
+        "_process_queue",
         "its answer counts; v1.2 awaits it, which raises",
         _plain_send_function,
         v1_2=0,
@@ -229,7 +229,7 @@ DIFFERENCES = [
     ),
     Difference(
         "failed attempts",
-        "M4",
+        "get_stats",
         "counted; v1.2 never does",
         _failed_attempts,
         v1_2=0,
@@ -238,7 +238,7 @@ DIFFERENCES = [
     ),
     Difference(
         "jitter above the cap",
-        "M7, part E",
+        "get_delay",
         "the cap holds for what is waited in the end",
         _jitter_above_the_cap,
         v1_2=True,
@@ -247,7 +247,7 @@ DIFFERENCES = [
     ),
     Difference(
         "huge retry count",
-        "M8",
+        "get_delay",
         "the longest delay",
         _huge_retry_count,
         v1_2="OverflowError",
@@ -256,7 +256,7 @@ DIFFERENCES = [
     ),
     Difference(
         "changed payload",
-        "M12",
+        "enqueue",
         "the message keeps what was enqueued",
         _changed_payload,
         v1_2=[1],
@@ -265,7 +265,7 @@ DIFFERENCES = [
     ),
     Difference(
         "limit",
-        "M10",
+        "enqueue",
         "100,000 waiting messages unless set otherwise (here 1); v1.2 has none",
         _limit,
         v1_2=2,
@@ -274,7 +274,7 @@ DIFFERENCES = [
     ),
     Difference(
         "processor that has ended",
-        "M13",
+        "start_retry_processor",
         "is replaced; v1.2 refuses to start another",
         _ended_processor,
         v1_2=0,
@@ -283,7 +283,7 @@ DIFFERENCES = [
     ),
     Difference(
         "alternate names of the back-off",
-        "part C, part E",
+        "ExponentialBackoff",
         "some callers use them",
         _alternate_names,
         v1_2="TypeError",
@@ -292,7 +292,7 @@ DIFFERENCES = [
     ),
     Difference(
         "_max_retries",
-        "part C, part E",
+        "MessageQueue",
         "some callers use it",
         _private_alias,
         v1_2="AttributeError",

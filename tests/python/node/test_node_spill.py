@@ -18,6 +18,11 @@ from peercore.node import errors
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
 
+@pytest.fixture(autouse=True)
+def _probe_often(monkeypatch):
+    monkeypatch.setattr("peercore.node.spill._PROBE_INTERVAL_S", 0.02)
+
+
 async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"))
     async with Node(identity(1), queue_policy="spill", queue=queue, give_up_after=0.2) as node:
@@ -114,10 +119,7 @@ async def test_messages_that_became_too_old_hold_back_nothing(tmp_path, wall_clo
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry(
-    tmp_path, wall_clock, monkeypatch, restarted
-):
-    monkeypatch.setattr("peercore.node.spill._LOOK_AGAIN_S", 0.05)
+async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry(tmp_path, wall_clock, restarted):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"), clock=wall_clock)  # for which no retry is ever due
     other_id, address = identity(2).peer_id, f"unix://{tmp_path}/other"
     got = []
@@ -135,9 +137,8 @@ async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry
 
 
 async def test_a_service_that_is_back_is_not_kept_waiting_either_and_its_final_refusal_is_a_dead_letter(
-    tmp_path, wall_clock, monkeypatch
+    tmp_path, wall_clock
 ):
-    monkeypatch.setattr("peercore.node.spill._LOOK_AGAIN_S", 0.05)
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"), clock=wall_clock)  # for which no retry is ever due
     got = []
 
@@ -161,7 +162,7 @@ async def test_a_service_that_is_back_is_not_kept_waiting_either_and_its_final_r
     await queue.close()
 
 
-async def test_what_cannot_be_sent_at_all_holds_back_nothing(tmp_path, caplog):
+async def test_what_cannot_be_sent_at_all_is_a_dead_letter_and_holds_back_nothing(tmp_path, caplog):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"))
     got = []
 

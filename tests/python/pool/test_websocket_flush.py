@@ -75,7 +75,7 @@ async def test_live_messages_that_waited_for_the_queue_stay_in_order():
     await pool.stop()
 
 
-async def test_one_that_gives_up_waiting_holds_up_nobody():
+async def test_one_that_gives_up_waiting_blocks_no_other():
     pool, websocket = make_pool(), FakeWebSocket()
     await pool.send_message("p", {"n": 0})
     websocket.hold = asyncio.Event()

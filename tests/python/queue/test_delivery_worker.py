@@ -342,9 +342,9 @@ async def test_a_plain_send_that_waits_for_a_thread_does_not_time_out(queue):
         asyncio.get_running_loop().set_default_executor(executor)
         executor.submit(free.wait)
         key = queue.put("a")
-        async with DeliveryWorker(queue, lambda message: True, send_timeout=0.3) as worker:
+        async with DeliveryWorker(queue, lambda message: True, send_timeout=0.15) as worker:
             await until(lambda: worker.stats()["in_flight"] == 1)
-            await asyncio.sleep(0.6)
+            await asyncio.sleep(0.2)
             free.set()
             await worker.idle()
     assert (queue.statuses(), worker.stats()["timed_out"]) == ({key: "delivered"}, 0)

@@ -37,7 +37,7 @@ async def fussy(message):
     return message.recipient_id == "good"
 
 
-def sessions_tasks():
+def other_tasks():
     mine = asyncio.current_task()
     return sorted((task for task in asyncio.all_tasks() if task is not mine), key=lambda task: task.get_name())
 
@@ -66,7 +66,7 @@ def test_a_cancellation_at_any_await_leaves_no_lease_and_loses_no_message(everyt
         task = asyncio.create_task(scenario(worker))
         for _ in range(turn):
             await asyncio.sleep(0)
-        tasks = sessions_tasks()
+        tasks = other_tasks()
         if task.done() or victim >= len(tasks):
             await asyncio.wait([task])
             return task.done(), victim >= len(tasks)
@@ -158,7 +158,7 @@ def test_a_send_cut_off_by_a_teardown_is_no_failed_attempt():
     assert (queue.rows["m1"].errors, queue.leases()) == ([], [])
 
 
-async def test_a_send_that_somebody_cancels_is_untried():
+async def test_a_send_that_is_cancelled_from_outside_is_untried():
     gate, queue = Gate(), FakeDeliveryQueue()
     key = queue.put("a")
     async with DeliveryWorker(queue, gate.send) as worker:

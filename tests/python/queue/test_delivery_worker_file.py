@@ -115,6 +115,7 @@ async def test_a_peer_that_is_marked_offline_is_left_alone(queue, queue_path):
     assert (stats["claimed"], row_of(queue_path, key)["status"]) == (0, "pending")
 
 
+@pytest.mark.slow
 async def test_a_retry_follows_when_it_is_due(open_queue, queue_path):
     queue = open_queue(clock=None, retry_jitter=0.0)
     key = await put(queue)
@@ -136,7 +137,7 @@ async def test_a_retry_does_not_wait_for_a_clock_that_was_set_back(queue, wall_c
         await until(lambda: worker.stats()["delivered"] == 2)
 
 
-async def test_a_recipient_that_is_no_text_stands_in_nobodys_way(queue, queue_path):
+async def test_a_recipient_that_is_no_text_blocks_no_other(queue, queue_path):
     await queue.initialize()
     insert_row(queue_path, recipient_id=b"bob")  # what v1.2 makes of bytes
     async with DeliveryWorker(queue, accept) as worker:
@@ -216,7 +217,7 @@ async def test_workers_on_one_file_never_share_a_message(open_queue, queue_path)
     sent, flying = [], set()
 
     async def send(message):
-        assert message.recipient_id not in flying, "one at a time to a recipient, whoever sends"
+        assert message.recipient_id not in flying, "one at a time to a recipient, across all workers"
         flying.add(message.recipient_id)
         sent.append(message.message_id)
         await asyncio.sleep(0.001)
@@ -293,6 +294,7 @@ CRASHING = """
 """
 
 
+@pytest.mark.slow
 async def test_what_a_killed_worker_was_sending_is_sent_again(open_queue, queue_path):
     queue = open_queue(clock=None)
     keys = [await put(queue, recipient) for recipient in ("a", "a", "a", "b")]

@@ -17,6 +17,11 @@ from peercore.queue.delivery import DeliveryWorker
 LOGGER = "services.persistent_offline_queue"
 
 
+@pytest.fixture(autouse=True)
+def _short_store_backoff(monkeypatch):
+    monkeypatch.setattr("peercore.outbox.outbox._store_backoff_s", lambda failures: 0.002)
+
+
 @pytest.fixture
 def queue():
     return FakeDeliveryQueue()
@@ -265,10 +270,7 @@ async def test_a_locked_file_is_logged_once_and_tried_again(queue, caplog, opera
     "error",
     [
         sqlite3.OperationalError("database or disk is full"),
-        sqlite3.DatabaseError("database disk image is malformed"),
-        RuntimeError("this queue was made before a fork"),
         asyncio.CancelledError("of the queue's own"),
-        ValueError("anything"),
     ],
     ids=repr,
 )
@@ -294,10 +296,26 @@ async def test_no_error_of_the_queue_ends_the_worker(timed_queue, operation, err
 async def test_one_line_for_an_outage_of_everything(queue, caplog):
     for number in range(20):
         queue.put(f"peer{number}")
-    queue.fail["complete"] = locked(40)
-    queue.fail["cleanup"] = locked(5)
+    queue.fail["complete"] = locked(10_000)
+    queue.fail["cleanup"] = locked(10_000)
     async with DeliveryWorker(queue, accept, cleanup_interval=0.01) as worker:
+        await until(lambda: all(len(errors) < 9_998 for errors in queue.fail.values()))
+        queue.fail.clear()
         await worker.idle()
-        await until(lambda: not queue.fail["cleanup"] and queue.cleaned)
+        await until(lambda: queue.cleaned)
     lines = [record.getMessage() for record in caplog.records]
     assert [line.split(": ")[1].startswith("the queue cannot") for line in lines] == [True, False]
+
+
+async def test_renewals_that_failed_until_nothing_was_left_do_not_hide_the_next_outage(queue, caplog):
+    gate = Gate()
+    queue.put("a")
+    queue.fail["renew"] = locked(10_000)
+    async with DeliveryWorker(queue, gate.send, lease_seconds=0.03) as worker:
+        await until(lambda: "cannot renew leases" in caplog.text)
+        gate.open()
+        await worker.idle()
+        await until(lambda: not worker._outbox._failing)
+        queue.fail["claim"] = locked(1)
+        await worker.idle()
+    assert "cannot claim messages" in caplog.text

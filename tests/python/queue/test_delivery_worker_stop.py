@@ -18,6 +18,11 @@ from peercore.outbox.schedule import Lease
 from peercore.queue.delivery import DeliveryWorker
 
 
+@pytest.fixture(autouse=True)
+def _short_store_backoff(monkeypatch):
+    monkeypatch.setattr("peercore.outbox.outbox._store_backoff_s", lambda failures: 0.002)
+
+
 @pytest.fixture
 def queue():
     return FakeDeliveryQueue()
@@ -155,7 +160,7 @@ async def test_stop_during_a_claim_gives_back_what_the_claim_brings(queue):
     assert_nothing_left(queue)
 
 
-async def test_stop_is_for_everybody_and_for_nobody(queue):
+async def test_stop_and_start_may_be_repeated(queue):
     worker = DeliveryWorker(queue, accept)
     await worker.stop()
     await worker.start()

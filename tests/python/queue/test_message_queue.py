@@ -1,4 +1,4 @@
-"""MessageQueue beyond its faults: the compatibility decisions (contract, part E), its options, views and limits."""
+"""MessageQueue: its compatibility with v1.2's callers, its options, views and limits."""
 
 import asyncio
 import logging
@@ -27,10 +27,10 @@ async def answer(target_id, message_type, payload):
     return payload.get("answer", True)
 
 
-# -- part E, the back-off
+# -- the back-off
 
 
-def test_decision_spellings_of_the_backoff():
+def test_spellings_of_the_backoff():
     backoff = ExponentialBackoff(base_delay=1.0, max_delay=30.0, exponential_base=2.0)
     assert [backoff.get_delay(count) for count in (0, 1, 2, 5, 50)] == [1.0, 2.0, 4.0, 30.0, 30.0]
     assert (backoff.initial_delay, backoff.multiplier, backoff.jitter_percent) == (1.0, 2.0, 0.0)
@@ -39,7 +39,7 @@ def test_decision_spellings_of_the_backoff():
     assert (backoff.initial_delay, backoff.multiplier, backoff.get_delay(1)) == (0.5, 3.0, 1.5)
 
 
-def test_decision_spellings_decide_the_jitter():
+def test_spellings_decide_the_jitter():
     assert ExponentialBackoff().jitter_percent == 0.2
     assert ExponentialBackoff(1.0, 60.0, 2.0).jitter_percent == 0.2
     assert ExponentialBackoff(base_delay=1.0).jitter_percent == 0.0
@@ -47,7 +47,7 @@ def test_decision_spellings_decide_the_jitter():
     assert ExponentialBackoff(base_delay=1.0, jitter_percent=0.2).jitter_percent == 0.2
 
 
-def test_decision_cap_after_or_before_the_jitter():
+def test_cap_after_or_before_the_jitter():
     inside = [ExponentialBackoff().get_delay(9) for _ in range(300)]
     assert 48.0 <= min(inside) < max(inside) <= 60.0
     for v1_2 in (ExponentialBackoff(cap_before_jitter=True), ExponentialBackoff(compat="v1.2")):
@@ -80,10 +80,10 @@ def test_backoff_always_gives_a_delay(fields, count, expected):
     assert ExponentialBackoff(**fields, jitter_percent=0.0).get_delay(count) == expected
 
 
-# -- part E, the queue
+# -- the queue
 
 
-def test_decision_max_retries_alias_is_read_only():
+def test_max_retries_alias_is_read_only():
     queue = MessageQueue()
     assert queue._max_retries == queue.max_retries == 3
     queue.max_retries = 5
@@ -92,7 +92,7 @@ def test_decision_max_retries_alias_is_read_only():
         queue._max_retries = 3
 
 
-async def test_decision_in_flight_messages_are_put_back_in_front_in_order():
+async def test_in_flight_messages_are_put_back_in_front_in_order():
     queue, begun = MessageQueue(concurrency=2), []
 
     async def hang(target_id, *_):
@@ -109,7 +109,7 @@ async def test_decision_in_flight_messages_are_put_back_in_front_in_order():
     assert numbers(queue._queue) == [0, 1, 2, 3]
 
 
-async def test_decision_queue_is_a_view_of_the_waiting_messages():
+async def test_queue_is_a_view_of_the_waiting_messages():
     queue = MessageQueue()
     view = queue._queue
     assert not view
@@ -192,7 +192,7 @@ async def test_compat_v1_2_is_unbounded_sequential_and_in_v1_2_order():
         ({"compat": "v1.3"}, ValueError),
     ],
 )
-def test_decision_options_out_of_range(options, error):
+def test_options_out_of_range(options, error):
     with pytest.raises(error, match=str(next(iter(options)))):
         MessageQueue(**options)
 

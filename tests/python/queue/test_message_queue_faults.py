@@ -1,4 +1,4 @@
-"""Faults of v1.2's in-memory queue that are gone (contract, persistent_offline_queue, part D, M1-M13)."""
+"""Faults of v1.2's in-memory queue that are gone."""
 
 import asyncio
 import gc
@@ -440,7 +440,7 @@ def test_what_a_closed_loop_was_sending_is_sent_again():
 
     asyncio.run(second())
     assert target.numbers() == [0, 1]
-    for task in left_behind:  # nobody is left to end them, by this test's design
+    for task in left_behind:  # their loop is closed
         task._log_destroy_pending = False
         task.get_coro().close()
     del left_behind, task

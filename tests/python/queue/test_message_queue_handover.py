@@ -43,7 +43,7 @@ async def test_what_waits_is_on_disk_after_the_stop_in_its_order(tmp_path):
 
 
 @pytest.mark.parametrize("answers", [True, False])
-async def test_what_waits_behind_a_send_of_somebody_else_is_handed_over_too(answers, tmp_path, monkeypatch):
+async def test_what_waits_behind_another_callers_send_is_handed_over_too(answers, tmp_path, monkeypatch):
     monkeypatch.setattr(retry_queue, "_GRACE_S", 60.0 if answers else 0.1)
     gate = asyncio.Event()
 
