@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
 import time
@@ -17,6 +16,11 @@ from peercore import Node
 from peercore.asgi import MessageApplication
 from peercore.node import errors
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+
+
+@pytest.fixture(autouse=True)
+def _probe_often(monkeypatch):
+    monkeypatch.setattr("peercore.node.spill._PROBE_INTERVAL_S", 0.02)
 
 
 async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
@@ -115,10 +119,7 @@ async def test_messages_that_became_too_old_hold_back_nothing(tmp_path, wall_clo
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry(
-    tmp_path, wall_clock, monkeypatch, restarted
-):
-    monkeypatch.setattr("peercore.node.spill._LOOK_AGAIN_S", 0.05)
+async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry(tmp_path, wall_clock, restarted):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"), clock=wall_clock)  # for which no retry is ever due
     other_id, address = identity(2).peer_id, f"unix://{tmp_path}/other"
     got = []
@@ -135,10 +136,9 @@ async def test_a_peer_that_is_back_is_not_kept_waiting_for_the_queues_next_retry
     await queue.close()
 
 
-async def test_a_service_that_is_back_is_not_kept_waiting_either_nor_asked_on_when_it_refuses(
-    tmp_path, wall_clock, monkeypatch
+async def test_a_service_that_is_back_is_not_kept_waiting_either_and_its_final_refusal_is_a_dead_letter(
+    tmp_path, wall_clock
 ):
-    monkeypatch.setattr("peercore.node.spill._LOOK_AGAIN_S", 0.05)
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"), clock=wall_clock)  # for which no retry is ever due
     got = []
 
@@ -154,13 +154,15 @@ async def test_a_service_that_is_back_is_not_kept_waiting_either_nor_asked_on_wh
         assert await node.send("old", "note", 1) is False
         await until(lambda: node._spill._worker.stats()["retried"])
         async with serving(OldService(), urlsplit(url).port):
-            await until(lambda: "note" in got)
-            await asyncio.sleep(0.3)
-            assert got.count("note") == 1
+            await until(lambda: not node._spill.behind("old"))
+    (dead,) = await queue.dead_letters()
+    assert got.count("note") == 1
+    assert "the peer refused a message of type 'note'" in (await queue.records())[0]["error_message"]
+    assert dead.recipient_id == "old"
     await queue.close()
 
 
-async def test_what_cannot_be_sent_at_all_holds_back_nothing(tmp_path, caplog):
+async def test_what_cannot_be_sent_at_all_is_a_dead_letter_and_holds_back_nothing(tmp_path, caplog):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"))
     got = []
 
@@ -178,9 +180,10 @@ async def test_what_cannot_be_sent_at_all_holds_back_nothing(tmp_path, caplog):
         assert await node.send("old", "note", 2) is False
         async with serving(service, int(url.rpartition(":")[2])):
             await until(lambda: not node._spill.behind("old"))
+    assert len(await queue.dead_letters()) == 1
     await queue.close()
     assert [payload for payload in got if payload != {}] == [1, 2]
-    assert "of type 'note' to the peer old is dropped" in caplog.text
+    assert "a message of type 'note' cannot be sent" in caplog.text
 
 
 async def test_the_limits_of_the_queue_are_those_of_the_node(tmp_path):

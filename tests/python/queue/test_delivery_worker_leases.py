@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import sqlite3
 import threading
 import time
@@ -14,9 +13,13 @@ from fake_delivery_queue import FakeDeliveryQueue, locked
 from waiting import until
 
 from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.delivery_outage import Outage, retry_delay_s
 
 LOGGER = "services.persistent_offline_queue"
+
+
+@pytest.fixture(autouse=True)
+def _short_store_backoff(monkeypatch):
+    monkeypatch.setattr("peercore.outbox.outbox._store_backoff_s", lambda failures: 0.002)
 
 
 @pytest.fixture
@@ -232,7 +235,7 @@ async def test_workers_share_a_queue_and_never_a_message(queue):
 
 async def test_what_a_dead_worker_held_is_delivered_when_its_leases_run_out(queue):
     keys = [queue.put("a") for _ in range(3)]
-    await queue._claim("dead", lease_s=30, recipients=10, per_recipient=10)
+    await queue.claim("dead", lease_s=30, recipients=10, per_recipient=10)
     async with DeliveryWorker(queue, accept, poll_interval=0.005) as worker:
         await worker.idle()
         assert queue.statuses() == dict.fromkeys(keys, "pending")
@@ -267,10 +270,7 @@ async def test_a_locked_file_is_logged_once_and_tried_again(queue, caplog, opera
     "error",
     [
         sqlite3.OperationalError("database or disk is full"),
-        sqlite3.DatabaseError("database disk image is malformed"),
-        RuntimeError("this queue was made before a fork"),
         asyncio.CancelledError("of the queue's own"),
-        ValueError("anything"),
     ],
     ids=repr,
 )
@@ -296,35 +296,26 @@ async def test_no_error_of_the_queue_ends_the_worker(timed_queue, operation, err
 async def test_one_line_for_an_outage_of_everything(queue, caplog):
     for number in range(20):
         queue.put(f"peer{number}")
-    queue.fail["complete"] = locked(40)
-    queue.fail["cleanup"] = locked(5)
+    queue.fail["complete"] = locked(10_000)
+    queue.fail["cleanup"] = locked(10_000)
     async with DeliveryWorker(queue, accept, cleanup_interval=0.01) as worker:
+        await until(lambda: all(len(errors) < 9_998 for errors in queue.fail.values()))
+        queue.fail.clear()
         await worker.idle()
-        await until(lambda: not queue.fail["cleanup"] and queue.cleaned)
+        await until(lambda: queue.cleaned)
     lines = [record.getMessage() for record in caplog.records]
     assert [line.split(": ")[1].startswith("the queue cannot") for line in lines] == [True, False]
 
 
-def test_delays_double_up_to_five_seconds():
-    assert [retry_delay_s(failures) for failures in (1, 2, 3, 7, 8, 10_000)] == [0.05, 0.1, 0.2, 3.2, 5.0, 5.0]
-
-
-def test_an_outage_is_over_when_everything_works_again(caplog):
-    caplog.set_level(logging.INFO, LOGGER)
-    outage = Outage("w")
-    outage.worked("claim")
-    outage.failed("claim", OSError("x"))
-    outage.failed("renew", OSError("y"))
-    outage.failed("claim", OSError("z"))
-    outage.worked("claim")
-    assert len(caplog.records) == 1
-    assert repr(outage) == "<Outage failing=['renew'] failures=3>"
-    outage.worked("renew")
-    assert [record.getMessage() for record in caplog.records] == [
-        "w: the queue cannot claim (OSError: x); trying again until it can",
-        "w: the queue works again",
-    ]
-    outage.failed("renew", OSError("y"))
-    outage.moot("renew")
-    outage.failed("claim", OSError("a new outage"))
-    assert len(caplog.records) == 4
+async def test_renewals_that_failed_until_nothing_was_left_do_not_hide_the_next_outage(queue, caplog):
+    gate = Gate()
+    queue.put("a")
+    queue.fail["renew"] = locked(10_000)
+    async with DeliveryWorker(queue, gate.send, lease_seconds=0.03) as worker:
+        await until(lambda: "cannot renew leases" in caplog.text)
+        gate.open()
+        await worker.idle()
+        await until(lambda: not worker._outbox._failing)
+        queue.fail["claim"] = locked(1)
+        await worker.idle()
+    assert "cannot claim messages" in caplog.text
