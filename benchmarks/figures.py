@@ -1,9 +1,8 @@
-"""Puts measured figures into the documents: ``python benchmarks/figures.py [build/bench/report.json]``.
+"""Writes the README's table and docs/measurements.md from one recorded run, benchmarks/figures.json.
 
-`figures.json` keeps the rows of a report that the README shows, each with its conditions. With a report, those that it
-has are taken over first, and docs/measurements.md gets a new table for each of its components: there they stand
-behind `<!-- component -->`. Then the README's table is written anew. What the text says about the figures has to be
-read again by whoever ran the benchmark.
+python -m benchmarks.figures record       measure the headline rows, record them, write the documents
+python -m benchmarks.figures REPORT.json  record a whole run of `make bench`, write the documents
+python -m benchmarks.figures              write the documents
 """
 
 from __future__ import annotations
@@ -11,100 +10,156 @@ from __future__ import annotations
 import json
 import re
 import sys
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
-from peercore.bench.baseline import OURS
-from peercore.bench.report import NOT_REACHED, Row
+from benchmarks.connection_pool import epoll_server
+from benchmarks.node.rival_clients import ZENOH
+from benchmarks.node.tcp import POST, TCP_REQUEST
+from benchmarks.rate_limiter import server
+from peercore.bench import components
+from peercore.bench.baseline import OURS, V1_2
+from peercore.bench.connection_pool import CONCURRENT, SINGLE
+from peercore.bench.harness import installed
+from peercore.bench.node import REQUEST
+from peercore.bench.report import Report, Row, Section
+from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Spread
-from peercore.bench.table import figure, ratio
+from peercore.bench.scale import FULL
+from peercore.bench.table import conditions
 
 ROOT = Path(__file__).parents[1]
 FIGURES = Path("benchmarks/figures.json")
 README = Path("README.md")
 MEASUREMENTS = Path("docs/measurements.md")
-HEADING = "| Work | v1.2 | peercore | Ratio (quartiles) |\n|---|---|---|---|\n"
-_COLUMNS = "| Work | Against | There | peercore | Ratio (quartiles) | Goal |\n|---|---|---|---|---|---|\n"
-_IDENTITY = ("component", "name", "opponent")
-_VALUES = ("unit", "theirs", "ours", "ratio")
-
-Figure = dict[str, Any]
+START, END = "<!-- figures -->", "<!-- /figures -->"
+"""The README's table stands between these lines."""
 
 
-def cells(entry: Figure) -> str:
-    """Return what both documents show of a figure: the other side's time, ours, and the ratio."""
-    spread = entry["ratio"] and Spread(**entry["ratio"])
-    row = Row(entry["name"], entry["unit"], ours=entry["ours"], theirs=entry["theirs"], ratio=spread)
-    return f"| {figure(row.theirs, row.unit)} | {figure(row.ours, row.unit)} | {ratio(row)} |"
+class Headline(NamedTuple):
+    """Rows of the README, one for each opponent. part: that measures them. row: their name, if not the part's."""
+
+    label: str
+    component: str
+    part: str
+    row: str = ""
+    opponents: tuple[str, ...] = (OURS,)
 
 
-def table(figures: list[Figure]) -> str:
-    """Return the README's table."""
-    return HEADING + "".join(f"| {entry['work']} {cells(entry)}\n" for entry in figures)
+_LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _HOPS = components.SERVICES
+_FIND = "find_by_capability, 10,000 entries, 200 hits"
+_FILE = "ServiceRegistry, 1,000 agents"
+_ONE_WAY = "one-way messages, 200 B, shared memory, one batch"
+HEADLINES = (
+    Headline("a whole FastAPI server, per request", _LIMITER, "whole server", server.NAME),
+    Headline("`await check_rate_limit(key)`", _LIMITER, "check_rate_limit, all admitted"),
+    Headline("`enqueue`, synced to disk, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
+    Headline("`enqueue`, synced to disk, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
+    Headline("`find_by_capability`, 10,000 entries, 200 hits", _REGISTRY, "find_by_capability", _FIND),
+    Headline("`on_gossip`, 100 newer entries", _REGISTRY, "on_gossip", "on_gossip, 100 newer entries"),
+    Headline("`merge_entry` of a newer entry", _REGISTRY, "merge_entry", "merge_entry of a newer entry"),
+    Headline("`ServiceRegistry`: load 1,000 agents", _REGISTRY, "ServiceRegistry", f"{_FILE}: load"),
+    Headline("`ServiceRegistry`: `list_all` of 1,000", _REGISTRY, "ServiceRegistry", f"{_FILE}: list_all"),
+    Headline("HTTP `get`, 50 in flight", _POOL, CONCURRENT.name, f"{CONCURRENT.name}, epoll server", (OURS, "aiohttp")),
+    Headline("HTTP `get`, one in flight", _POOL, SINGLE.name, f"{SINGLE.name}, epoll server"),
+    Headline("`route_message` to a peer", _ROUTER, "route_message to a peer"),
+    Headline("multi-hop `send_message`, queued", _HOPS, "send_message, 200 B, queued"),
+    Headline("`node.request` over TCP", "node", "over TCP", TCP_REQUEST, (V1_2, ZENOH)),
+    Headline("`node.post` over TCP, one call a message", "node", "over TCP", POST, (V1_2, ZENOH)),
+    Headline("`node.request` over shared memory", "node", "requests", REQUEST, (V1_2,)),
+    Headline("`node.send_many` over shared memory, one batch, per message", "node", "one way", _ONE_WAY, (V1_2,)),
+)
+_INTRODUCTION = """# Measurements
+
+Generated by `python -m benchmarks.figures` from one recorded run. A ratio is how many times as long the other side
+took: the median of interleaved rounds, with its quartiles. "v1.2" is our plain-Python implementation of the v1.2
+services. [benchmarks/README.md](../benchmarks/README.md) describes the method, and `make bench` measures every row."""
+_NOTES = {
+    _LIMITER: "Calls are CPU time. The whole server is wall time, under one uvicorn worker that wrk loads.",
+    _QUEUE: "A message is acknowledged when it is synced to disk, on every side that has a ratio.",
+    _POOL: "Client and server have a core each, on loopback. Times are per request.",
+    _ROUTER: "Both sides send through the same peer service in Python, whose time is included.",
+    "node": "Two processes on one machine. Our links are encrypted; v1.2's and zenoh's are not. Where ours use shared\n"
+    "memory, the other sides use loopback. TCP runs over a veth pair between two network namespaces.",
+}
 
 
-def taken_over(figures: list[Figure], report: dict[str, Any]) -> list[Figure]:
-    """Return the figures with the values of the report where that has them. Raises ValueError for a quick run's."""
-    if report["quick"]:
+def record() -> Report:
+    """Measure the parts that have a headline. Raises ValueError when something that they need is missing."""
+    if epoll_server.find() is None:
+        raise ValueError("build/bench/epoll_server is missing: `make bench` builds it")
+    if installed("zenoh") is None:
+        raise ValueError("zenoh is missing: pip install eclipse-zenoh")
+    wanted: dict[str, list[str]] = {}
+    for component, part in dict.fromkeys((each.component, each.part) for each in HEADLINES):
+        wanted.setdefault(component, []).append(part)
+    return components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
+
+
+def load(path: Path) -> Report:
+    """Read a report, without its curves and the rows that were not measured."""
+    data = json.loads(path.read_text(encoding="utf-8"))
+    rows: dict[str, list[Row]] = {component: [] for component in data["rounds"]}
+    for row in data["rows"]:
+        component = row.pop("component")
+        if not row["absent"]:
+            rows[component].append(Row(**row | {"ratio": row["ratio"] and Spread(**row["ratio"])}))
+    sections = [Section(component, rounds, rows[component]) for component, rounds in data["rounds"].items()]
+    return Report(data["quick"], data["environment"], sections)
+
+
+def headline_rows(report: Report) -> list[Row]:
+    """Return the README's rows. Raises ValueError for one that the report lacks."""
+    found = {(each.component, row.name, row.opponent): row for each in report.sections for row in each.rows}
+    rows = []
+    for headline in HEADLINES:
+        for opponent in headline.opponents:
+            key = (headline.component, headline.row or headline.part, opponent)
+            if key not in found:
+                raise ValueError(f"the report has no figure for {key}: see its rows' notes for what to install")
+            rows.append(replace(found[key], name=headline.label))
+    return rows
+
+
+def page(report: Report) -> str:
+    """Return docs/measurements.md."""
+    listed = "".join(f"| {name} | {text} |\n" for name, text in conditions(report).items())
+    blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
+    for section in report.sections:
+        blocks += [f"## {section.component}", _NOTES.get(section.component, ""), rows_table(section.rows)]
+    return "\n\n".join(filter(None, blocks)) + "\n"
+
+
+def update(root: Path, source: Path | None = None) -> None:
+    """Write the documents below `root` from the report `source`, which becomes the record, or else from the record.
+
+    Raises ValueError, and writes nothing, for a quick or incomplete report and for a README without the markers."""
+    report = load(source or root / FIGURES)
+    if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
-    about = report["environment"]
-    conditions = (
-        f"CPython {about['python']}, {about['python_build']}; peercore {about['native']['version']}; "
-        f"{about['cpu']}, {about['cpus']} CPUs, load {about['load']} at the start; {about['date'][:10]}"
-    )
-    rows = {tuple(row[key] for key in _IDENTITY): row for row in report["rows"] if row["ratio"]}
-    taken = []
-    for entry in figures:
-        row = rows.get(tuple(entry[key] for key in _IDENTITY))
-        new = {} if row is None else {key: row[key] for key in _VALUES} | {"conditions": conditions}
-        taken.append(entry | new)
-    return taken
-
-
-def measured(rows: list[Figure]) -> str:
-    """Return the table of a component, without what could not be measured."""
-    lines = []
-    for entry in rows:
-        if entry["ours"] is not None:
-            against = "v1.2 in plain Python" if entry["opponent"] == OURS else entry["opponent"]
-            goal = entry["goal_text"] + (", missed" if entry["verdict"] == NOT_REACHED else "")
-            lines.append(f"| {entry['name']} | {against} {cells(entry)} {goal} |\n")
-    return _COLUMNS + "".join(lines)
-
-
-def with_tables(page: str, rows: list[Figure]) -> str:
-    """Return the page with new tables for the components of the rows. Raises ValueError for one that has no place."""
-    components: dict[str, list[Figure]] = {}
-    for row in rows:
-        components.setdefault(row["component"], []).append(row)
-    for name, measurements in components.items():
-        place = re.compile(rf"(<!-- {name} -->\n)(?:\|.*\n)*")
-        new = measured(measurements)
-        page, places = place.subn(lambda found, new=new: found[1] + new, page)  # type: ignore[misc]
-        if places != 1:
-            raise ValueError(f"{MEASUREMENTS} has {places} places for {name}")
-    return page
-
-
-def update(root: Path, report: Path | None = None) -> None:
-    """Bring the documents below `root` up to date. Raises ValueError when a place for a figure is not found."""
-    figures = json.loads((root / FIGURES).read_text(encoding="utf-8"))
-    page = (root / MEASUREMENTS).read_text(encoding="utf-8")
-    if report is not None:
-        new = json.loads(report.read_text(encoding="utf-8"))
-        figures, page = taken_over(figures, new), with_tables(page, new["rows"])
-    readme, places = re.subn(
-        re.escape(HEADING) + r"(\|.*\n)*", lambda _: table(figures), (root / README).read_text(encoding="utf-8")
-    )
+    table = f"{START}\n{rows_table(headline_rows(report))}\n{END}"
+    readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
     if places != 1:
-        raise ValueError(f"{README} has {places} tables with the heading of the figures")
-    (root / FIGURES).write_text(json.dumps(figures, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
-    (root / README).write_text(readme, encoding="utf-8")
-    (root / MEASUREMENTS).write_text(page, encoding="utf-8")
+        raise ValueError(f"{README} must have {START} and {END} once, not {places} times")
+    for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report)}.items():
+        (root / path).write_text(text, encoding="utf-8")
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Run the command."""
+    source = Path(arguments[0]) if arguments else None
+    if arguments == ["record"]:
+        text = record().as_json()
+        source = ROOT / "build/bench/headlines.json"  # kept, so that a failing update does not cost the run
+        source.parent.mkdir(parents=True, exist_ok=True)
+        source.write_text(text, encoding="utf-8")
+    update(ROOT, source)
 
 
 if __name__ == "__main__":
     try:
-        update(ROOT, Path(sys.argv[1]) if sys.argv[1:] else None)
+        main(sys.argv[1:])
     except (OSError, ValueError) as error:
-        sys.exit(f"{sys.argv[0]}: {error}")
+        sys.exit(f"benchmarks.figures: {error}")

@@ -1,10 +1,10 @@
 """The v1.2 connection pool in plain Python over aiohttp: what the native one is measured and compared with.
 
-Written from the contract (connection_pool, sections 1-6), with the v1.2 faults of section 7 wherever they are
-behaviour: three breaker outcomes for one request of three attempts, retries of POST, a rate limit that raises
-ImportError, heartbeats that end at the first tick. It does v1.2's work the straightforward way, neither slowed down nor
-doing less. Left out is ``logging.basicConfig`` at import: it would reconfigure the process that imports this. v1.2 is
-one file; here ``connection_pool_records`` and ``connection_pool_websockets`` are parts of it.
+It keeps v1.2's bugs where they are behaviour: three breaker outcomes for one request of three attempts, retries of
+POST, a rate limit that raises ImportError, heartbeats that end at the first tick. It does v1.2's work the
+straightforward way, neither slowed down nor doing less. Left out is ``logging.basicConfig`` at import: it would
+reconfigure the process that imports this. v1.2 is one file; here ``connection_pool_records`` and
+``connection_pool_websockets`` are parts of it.
 
 Needs aiohttp. FastAPI is optional, as in v1.2: without it no socket call is made (`WEBSOCKET_AVAILABLE`).
 """
@@ -73,11 +73,11 @@ class ConnectionPoolError(Exception):
 
 
 class PeerNotRegisteredError(ConnectionPoolError):
-    """A request for a peer that nobody registered."""
+    """A request for a peer that is not registered."""
 
 
 class PooledConnectionManager:
-    """One aiohttp session per peer, with retries and a breaker (contract section 4)."""
+    """One aiohttp session per peer, with retries and a breaker."""
 
     def __init__(
         self, default_max_connections: int = 10, default_max_keepalive: int = 5, default_keepalive_timeout: int = 30
@@ -94,11 +94,11 @@ class PooledConnectionManager:
         self._cleanup_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Start the task that does nothing; a second call forgets the first task (fault F33)."""
+        """Start the task that does nothing; a second call forgets the first task."""
         self._cleanup_task = asyncio.create_task(self._cleanup_loop())
 
     async def stop(self) -> None:
-        """Close all sessions and forget the peers; metrics stay (fault F34)."""
+        """Close all sessions and forget the peers; metrics stay."""
         if self._cleanup_task is not None:
             self._cleanup_task.cancel()
         async with self._lock:
@@ -108,7 +108,7 @@ class PooledConnectionManager:
             self._circuit_breakers.clear()
 
     def register_peer(self, peer_id: str, base_url: str, **kwargs: Any) -> PeerConnectionPool:
-        """Register a peer, or replace its settings, breaker and metrics; other keywords are ignored (fault F27)."""
+        """Register a peer, or replace its settings, breaker and metrics; other keywords are ignored."""
         options: dict[str, Any] = {
             "max_connections": self.default_max_connections,
             "max_keepalive": self.default_max_keepalive,
@@ -124,7 +124,7 @@ class PooledConnectionManager:
         return pool
 
     def unregister_peer(self, peer_id: str) -> None:
-        """Forget a peer; its session is closed in a task, so with one there has to be a running loop (fault F30)."""
+        """Forget a peer; its session is closed in a task, so with one there has to be a running loop."""
         self._pools.pop(peer_id, None)
         self._circuit_breakers.pop(peer_id, None)
         self._metrics.pop(peer_id, None)
@@ -133,7 +133,7 @@ class PooledConnectionManager:
             asyncio.create_task(session.close())  # noqa: RUF006  # as v1.2
 
     async def request(self, peer_id: str, method: str, path: str, read_response: bool = True, **kwargs: Any) -> Any:
-        """Send a request to a peer; return the body (contract 4.1)."""
+        """Send a request to a peer; return the body."""
         pool = self._pools.get(peer_id)
         if pool is None:
             raise PeerNotRegisteredError(f"Peer {peer_id} not registered")

@@ -1,6 +1,6 @@
 """Settings, counters and breaker of the v1.2 connection pool in plain Python: a part of connection_pool.py.
 
-v1.2 has all of it in one file; here it is three, to stay readable. Nobody but connection_pool.py is to import this.
+v1.2 has all of it in one file; here it is three, to stay readable. Only connection_pool.py imports this.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Optional
 
 
 class CircuitState(Enum):
-    """State of a breaker (contract section 1)."""
+    """State of a breaker."""
 
     CLOSED = "closed"
     OPEN = "open"
@@ -21,7 +21,7 @@ class CircuitState(Enum):
 
 
 class WebSocketState(Enum):
-    """State of a peer's socket (contract section 1)."""
+    """State of a peer's socket."""
 
     CONNECTING = "connecting"
     CONNECTED = "connected"
@@ -32,7 +32,7 @@ class WebSocketState(Enum):
 
 @dataclass
 class PeerConnectionPool:
-    """Settings of a peer, seconds and counts (contract section 2). `max_keepalive` is never used (fault F28)."""
+    """Settings of a peer, seconds and counts. `max_keepalive` is never used."""
 
     peer_id: str
     base_url: str
@@ -49,7 +49,7 @@ class PeerConnectionPool:
 
 @dataclass
 class ConnectionMetrics:
-    """Counters of a peer (contract section 2)."""
+    """Counters of a peer."""
 
     total_requests: int = 0
     successful_requests: int = 0
@@ -60,7 +60,7 @@ class ConnectionMetrics:
     last_failure: Optional[float] = None  # noqa: UP045
 
     def record_success(self, response_time_ms: float) -> None:
-        """Count a success; the average is over all requests, failed ones too (fault F18)."""
+        """Count a success; the average is over all requests, failed ones too."""
         self.total_requests += 1
         self.successful_requests += 1
         before = self.avg_response_time_ms * (self.total_requests - 1)
@@ -83,7 +83,7 @@ class ConnectionMetrics:
 
 @dataclass
 class WebSocketConnectionConfig:
-    """Settings of a peer's socket, seconds and counts (contract section 2)."""
+    """Settings of a peer's socket, seconds and counts."""
 
     peer_id: str
     endpoint_url: str
@@ -99,7 +99,7 @@ class WebSocketConnectionConfig:
 
 @dataclass
 class WebSocketMetrics:
-    """Counters of a peer's socket (contract section 2)."""
+    """Counters of a peer's socket."""
 
     connections_established: int = 0
     connections_failed: int = 0
@@ -128,7 +128,7 @@ class WebSocketMetrics:
         self.reconnections += 1
 
     def record_heartbeat(self, latency_ms: float) -> None:
-        """Note a heartbeat; the average is weighted by the number of messages (fault F19)."""
+        """Note a heartbeat; the average is weighted by the number of messages."""
         self.last_heartbeat = time.time()
         total = self.messages_sent + self.messages_received
         if total > 0:
@@ -136,7 +136,7 @@ class WebSocketMetrics:
 
 
 class CircuitBreaker:
-    """Refuses calls to a peer that keeps failing (contract section 3). Wall clock (fault F35)."""
+    """Refuses calls to a peer that keeps failing. Wall clock."""
 
     def __init__(
         self, failure_threshold: int = 5, recovery_timeout: float = 30.0, half_open_max_calls: int = 3
@@ -152,7 +152,7 @@ class CircuitBreaker:
         self._lock = asyncio.Lock()
 
     async def can_execute(self) -> bool:
-        """Tell whether a call may go ahead. The call that ends OPEN counts itself nowhere (fault F13)."""
+        """Tell whether a call may go ahead. The call that ends OPEN counts itself nowhere."""
         async with self._lock:
             if self.state is CircuitState.CLOSED:
                 return True
@@ -179,7 +179,7 @@ class CircuitBreaker:
                 self.failure_count = 0
 
     async def record_failure(self) -> None:
-        """Count a failure; in OPEN it prolongs that (fault F16)."""
+        """Count a failure; in OPEN it prolongs that."""
         async with self._lock:
             self.failure_count += 1
             self.last_failure_time = time.time()

@@ -1,6 +1,6 @@
-"""The socket pool of the v1.2 connection pool in plain Python: a part of connection_pool.py (contract section 5).
+"""The socket pool of the v1.2 connection pool in plain Python: a part of connection_pool.py.
 
-Nobody but connection_pool.py is to import this.
+Only connection_pool.py imports this.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _OPTIONS = (
 
 
 class WebSocketConnectionPool:
-    """Accepted sockets by peer id (contract section 5)."""
+    """Accepted sockets by peer id."""
 
     def __init__(
         self,
@@ -61,11 +61,11 @@ class WebSocketConnectionPool:
         self._cleanup_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Start the task that disconnects stale peers; a second call forgets the first task (fault F33)."""
+        """Start the task that disconnects stale peers; a second call forgets the first task."""
         self._cleanup_task = asyncio.create_task(self._cleanup_loop())
 
     async def stop(self) -> None:
-        """Cancel the tasks and close the sockets; queues, settings and counters stay (fault F34)."""
+        """Cancel the tasks and close the sockets; queues, settings and counters stay."""
         if self._cleanup_task is not None:
             self._cleanup_task.cancel()
         async with self._lock:
@@ -83,7 +83,7 @@ class WebSocketConnectionPool:
         message_handler: Optional[Callable[[Dict[str, Any]], Awaitable[Any]]] = None,  # noqa: UP006, UP045
         **kwargs: Any,
     ) -> WebSocketConnectionConfig:
-        """Register a peer, or replace its settings, breaker and metrics; other keywords are ignored (fault F27)."""
+        """Register a peer, or replace its settings, breaker and metrics; other keywords are ignored."""
         options: dict[str, Any] = {
             "reconnect_interval": self.default_reconnect_interval,
             "max_reconnect_attempts": self.default_max_reconnect_attempts,
@@ -116,7 +116,7 @@ class WebSocketConnectionPool:
     async def accept_connection(self, peer_id: str, websocket: Any) -> bool:
         """Accept a socket in place of the peer's last one; False when the breaker refuses.
 
-        It never reports a completion (fault F14), and holds the lock across accept and close (fault F22)."""
+        It never reports a completion, and holds the lock across accept and close."""
         breaker, metrics = self._circuit_breakers.get(peer_id), self._metrics.get(peer_id)
         if breaker is not None and not await breaker.can_execute():
             if metrics is not None:
@@ -139,7 +139,7 @@ class WebSocketConnectionPool:
         return True
 
     async def disconnect(self, peer_id: str) -> None:
-        """Close the peer's socket, whichever it is (fault F23)."""
+        """Close the peer's socket, whichever it is."""
         async with self._lock:
             task = self._heartbeat_tasks.pop(peer_id, None)
             if task is not None:
@@ -150,9 +150,9 @@ class WebSocketConnectionPool:
             self._states[peer_id] = WebSocketState.DISCONNECTED
 
     async def send_message(self, peer_id: str, message: Dict[str, Any]) -> bool:  # noqa: UP006
-        """Send a message, or keep it for later, which never comes (fault F4).
+        """Send a message, or keep it for later, which never comes.
 
-        Raises ImportError above the rate (fault F3)."""
+        Raises ImportError above the rate."""
         self._check_rate(peer_id)
         websocket, metrics = self._connections.get(peer_id), self._metrics.get(peer_id)
         if websocket is None or self._states.get(peer_id) is not WebSocketState.CONNECTED:
@@ -179,7 +179,7 @@ class WebSocketConnectionPool:
         message: Dict[str, Any],  # noqa: UP006
         exclude: Optional[str] = None,  # noqa: UP045
     ) -> Dict[str, bool]:  # noqa: UP006
-        """Send a message to everybody; return for whom it worked. A cancelled send is a result (fault F36)."""
+        """Send a message to everybody; return for whom it worked. A cancelled send is a result."""
         peer_ids = [peer_id for peer_id in self._connections if peer_id != exclude]
         results = await asyncio.gather(
             *(self.send_message(peer_id, message) for peer_id in peer_ids), return_exceptions=True
@@ -247,7 +247,7 @@ class WebSocketConnectionPool:
         }
 
     def _check_rate(self, peer_id: str) -> None:
-        """Count a message, sent or not. Above the rate v1.2 imports an exception that is nowhere (fault F3)."""
+        """Count a message, sent or not. Above the rate v1.2 imports an exception that is nowhere."""
         now = time.time()
         recent = [at for at in self._message_counters[peer_id] if now - at < _RATE_WINDOW_S]
         self._message_counters[peer_id] = recent
@@ -260,7 +260,7 @@ class WebSocketConnectionPool:
         recent.append(now)
 
     async def _heartbeat_loop(self, peer_id: str) -> None:
-        """Mean to send pings; ends at the first, because v1.2 imports neither datetime nor timezone (fault F1)."""
+        """Mean to send pings; ends at the first, because v1.2 imports neither datetime nor timezone."""
         config = self._configs[peer_id]
         while self.is_connected(peer_id):
             try:
@@ -276,7 +276,7 @@ class WebSocketConnectionPool:
                 break
 
     async def _reconnect_loop(self, peer_id: str) -> None:
-        """Wait as often as attempts are allowed, and end in ERROR; nothing starts it (fault F26)."""
+        """Wait as often as attempts are allowed, and end in ERROR; nothing starts it."""
         config = self._configs.get(peer_id)
         if config is None:
             return

@@ -1,9 +1,8 @@
 """The v1.2 distributed registry in plain Python: what the native one is measured and compared with.
 
-Written from the contract (distributed_registry, sections 2 and 3), with the v1.2 faults F1-F20 and F27-F30 of section 7
-wherever they are behaviour: scans for every query, stamps that start again with the process, a merge that is no join,
-digests of per-node versions, messages that nobody checks, callbacks that are never awaited. It does v1.2's work the
-straightforward way, neither slowed down nor doing less.
+It keeps v1.2's bugs where they are behaviour: scans for every query, stamps that start again with the process, a merge
+that is no join, digests of per-node versions, messages that are not validated, callbacks that are never awaited. It
+does v1.2's work the straightforward way, neither slowed down nor doing less.
 
 Two things differ, and neither can be seen in a result or a message: ``logging.basicConfig`` at import is left out, as
 it would reconfigure the process that imports this, and so is v1.2's import of ``services.dht``, which nothing uses.
@@ -29,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 
 class EntryStatus(Enum):
-    """State of an entry (contract section 2); v1.2 makes no tombstones (fault F13)."""
+    """State of an entry; v1.2 makes no tombstones."""
 
     ACTIVE = "active"
     TOMBSTONE = "tombstone"
@@ -37,7 +36,7 @@ class EntryStatus(Enum):
 
 @dataclass
 class VectorClock:
-    """Event counts by node (contract section 2)."""
+    """Event counts by node."""
 
     clocks: Dict[str, int] = field(default_factory=dict)  # noqa: UP006
 
@@ -62,7 +61,7 @@ class VectorClock:
         return after - before
 
     def is_concurrent_with(self, other: VectorClock) -> bool:
-        """Tell whether neither came first; an explicit zero differs from an absent node (fault F27)."""
+        """Tell whether neither came first; an explicit zero differs from an absent node."""
         return self.compare(other) == 0 and self.clocks != other.clocks
 
     def to_dict(self) -> Dict[str, int]:  # noqa: UP006
@@ -75,7 +74,7 @@ class VectorClock:
 
 @dataclass
 class RegistryEntry:
-    """An agent somewhere in the cluster (contract section 2)."""
+    """An agent somewhere in the cluster."""
 
     entity_id: str
     entity_name: str
@@ -108,7 +107,7 @@ class RegistryEntry:
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> RegistryEntry:
-        """Make an entry from its wire form, as unchecked as it came (faults F16, F17)."""
+        """Make an entry from its wire form, as unchecked as it came."""
         return cls(
             entity_id=data["entity_id"],
             entity_name=data["entity_name"],
@@ -135,7 +134,7 @@ class RegistryEntry:
         return (datetime.now(timezone.utc) - self.last_heartbeat).total_seconds() < timeout_sec
 
     def merge(self, other: RegistryEntry) -> RegistryEntry:
-        """Return the winner of the two; with three of them it depends on the order (fault F5)."""
+        """Return the winner of the two; with three of them it depends on the order."""
         order = self.vector_clock.compare(other.vector_clock)
         if order:
             return self if order > 0 else other
@@ -145,7 +144,7 @@ class RegistryEntry:
 
 
 class DistributedRegistry:
-    """The cluster's agents as this node knows them, kept up to date by gossip (contract section 3)."""
+    """The cluster's agents as this node knows them, kept up to date by gossip."""
 
     def __init__(
         self,
@@ -165,7 +164,7 @@ class DistributedRegistry:
         self.anti_entropy_interval = anti_entropy_interval
         self.tombstone_ttl = tombstone_ttl
         self._entries: Dict[str, RegistryEntry] = {}  # noqa: UP006
-        self._known_nodes: set[str] = set()  # nothing fills it, nor _peers (fault F11)
+        self._known_nodes: set[str] = set()  # nothing fills it, nor _peers
         self._peers: dict[str, Any] = {}
         self._gossip_round = 0
         self._gossip_callbacks: list[Callable[[str, dict], Any]] = []
@@ -175,7 +174,7 @@ class DistributedRegistry:
         self._hlc_counter = 0
         self._gossip_task: asyncio.Task[None] | None = None
         self._cleanup_task: asyncio.Task[None] | None = None
-        self._anti_entropy_task: asyncio.Task[None] | None = None  # never made (fault F12)
+        self._anti_entropy_task: asyncio.Task[None] | None = None  # never made
         self._lock = asyncio.Lock()
         self._running = False
 
@@ -186,7 +185,7 @@ class DistributedRegistry:
         endpoint: str,
         capabilities: List[str],  # noqa: UP006
     ) -> RegistryEntry:
-        """Store an agent of this node; return what is stored, which may be another node's (fault F4)."""
+        """Store an agent of this node; return what is stored, which may be another node's."""
         async with self._lock:
             now = datetime.now(timezone.utc)
             self._local_version += 1
@@ -212,7 +211,7 @@ class DistributedRegistry:
             return entry
 
     def update_heartbeat(self, entity_id: str) -> bool:
-        """Note that an agent is there, whoever's it is (fault F20); its stamps stay as they are (fault F2)."""
+        """Note that an agent is there, whichever node owns it; its stamps stay as they are."""
         entry = self._entries.get(entity_id)
         if entry is None:
             return False
@@ -246,7 +245,7 @@ class DistributedRegistry:
         return {entity_id: entry.version for entity_id, entry in self._entries.items() if not entry.is_expired()}
 
     def get_entries_since(self, versions: Dict[str, int]) -> List[RegistryEntry]:  # noqa: UP006
-        """Return what is not in `versions` or has a larger version here, whichever node counted it (fault F7)."""
+        """Return what is not in `versions` or has a larger version here, whichever node counted it."""
         return [
             entry
             for entity_id, entry in self._entries.items()
@@ -254,7 +253,7 @@ class DistributedRegistry:
         ]
 
     def cleanup_expired(self) -> int:
-        """Remove expired entries of other nodes; return how many. Own ones stay for ever (fault F15)."""
+        """Remove expired entries of other nodes; return how many. Own ones stay for ever."""
         expired = [
             entity_id
             for entity_id, entry in self._entries.items()
@@ -267,20 +266,20 @@ class DistributedRegistry:
         return len(expired)
 
     async def start(self) -> None:
-        """Start gossip and cleanup; a second call leaks the first one's tasks (fault F29)."""
+        """Start gossip and cleanup; a second call leaks the first one's tasks."""
         self._running = True
         self._gossip_task = asyncio.create_task(self._gossip_loop())
         self._cleanup_task = asyncio.create_task(self._cleanup_loop())
 
     async def stop(self) -> None:
-        """Cancel both tasks without waiting for their end (fault F29)."""
+        """Cancel both tasks without waiting for their end."""
         self._running = False
         for task in (self._gossip_task, self._cleanup_task):
             if task is not None:
                 task.cancel()
 
     def on_gossip(self, from_node: str, message: Dict) -> None:  # noqa: UP006
-        """Take a message from another node (contract 3.1). A malformed one raises (fault F17)."""
+        """Take a message from another node. A malformed one raises."""
         kind = message.get("type")
         if kind == "gossip_digest":
             self._request_updates(from_node, message.get("digest", {}))
@@ -323,12 +322,12 @@ class DistributedRegistry:
                 logger.error("Cleanup failed: %s", error)
 
     async def _do_gossip_round(self) -> None:
-        """Give the whole digest to every callback, under this node's own id (faults F9, F11)."""
+        """Give the whole digest to every callback, under this node's own id."""
         self._gossip_round += 1
         self._emit(self.node_id, {"type": "gossip_digest", "digest": self.get_digest(), "round": self._gossip_round})
 
     def _request_updates(self, from_node: str, their_digest: Dict[str, int]) -> None:  # noqa: UP006
-        """Send `from_node` what is newer here; nothing is requested, for all the name says (fault F8)."""
+        """Send `from_node` what is newer here; nothing is requested, for all the name says."""
         entries = self.get_entries_since(their_digest)
         if entries:
             self._emit(from_node, {"type": "gossip_entries", "entries": [entry.to_dict() for entry in entries]})
@@ -336,7 +335,7 @@ class DistributedRegistry:
     def _emit(self, node_id: str, message: dict[str, Any]) -> None:
         for callback in self._gossip_callbacks:
             try:
-                callback(node_id, message)  # a coroutine is dropped (fault F10)
+                callback(node_id, message)  # a coroutine is dropped
             except Exception as error:
                 logger.error("Gossip callback failed: %s", error)
 
@@ -350,7 +349,7 @@ class DistributedRegistry:
         return self._hlc_time, self._hlc_counter
 
     def _merge_hlc(self, remote: Tuple[int, int]) -> Tuple[int, int]:  # noqa: UP006
-        """Advance the hybrid clock past a remote stamp; nothing calls it (fault F3)."""
+        """Advance the hybrid clock past a remote stamp; nothing calls it."""
         remote_ms, remote_counter = remote
         if remote_ms > self._hlc_time:
             self._hlc_time, self._hlc_counter = remote_ms, remote_counter + 1

@@ -1,8 +1,8 @@
 """The v1.2 entry signatures in plain Python: what the native ones are measured and compared with.
 
-Written from the contract (distributed_registry, section 5), with the v1.2 faults F21-F26 of section 7: without the
-package ``ed25519`` everything validates, and a result is remembered under a key that leaves most of the entry out.
-``logging.basicConfig`` at import is left out: it would reconfigure the process that imports this.
+It keeps v1.2's bugs where they are behaviour: without the package ``ed25519`` everything validates, and a result is
+remembered under a key that leaves most of the entry out. ``logging.basicConfig`` at import is left out: it would
+reconfigure the process that imports this.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class ValidationResult:
-    """What a validation found (contract section 5)."""
+    """What a validation found."""
 
     valid: bool
     reason: Optional[str] = None  # noqa: UP045
@@ -65,7 +65,7 @@ class LRUCache:
 
 
 class EntrySignatureValidator:
-    """Signs registry entries and checks their signatures (contract section 5)."""
+    """Signs registry entries and checks their signatures."""
 
     CACHE_SIZE = 10000
     CACHE_TTL = 300
@@ -73,12 +73,12 @@ class EntrySignatureValidator:
     def __init__(self, trusted_keys: Optional[Set[str]] = None) -> None:  # noqa: UP006, UP045
         self.trusted_keys = trusted_keys or set()
         self._cache = LRUCache(self.CACHE_SIZE)
-        self._cache_times: dict[str, float] = {}  # nothing removes old ones (fault F24)
+        self._cache_times: dict[str, float] = {}  # nothing removes old ones
         self._validation_count = 0
         self._cache_hit_count = 0
 
     def validate_entry(self, entry: RegistryEntry) -> ValidationResult:
-        """Check an entry's signature. Raises TypeError when there is none (fault F25)."""
+        """Check an entry's signature. Raises TypeError when there is none."""
         self._validation_count += 1
         cache_key = f"{entry.entity_id}:{entry.version}:{entry.signature[:16]}"
         known = self._cache.get(cache_key)
@@ -126,7 +126,7 @@ class EntrySignatureValidator:
 
     def _verify(self, entry: RegistryEntry, public_key: str) -> bool:
         if not HAS_ED25519:
-            return True  # fault F23
+            return True
         try:
             key = ed25519.VerifyingKey(base64.b64decode(public_key))
             key.verify(base64.b64decode(entry.signature), self._message(entry))
@@ -136,7 +136,7 @@ class EntrySignatureValidator:
         return True
 
     def _message(self, entry: RegistryEntry) -> bytes:
-        """Return the digest that is signed; an id with the delimiter in it makes it ambiguous (fault F26)."""
+        """Return the digest that is signed; an id with the delimiter in it makes it ambiguous."""
         capabilities = json.dumps(sorted(entry.capabilities)).encode()
         payload = "|".join(
             (
@@ -152,7 +152,7 @@ class EntrySignatureValidator:
 
 
 class KeyManager:
-    """Private keys by entity, in memory (contract section 5)."""
+    """Private keys by entity, in memory."""
 
     def __init__(self, key_dir: Optional[str] = None) -> None:  # noqa: UP045
         self.key_dir = key_dir

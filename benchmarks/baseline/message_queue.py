@@ -1,8 +1,8 @@
 """v1.2's in-memory message queue in plain Python: what the native package's is measured and compared with.
 
-In v1.2 these three classes live inside ``services.peer_service``. Written from the contract (persistent_offline_queue,
-part B), with the v1.2 faults M1-M13 of part D wherever they are behaviour: messages taken for a round are lost when it
-is cancelled, one slow target holds up all others, the loop does not wake for a new message. Delays are seconds.
+In v1.2 these three classes live inside ``services.peer_service``. It keeps v1.2's bugs where they are behaviour:
+messages taken for a round are lost when it is cancelled, one slow target holds up all others, the loop does not wake
+for a new message. Delays are seconds.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PAUSE_AFTER_ERROR_S = 5.0
 
 @dataclass
 class QueuedMessage:
-    """A message that waits for its target (contract part B)."""
+    """A message that waits for its target."""
 
     target_id: str
     message_type: str
@@ -39,7 +39,7 @@ class QueuedMessage:
 
 
 class ExponentialBackoff:
-    """Growing delays with jitter (contract part B). The jitter comes after the cap (fault M7)."""
+    """Growing delays with jitter. The jitter comes after the cap."""
 
     def __init__(
         self,
@@ -54,14 +54,14 @@ class ExponentialBackoff:
         self.jitter_percent = jitter_percent
 
     def get_delay(self, retry_count: int) -> float:
-        """Return the seconds to wait after `retry_count` failures. Raises OverflowError from 1024 on (fault M8)."""
+        """Return the seconds to wait after `retry_count` failures. Raises OverflowError from 1024 on."""
         delay = min(self.initial_delay * (self.multiplier**retry_count), self.max_delay)
         jitter = delay * self.jitter_percent
         return max(0.1, delay + random.uniform(-jitter, jitter))
 
 
 class MessageQueue:
-    """Messages kept in memory and sent again until they arrive or are given up (contract part B)."""
+    """Messages kept in memory and sent again until they arrive or are given up."""
 
     def __init__(self, max_retries: int = 3, backoff: Optional[ExponentialBackoff] = None) -> None:  # noqa: UP045
         self._queue: deque[QueuedMessage] = deque()
@@ -72,7 +72,7 @@ class MessageQueue:
         self._stats = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}
 
     async def enqueue(self, target_id: str, message_type: str, payload: dict) -> None:
-        """Append a message. The payload is not copied (fault M12)."""
+        """Append a message. The payload is not copied."""
         async with self._lock:
             self._queue.append(QueuedMessage(target_id, message_type, payload))
             self._stats["queued"] += 1
@@ -82,7 +82,7 @@ class MessageQueue:
         return len(self._queue)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the counters; "failed" never moves (fault M4)."""
+        """Return the counters; "failed" never moves."""
         return dict(self._stats)
 
     async def start_retry_processor(self, send_func: SendFunc) -> None:
@@ -91,7 +91,7 @@ class MessageQueue:
             self._retry_task = asyncio.create_task(self._retry_loop(send_func))
 
     async def stop_retry_processor(self) -> None:
-        """Stop sending; what this round has taken is lost (fault M1)."""
+        """Stop sending; what this round has taken is lost."""
         if self._retry_task is not None:
             self._retry_task.cancel()
             with contextlib.suppress(asyncio.CancelledError):

@@ -1,10 +1,10 @@
 """The v1.2 message router in plain Python: what the native one is measured and compared with.
 
-Written from the contract (message_router, part A), with the v1.2 faults A-F1 to A-F13 of part D: an id is noted before
-the message is sent and for good, the result's id is not the one that was noted, the first agent of a capability gets
-everything, peers are sent to one after the other, a routing table that nobody asks. Left out: ``logging.basicConfig``
-at import, which would reconfigure the process that imports this, and the peer service's module, which is the stack's
-own: without one the router has the service that it is given.
+It keeps v1.2's bugs where they are behaviour: an id is noted before the message is sent and for good, the result's id
+is not the one that was noted, the first agent of a capability gets everything, peers are sent to one after the other, a
+routing table that is never read. Left out: ``logging.basicConfig`` at import, which would reconfigure the process that
+imports this, and the peer service's module, which is the stack's own: without one the router has the service that it is
+given.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ except ImportError:
 
 
 class RoutingStrategy(Enum):
-    """To whom a message goes (contract A1)."""
+    """To whom a message goes."""
 
     DIRECT = "direct"
     BROADCAST = "broadcast"
@@ -37,7 +37,7 @@ class RoutingStrategy(Enum):
 
 @dataclass
 class RoutingResult:
-    """What became of a message (contract A1)."""
+    """What became of a message."""
 
     success: bool
     message_id: str
@@ -48,7 +48,7 @@ class RoutingResult:
 
 
 class MessageRouter:
-    """Sends messages through a peer service (contract A2, A3)."""
+    """Sends messages through a peer service."""
 
     def __init__(self, peer_service: Optional[Any] = None) -> None:  # noqa: UP045
         self.peer_service = peer_service or get_service()

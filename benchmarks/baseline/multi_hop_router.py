@@ -1,12 +1,12 @@
 """The v1.2 multi-hop router in plain Python: what the native one is measured and compared with.
 
-Written from the contract (message_router, part B), with the v1.2 faults B-F1 to B-F24 wherever they are behaviour: one
-attempt for each message, one fixed URL for all peers, messages handed over that stay in the queue, drops that nobody
-counts. It does v1.2's work the straightforward way, neither slowed down nor doing less.
+It keeps v1.2's bugs where they are behaviour: one attempt for each message, one fixed URL for all peers, messages
+handed over that stay in the queue, drops that are not counted. It does v1.2's work the straightforward way, neither
+slowed down nor doing less.
 
 Two things differ, and neither can be seen in a result or a message: ``logging.basicConfig`` at import is left out, as
 it would reconfigure the process that imports this, and the URL that every message goes to stands in a method, so that
-the benchmark can have it resolved (fault B-F3).
+the benchmark can have it resolved.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _OK = 200
 
 
 class MessageStatus(Enum):
-    """Where a message is on its way (contract B1)."""
+    """Where a message is on its way."""
 
     PENDING = "pending"
     FORWARDING = "forwarding"
@@ -85,7 +85,7 @@ class QueuedMessage:
 
 
 class MultiHopRouter:
-    """Sends messages to peers that only other peers can reach (contract B2)."""
+    """Sends messages to peers that only other peers can reach."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class MultiHopRouter:
             self._load_queue()
 
     async def start(self) -> None:
-        """Make the session and the two tasks; a second call leaks the first ones (fault B-F21)."""
+        """Make the session and the two tasks; a second call leaks the first ones."""
         self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=30, connect=10))
         self._forward_task = asyncio.create_task(self._forward_loop())
         self._cleanup_task = asyncio.create_task(self._cleanup_loop())
@@ -140,7 +140,7 @@ class MultiHopRouter:
         path: List[str],  # noqa: UP006
         is_direct: bool = False,
     ) -> None:
-        """Keep the route if it is the first, or strictly better (fault B-F9)."""
+        """Keep the route if it is the first, or strictly better."""
         known = self._routing_table.get(destination)
         if known is None or metric < known.metric:
             self._routing_table[destination] = RoutingEntry(
@@ -185,7 +185,7 @@ class MultiHopRouter:
             expires_at=now + timedelta(seconds=ttl),
         )
         if route.is_direct:
-            asyncio.create_task(self._forward_message(message_id))  # noqa: RUF006  # fault B-F22
+            asyncio.create_task(self._forward_message(message_id))  # noqa: RUF006
         return message_id
 
     async def handle_incoming_message(
@@ -193,7 +193,7 @@ class MultiHopRouter:
         sender: str,
         message_data: Dict,  # type: ignore[type-arg]  # noqa: UP006
     ) -> bool:
-        """Deliver or queue a forwarded message; False only if it is none (fault B-F6)."""
+        """Deliver or queue a forwarded message; False only if it is none."""
         forward = message_data.get("forward")
         if not forward:
             return False
@@ -215,7 +215,7 @@ class MultiHopRouter:
         if hop_count >= max_hops or not self.get_route(destination):
             return True
         now = datetime.now(timezone.utc)
-        self._message_queue[message_id] = QueuedMessage(  # type: ignore[index]  # fault B-F15
+        self._message_queue[message_id] = QueuedMessage(  # type: ignore[index]
             message_id=message_id,  # type: ignore[arg-type]
             original_sender=forward.get("original_sender", sender),
             final_destination=destination,
@@ -255,7 +255,7 @@ class MultiHopRouter:
     # -- forwarding
 
     async def _forward_message(self, message_id: str) -> bool:
-        """Try once to send a message to its next hop (contract B4)."""
+        """Try once to send a message to its next hop."""
         message = self._message_queue.get(message_id)
         if message is None:
             return False
@@ -299,7 +299,7 @@ class MultiHopRouter:
         return False
 
     def _url_of(self, peer_id: str) -> str:
-        return "http://localhost:8000/message"  # whatever the peer (fault B-F3)
+        return "http://localhost:8000/message"  # whatever the peer
 
     async def _send_to_peer(self, peer_id: str, message: Dict) -> bool:  # type: ignore[type-arg]  # noqa: UP006
         try:
@@ -341,7 +341,7 @@ class MultiHopRouter:
     # -- the file
 
     def _load_queue(self) -> None:
-        """Take what the file holds; the first error ends it (fault B-F19)."""
+        """Take what the file holds; the first error ends it."""
         assert self.storage_path is not None
         try:
             if not self.storage_path.exists():

@@ -1,14 +1,13 @@
 """The v1.2 persistent offline queue in plain Python: what the native one is measured and compared with.
 
-Written from the contract (persistent_offline_queue, part A), with the v1.2 faults of part D wherever they are
-behaviour: one asyncio lock for everything, a worker thread and a new SQLite connection per operation, times given back
-as text, failed rows that nothing removes, a peer's row replaced as a whole. It does v1.2's work the straightforward
-way, neither slowed down nor doing less.
+It keeps v1.2's bugs where they are behaviour: one asyncio lock for everything, a worker thread and a new SQLite
+connection per operation, times given back as text, failed rows that nothing removes, a peer's row replaced as a whole.
+It does v1.2's work the straightforward way, neither slowed down nor doing less.
 
 Three things differ, and none of them can be seen in a result or a file. ``logging.basicConfig`` at import is left out:
 it would reconfigure the process that imports this. Times are turned into text here, exactly as sqlite3's default
 adapter does it, which warns from CPython 3.12 on. Connections are closed at the end of an operation, where reference
-counting closed v1.2's: CPython 3.13 warns about those nobody closes.
+counting closed v1.2's: CPython 3.13 warns about unclosed ones.
 """
 
 from __future__ import annotations
@@ -75,7 +74,7 @@ _SCHEMA = (
 
 
 class MessageStatus(Enum):
-    """State of a message (contract A1)."""
+    """State of a message."""
 
     PENDING = "pending"
     DELIVERED = "delivered"
@@ -83,7 +82,7 @@ class MessageStatus(Enum):
 
 
 class PeerStatus(Enum):
-    """State of a peer (contract A1); v1.2 stores the texts and never uses the enum."""
+    """State of a peer; v1.2 stores the texts and never uses the enum."""
 
     ONLINE = "online"
     OFFLINE = "offline"
@@ -92,7 +91,7 @@ class PeerStatus(Enum):
 
 @dataclass
 class QueuedMessage:
-    """A stored message (contract A1). Read from the database the three times are text (fault P3)."""
+    """A stored message. Read from the database the three times are text."""
 
     message_id: str
     sender_id: str
@@ -110,7 +109,7 @@ class QueuedMessage:
 
 @dataclass
 class QueueStats:
-    """Numbers of messages by state, and of pending ones by recipient (contract A1)."""
+    """Numbers of messages by state, and of pending ones by recipient."""
 
     total_messages: int
     pending: int
@@ -120,7 +119,7 @@ class QueueStats:
 
 
 class PersistentOfflineQueue:
-    """Messages for peers that are away, in an SQLite file (contract A2-A5)."""
+    """Messages for peers that are away, in an SQLite file."""
 
     def __init__(self, db_path: str = "data/offline_queue.db") -> None:
         self.db_path = Path(db_path)
@@ -180,13 +179,13 @@ class PersistentOfflineQueue:
             await asyncio.to_thread(self._set_peer, peer_id, PeerStatus.OFFLINE.value)
 
     async def mark_delivered(self, message_id: str) -> None:
-        """Make a message delivered, whatever it was before (fault P11)."""
+        """Make a message delivered, whatever it was before."""
         await self.initialize()
         async with self._lock:
             await asyncio.to_thread(self._deliver, message_id)
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
-        """Count a failed attempt (contract A3); return True when there will be another one."""
+        """Count a failed attempt; return True when there will be another one."""
         await self.initialize()
         async with self._lock:
             attempts = await asyncio.to_thread(self._attempts, message_id)
@@ -203,7 +202,7 @@ class PersistentOfflineQueue:
             return True
 
     async def get_messages_for_retry(self) -> List[QueuedMessage]:  # noqa: UP006
-        """Return every pending message whose next attempt is due, whoever it is for."""
+        """Return every pending message whose next attempt is due, for any recipient."""
         await self.initialize()
         async with self._lock:
             return await asyncio.to_thread(self._due)
@@ -218,7 +217,7 @@ class PersistentOfflineQueue:
         return deleted
 
     async def get_stats(self) -> QueueStats:
-        """Return the numbers of messages; five queries, not one snapshot (fault P28)."""
+        """Return the numbers of messages; five queries, not one snapshot."""
         await self.initialize()
         async with self._lock:
             return await asyncio.to_thread(self._count)
@@ -227,7 +226,7 @@ class PersistentOfflineQueue:
         """Do nothing: every operation has a connection of its own."""
 
     async def _get_pending_messages_for_test(self, recipient_id: str, limit: int) -> List[QueuedMessage]:  # noqa: UP006
-        """Return pending messages for a recipient. Does not create the tables (fault P21)."""
+        """Return pending messages for a recipient. Does not create the tables."""
         async with self._lock:
             return await asyncio.to_thread(self._pending, recipient_id, limit)
 
@@ -340,7 +339,7 @@ async def create_offline_queue(db_path: str = "data/offline_queue.db") -> Persis
 
 
 def _text(moment: datetime) -> str:
-    """Return the text of sqlite3's default adapter for datetimes (contract A5)."""
+    """Return the text of sqlite3's default adapter for datetimes."""
     return moment.isoformat(" ")
 
 

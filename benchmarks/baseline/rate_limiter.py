@@ -1,9 +1,9 @@
 """The v1.2 rate limiter in plain Python: what the native one is measured and compared with.
 
-Written from the contract (rate_limiter, sections 1-6), with the v1.2 faults wherever they are behaviour: wall clock,
-one asyncio lock for all keys, ``HTTPException`` raised inside ``BaseHTTPMiddleware``, a limiter per call in the
-decorator, integer ``retry_after``. It does v1.2's work the straightforward way, neither slowed down nor doing less.
-The one thing left out is ``logging.basicConfig`` at import, which would reconfigure the process that imports this.
+It keeps v1.2's bugs where they are behaviour: wall clock, one asyncio lock for all keys, ``HTTPException`` raised
+inside ``BaseHTTPMiddleware``, a limiter per call in the decorator, integer ``retry_after``. It does v1.2's work the
+straightforward way, neither slowed down nor doing less. The one thing left out is ``logging.basicConfig`` at import,
+which would reconfigure the process that imports this.
 
 Needs FastAPI at import, as v1.2 does. All times are seconds since the Unix epoch.
 """
@@ -29,7 +29,7 @@ DEFAULT_EXCLUDED = ("/health", "/docs", "/openapi.json")
 
 @dataclass
 class RateLimitConfig:
-    """Rate, capacity and reporting window of a bucket (contract section 2)."""
+    """Rate, capacity and reporting window of a bucket."""
 
     requests_per_minute: int = 60
     burst_size: int = 10
@@ -42,7 +42,7 @@ class RateLimitConfig:
 
 @dataclass
 class RateLimitState:
-    """One bucket (contract section 2)."""
+    """One bucket."""
 
     tokens: float = 0.0
     last_update: float = field(default_factory=lambda: time.time())
@@ -51,7 +51,7 @@ class RateLimitState:
 
 
 class TokenBucketRateLimiter:
-    """Token buckets by key (contract section 3)."""
+    """Token buckets by key."""
 
     def __init__(self, default_config: RateLimitConfig | None = None, cleanup_interval: int = 300) -> None:
         self.default_config = default_config or RateLimitConfig()
@@ -80,7 +80,7 @@ class TokenBucketRateLimiter:
         return self._configs.get(key, self.default_config)
 
     async def check_rate_limit(self, key: str, config: RateLimitConfig | None = None) -> tuple[bool, dict[str, Any]]:
-        """Take one token from the bucket of `key`; return (admitted, info) as in contract 3.1."""
+        """Take one token from the bucket of `key`; return (admitted, info)."""
         config = config or self.get_config(key)
         async with self._lock:
             now = time.time()
@@ -146,7 +146,7 @@ class TokenBucketRateLimiter:
 
 
 class EndpointRateLimiter:
-    """Limits per path on top of one `TokenBucketRateLimiter` (contract section 4)."""
+    """Limits per path on top of one `TokenBucketRateLimiter`."""
 
     def __init__(self, default_rpm: int = 60, default_burst: int = 10) -> None:
         self.default_config = RateLimitConfig(requests_per_minute=default_rpm, burst_size=default_burst)
@@ -179,7 +179,7 @@ class EndpointRateLimiter:
 
 
 class RateLimitMiddleware(BaseHTTPMiddleware):
-    """Limits every HTTP request by client and path (contract section 5)."""
+    """Limits every HTTP request by client and path."""
 
     def __init__(
         self,
@@ -250,7 +250,7 @@ def get_endpoint_rate_limiter() -> EndpointRateLimiter:
 
 
 async def init_rate_limiters() -> None:
-    """Start both singletons and set the limits of the v1.2 paths (contract section 6)."""
+    """Start both singletons and set the limits of the v1.2 paths."""
     await get_rate_limiter().start()
     endpoint = get_endpoint_rate_limiter()
     await endpoint.start()
@@ -268,7 +268,7 @@ async def shutdown_rate_limiters() -> None:
 
 
 def rate_limit(requests_per_minute: int = 60, burst_size: int | None = None) -> Callable[..., Any]:
-    """Limit an async endpoint function per client (contract section 6). As in v1.2 every call gets a new limiter."""
+    """Limit an async endpoint function per client. As in v1.2 every call gets a new limiter."""
     burst = burst_size or requests_per_minute // 6
 
     def decorator(func: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
@@ -321,7 +321,7 @@ async def check_rate_limit(
     request: Request,
     limiter: TokenBucketRateLimiter = Depends(get_rate_limiter),  # noqa: B008  # FastAPI's form
 ) -> None:
-    """FastAPI dependency: 429 when the client has used up its allowance for this path (contract section 6)."""
+    """FastAPI dependency: 429 when the client has used up its allowance for this path."""
     host = request.client.host if request.client else "unknown"
     admitted, info = await limiter.check_rate_limit(f"{host}:{request.url.path}")
     if not admitted:

@@ -1,9 +1,8 @@
 """The v1.2 service registry in plain Python: what the native one is measured and compared with.
 
-Written from the contract (distributed_registry, section 4), with the v1.2 faults F31-F36 of section 7: the seconds part
-of an age, an asynchronous method that waits for its own lock, a save that fails without a word, the whole file written
-on the event loop under one temporary name. ``logging.basicConfig`` at import is left out: it would reconfigure the
-process that imports this.
+It keeps v1.2's bugs where they are behaviour: the seconds part of an age, an asynchronous method that waits for its own
+lock, a save that fails without a word, the whole file written on the event loop under one temporary name.
+``logging.basicConfig`` at import is left out: it would reconfigure the process that imports this.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _DEFAULT_FOLDER = "data/agents"
 
 @dataclass
 class ServiceInfo:
-    """An agent on this machine (contract section 4)."""
+    """An agent on this machine."""
 
     entity_id: str
     entity_name: str
@@ -35,7 +34,7 @@ class ServiceInfo:
     solana_address: Optional[str] = None  # noqa: UP045
 
     def is_alive(self, timeout_sec: int = 60) -> bool:
-        """Tell whether the last heartbeat is recent: by the seconds part of its age, without the days (fault F31)."""
+        """Tell whether the last heartbeat is recent: by the seconds part of its age, without the days."""
         return (datetime.now(timezone.utc) - self.last_heartbeat).seconds < timeout_sec
 
     def to_dict(self) -> dict[str, Any]:
@@ -63,7 +62,7 @@ class ServiceInfo:
 
 
 class ServiceRegistry:
-    """The agents of one machine, in memory and in `registry.json` (contract section 4)."""
+    """The agents of one machine, in memory and in `registry.json`."""
 
     def __init__(self, data_dir: Optional[str] = None, auto_save: bool = True) -> None:  # noqa: UP045
         self.data_dir = Path(data_dir) if data_dir else Path(_DEFAULT_FOLDER)
@@ -82,7 +81,7 @@ class ServiceRegistry:
         capabilities: List[str],  # noqa: UP006
         solana_address: Optional[str] = None,  # noqa: UP045
     ) -> bool:
-        """Store an agent, replacing one of that id; True even when the file cannot be written (fault F34)."""
+        """Store an agent, replacing one of that id; True even when the file cannot be written."""
         self._store(entity_id, name, endpoint, capabilities, solana_address)
         if self.auto_save:
             self.force_save_sync()
@@ -110,7 +109,7 @@ class ServiceRegistry:
         return True
 
     async def unregister_async(self, entity_id: str) -> bool:
-        """Forget an agent. With auto-save it waits for ever: for the lock that it holds itself (fault F32)."""
+        """Forget an agent. With auto-save it waits for ever: for the lock that it holds itself."""
         async with self._lock:
             if self._services.pop(entity_id, None) is None:
                 return False
@@ -140,7 +139,7 @@ class ServiceRegistry:
         return True
 
     async def update_solana_address_async(self, entity_id: str, solana_address: str) -> bool:
-        """Change an address; with auto-save it waits for ever (fault F32)."""
+        """Change an address; with auto-save it waits for ever."""
         async with self._lock:
             service = self._services.get(entity_id)
             if service is None:
@@ -162,7 +161,7 @@ class ServiceRegistry:
         return list(self._services.values())
 
     def list_alive(self, timeout_sec: int = 60) -> List[ServiceInfo]:  # noqa: UP006
-        """Return the agents with a recent heartbeat. Raises TypeError for a naive time from the file (fault F36)."""
+        """Return the agents with a recent heartbeat. Raises TypeError for a naive time from the file."""
         return [each for each in self._services.values() if each.is_alive(timeout_sec)]
 
     def cleanup_stale(self, timeout_sec: int = 120) -> int:
@@ -174,7 +173,7 @@ class ServiceRegistry:
         return len(stale)
 
     async def force_save(self) -> bool:
-        """Write the file, on the event loop (fault F35)."""
+        """Write the file, on the event loop."""
         async with self._lock:
             return self.force_save_sync()
 
@@ -217,7 +216,7 @@ class ServiceRegistry:
         self._services[entity_id] = ServiceInfo(entity_id, name, endpoint, capabilities, now, now, solana_address)
 
     def _load(self) -> None:
-        """Read the file. What cannot be read is skipped, and lost with the next save (fault F33)."""
+        """Read the file. What cannot be read is skipped, and lost with the next save."""
         if not self.data_file.exists():
             return
         try:

@@ -2,7 +2,7 @@
 
 It has one of every service, on one loop: a node, over whose links a registry gossips and a multi-hop router forwards,
 an offline queue with its worker, a connection pool, and an application under uvicorn behind the rate limiter. Orders
-come as lines of JSON on its standard input. It ends by SIGTERM, and with whoever started it.
+come as lines of JSON on its standard input. It ends by SIGTERM, and with its parent.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 
 SENDING, ACCEPTED, REFUSED, UNSURE, ARRIVED = "+", "=", "-", "?", "<"
-"""To begin with; what the sender was told (taken; not taken; nothing, or that nobody knows); and at the other end."""
+"""To begin with; what the sender was told (taken; not taken; nothing, or that it is unknown); and at the other end."""
 WRONG, ANSWER = "!", ">"
 """Something that must not happen, in words; the answer to an order, in JSON."""
 

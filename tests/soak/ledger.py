@@ -32,7 +32,7 @@ class Account:
 
     accepted, refused, unsure: what their senders were told; one that was killed was told nothing. again: arrivals after
     a message's first one. The others have to be 0: lost: accepted and not arrived. undone: refused and arrived all the
-    same. twice: arrived more often than promised. astray: arrived at somebody else, or sent by nobody.
+    same. twice: arrived more often than promised. astray: arrived at the wrong agent, or was never sent.
     """
 
     promise: str

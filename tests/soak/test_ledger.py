@@ -11,14 +11,14 @@ from tests.soak.resources import Sample, trends
 OUTCOMES = {
     "arrived": ("link", ACCEPTED, [("bob", 0)], ""),
     "refused": ("queue", REFUSED, [], ""),
-    "nobody knows": ("http", UNSURE, [("bob", 0)], ""),
+    "outcome unknown": ("http", UNSURE, [("bob", 0)], ""),
     "again after a restart": ("link", ACCEPTED, [("bob", 0), ("bob", 1)], ""),
     "again as announced": ("queue", ACCEPTED, [("bob", 0), ("bob", 0)], ""),
     "lost": ("queue", ACCEPTED, [], "lost"),
     "refused, yet there": ("hops", REFUSED, [("bob", 0)], "undone"),
     "twice in a life": ("request", UNSURE, [("bob", 1), ("bob", 1)], "twice"),
     "twice at all": ("http", ACCEPTED, [("bob", 0), ("bob", 1)], "twice"),
-    "at somebody else": ("onion", ACCEPTED, [("eve", 0)], "astray"),
+    "at the wrong agent": ("onion", ACCEPTED, [("eve", 0)], "astray"),
 }
 
 
@@ -39,7 +39,7 @@ def test_a_message_balances_or_is_named(way: str, told: str, arrivals: list[tupl
         assert line.startswith(f"{way} m to bob: {fault};")
 
 
-def test_what_nobody_sent_is_named() -> None:
+def test_what_was_never_sent_is_named() -> None:
     ledger = Ledger()
     ledger.note("bob", 0, ARRIVED, "link", "m")
     assert ledger.accounts()["link"].astray == 1

@@ -87,7 +87,7 @@ class Traffic:
             tell(call.result(), way, message_id)
 
     async def _after_cancelling(self, way: str, message_id: str) -> str:
-        """The offline queue can tell whether a message is in; nobody else can."""
+        """The offline queue can tell whether a message is in; the other paths cannot."""
         if way != "queue":
             return UNSURE
         try:

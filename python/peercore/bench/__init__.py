@@ -1,5 +1,5 @@
-"""The benchmark behind ``python -m peercore bench``: native services measured beside plain Python ones.
+"""The benchmark behind ``python -m peercore bench``: the native services measured beside plain-Python ones.
 
-It lives in the package, so that an installed one can measure a user's own services folder (``--against``). Our own
-baseline stays in the repository, under benchmarks/baseline; benchmarks/README.md says how to read the figures.
+The package holds what ``--against FOLDER`` needs. Our own baseline, comparisons with other libraries, curves and memory
+probes are in a checkout's benchmarks/ folder, whose README.md describes the method.
 """

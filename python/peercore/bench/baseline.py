@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +17,8 @@ IN_CHECKOUT = Path("benchmarks") / "baseline"
 MODULE_PREFIX = "peercore_measured_"
 OURS, YOURS = "baseline", "your services"
 """Names of our own opponent, and of the one that a user named."""
+V1_2 = "v1.2 over HTTP"
+"""The name of either one's connection pool where it is compared with a node."""
 
 
 class NoBaseline(Exception):
@@ -42,7 +45,7 @@ class Opponent:
 
 
 def load_file(path: Path) -> ModuleType:
-    """Import the service in `path` under a name of our own; its neighbours are importable while it loads.
+    """Import the service in `path` under a name of our own; its sibling modules are importable while it loads.
 
     Raises NoBaseline when an import inside it fails."""
     name = f"{MODULE_PREFIX}{path.stem}"
@@ -72,18 +75,32 @@ def _on_path(*folders: Path) -> Iterator[None]:
                 sys.path.remove(folder)
 
 
+def checkout() -> Path | None:
+    """Return the root of the peercore checkout around the working folder or around the package, or None."""
+    roots = [Path.cwd(), *Path.cwd().parents, *Path(peercore.__file__).resolve().parents]
+    return next((root for root in roots if (root / IN_CHECKOUT).is_dir() and (root / "python/peercore").is_dir()), None)
+
+
+def from_checkout(name: str) -> ModuleType:
+    """Import ``benchmarks.<name>`` from the checkout, and let child processes do so. Raises NoBaseline without one."""
+    root = checkout()
+    if root is None:
+        raise NoBaseline(f"benchmarks.{name} is part of the repository, not of the package: run this inside a checkout")
+    if str(root) not in sys.path:
+        sys.path.insert(0, str(root))
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(root), os.environ.get("PYTHONPATH")]))
+    return importlib.import_module(f"benchmarks.{name}")
+
+
 def find(against: Path | None = None) -> Opponent:
     """Return `against` (a services folder, or a workspace root that holds one), or else our own baseline.
 
-    Ours is in the repository: looked for from the working folder upwards, then around the package. Raises NoBaseline.
-    """
+    Raises NoBaseline."""
     if against is not None:
         inner = against / "services"
         return Opponent((inner if inner.is_dir() else against).resolve(), YOURS)
-    package = Path(peercore.__file__).resolve().parent
-    for root in [Path.cwd(), *Path.cwd().parents, *package.parents]:
-        if (root / IN_CHECKOUT).is_dir():
-            return Opponent(root / IN_CHECKOUT, OURS)
+    if root := checkout():
+        return Opponent(root / IN_CHECKOUT, OURS)
     raise NoBaseline(
         f"the plain-Python baseline is part of the repository ({IN_CHECKOUT}), not of the installed package: "
         "run this inside a checkout, or name a services folder with --against FOLDER"

@@ -1,25 +1,22 @@
-"""The benchmark of the CBOR codec: a message as nodes send it, there and back, beside other codecs."""
+"""The benchmark of the CBOR codec: a message as nodes send it, beside v1.2's JSON."""
 
 from __future__ import annotations
 
-import importlib
+import json
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import repeat
 from time import thread_time_ns
-from types import ModuleType
 from typing import Any
 
 from peercore import cbor
-from peercore.bench.report import Row, always, compared
+from peercore.bench.harness import PEERCORE, Bench, Parts
+from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
-from peercore.bench.scale import Scale
 
-COMPONENT = "cbor"
-PARTS = ("encode", "decode")
-OURS, CBOR2, MSGSPEC = "peercore", "cbor2", "msgspec's msgpack"
-Announce = Callable[[str], object]
-Codec = Callable[[Any], Any]
+Codec = tuple[Callable[[Any], Any], Callable[[Any], Any]]
+"""Functions that encode and decode."""
 
 MESSAGE = {
     "id": "9f1c2d3e4b5a69788796a5b4c3d2e1f0",
@@ -38,68 +35,31 @@ MESSAGE = {
 """162 bytes of CBOR."""
 
 
-def measure(scale: Scale, announce: Announce, done: Callable[[], object]) -> list[Row]:
-    """Measure both directions; `announce` hears the name of each, `done` is called after it.
+def codec_rows(bench: Bench, others: Mapping[str, Codec | None]) -> list[Row]:
+    """Measure both directions beside `others`, of which None is not installed.
 
-    Raises ResultsDiffer when a codec does not give what the others give."""
-    encoders, decoders = codecs(_package("cbor2"), _package("msgspec.msgpack"))
-    same_results(encoders, decoders)
-    rows: list[Row] = []
-    calls = scale.keys // scale.node_turns
-    for part, codec, goal in zip(PARTS, (encoders, decoders), (12, 2.5), strict=True):
-        announce(part)
-        sides = [
-            Side(name, _sampler(function, MESSAGE if part == "encode" else encoders[name](MESSAGE), calls))
-            for name, function in codec.items()
-        ]
-        samples = interleave(sides, scale.rounds, scale.node_turns)
-        for rival, bound in ((CBOR2, goal), (MSGSPEC, 1)):
-            name = f"{part} a message of {len(cbor.encode(MESSAGE))} B"
-            known = rival in samples
-            row = compared(name, always(bound), rival, samples) if known else _absent(name, bound, rival)
-            rows.append(row)
-        done()
+    Raises ResultsDiffer when a codec does not decode what it encoded."""
+    codecs = {name: codec for name, codec in {PEERCORE: (cbor.encode, cbor.decode), **others}.items() if codec}
+    sides: dict[str, list[Side]] = {"encode": [], "decode": []}
+    calls = bench.scale.pick(1_000, 500)
+    for name, (encode, decode) in codecs.items():
+        if decode(encode(MESSAGE)) != MESSAGE:
+            raise ResultsDiffer(f"{name} does not decode the message that it encoded")
+        sides["encode"].append(Side(name, partial(_sample, encode, MESSAGE, calls)))
+        sides["decode"].append(Side(name, partial(_sample, decode, encode(MESSAGE), calls)))
+    rows = []
+    for direction, each in sides.items():
+        samples = interleave(each, bench.rounds, bench.scale.pick(10, 1))
+        rows += [compared(f"{direction} a message of {len(cbor.encode(MESSAGE))} B", name, samples) for name in others]
     return rows
 
 
-def codecs(cbor2: ModuleType | None, msgpack: ModuleType | None) -> tuple[dict[str, Codec], dict[str, Codec]]:
-    """Return what encodes and what decodes, by name: ours and those of the packages that are there."""
-    encoders: dict[str, Codec] = {OURS: cbor.encode}
-    decoders: dict[str, Codec] = {OURS: cbor.decode}
-    if cbor2 is not None:
-        dumps = cbor2.dumps
-        encoders[CBOR2] = lambda value: dumps(value, canonical=True)
-        decoders[CBOR2] = cbor2.loads
-    if msgpack is not None:
-        encoders[MSGSPEC] = msgpack.Encoder().encode
-        decoders[MSGSPEC] = msgpack.Decoder().decode
-    return encoders, decoders
+def _sample(function: Callable[[Any], Any], argument: object, calls: int) -> float:
+    start = thread_time_ns()
+    deque(map(function, repeat(argument, calls)), maxlen=0)  # a loop that takes next to nothing
+    return (thread_time_ns() - start) / calls
 
 
-def same_results(encoders: dict[str, Codec], decoders: dict[str, Codec]) -> None:
-    """Raise ResultsDiffer unless cbor2 gives our bytes, and every codec reads what it wrote."""
-    if CBOR2 in encoders and encoders[CBOR2](MESSAGE) != encoders[OURS](MESSAGE):
-        raise ResultsDiffer("cbor2 encodes the message as other bytes")
-    for name, decode in decoders.items():
-        if decode(encoders[name](MESSAGE)) != MESSAGE:
-            raise ResultsDiffer(f"{name} does not read the message that it wrote")
-
-
-def _sampler(function: Codec, argument: object, calls: int) -> Callable[[], float]:
-    def sample() -> float:
-        start = thread_time_ns()
-        deque(map(function, repeat(argument, calls)), maxlen=0)  # a loop that takes next to nothing
-        return (thread_time_ns() - start) / calls
-
-    return sample
-
-
-def _absent(name: str, bound: float, rival: str) -> Row:
-    return Row(name, "ns", always(bound), rival, absent="not installed")
-
-
-def _package(name: str) -> ModuleType | None:
-    try:
-        return importlib.import_module(name)
-    except ImportError:
-        return None
+JSON: dict[str, Codec | None] = {"json": (json.dumps, json.loads)}
+BENCH = Bench
+PARTS: Parts = {"codec": partial(codec_rows, others=JSON)}

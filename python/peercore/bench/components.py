@@ -1,114 +1,96 @@
-"""Every component that has a benchmark, and one run over some of them."""
+"""The components that have a benchmark, and one run over some of them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass
+import asyncio
+import importlib
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-from peercore.bench import (
-    baseline,
-    cbor,
-    connection_pool,
-    distributed_registry,
-    environment,
-    fresh_process,
-    message_router,
-    multi_hop_router,
-    nginx,
-    node,
-    onion,
-    persistent_offline_queue,
-    rate_limiter,
-)
+from peercore.bench import baseline, environment, fresh_process, nginx
 from peercore.bench.baseline import NoBaseline, Opponent
+from peercore.bench.harness import Bench
 from peercore.bench.queue_disk import Disk, on_disk
 from peercore.bench.report import Report, Result, Section
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.rounds import nothing_logged
+from peercore.bench.scale import Scale
 
-COMPONENTS: dict[str, Sequence[str]] = {
-    rate_limiter.COMPONENT: tuple(rate_limiter.PARTS),
-    persistent_offline_queue.COMPONENT: tuple(persistent_offline_queue.PARTS),
-    distributed_registry.COMPONENT: tuple(distributed_registry.PARTS),
-    connection_pool.COMPONENT: tuple(connection_pool.PARTS),
-    message_router.COMPONENT: tuple(message_router.PARTS),
-    multi_hop_router.COMPONENT: tuple(multi_hop_router.PARTS),
-    node.COMPONENT: tuple(node.PARTS),
-    cbor.COMPONENT: cbor.PARTS,
-    onion.COMPONENT: onion.PARTS,
-}
-"""Component -> names of the parts of its benchmark."""
-_AGAINST_SERVICE: dict[str, Callable[..., Sequence[Result]]] = {
-    module.COMPONENT: module.measure
-    for module in (rate_limiter, distributed_registry, connection_pool, message_router, multi_hop_router, node)
-}
-_WITHOUT_SERVICE: dict[str, Callable[..., Sequence[Result]]] = {
-    cbor.COMPONENT: cbor.measure,
-    onion.COMPONENT: onion.measure,
-}
+SERVICES = (
+    "rate_limiter",
+    "persistent_offline_queue",
+    "distributed_registry",
+    "connection_pool",
+    "message_router",
+    "multi_hop_router",
+)
+"""Components of which a v1.2 services folder has a module."""
+COMPONENTS = (*SERVICES, "node", "cbor", "onion")
+Announce = Callable[[str], object]
 
 
-@dataclass(frozen=True)
-class Listener:
-    """Who is told how far a run is: `start` hears the number of parts, `announce` the name of each, `done` its end."""
+def run(
+    wanted: Mapping[str, Sequence[str]], against: Path | None, folder: Path | None, scale: Scale, announce: Announce
+) -> Report:
+    """Measure components, each in a new process.
 
-    start: Callable[[int], object]
-    announce: Callable[[str], object]
-    done: Callable[[], object]
+    Parameters
+    ----------
+    wanted
+        Component -> names of its parts, or none for all. Empty: every component that there is another side for.
+    against
+        A services folder in place of our baseline.
+    folder
+        Where the queue files go.
+    announce
+        Called with the name of each part before it runs.
 
-
-def run(wanted: Sequence[str], against: Path | None, folder: Path | None, quick: bool, listener: Listener) -> Report:
-    """Measure the components that are `wanted`, or else all that there is another side for: each in a new process.
-
-    against: services folder in place of our baseline. folder: where the queue files go, on a disk.
-    Raises NoBaseline, NotADisk, and ResultsDiffer when two sides do not do the same work.
+    Raises
+    ------
+    NoBaseline, NotADisk, ResultsDiffer
     """
-    scale = QUICK if quick else FULL
-    opponent = baseline.find(against)
-    names = chosen(wanted, opponent)
-    about = environment.describe(str(opponent.folder if against else baseline.IN_CHECKOUT))
-    if connection_pool.COMPONENT in names:
+    services = baseline.find(against)
+    names = chosen(wanted, services)
+    about = environment.describe(str(services.folder if against else baseline.IN_CHECKOUT))
+    if "connection_pool" in names:
         about["nginx"] = nginx.version()
     with ExitStack() as stack:
         disk = None
-        if persistent_offline_queue.COMPONENT in names:
-            disk = stack.enter_context(on_disk(folder, memory_allowed=quick))
+        if "persistent_offline_queue" in names:
+            disk = stack.enter_context(on_disk(folder, memory_allowed=scale.quick))
             about["disk"] = disk.as_dict()
-        listener.start(sum(len(COMPONENTS[name]) for name in names))
-        works = [partial(_section, name, opponent, scale, disk) for name in names]
-        sections = [fresh_process.call(work, listener.announce, listener.done) for work in works]
-    return Report(quick, about, sections)
+        works = [partial(_section, name, wanted.get(name, ()), services, scale, disk) for name in names]
+        sections = [fresh_process.call(work, announce) for work in works]
+    return Report(scale.quick, about, sections)
+
+
+def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
+    """Return the `wanted` components in order, or else all that `services` has a module of. Raises NoBaseline."""
+    if wanted:
+        return [name for name in COMPONENTS if name in wanted]
+    if services.name == baseline.OURS:
+        return list(COMPONENTS)
+    found = [name for name in SERVICES if (services.folder / f"{name}.py").is_file()]
+    if not found:
+        raise NoBaseline(f"no {' and no '.join(f'{name}.py' for name in SERVICES)} in {services.folder}")
+    return found
 
 
 def _section(
-    name: str,
-    opponent: Opponent,
-    scale: Scale,
-    disk: Disk | None,
-    announce: Callable[[str], object],
-    done: Callable[[], object],
+    name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
-    if name == persistent_offline_queue.COMPONENT:
-        assert disk is not None
-        results = persistent_offline_queue.measure(opponent, scale, disk, announce, done)
-        return Section(name, scale.queue_rounds, results)
-    if name in _WITHOUT_SERVICE:
-        return Section(name, scale.rounds, _WITHOUT_SERVICE[name](scale, announce, done))
-    rounds = scale.pool_rounds if name == connection_pool.COMPONENT else scale.rounds
-    return Section(name, rounds, _AGAINST_SERVICE[name](opponent, scale, announce, done))
-
-
-def chosen(wanted: Sequence[str], opponent: Opponent) -> list[str]:
-    """Return each that is `wanted` once, or else all that the opponent has a file of: NoBaseline when that is none.
-
-    What v1.2 has no file of, and is compared with packages, comes with our own baseline."""
-    if wanted:
-        return [name for name in COMPONENTS if name in wanted]
-    new = [node.COMPONENT, cbor.COMPONENT, onion.COMPONENT]
-    services = [name for name in COMPONENTS if name not in new]
-    found = [name for name in services if (opponent.folder / f"{name}.py").is_file()]
-    if not found:
-        raise NoBaseline(f"no {' and no '.join(f'{name}.py' for name in services)} in {opponent.folder}")
-    return [*found, *new] if opponent.name == baseline.OURS else found
+    # A checkout's parts include the package's. Onion routing has nothing to be compared with but a checkout's code.
+    in_checkout = name == "onion" or baseline.checkout()
+    module = (
+        baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
+    )
+    results: list[Result] = []
+    with closing(asyncio.new_event_loop()) as loop, nothing_logged():
+        bench: Bench = module.BENCH(services, scale, loop, disk)
+        with bench.running():
+            for part in parts or module.PARTS:
+                announce(f"{name}: {part}")
+                results += module.PARTS[part](bench)
+        loop.run_until_complete(loop.shutdown_default_executor())
+    return Section(name, bench.rounds, results)

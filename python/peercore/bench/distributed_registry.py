@@ -1,51 +1,172 @@
-"""The benchmark of the distributed registry: every row of its table, in one run."""
+"""The benchmark of the registries: queries, gossip, JSON text, and a `ServiceRegistry`'s file."""
 
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable, Sequence
+import json
+import random
+import tempfile
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from time import thread_time_ns
+from typing import Any
 
-from peercore.bench.baseline import Opponent
-from peercore.bench.registry_exchange import gossip_rows, merge_row, text_rows
-from peercore.bench.registry_file import service_registry_rows
-from peercore.bench.registry_memory import memory_rows
-from peercore.bench.registry_queries import cleanup_row, digest_rows, entries_curve, find_rows
-from peercore.bench.registry_reconcile import reconcile_rows
-from peercore.bench.registry_sides import RegistryBench
-from peercore.bench.registry_signatures import signature_rows
-from peercore.bench.report import Result
-from peercore.bench.rounds import nothing_logged
-from peercore.bench.scale import Scale
+from peercore.bench.harness import Parts
+from peercore.bench.registry_sides import (
+    HITS,
+    MESSAGE,
+    SKILLS,
+    Agents,
+    Driver,
+    RegistryBench,
+    always,
+    drive_cleanup,
+    drive_digest,
+    drive_find,
+    drive_gossip,
+    drive_merge,
+    drive_since,
+    same_state,
+    skill,
+)
+from peercore.bench.report import Row
+from peercore.bench.rounds import ResultsDiffer
 
-COMPONENT = "distributed_registry"
-Announce = Callable[[str], object]
+REPEATS = 20
+"""Times a sample of ours does what the other side does once: it has to take long enough to be measured."""
 
-Part = Callable[[RegistryBench, Opponent], Sequence[Result]]
-PARTS: dict[str, Part] = {
-    "find_by_capability": lambda bench, _: find_rows(bench),
-    "more and more entries": lambda bench, _: [entries_curve(bench)],
-    "gossip": lambda bench, _: gossip_rows(bench),
-    "digests": lambda bench, _: digest_rows(bench),
-    "wire form": lambda bench, _: text_rows(bench),
-    "merge_entry": lambda bench, _: [merge_row(bench)],
-    "cleanup_expired": lambda bench, _: [cleanup_row(bench)],
-    "signatures": lambda bench, _: signature_rows(bench),
-    "memory per entry": lambda bench, opponent: memory_rows(bench.scale, opponent.file(COMPONENT), opponent.name),
-    "bytes to reconcile": lambda bench, _: reconcile_rows(bench),
-    "service registry": service_registry_rows,
+_MESSAGES = 50
+_TEXTS = 50
+
+_FILE_AGENTS = 1000
+QUERIES = [skill(number) for number in range(SKILLS)]
+
+
+def find_rows(bench: RegistryBench, many: bool) -> list[Row]:
+    """`find_by_capability`, with `HITS` hits whatever the number of agents."""
+    agents = bench.agents(many)
+    works = always(QUERIES * REPEATS), always(QUERIES[:2] if many else QUERIES)
+    return [
+        bench.row(f"find_by_capability, {agents.count:,} entries, {HITS} hits", drive_find, bench.pair(agents), works)
+    ]
+
+
+def digest_rows(bench: RegistryBench) -> list[Row]:
+    """`get_digest`, and `get_entries_since` for a peer that has everything, whose digest came as JSON."""
+    agents = bench.agents()
+    pair = bench.pair(agents)
+    digest = json.loads(json.dumps(pair[1].get_digest()))
+    cases: list[tuple[str, Driver, Any]] = [
+        (f"get_digest of {agents.count:,}", drive_digest, agents.count),
+        (f"get_entries_since, nothing new among {agents.count:,}", drive_since, digest),
+    ]
+    return [bench.row(name, driver, pair, (always([item] * REPEATS), always([item]))) for name, driver, item in cases]
+
+
+def cleanup_rows(bench: RegistryBench) -> list[Row]:
+    """`cleanup_expired` where nothing has expired."""
+    agents = bench.agents(many=True)
+    name = f"cleanup_expired, nothing expired among {agents.count:,}"
+    return [bench.row(name, drive_cleanup, bench.pair(agents), (always([0] * REPEATS**2), always([0])))]
+
+
+class Newer:
+    """Makes messages whose entries are newer each time, the same for every side that asks as often."""
+
+    def __init__(self, agents: Agents) -> None:
+        self._agents = agents
+        number = min(agents.count, MESSAGE * _MESSAGES)
+        self._numbers = random.Random(agents.count).sample(range(agents.count), number)
+        self._stamp = 1
+
+    def texts(self) -> list[str]:
+        """Return messages with a new state of some agents, in random order."""
+        self._stamp += 1
+        return self.again()
+
+    def again(self) -> list[str]:
+        """Return the last messages once more."""
+        return list(self._agents.texts(self._numbers, MESSAGE, self._stamp))
+
+
+def gossip_rows(bench: RegistryBench) -> list[Row]:
+    """`on_gossip` with 100 entries that are all newer, and with 100 that are known."""
+    agents = bench.agents()
+    pair, newer = bench.pair(agents), (Newer(agents), Newer(agents))
+    rows = []
+    for kind, texts in (("newer", Newer.texts), ("known", Newer.again)):
+        works = [partial(texts, each) for each in newer]
+        rows.append(bench.row(f"on_gossip, {MESSAGE} {kind} entries", drive_gossip, pair, works))
+        same_state(*pair, agents.count)
+    return rows
+
+
+def merge_rows(bench: RegistryBench) -> list[Row]:
+    """`merge_entry` of a newer entry, each a new object."""
+    agents = bench.agents()
+    pair = bench.pair(agents)
+    targets = zip(pair, (module.RegistryEntry for module in bench.modules.values()), strict=True)
+    row = bench.row("merge_entry of a newer entry", drive_merge, targets, [Newer(agents).texts for _ in pair])
+    same_state(*pair, agents.count)
+    return [row]
+
+
+def drive_calls(function: Callable[[], object], times: Sequence[Any]) -> int:
+    """Return nanoseconds for one call per item."""
+    start = thread_time_ns()
+    for _ in times:
+        function()
+    return thread_time_ns() - start
+
+
+def _calls_row(bench: RegistryBench, name: str, functions: Iterable[Callable[[], object]], times: int) -> Row:
+    return bench.row(name, drive_calls, functions, [always(range(times))] * 2)
+
+
+def text_rows(bench: RegistryBench) -> list[Row]:
+    """100 entries as JSON text: entry by entry, and by `export_json`, which v1.2 lacks."""
+    ours, theirs = bench.pair(Agents(MESSAGE))
+
+    def text(entries: Sequence[Any]) -> str:
+        return json.dumps([entry.to_dict() for entry in entries])
+
+    def export() -> str:
+        return json.dumps({"entries": [entry.to_dict() for entry in theirs.get_all_entries()]})
+
+    if json.loads(ours.export_json()) != json.loads(export()):
+        raise ResultsDiffer("export_json differs from the other side's entries")
+    texts = [partial(text, registry.get_all_entries()) for registry in (ours, theirs)]
+    return [
+        _calls_row(bench, f"to_dict and json.dumps of {MESSAGE} entries", texts, _TEXTS),
+        _calls_row(bench, f"export_json of {MESSAGE} entries", (ours.export_json, export), _TEXTS),
+    ]
+
+
+def file_rows(bench: RegistryBench) -> list[Row]:
+    """Both sides' `ServiceRegistry` load one file, which the other side wrote, and list its agents."""
+    modules = importlib.import_module("peercore.services.registry"), bench.services.load("registry")
+    with tempfile.TemporaryDirectory() as folder:
+        writer = modules[1].ServiceRegistry(folder, auto_save=False)
+        for number in range(_FILE_AGENTS):
+            writer.register(f"agent-{number}", f"Agent {number}", f"http://10.0.0.1:{number}", ["chat", "sum", "plan"])
+        writer.force_save_sync()
+        loads = [partial(module.ServiceRegistry, folder) for module in modules]
+        lists = [load().list_all for load in loads]
+        ours, theirs = ([agent.to_dict() for agent in list_all()] for list_all in lists)
+        if ours != theirs or len(ours) != _FILE_AGENTS:
+            raise ResultsDiffer(f"peercore and {bench.services.name} load different agents")
+        name = f"ServiceRegistry, {_FILE_AGENTS:,} agents"
+        return [_calls_row(bench, f"{name}: load", loads, 3), _calls_row(bench, f"{name}: list_all", lists, 1000)]
+
+
+BENCH = RegistryBench
+PARTS: Parts = {
+    "find_by_capability": partial(find_rows, many=False),
+    "find_by_capability, large": partial(find_rows, many=True),
+    "on_gossip": gossip_rows,
+    "merge_entry": merge_rows,
+    "digests": digest_rows,
+    "JSON text": text_rows,
+    "cleanup_expired": cleanup_rows,
+    "ServiceRegistry": file_rows,
 }
-
-
-def measure(opponent: Opponent, scale: Scale, announce: Announce, done: Callable[[], object]) -> list[Result]:
-    """Measure everything; `announce` hears the name of each part, `done` is called after it.
-
-    Raises NoBaseline, and ResultsDiffer when the two sides do not do the same work."""
-    native = importlib.import_module(f"peercore.services.{COMPONENT}")
-    results: list[Result] = []
-    with nothing_logged():
-        bench = RegistryBench(native, opponent.load(COMPONENT), opponent.name, scale)
-        for name, part in PARTS.items():
-            announce(name)
-            results += part(bench, opponent)
-            done()
-    return results

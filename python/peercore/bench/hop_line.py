@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import subprocess
 import sys
 import time
@@ -14,26 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from peercore.bench.child_environment import without_leak_check
+from peercore.bench.serving import tcp_listener
 
 _STOP_S = 10.0
-_ANSWER_S = 60.0
-
-
-def tcp_listener(port: int = 0) -> socket.socket:
-    """Return a socket that listens on loopback.
-
-    It names its protocol: otherwise asyncio leaves Nagle's algorithm on for the connections that it accepts there, and
-    answers written in two parts take 40 ms, which servers that bind their own sockets do not.
-    """
-    made = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    made.bind(("127.0.0.1", port))
-    made.listen(511)
-    return made
+_TIMEOUT_S = 60.0
 
 
 class HopNode:
-    """A process with one router. It listens on the same port for as long as this object lives, whoever serves it."""
+    """A process with one router. It listens on the same port for as long as this object lives, across restarts."""
 
     def __init__(self, name: str, file: str = "", storage: Path | None = None) -> None:
         self.name = name
@@ -78,24 +65,26 @@ class HopNode:
             self._process.kill()
             self._process.wait()
 
-    def ask(self, **order: Any) -> Any:
-        """Give the node an order (`hop_node.Node.control`) and return its answer. Raises OSError, ValueError."""
-        connection = HTTPConnection("127.0.0.1", self._port, timeout=_ANSWER_S)
+    def ask(self, **command: Any) -> Any:
+        """Send a command (`hop_node.Node.control`) and return the response. Raises OSError, ValueError."""
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=_TIMEOUT_S)
         try:
-            connection.request("POST", "/control", json.dumps(order), {"Content-Type": "application/json"})
+            connection.request("POST", "/control", json.dumps(command), {"Content-Type": "application/json"})
             return json.loads(connection.getresponse().read())
         finally:
             connection.close()
 
-    def wait_for(self, numbers: Iterable[int], patience_s: float = _ANSWER_S) -> dict[str, Any]:
-        """Wait until these messages have arrived, and return what the node tells. Raises TimeoutError."""
-        wanted, end = set(numbers), time.monotonic() + patience_s
+    def wait_for(self, numbers: Iterable[int], timeout_s: float = _TIMEOUT_S) -> dict[str, Any]:
+        """Wait until these messages have arrived, and return the node's status. Raises TimeoutError."""
+        wanted, end = set(numbers), time.monotonic() + timeout_s
         while True:
-            told: dict[str, Any] = self.ask()
-            if wanted <= set(told["received"]):
-                return told
+            status: dict[str, Any] = self.ask()
+            if wanted <= set(status["received"]):
+                return status
             if time.monotonic() > end:
-                raise TimeoutError(f"{self.name} lacks {len(wanted - set(told['received']))} of {len(wanted)} messages")
+                raise TimeoutError(
+                    f"{self.name} lacks {len(wanted - set(status['received']))} of {len(wanted)} messages"
+                )
             time.sleep(0.002)
 
 
@@ -123,17 +112,17 @@ def introduce(nodes: Mapping[str, HopNode]) -> None:
 
 
 def connect(nodes: Mapping[str, HopNode], links: Iterable[tuple[str, str]]) -> None:
-    """Give each node the shortest way to every other over these links, in place of the ways it had."""
+    """Give each node the shortest route to every other over these links, replacing its routes."""
     neighbours: dict[str, list[str]] = {name: [] for name in nodes}
     for one, other in links:
         neighbours[one].append(other)
         neighbours[other].append(one)
     for name, node in nodes.items():
-        node.ask(forget=list(nodes), routes=ways_from(name, neighbours))
+        node.ask(forget=list(nodes), routes=routes_from(name, neighbours))
 
 
-def ways_from(start: str, neighbours: Mapping[str, list[str]]) -> list[tuple[str, str, int, list[str], bool]]:
-    """Return the arguments of `add_route` for every other node, as a search in breadth finds them."""
+def routes_from(start: str, neighbours: Mapping[str, list[str]]) -> list[tuple[str, str, int, list[str], bool]]:
+    """Return the arguments of `add_route` for every other node, as a breadth-first search finds them."""
     paths = {start: [start]}
     reached = [start]
     for name in reached:

@@ -1,26 +1,24 @@
 """A node that forwards messages, as a process of its own: ``python -m peercore.bench.hop_node FD NAME FILE STORAGE``.
 
 FD: a socket that listens. FILE: the other side's module, or nothing for ours. STORAGE: the queue's file, or nothing.
-Serves `POST /message` to other nodes and `POST /control` to whoever started it. Ends with its standard input.
+Serves `POST /message` to other nodes and `POST /control` to its parent. Ends with its standard input.
 """
 
 from __future__ import annotations
 
 import asyncio
-import importlib
 import json
 import logging
 import socket
 import sys
 import time
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 from peercore.bench.baseline import load_file
+from peercore.bench.serving import serve
 
 MANY = 10**9
-Handler = Callable[[Any], Awaitable[Any]]
 
 
 class Node:
@@ -42,24 +40,26 @@ class Node:
 
     def _other(self, module: Any, name: str, storage: str) -> Any:
         router = module.MultiHopRouter(name, storage or None, MANY)
-        router._url_of = lambda peer_id: f"{self.peers[peer_id]}/message"  # resolved as it should be
+        router._url_of = lambda peer_id: f"{self.peers[peer_id]}/message"  # v1.2 has one fixed URL for all peers
         return router
 
     async def _take(self, payload: Any) -> None:
         self.latencies.append(time.monotonic() - payload["at"])
         self.received.append(payload["n"])
 
-    async def control(self, order: dict[str, Any]) -> Any:
-        """Do what is asked for; every order is a key."""
-        if "peers" in order:
-            self.peers.update(order["peers"])
-        for destination in order.get("forget", ()):
+    async def control(self, command: dict[str, Any]) -> Any:
+        """Run the commands, one for each key."""
+        if "peers" in command:
+            self.peers.update(command["peers"])
+        for destination in command.get("forget", ()):
             self.router.remove_route(destination)
-        for route in order.get("routes", ()):
+        for route in command.get("routes", ()):
             self.router.add_route(*route)
-        if "send" in order:
-            return await self._send(order["to"], order["send"], order.get("text", ""), order.get("confirm", False))
-        if order.get("clear"):
+        if "send" in command:
+            return await self._send(
+                command["to"], command["send"], command.get("text", ""), command.get("confirm", False)
+            )
+        if command.get("clear"):
             self.received.clear()
             self.latencies.clear()
         return {"received": self.received, "latencies": self.latencies, "stats": self.router.get_stats()}
@@ -89,11 +89,11 @@ def application(node: Node, is_native: bool) -> Any:
             return
         data = json.loads(await _body(receive))
         if scope["path"] == "/control":
-            answer = await node.control(data)
+            response = await node.control(data)
         else:
             path = data["forward"]["path"]
-            answer = {"status": await node.router.handle_incoming_message(path[-1], data)}
-        body = json.dumps(answer).encode()
+            response = {"status": await node.router.handle_incoming_message(path[-1], data)}
+        body = json.dumps(response).encode()
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await send({"type": "http.response.body", "body": body})
@@ -110,21 +110,7 @@ async def _body(receive: Any) -> bytes:
             return b"".join(parts)
 
 
-async def serve(listening: socket.socket, name: str, file: str, storage: str) -> None:
-    """Serve until standard input ends."""
-    logging.getLogger("services.multi_hop_router").setLevel(logging.ERROR)  # hops are killed here on purpose
-    uvicorn: Any = importlib.import_module("uvicorn")
-    app = application(Node(name, file, storage), not file)
-    # v1.2 loses a message that it sends just when the server closes an idle connection: here the client closes first.
-    server = uvicorn.Server(uvicorn.Config(app, log_level="error", access_log=False, timeout_keep_alive=600))
-
-    def end() -> None:
-        server.should_exit = True
-        asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
-
-    asyncio.get_running_loop().add_reader(sys.stdin.fileno(), end)
-    await server.serve([listening])
-
-
 if __name__ == "__main__":
-    asyncio.run(serve(socket.socket(fileno=int(sys.argv[1])), *sys.argv[2:5]))
+    logging.getLogger("services.multi_hop_router").setLevel(logging.ERROR)  # hops are killed here on purpose
+    _app = application(Node(*sys.argv[2:5]), is_native=not sys.argv[3])
+    asyncio.run(serve(_app, socket.socket(fileno=int(sys.argv[1])), lifespan="on"))

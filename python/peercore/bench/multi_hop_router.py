@@ -1,41 +1,102 @@
-"""The benchmark of the multi-hop router: every row of its table, in one run."""
+"""The benchmark of the multi-hop router: sending a message, receiving a duplicate, receiving one to forward."""
 
 from __future__ import annotations
 
-import importlib
-from collections.abc import Callable
-from pathlib import Path
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from functools import partial
+from types import ModuleType
+from typing import Any, NamedTuple
 
-from peercore.bench.baseline import Opponent
-from peercore.bench.hop_calls import HopBench, incoming_rows, send_row
-from peercore.bench.hop_memory import memory_row
-from peercore.bench.hop_travel import travel_rows
-from peercore.bench.report import Row
-from peercore.bench.rounds import nothing_logged
-from peercore.bench.scale import Scale
+from peercore.bench.harness import Bench, Parts
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, Side, interleave, own_code
 
-COMPONENT = "multi_hop_router"
-Announce = Callable[[str], object]
-
-Part = Callable[[HopBench, Path], list[Row]]
-PARTS: dict[str, Part] = {
-    "send_message": lambda bench, _: [send_row(bench)],
-    "handle_incoming_message": lambda bench, _: incoming_rows(bench),
-    "three hops": lambda bench, file: travel_rows(bench.scale, file, bench.opponent_name),
-    "memory per message": lambda bench, file: [memory_row(bench.scale, file, bench.opponent_name)],
-}
+MANY = 10**9
+TEXT = "x" * 147
+PAYLOAD = {"type": "note", "from": "alice", "text": TEXT, "n": 1}
+"""200 bytes as JSON."""
 
 
-def measure(opponent: Opponent, scale: Scale, announce: Announce, done: Callable[[], object]) -> list[Row]:
-    """Measure everything; `announce` hears the name of each part, `done` is called after it.
+class HopBench(Bench):
+    """Names the service."""
 
-    Raises NoBaseline, and ResultsDiffer when the two sides do not do the same work."""
-    native = importlib.import_module(f"peercore.services.{COMPONENT}")
-    rows: list[Row] = []
-    with nothing_logged():
-        bench = HopBench(native, opponent.load(COMPONENT), opponent.name, scale)
-        for name, part in PARTS.items():
-            announce(name)
-            rows += part(bench, opponent.file(COMPONENT))
-            done()
-    return rows
+    SERVICE = "multi_hop_router"
+
+
+def incoming(number: int) -> dict[str, Any]:
+    """Return a message that another node forwards, made of new objects."""
+    return {
+        "message_id": f"{number:016x}",
+        "forward": {
+            "original_sender": "a",
+            "final_destination": "d",
+            "path": ["a"],
+            "hop_count": 0,
+            "max_hops": 10,
+            "ttl": 3600,
+        },
+        "payload": dict(PAYLOAD),
+    }
+
+
+async def drive_send(router: Any, items: list[Any]) -> float:
+    """Send each payload; nanoseconds for one."""
+    start = time.thread_time_ns()
+    for item in items:
+        await router.send_message("d", item)
+    return (time.thread_time_ns() - start) / len(items)
+
+
+async def drive_incoming(router: Any, items: list[Any]) -> float:
+    """Hand over each message; nanoseconds for one. What v1.2 leaves to tasks of its own is not in it."""
+    start = time.thread_time_ns()
+    for item in items:
+        await router.handle_incoming_message("a", item)
+    return (time.thread_time_ns() - start) / len(items)
+
+
+class Case(NamedTuple):
+    """items: makes a sample's work from the number of calls. duplicates: the router has seen its one item before."""
+
+    name: str
+    driver: Callable[[Any, list[Any]], Coroutine[Any, Any, float]]
+    items: Callable[[int], list[Any]]
+    duplicates: bool = False
+
+
+CASES = (
+    Case("send_message, 200 B, queued", drive_send, lambda count: [PAYLOAD] * count),
+    # Ten times as many: they take a tenth of the time, and a sample must take milliseconds.
+    Case("handle_incoming_message, duplicate", drive_incoming, lambda count: [incoming(1)] * count * 10, True),
+    Case("handle_incoming_message, 200 B, forwarded", drive_incoming, lambda count: list(map(incoming, range(count)))),
+)
+
+
+def case_rows(bench: HopBench, case: Case) -> list[Row]:
+    """Measure one case, with a new router and event loop for each sample."""
+
+    def side(name: str, module: ModuleType) -> Side:
+        driver = own_code(case.driver)
+
+        async def sample() -> float:
+            router = module.MultiHopRouter("b", None, MANY)
+            router.add_route("d", "c", 1, ["c"])
+            items = case.items(bench.scale.pick(10_000, 100))
+            if case.duplicates:
+                await router.handle_incoming_message("a", items[0])
+            taken = await driver(router, items)
+            queued, expected = router.get_stats()["queue_size"], 1 if case.duplicates else len(items)
+            if queued != expected:
+                raise ResultsDiffer(f"{queued} messages are in the queue, not {expected}")
+            return taken
+
+        return Side(name, lambda: asyncio.run(sample()))
+
+    samples = interleave([side(*each) for each in bench.modules.items()], bench.rounds)
+    return [compared(case.name, bench.services.name, samples)]
+
+
+BENCH = HopBench
+PARTS: Parts = {case.name: partial(case_rows, case=case) for case in CASES}

@@ -1,151 +1,263 @@
-"""The benchmark of nodes: requests, messages one way, relays, large messages, handshakes, idle links.
+"""The benchmark of nodes: requests and one-way messages between two processes, beside v1.2's HTTP.
 
-A row's name says the medium of the link. Beside shared memory the rivals use loopback.
+Nodes on one machine move their link to shared memory; the other sides use loopback.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, closing
-from dataclasses import dataclass, field
-from pathlib import Path
+import signal
+import statistics
+import subprocess
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from time import perf_counter_ns
 from types import ModuleType
+from typing import Any
 
-from peercore.bench.baseline import Opponent
-from peercore.bench.curve import Curve, latency
-from peercore.bench.google_benchmark import core_rows
-from peercore.bench.node_asking import Asker, Talker, on_one_core, one_way_side, request_samples, request_side
-from peercore.bench.node_kinds import BYTES, IROH, NATS, NODE, SLIM, SPINNING, STREAMS, V1_2, ZENOH
-from peercore.bench.node_large import large_rows
-from peercore.bench.node_memory import idle_row
-from peercore.bench.node_relayed import relay_rows
-from peercore.bench.node_rivals import asking, rivals, row_beside
-from peercore.bench.node_tcp import tcp_rows
-from peercore.bench.report import Goal, Result, Row, always
-from peercore.bench.rounds import Side, interleave, nothing_logged
-from peercore.bench.scale import Scale
+from peercore import Identity, Node
+from peercore.bench.baseline import V1_2
+from peercore.bench.child_environment import without_leak_check
+from peercore.bench.harness import PEERCORE, Bench, Parts
+from peercore.bench.node_server import ASK, COUNT, NOTE, serve_node, serve_v1_2
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, Samples, Side, interleave
 
-COMPONENT = "node"
-Announce = Callable[[str], object]
-_BURST = 8
-_HANDSHAKES_PER_S = 2800
-"""Wanted of a core that does one side of each."""
+LOOPBACK = "127.0.0.1"
+BYTES = 200
+"""Of each payload."""
 
+_IN_FLIGHT = 50
+"""One-way messages that v1.2 has in flight, a request each."""
+_STOP_S = 10.0
+REQUEST = f"request and response, {BYTES} B, shared memory, one in flight, p50"
 
-@dataclass
-class NodeBench:
-    """What the parts share: the other processes, and a way to talk to each."""
-
-    scale: Scale
-    loop: asyncio.AbstractEventLoop
-    module: ModuleType
-    """v1.2's connection pool."""
-    talkers: dict[str, Asker] = field(default_factory=dict)
-    missing: dict[str, str] = field(default_factory=dict)
-
-    def open(self, kinds: Sequence[str], cpu: str = "") -> AbstractContextManager[dict[str, Asker]]:
-        """Run the other end of each kind; gives name -> talker."""
-        return asking(self.loop, kinds, self.module, cpu)
-
-    def teller(self, kind: str) -> Talker:
-        """Return the talker of a kind that tells things."""
-        each = self.talkers[kind]
-        assert isinstance(each, Talker), kind
-        return each
+Server = Callable[[str], Coroutine[Any, Any, None]]
 
 
-def measure(opponent: Opponent, scale: Scale, announce: Announce, done: Callable[[], object]) -> list[Result]:
-    """Measure everything; `announce` hears the name of each part, `done` is called after it.
+class Requester(ABC):
+    """One way to send requests to another process. It belongs to the event loop on which `open` ran."""
 
-    Raises NoBaseline, and ResultsDiffer when a side does not do its work."""
-    results: list[Result] = []
-    with nothing_logged(), closing(asyncio.new_event_loop()) as loop:
-        bench = NodeBench(scale, loop, opponent.load("connection_pool"), missing=rivals())
-        there = [kind for kind in (NODE, STREAMS, V1_2, ZENOH, NATS, IROH, SLIM) if not bench.missing.get(kind)]
-        with bench.open(there) as bench.talkers:
-            for name, part in PARTS.items():
-                announce(name)
-                results += part(bench)
-                done()
-    return results
+    server: Server
+    """A module-level function that is the other end; see `node_server`."""
 
+    @abstractmethod
+    async def open(self, where: dict[str, Any]) -> None: ...
 
-def request_rows(bench: NodeBench) -> list[Row]:
-    """One question after the other, the median time of each turn."""
-    name = f"request and reply, {BYTES} B, shared memory, one in flight, p50"
-    goals = {STREAMS: 1.25, V1_2: 6, ZENOH: 3, NATS: 6, IROH: 6, SLIM: 6}
-    samples = _requests(bench, bench.talkers)
-    rows = [row_beside(bench.missing, name, always(goal), kind, samples) for kind, goal in goals.items()]
-    with bench.open([SPINNING, STREAMS]) as awake:  # not beside the others: it keeps the whole loop from sleeping
-        samples = _requests(bench, awake)
-    rows.append(row_beside(bench.missing, f"{name}, spin_us=50", always(6), STREAMS, samples, ours=SPINNING))
-    cpu = min(os.sched_getaffinity(0))
-    with on_one_core(cpu), bench.open([NODE, STREAMS], str(cpu)) as alone:
-        samples = _requests(bench, alone)
-    return [*rows, row_beside(bench.missing, f"{name}, both processes on one core", always(3), STREAMS, samples)]
+    @abstractmethod
+    async def request(self, payload: bytes) -> bytes: ...
+
+    @abstractmethod
+    async def close(self) -> None: ...
 
 
-def latency_curve(bench: NodeBench) -> Curve:
-    """The slowest of those requests."""
-    kinds = (NODE, V1_2, STREAMS, ZENOH, NATS)
-    sides = [
-        request_side(bench.loop, kind, bench.talkers[kind], bench.scale.latency_calls)
-        for kind in kinds
-        if kind in bench.talkers
-    ]
-    absent = {kind: why for kind, why in bench.missing.items() if why and kind in kinds}
-    return latency(
-        f"request and reply, {BYTES} B, shared memory, one in flight", sides, bench.scale.curve_rounds, absent
+class Sender(Requester):
+    """One that also sends one-way messages, in batches of `burst`; `count` asks how many arrived."""
+
+    @abstractmethod
+    async def send(self, payloads: Sequence[bytes], burst: int) -> None: ...
+
+    @abstractmethod
+    async def count(self) -> int: ...
+
+
+class NodeSender(Sender):
+    """peercore.Node."""
+
+    def __init__(self, **options: Any) -> None:
+        self.server = serve_node
+        self._node = Node(Identity.create(), None, **options)
+        self._peer = ""
+
+    async def open(self, where: dict[str, Any]) -> None:
+        await self._node.start()
+        self._peer = await self._node.dial(where["address"], where["peer_id"])
+
+    async def request(self, payload: bytes) -> bytes:
+        reply: bytes = await self._node.request(self._peer, ASK, payload)
+        return reply
+
+    async def send(self, payloads: Sequence[bytes], burst: int) -> None:
+        if burst >= len(payloads):
+            await self._node.send_many(self._peer, NOTE, payloads)
+            return
+        for start in range(0, len(payloads), burst):
+            self._node.post(self._peer, NOTE, *payloads[start : start + burst])
+            await asyncio.sleep(0)
+
+    async def count(self) -> int:
+        return int(await self._node.request(self._peer, COUNT))
+
+    async def close(self) -> None:
+        await self._node.stop()
+
+
+class HttpSender(Sender):
+    """v1.2's connection pool, which posts each message."""
+
+    def __init__(self, module: ModuleType) -> None:
+        self.server = serve_v1_2
+        self._pool = module.PooledConnectionManager()
+
+    async def open(self, where: dict[str, Any]) -> None:
+        self._pool.register_peer("peer", f"http://{where['host']}:{where['port']}", max_connections=_IN_FLIGHT)
+
+    async def _post(self, message_type: str, payload: Any) -> Any:
+        return await self._pool.post("peer", "/message", json={"type": message_type, "payload": payload})
+
+    async def request(self, payload: bytes) -> bytes:
+        reply: str = (await self._post(ASK, payload.decode()))["reply"]
+        return reply.encode()
+
+    async def send(self, payloads: Sequence[bytes], burst: int) -> None:
+        async def some(share: Sequence[bytes]) -> None:
+            for payload in share:
+                await self._post(NOTE, payload.decode())
+
+        await asyncio.gather(*(some(payloads[start::_IN_FLIGHT]) for start in range(_IN_FLIGHT)))
+
+    async def count(self) -> int:
+        return int((await self._post(COUNT, None))["reply"])
+
+    async def close(self) -> None:
+        await self._pool.stop()
+
+
+@contextmanager
+def serving(server: Server, cpu: str = "", namespace: str = "", host: str = LOOPBACK) -> Iterator[dict[str, Any]]:
+    """Run the other end while the context lasts; yields its address and pid. cpu: the only one that it may run on.
+
+    namespace: a network namespace to run it in. host: its address there.
+    """
+    inside = ["ip", "netns", "exec", namespace] if namespace else []
+    process = subprocess.Popen(
+        [
+            *inside,
+            sys.executable,
+            "-m",
+            "peercore.bench.node_server",
+            server.__module__,
+            server.__name__,
+            host,
+            *filter(None, [cpu]),
+        ],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env=without_leak_check(),
+        start_new_session=True,
     )
+    assert process.stdout is not None
+    try:
+        line = process.stdout.readline()
+        if not line:
+            raise RuntimeError(f"the process for {server.__name__} did not start")
+        yield {**json.loads(line), "pid": process.pid}
+    finally:
+        try:
+            process.communicate(timeout=_STOP_S)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)  # the server that it may have started too
+            process.communicate()
+
+
+def request_side(loop: asyncio.AbstractEventLoop, name: str, each: Requester, count: int) -> Side:
+    """Return the side whose sample is the median microseconds of `count` requests, one after the other."""
+    payload = b"q" * BYTES
+    calls: list[list[int]] = []
+
+    async def sample() -> float:
+        times = []
+        for _ in range(count):
+            start = perf_counter_ns()
+            response = await each.request(payload)
+            times.append(perf_counter_ns() - start)
+        if response != payload:
+            raise ResultsDiffer(f"{name}: the response differs from the request")
+        calls.append(times)
+        return statistics.median(times) / 1000
+
+    return Side(name, lambda: loop.run_until_complete(sample()), calls=calls)
+
+
+class NodeBench(Bench):
+    """Runs the other processes. clients: those connected. missing: name -> what to install for it."""
+
+    SERVICE = "connection_pool"
+
+    def contenders(self) -> tuple[dict[str, Requester], dict[str, str]]:
+        """Return the clients to connect, and those that are missing."""
+        return {PEERCORE: NodeSender(), V1_2: HttpSender(self.opponent)}, {}
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        self.clients, self.missing = self.contenders()
+        with connected(self.loop, self.clients):
+            yield
+
+    def requests(self, clients: Mapping[str, Requester]) -> Samples:
+        """Return the median µs of a request. The sides take ten turns in a round."""
+        count = self.scale.pick(50, 20)
+        sides = [request_side(self.loop, name, client, count) for name, client in clients.items()]
+        return interleave(sides, self.rounds, self.scale.pick(10, 1))
+
+    def one_way_side(self, name: str, client: Requester, burst: int = 0) -> Side:
+        """Return the side whose sample is `time_one_way`."""
+        assert isinstance(client, Sender), name
+        count = self.scale.pick(100_000, 1_000) // (100 if name == V1_2 else 1)
+        return Side(name, lambda: self.loop.run_until_complete(time_one_way(client, count, burst)))
+
+    def one_way(self, sides: Sequence[Side]) -> Samples:
+        """Return the ns per message of sides that send one way."""
+        return interleave(sides, self.scale.pick(9, 1))
+
+    def rows(self, name: str, unit: str, samples: Samples, missing: Iterable[str] = ()) -> list[Row]:
+        """Compare us with every other side in `samples`, and name those of `missing` that are missing."""
+        others = [side for side in samples if side != PEERCORE] + [side for side in missing if side in self.missing]
+        return [compared(name, side, samples, unit=unit, note=self.missing.get(side, "")) for side in others]
+
+
+@contextmanager
+def connected(loop: asyncio.AbstractEventLoop, clients: Mapping[str, Requester], **placement: str) -> Iterator[None]:
+    """Run each client's other end, placed as for `serving`, and keep the client connected while the context lasts."""
+    with ExitStack() as stack:
+        for client in clients.values():
+            loop.run_until_complete(client.open(stack.enter_context(serving(client.server, **placement))))
+            stack.callback(lambda each: loop.run_until_complete(each.close()), client)
+        yield
+
+
+async def time_one_way(client: Sender, count: int, burst: int = 0) -> float:
+    """Send `count` messages; nanoseconds for each until it has counted them all.
+
+    burst: so many at a time, yielding to the loop in between; 0: all at once. Raises ResultsDiffer if some are missing.
+    """
+    payloads = [b"%0*d" % (BYTES, number) for number in range(count)]
+    start = perf_counter_ns()
+    await client.send(payloads, burst or count)
+    arrived = await client.count()
+    taken = perf_counter_ns() - start
+    expect(arrived, count)
+    return taken / count
+
+
+def expect(arrived: int, sent: int) -> None:
+    """Raise ResultsDiffer unless all messages arrived."""
+    if arrived != sent:
+        raise ResultsDiffer(f"{arrived} messages of {sent} arrived")
 
 
 def one_way_rows(bench: NodeBench) -> list[Row]:
-    """Messages that nobody answers, until the other end has counted them all."""
-    rows = []
-    for name, burst, goals in (
-        (
-            f"messages one way, {BYTES} B, shared memory, one batch",
-            0,
-            {ZENOH: always(3), NATS: always(12), V1_2: always(100)},
-        ),
-        (f"messages one way, {BYTES} B, shared memory, batches of {_BURST}", _BURST, {ZENOH: always(1), NATS: None}),
-    ):
-        sides = [_telling(bench, kind, burst) for kind in (NODE, *goals) if kind in bench.talkers]
-        samples = interleave(sides, bench.scale.node_rounds)
-        rows += [row_beside(bench.missing, name, goal, kind, samples, unit="ns") for kind, goal in goals.items()]
-    return rows
+    """One-way messages in one `send_many`, until the other end has counted them all."""
+    sides = [bench.one_way_side(name, client) for name, client in bench.clients.items() if isinstance(client, Sender)]
+    return bench.rows(f"one-way messages, {BYTES} B, shared memory, one batch", "ns", bench.one_way(sides))
 
 
-def core(bench: NodeBench) -> list[Row]:
-    """Both ends of a link in one thread, without sockets and Python."""
-    names = {
-        "handshake/strangers:0": "C++ core: a handshake, both sides",
-        "handshake/strangers:1": "the same between strangers, whose signatures have to be verified",
-    }
-    handshakes = core_rows("link_handshake_bench", names)
-    for row in handshakes:
-        row.goal = Goal("value", round(2e9 / _HANDSHAKES_PER_S), every_round=True)
-    return [*handshakes, *core_rows("link_bench", {"burst/1000": "C++ core: 1000 messages of 200 B, both sides"})]
-
-
-Part = Callable[[NodeBench], Sequence[Result]]
-PARTS: dict[str, Part] = {
-    "request and reply": request_rows,
-    "latency": lambda bench: [latency_curve(bench)],
-    "messages one way": one_way_rows,
-    "over TCP": lambda bench: tcp_rows(Path(str(bench.module.__file__)).parent, bench.scale),
-    "over a relay": lambda bench: relay_rows(bench.loop, bench.scale, _telling(bench, V1_2, 0)),
-    "64 MB": lambda bench: large_rows(bench.loop, bench.teller(NODE), bench.scale),
-    "idle links": lambda bench: [idle_row(bench.scale)],
-    "C++ core": core,
+BENCH = NodeBench
+PARTS: Parts = {
+    "requests": lambda bench: bench.rows(REQUEST, "µs", bench.requests(bench.clients), bench.missing),
+    "one way": one_way_rows,
 }
-
-
-def _requests(bench: NodeBench, talkers: dict[str, Asker]) -> dict[str, list[float]]:
-    return request_samples(bench.loop, bench.scale, talkers)
-
-
-def _telling(bench: NodeBench, name: str, burst: int) -> Side:
-    return one_way_side(bench.loop, bench.scale, name, bench.teller(name), burst)

@@ -1,4 +1,4 @@
-"""The report as a picture: a bar for each ratio on a logarithmic scale, with its quartiles and its goal."""
+"""The report as a picture: a bar for each ratio on a logarithmic scale, with its quartiles."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from textwrap import fill, shorten
 from typing import Any
 
 from peercore.bench.baseline import OURS
-from peercore.bench.report import NOT_REACHED, Report, Row
+from peercore.bench.report import Kind, Report, Row
 from peercore.bench.table import circumstances, ratio
 
 SUFFIXES = (".png", ".svg", ".pdf")
-_COLOURS = {"goal reached": "#2a7f62", "goal missed": "#c0492f", "no goal": "#8fa6c4"}
+_COLOUR = "#2a7f62"
 _WIDTH, _ROW, _HEADING, _AROUND = 10.5, 0.2, 0.65, 1.4  # inches: of a column, and heights
 _LABEL = 64  # characters
 _ONE_COLUMN = 40  # rows; more stand in two
@@ -21,16 +21,17 @@ _FARTHEST = 1000.0  # times; what is beyond leaves the picture, so that there is
 Panel = tuple[str, list[Row]]  # a component, and its rows that have a ratio
 
 
+def beside(picture: Path, kind: Kind) -> Path:
+    """Return where the curves of a kind are drawn, beside the report's `picture`."""
+    return picture.with_stem(f"{picture.stem}-{kind}")
+
+
 def save(report: Report, path: Path) -> None:
     """Write the picture to `path`, in the format of its suffix. Raises ImportError without matplotlib."""
     import matplotlib as mpl
 
     mpl.use("Agg")
     from matplotlib import pyplot
-    from matplotlib.artist import Artist
-    from matplotlib.font_manager import FontProperties
-    from matplotlib.lines import Line2D
-    from matplotlib.patches import Rectangle
 
     panels = [(section.component, [row for row in section.rows if row.ratio]) for section in report.sections]
     columns = _columns([panel for panel in panels if panel[1]])
@@ -43,13 +44,8 @@ def save(report: Report, path: Path) -> None:
         rest.set_axis_off()
         for chart, panel in zip(charts, column, strict=True):
             _draw(chart, panel, _limits(report.rows))
-    title = "How many times as quick, or as small, as v1.2 (or who is named)" + "; QUICK RUN" * report.quick
-    marks: list[Artist] = [Rectangle((0, 0), 1, 1, color=colour) for colour in _COLOURS.values()]
-    marks.append(Line2D([], [], color="black", linewidth=2))
-    names = [*_COLOURS, "the goal"]
-    legend = figure.legend(marks, names, loc="outside upper left", ncols=len(names), frameon=False, fontsize=9)
-    legend.set_title(title, FontProperties(size=13, weight="bold"))
-    legend.set_alignment("left")
+    title = "How many times as quick, or as small, as v1.2 (or the side named)" + "; QUICK RUN" * report.quick
+    figure.suptitle(title, fontsize=13, fontweight="bold", x=0.01, ha="left")
     figure.supxlabel(fill(circumstances(report), 170 * len(columns)), fontsize=7, color="0.35", x=0.01, ha="left")
     figure.savefig(path, dpi=120)
     pyplot.close(figure)
@@ -102,13 +98,9 @@ def _draw(chart: Any, panel: Panel, limits: tuple[float, float]) -> None:
 def _bar(chart: Any, position: int, row: Row) -> None:
     spread = row.ratio
     assert spread is not None
-    colour = "goal missed" if row.verdict == NOT_REACHED else "goal reached" if row.goal else "no goal"
-    chart.barh(position, spread.median - 1, left=1, height=0.7, color=_COLOURS[colour])
+    chart.barh(position, spread.median - 1, left=1, height=0.7, color=_COLOUR)
     chart.plot([spread.low, spread.high], [position] * 2, color="black", linewidth=1)
     end = max(spread.high, 1)
-    if row.goal is not None and row.goal.of == "ratio":
-        chart.plot([row.goal.bound] * 2, [position - 0.42, position + 0.42], color="black", linewidth=2)
-        end = max(end, row.goal.bound)
     text, style = ratio(row).partition(" ")[0], {"textcoords": "offset points", "va": "center", "fontsize": 8}
     if end > _FARTHEST:
         chart.annotate(f"{text} →", (chart.get_xlim()[1], position), xytext=(-4, 0), ha="right", color="white", **style)

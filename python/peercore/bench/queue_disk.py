@@ -15,15 +15,7 @@ from time import perf_counter_ns
 from typing import Any
 
 IN_MEMORY = ("tmpfs", "ramfs")
-FSYNCS_PER_COMMIT = {"delete": 5, "wal": 1}
-"""Here and of group commit by hand, with synchronous=FULL: rollback journal twice, its folder, the database, and the
-journal's overwritten header; or the WAL, of which a checkpoint, once per 1000 pages, takes two more. Counted with
-strace on SQLite 3.40."""
-FSYNCS_V1_2 = {"delete": 4, "wal": 5}
-"""Of v1.2, which closes the file after each commit. It removes the rollback journal without syncing the folder: a loss
-of power just then can undo the commit. Of a WAL it is the only user each time, so closing takes the log over."""
 _PROBES = 40
-_CHANGE_COUNTER = slice(24, 28)
 
 
 class NotADisk(Exception):
@@ -91,37 +83,6 @@ def _sync_us(folder: Path) -> float:
             os.fdatasync(file.fileno())
             taken.append((perf_counter_ns() - start) / 1000)
     return median(taken)
-
-
-def uses_wal(path: Path) -> bool:
-    """Tell whether a queue file is in WAL mode."""
-    with path.open("rb") as file:
-        return file.read(20)[18] == 2
-
-
-def commits_in(path: Path) -> int:
-    """Return the number of commits a queue file has seen, from the file itself, whoever made them.
-
-    Rollback journal: the change counter in the header, moved by every writing transaction. WAL: the commit frames of
-    the log as it is, which is all of them until the first checkpoint.
-    """
-    if not uses_wal(path):
-        with path.open("rb") as file:
-            return int.from_bytes(file.read(100)[_CHANGE_COUNTER], "big")
-    wal = path.with_name(path.name + "-wal")
-    return _commit_frames(wal.read_bytes()) if wal.exists() else 0
-
-
-def _commit_frames(log: bytes) -> int:
-    """Count frames that end a transaction: of the log's own salt, with the size of the database in pages."""
-    page_size, salt = int.from_bytes(log[8:12], "big"), log[16:24]
-    commits = 0
-    for start in range(32, len(log) - 24 + 1, 24 + page_size):
-        frame = log[start : start + 24]
-        if frame[8:16] != salt:
-            break
-        commits += frame[4:8] != bytes(4)
-    return commits
 
 
 def rows_of(path: Path, query: str, *parameters: Any) -> list[tuple[Any, ...]]:

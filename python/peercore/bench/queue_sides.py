@@ -9,27 +9,23 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from time import perf_counter_ns
 from types import ModuleType
 from typing import Any
 
+from peercore.bench.harness import Bench
 from peercore.bench.queue_disk import Disk, execute, rows_of
-from peercore.bench.queue_group_commit import GroupCommitQueue
-from peercore.bench.rounds import ResultsDiffer, Side, own_code
-from peercore.bench.scale import Scale
+from peercore.bench.rounds import ResultsDiffer, Samples, Side, divided, interleave, own_code
 
 WAITING = 100
 """Callers that wait for the disk at the same time."""
 RECIPIENTS = 50
 DELETE, WAL = "delete", "wal"
-
-GROUP_COMMIT = "group commit in Python"
-
 _TEXT = "The figures are in the shared folder; the second table has the quartiles of every round. " * 2
-
 Work = Callable[[Any, Sequence[int]], Awaitable[Any]]
 
 
@@ -83,20 +79,35 @@ class Contender:
     )
 
 
-@dataclass
-class QueueBench:
-    """What the rows of one run share: the two modules, the event loop, the amount of work, the disk."""
+class QueueBench(Bench):
+    """Makes queue files, queues and the sides that fill them."""
 
-    native: ModuleType
-    opponent: ModuleType
-    opponent_name: str
-    scale: Scale
-    loop: asyncio.AbstractEventLoop
+    SERVICE = "persistent_offline_queue"
     disk: Disk
 
-    def __post_init__(self) -> None:
-        self.templates = {journal: self._template(journal) for journal in (DELETE, WAL)}
+    @property
+    def rounds(self) -> int:
+        return self.scale.wall_rounds
+
+    def messages(self, batched: bool) -> int:
+        """Messages per sample of a side that batches them into few commits, or else commits each."""
+        return self.scale.pick(5_000, 300) if batched else self.scale.pick(300, 100)
+
+    def measured(self, contenders: Iterable[Contender]) -> Samples:
+        """Interleave the contenders; return microseconds per message."""
+        return divided(interleave([self.side(contender) for contender in contenders], self.rounds), 1000)
+
+    def pair(self, journal: str, waiting: int = WAITING) -> list[Contender]:
+        """Our queue and the other side's."""
+        return [
+            self.service(self.native, journal, self.messages(batched=waiting > 1), waiting),
+            self.service(self.opponent, journal, self.messages(batched=False), waiting),
+        ]
+
+    @cached_property
+    def templates(self) -> dict[str, Path]:
         """Closed, empty queue files by journal mode, made by the other side. To be copied."""
+        return {journal: self._template(journal) for journal in (DELETE, WAL)}
 
     def _template(self, journal: str) -> Path:
         path = self.disk.new_folder() / "queue.db"
@@ -113,7 +124,7 @@ class QueueBench:
 
     def service(self, module: ModuleType, journal: str, messages: int, waiting: int = WAITING) -> Contender:
         """The contender that is the queue of `module`."""
-        name = "peercore" if module is self.native else self.opponent_name
+        name = "peercore" if module is self.native else self.services.name
 
         async def close(queue: Any) -> None:
             await queue.close()
@@ -122,26 +133,17 @@ class QueueBench:
             name, journal, lambda path: self.open(module, path, journal), enqueue_each, close, messages, waiting
         )
 
-    def group_commit(self, journal: str) -> Contender:
-        """The contender that is group commit by hand."""
-
-        async def open_(path: Path) -> GroupCommitQueue:
-            return GroupCommitQueue(path)
-
-        return Contender(
-            GROUP_COMMIT, journal, open_, enqueue_each, GroupCommitQueue.close, self.scale.queue_quick_messages
-        )
-
     def side(self, contender: Contender, template: Path | None = None) -> Side:
         """Make the side of a comparison: a sample enqueues the contender's number of messages into a copy of
         `template`, or else of an empty file, after one message per caller to warm up."""
         run = self.loop.run_until_complete
         work = own_code(contender.work)
+        source = template or self.templates[contender.journal]
         opened: list[tuple[Path, Any]] = []
         calls: list[list[int]] = []
 
         async def prepare() -> None:
-            path = self.disk.copy(template or self.templates[contender.journal])
+            path = self.disk.copy(source)
             queue = await contender.open(path)
             opened.append((path, queue))
             await together(work, queue, range(contender.waiting), contender.waiting)
@@ -162,5 +164,4 @@ class QueueBench:
             if found != (expected, expected):
                 raise ResultsDiffer(f"{contender.name} holds {found} messages and distinct ones, not {expected}")
 
-        hooks: dict[str, Any] = {"prepare": lambda: run(prepare()), "verify": lambda: run(verify())}
-        return Side(contender.name, lambda: run(sample()), calls=calls, **hooks)
+        return Side(contender.name, lambda: run(sample()), lambda: run(prepare()), lambda: run(verify()), calls)

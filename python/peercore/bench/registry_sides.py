@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import gc
 import json
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta, timezone
 from time import thread_time_ns
 from types import ModuleType
 from typing import Any
 
-from peercore.bench.rounds import ResultsDiffer, Side, interleave, own_code
-from peercore.bench.scale import Scale
+from peercore.bench.harness import Bench
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, Side, divided, interleave, own_code
 
 NODE = "measured"
 PEER = "node-00"
@@ -78,14 +78,21 @@ def skill(number: int) -> str:
     return f"skill-{number}"
 
 
-@dataclass
-class RegistryBench:
-    """What the rows of one run share."""
+class RegistryBench(Bench):
+    """Makes registries and compares them."""
 
-    native: ModuleType
-    opponent: ModuleType
-    opponent_name: str
-    scale: Scale
+    SERVICE = "distributed_registry"
+
+    def agents(self, many: bool = False) -> Agents:
+        """Return the agents of a usual registry, or of a large one; a multiple of `HITS` * `SKILLS`."""
+        return Agents(self.scale.pick(100_000, 4_000) if many else self.scale.pick(10_000, 2_000))
+
+    def row(self, name: str, driver: Driver, targets: Iterable[Any], works: Iterable[Work]) -> Row:
+        """Compare both sides at `driver`; `targets` and `works` have an item for each, ours first."""
+        sides = [
+            side(each, driver, target, work) for each, target, work in zip(self.modules, targets, works, strict=True)
+        ]
+        return compared(name, self.services.name, measured(sides, self.rounds), unit="µs")
 
     def filled(self, module: ModuleType, agents: Agents) -> Any:
         """Return a registry of `module` that has heard of all `agents` by gossip."""
@@ -102,9 +109,10 @@ class RegistryBench:
 
 
 Driver = Callable[[Any, Sequence[Any]], float]
+Work = Callable[[], Sequence[Any]]
 
 
-def side(name: str, driver: Driver, target: Any, work: Callable[[], Sequence[Any]], **hooks: Any) -> Side:
+def side(name: str, driver: Driver, target: Any, work: Work) -> Side:
     """Make a side that runs `driver` on `target` with what `work` makes, untimed; nanoseconds of CPU per item of it."""
     own = own_code(driver)
     items: Sequence[Any] = ()
@@ -113,10 +121,10 @@ def side(name: str, driver: Driver, target: Any, work: Callable[[], Sequence[Any
         nonlocal items
         items = work()
 
-    return Side(name, lambda: own(target, items) / len(items), prepare, **hooks)
+    return Side(name, lambda: own(target, items) / len(items), prepare)
 
 
-def always(items: Sequence[Any]) -> Callable[[], Sequence[Any]]:
+def always(items: Sequence[Any]) -> Work:
     """Return what gives a side the same work each time."""
     return lambda: items
 
@@ -124,20 +132,19 @@ def always(items: Sequence[Any]) -> Callable[[], Sequence[Any]]:
 def measured(sides: Sequence[Side], rounds: int) -> dict[str, list[float]]:
     """Interleave the sides; return microseconds by name.
 
-    What exists before is put out of the sight of the cyclic collector: it runs before every sample and would spend
+    Existing objects are hidden from the cyclic collector: it runs before every sample and would spend
     more time on a million objects of the registries than the samples take.
     """
     gc.collect()
     gc.freeze()
     try:
-        samples = interleave(sides, rounds)
+        return divided(interleave(sides, rounds), 1000)
     finally:
         gc.unfreeze()
-    return {name: [value / 1000 for value in values] for name, values in samples.items()}
 
 
 def drive_find(registry: Any, capabilities: Sequence[str]) -> int:
-    """Return nanoseconds for one `find_by_capability` each; every answer has to have `HITS` entries."""
+    """Return nanoseconds for one `find_by_capability` each; every result has to have `HITS` entries."""
     found = 0
     start = thread_time_ns()
     for capability in capabilities:
@@ -204,7 +211,7 @@ def drive_merge(target: tuple[Any, type[Any]], texts: Sequence[str]) -> float:
 
 
 def same_state(ours: Any, theirs: Any, count: int) -> None:
-    """Compare what two registries hold and answer; raises ResultsDiffer at the first difference."""
+    """Compare what two registries hold and return; raises ResultsDiffer at the first difference."""
     _same("get_all_entries", *([entry.to_dict() for entry in each.get_all_entries()] for each in (ours, theirs)))
     _same("get_digest", *(list(each.get_digest().items()) for each in (ours, theirs)))
     for name in ("total_entries", "local_entries", "expired_entries"):

@@ -1,51 +1,15 @@
-"""What a benchmark run produces: rows with goals and verdicts, and the report around them as plain data."""
+"""What a benchmark run produces: rows and curves, and the report around them."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
-from peercore.bench.curve import Curve, Kind
-from peercore.bench.rounds import Spread, middle, ratios
+from peercore.bench.rounds import Samples, Spread, middle, ratios
 
-Verdict = Literal[
-    "reached", "not reached", "informational", "not installed", "not built", "not measured", "not durable"
-]
-NOT_REACHED: Verdict = "not reached"
-
-
-@dataclass(frozen=True)
-class Goal:
-    """A bound on a row's `ratio` (at least) or on our own `value` (at most)."""
-
-    of: Literal["ratio", "value"]
-    bound: float
-    every_round: bool = False
-    """Whether the worst round counts, and not the median."""
-
-    def holds(self, row: Row) -> bool:
-        """Tell whether the row's figure is within the bound."""
-        if self.of == "ratio":
-            ratio = row.worst_ratio if self.every_round else row.ratio.median if row.ratio else None
-            return ratio is not None and ratio >= self.bound
-        value = row.worst_value if self.every_round else row.ours
-        return value is not None and value <= self.bound
-
-    def text(self, row: Row) -> str:
-        """The goal as people write it, and the row's worst round if that counts."""
-        sign, unit = ("≥", "×") if self.of == "ratio" else ("≤", f" {row.unit}")
-        worst = row.worst_ratio if self.of == "ratio" else row.worst_value
-        text = f"{sign} {self.bound:g}{unit}".rstrip()
-        if not self.every_round or worst is None:
-            return text
-        return f"{text} in the worst round: {worst:,.{2 if worst < 10 else 0}f}{unit}"
-
-
-def always(ratio: float) -> Goal:
-    """Return the goal of being so many times as fast in every round."""
-    return Goal("ratio", ratio, every_round=True)
+Absent = Literal["not installed", "not built", "not measured"]
 
 
 @dataclass
@@ -54,53 +18,58 @@ class Row:
 
     name: str
     unit: str
-    goal: Goal | None = None
     opponent: str = ""
     ours: float | None = None
     theirs: float | None = None
     ratio: Spread | None = None
     note: str = ""
-    absent: Verdict | None = None
-    worst_ratio: float | None = None
-    """Of any one round."""
-    worst_value: float | None = None
-    """Our own largest of any one round, in a row that compares nothing."""
-
-    @property
-    def verdict(self) -> Verdict:
-        """What became of the goal; why there is no figure when there is none."""
-        if self.absent is not None:
-            return self.absent
-        if self.goal is None:
-            return "informational"
-        return "reached" if self.goal.holds(self) else NOT_REACHED
-
-    def as_dict(self) -> dict[str, Any]:
-        """The row as plain data."""
-        data = asdict(self)
-        del data["absent"]
-        return {**data, "goal_text": self.goal.text(self) if self.goal else "", "verdict": self.verdict}
+    absent: Absent | None = None
+    """Why there is no figure."""
 
 
 def compared(
-    name: str,
-    goal: Goal | None,
-    opponent: str,
-    samples: dict[str, list[float]],
-    ours: str = "peercore",
-    unit: str = "ns",
-    note: str = "",
+    name: str, opponent: str, samples: Samples, ours: str = "peercore", unit: str = "ns", note: str = ""
 ) -> Row:
-    """Make the row that compares the samples of side `ours` with those of side `opponent`."""
+    """Make the row that compares side `ours` with side `opponent`. One without samples is not installed."""
+    if opponent not in samples:
+        return Row(name, unit, opponent, note=note, absent="not installed")
     mine, theirs = samples[ours], samples[opponent]
-    each = ratios(theirs, mine)
-    return Row(name, unit, goal, opponent, middle(mine), middle(theirs), Spread.of(each), note, worst_ratio=min(each))
+    return Row(name, unit, opponent, middle(mine), middle(theirs), Spread.of(ratios(theirs, mine)), note)
 
 
-def bounded(name: str, unit: str, bound: float, values: Sequence[float], note: str = "") -> Row:
-    """Make the row of a figure of our own, `values` in as many rounds, none of which is to be above `bound`."""
-    goal = Goal("value", bound, every_round=True)
-    return Row(name, unit, goal, ours=middle(values), note=note, worst_value=max(values))
+Kind = Literal["scaling", "latency"]
+KINDS: tuple[Kind, ...] = ("scaling", "latency")
+
+
+@dataclass(frozen=True)
+class Point:
+    """Every side at one place of the axis: its times, and how many times as long as peercore it took."""
+
+    at: float
+    times: dict[str, Spread]
+    ratios: dict[str, Spread]
+
+
+@dataclass(frozen=True)
+class Curve:
+    """What a call takes, on every side, at several sizes or percentiles.
+
+    axis: what is counted along it. unit: of the times. rounds: behind every point. absent: sides that are not there,
+    and why.
+    """
+
+    name: str
+    kind: Kind
+    axis: str
+    unit: str
+    rounds: int = 0
+    points: Sequence[Point] = ()
+    absent: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def sides(self) -> list[str]:
+        """Those that were measured, peercore first."""
+        return list(self.points[0].times) if self.points else []
 
 
 Result = Row | Curve
@@ -143,16 +112,6 @@ class Report:
         """Return the curves of one kind, each with the name of its component."""
         return [(each.component, curve) for each in self.sections for curve in each.curves if curve.kind == kind]
 
-    @property
-    def title(self) -> str:
-        """What was measured."""
-        return ", ".join(section.component for section in self.sections)
-
-    @property
-    def missed(self) -> list[Row]:
-        """Rows whose goal was not reached."""
-        return [row for row in self.rows if row.verdict == NOT_REACHED]
-
     def as_json(self) -> str:
         """The report as indented JSON text."""
         data = {
@@ -160,7 +119,7 @@ class Report:
             "rounds": {section.component: section.rounds for section in self.sections},
             "environment": self.environment,
             "rows": [
-                {"component": section.component, **row.as_dict()} for section in self.sections for row in section.rows
+                {"component": section.component, **asdict(row)} for section in self.sections for row in section.rows
             ],
             "curves": [
                 {"component": section.component, **asdict(curve)}

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from peercore.bench.baseline import OURS, YOURS
-from peercore.bench.curve import KINDS, Kind
-from peercore.bench.curve_plot import beside
-from peercore.bench.node_kinds import V1_2
-from peercore.bench.report import NOT_REACHED, Report, Row, Section
-from peercore.bench.table import conditions, curve_cells, figure, not_measured, ratio
+from peercore.bench.plot import beside
+from peercore.bench.report import KINDS, Kind, Report, Row, Section
+from peercore.bench.table import conditions, curve_cells, figure, not_measured, ratio, side_name
 
-_OLD = (OURS, YOURS, V1_2)
-_MISSING = ("not installed", "not built", "not measured")
 _CURVES: dict[Kind, tuple[str, str]] = {
     "scaling": ("Scaling", "The time per call as load or data grows"),
     "latency": ("Latency", "The time of single calls: half take longer than p50, one of 1000 longer than p99.9"),
 }
-_VERDICTS = {NOT_REACHED: "**missed**", "informational": ""}
+_RATIOS = (
+    "A ratio is the median of the ratios of interleaved rounds, with its quartiles: how many times as long the other "
+    "side took, or how many times as much memory."
+)
 
 
 def as_markdown(report: Report, picture: str | None = None) -> str:
@@ -26,24 +24,13 @@ def as_markdown(report: Report, picture: str | None = None) -> str:
     blocks = [f"# peercore {report.environment['native']['version']}, measured"]
     if report.quick:
         blocks.append("**From a quick run, whose figures are not to be quoted.**")
-    blocks.append(_summary(report))
+    blocks.append(_RATIOS)
     if picture is not None:
         blocks.append(f"![How many times as quick as the other side, for all comparisons](<{picture}>)")
     blocks += [block for kind in KINDS if report.curves(kind) for block in _curve_blocks(report, kind, picture)]
     blocks.append("## Conditions\n\n" + _table(("", ""), conditions(report).items()))
     blocks += [block for section in report.sections for block in _blocks(section)]
     return "\n\n".join(blocks) + "\n"
-
-
-def _summary(report: Report) -> str:
-    goals = [row for row in report.rows if row.goal is not None and row.absent is None]
-    missed = len(report.missed)
-    text = f"{len(goals) - missed} of {len(goals)} goals are reached"
-    text += f", {missed} missed." if missed else "."
-    return (
-        f"{text} A ratio is the median of the ratios of interleaved rounds, with its quartiles: how many times as long "
-        "the other side took, or how many times as much memory."
-    )
 
 
 def _curve_blocks(report: Report, kind: Kind, picture: str | None) -> Iterable[str]:
@@ -63,26 +50,13 @@ def _curve_blocks(report: Report, kind: Kind, picture: str | None) -> Iterable[s
 
 def _blocks(section: Section) -> Iterable[str]:
     yield f"## {section.component}\n\n{section.rounds} interleaved rounds."
-    measured = [row for row in section.rows if row.absent not in _MISSING]
-    columns: dict[str, Callable[[Row], str]] = {
-        "Work": lambda row: row.name + ("" if row.opponent in (OURS, YOURS) else _against(row)),
-        "v1.2": lambda row: figure(row.theirs, row.unit),
-        "peercore": lambda row: figure(row.ours, row.unit),
-        "Ratio (quartiles)": ratio,
-        "Goal": lambda row: row.goal.text(row) if row.goal else "",
-        "Reached": lambda row: _VERDICTS.get(row.verdict, row.verdict),
-    }
-    if rows := [row for row in measured if not row.opponent or row.opponent.startswith(_OLD)]:
-        yield _rows(columns, rows)
-    if rows := [row for row in measured if row.opponent and not row.opponent.startswith(_OLD)]:
-        there = {"Work": lambda row: row.name, "Against": lambda row: row.opponent, "There": columns["v1.2"]}
-        yield "Beside others:"
-        yield _rows(there | {name: cell for name, cell in columns.items() if name not in ("Work", "v1.2")}, rows)
+    measured = [row for row in section.rows if not row.absent]
+    yield rows_table(measured)
     if notes := [f"- {row.name}{_against(row)}: {row.note}" for row in measured if row.note]:
         yield "<details><summary>Notes</summary>"
         yield "\n".join(notes)
         yield "</details>"
-    if absent := [row for row in section.rows if row.absent in _MISSING]:
+    if absent := [row for row in section.rows if row.absent]:
         yield "Not measured:\n\n" + "\n".join(f"- {line}" for line in _absent(absent))
 
 
@@ -98,8 +72,13 @@ def _against(row: Row) -> str:
     return f" (against {row.opponent})" if row.opponent else ""
 
 
-def _rows(columns: dict[str, Callable[[Row], str]], rows: Iterable[Row]) -> str:
-    return _table(tuple(columns), ([cell(row) for cell in columns.values()] for row in rows))
+def rows_table(rows: Iterable[Row]) -> str:
+    """Return the rows as a Markdown table."""
+    lines = (
+        (row.name, side_name(row.opponent), figure(row.theirs, row.unit), figure(row.ours, row.unit), ratio(row))
+        for row in rows
+    )
+    return _table(("Work", "Compared with", "Theirs", "peercore", "Ratio (quartiles)"), lines)
 
 
 def _table(headings: Sequence[str], rows: Iterable[Iterable[str]]) -> str:

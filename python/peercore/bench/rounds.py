@@ -17,6 +17,9 @@ from typing import Any, TypeVar
 
 Driver = TypeVar("Driver", bound=Callable[..., Any])
 
+Samples = dict[str, list[float]]
+"""Side -> its value in each round."""
+
 WARM_UP_ROUNDS = 1
 
 
@@ -91,11 +94,11 @@ def order_of(count: int, round_number: int) -> list[int]:
     return order if (round_number // count) % 2 == 0 else order[::-1]
 
 
-def interleave(sides: Sequence[Side], rounds: int, turns: int = 1) -> dict[str, list[float]]:
+def interleave(sides: Sequence[Side], rounds: int, turns: int = 1) -> Samples:
     """Measure all `sides` in each of `rounds` rounds, after warm-up; return nanoseconds per operation by side name.
 
-    turns: samples of each side in a round, whose mean is the round's figure. Where every single round is judged, the
-    sides have to take turns more often than the machine changes its speed.
+    turns: samples of each side in a round, whose mean is the round's figure. Short samples keep a change in the
+    machine's speed from hitting only one side.
     """
     samples: dict[str, list[float]] = {side.name: [] for side in sides}
     for round_number in range(-WARM_UP_ROUNDS, rounds):
@@ -122,6 +125,11 @@ def _sample(side: Side, collect: bool) -> float:
 def ratios(slower: Sequence[float], quicker: Sequence[float]) -> list[float]:
     """Per-round ratios: how many times as long `slower` took."""
     return [a / b for a, b in zip(slower, quicker, strict=True)]
+
+
+def divided(samples: Samples, divisor: float) -> Samples:
+    """Return the samples in a larger unit."""
+    return {name: [value / divisor for value in values] for name, values in samples.items()}
 
 
 def middle(values: Sequence[float]) -> float:

@@ -6,11 +6,9 @@ from rich.console import Console
 from rich.table import Table
 
 from peercore.bench.baseline import OURS
-from peercore.bench.curve import Curve
-from peercore.bench.report import NOT_REACHED, Report, Row, Section
+from peercore.bench.report import Curve, Report, Row, Section
 
 _TIMES = ("ns", "µs", "ms", "s")
-_COLOURS = {"reached": "green", NOT_REACHED: "red", "informational": "blue"}
 
 
 def show(report: Report, console: Console) -> None:
@@ -26,13 +24,13 @@ def _show(section: Section, quick: bool, console: Console) -> None:
     title = f"{section.component}, {section.rounds} interleaved rounds" + (", QUICK: not to be quoted" if quick else "")
     table = Table(title=title, title_justify="left")
     table.add_column("Work", overflow="fold")
-    table.add_column("Goal", no_wrap=True)
-    table.add_column("Against", overflow="fold")
-    for heading in ("There", "peercore", "Ratio", "Quartiles"):
+    table.add_column("Compared with", overflow="fold")
+    for heading in ("Theirs", "peercore", "Ratio", "Quartiles"):
         table.add_column(heading, justify="right", no_wrap=True)
-    table.add_column("Verdict", no_wrap=True)
     for row in section.rows:
-        table.add_row(*_cells(row))
+        median, _, quartiles = ratio(row).partition(" ")
+        there = row.absent or figure(row.theirs, row.unit)
+        table.add_row(row.name, row.opponent, there, figure(row.ours, row.unit), median, quartiles.strip("()"))
     console.print(table)
     for row in section.rows:
         if row.note:
@@ -52,21 +50,6 @@ def _show_curve(curve: Curve, console: Console) -> None:
         console.print(table)
     if curve.absent:
         console.print(f"[dim]{not_measured(curve)}[/dim]", highlight=False)
-
-
-def _cells(row: Row) -> list[str]:
-    colour = _COLOURS.get(row.verdict, "yellow")
-    median, _, quartiles = ratio(row).partition(" ")
-    return [
-        row.name,
-        row.goal.text(row) if row.goal else "",
-        row.opponent,
-        figure(row.theirs, row.unit),
-        figure(row.ours, row.unit),
-        median,
-        quartiles.strip("()"),
-        f"[{colour}]{row.verdict}[/{colour}]",
-    ]
 
 
 def figure(value: float | None, unit: str) -> str:

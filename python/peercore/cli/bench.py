@@ -12,17 +12,17 @@ from typing import Annotated, Optional
 
 import typer
 from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from peercore.bench import curve_plot, environment, table
+from peercore.bench import environment, table
 from peercore.bench import plot as picture
 from peercore.bench import report_page as page
-from peercore.bench.baseline import NoBaseline
-from peercore.bench.components import COMPONENTS, Listener, run
-from peercore.bench.curve import KINDS
+from peercore.bench.baseline import NoBaseline, from_checkout
+from peercore.bench.components import COMPONENTS, run
 from peercore.bench.queue_disk import NotADisk
-from peercore.bench.report import Report
+from peercore.bench.report import KINDS, Report
 from peercore.bench.rounds import ResultsDiffer
+from peercore.bench.scale import FULL, QUICK
 from peercore.cli.queue_view import console
 
 _CHECK_FAILED, _USAGE_ERROR = 1, 2
@@ -63,13 +63,14 @@ def bench(
     quick: Annotated[
         bool, typer.Option("--quick", help="Seconds instead of minutes; figures not to be quoted.")
     ] = False,
-    gate: Annotated[bool, typer.Option("--gate", help="Exit code 1 when a goal is not reached.")] = False,
+    gate: Annotated[bool, typer.Option("--gate", help="No effect: different results always give exit code 1.")] = False,
 ) -> None:
     """Measure the native services side by side with plain Python ones, in interleaved rounds.
 
-    Our baseline is part of the repository; run this in a checkout, or name your own services with --against.
+    Run this in a checkout, which has our baseline and the comparisons with other libraries, or name your own services
+    with --against.
 
-    Exit codes: 0 measured; 1 the sides gave different results (or, with --gate, a goal was missed); 2 wrong usage.
+    Exit codes: 0 measured; 1 the sides gave different results; 2 wrong usage.
 
     Examples: python -m peercore bench --json report.json --plot report.png;
     python -m peercore bench rate_limiter message_router --against ~/stack/services
@@ -83,8 +84,8 @@ def bench(
         if path is not None and path != _STDOUT:
             _check_writable(option, path)
     if plot is not None and plot.suffix not in picture.SUFFIXES:
-        raise typer.BadParameter(f"--plot: no picture is drawn as {plot.name}; {', '.join(picture.SUFFIXES)} work")
-    for path in [] if plot is None else [curve_plot.beside(plot, kind) for kind in KINDS]:
+        raise typer.BadParameter(f"--plot: no picture is drawn as {plot.name}; use {', '.join(picture.SUFFIXES)}")
+    for path in [] if plot is None else [picture.beside(plot, kind) for kind in KINDS]:
         _check_writable("--plot", path)
     try:
         report = _measure(components or (), against, folder, quick)
@@ -92,22 +93,22 @@ def bench(
         typer.echo(f"python -m peercore bench: {error}", err=True)
         raise typer.Exit(_USAGE_ERROR) from None
     except ResultsDiffer as error:
-        typer.echo(f"python -m peercore bench: not the same results, so nothing to compare: {error}", err=True)
+        typer.echo(
+            f"python -m peercore bench: the sides gave different results, so their times are not comparable: {error}",
+            err=True,
+        )
         raise typer.Exit(_CHECK_FAILED) from None
     _publish(report, json_file, markdown, plot)
-    raise typer.Exit(_CHECK_FAILED if gate and report.missed else 0)
 
 
 def _measure(components: Sequence[str], against: Path | None, folder: Path | None, quick: bool) -> Report:
-    columns = (TextColumn("{task.description:<32}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    columns = (SpinnerColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=None)
-        listener = Listener(
-            start=lambda parts: progress.update(task, total=parts),
-            announce=lambda name: progress.update(task, description=name),
-            done=lambda: progress.advance(task),
+        wanted = dict.fromkeys(components, ())
+        return run(
+            wanted, against, folder, QUICK if quick else FULL, lambda part: progress.update(task, description=part)
         )
-        return run(components, against, folder, quick, listener)
 
 
 def _check_writable(option: str, path: Path) -> None:
@@ -125,7 +126,7 @@ def _check_writable(option: str, path: Path) -> None:
 def _publish(report: Report, json_file: Path | None, markdown: Path | None, plot: Path | None) -> None:
     drawn = None if plot is None or markdown is None else os.path.relpath(plot, markdown.parent)
     texts = {json_file: report.as_json(), markdown: page.as_markdown(report, drawn)}
-    for target, text in texts.items():  # files first: they stay when nobody reads what is printed
+    for target, text in texts.items():  # files first: they survive a closed standard output
         if target is not None and target != _STDOUT:
             with _whole(target) as path:
                 path.write_text(text, encoding="utf-8")
@@ -135,9 +136,9 @@ def _publish(report: Report, json_file: Path | None, markdown: Path | None, plot
             picture.save(report, path)
         typer.echo(f"Picture: {plot}", err=True)
         for kind in filter(report.curves, KINDS):
-            target = curve_plot.beside(plot, kind)
+            target = picture.beside(plot, kind)
             with _whole(target) as path:
-                curve_plot.save(report, kind, path)
+                from_checkout("curve_plot").save(report, kind, path)  # only a checkout measures curves
             typer.echo(f"Picture: {target}", err=True)
     if _STDOUT in texts:
         sys.stdout.write(texts[_STDOUT])

@@ -13,13 +13,12 @@ from peercore.bench.rounds import ResultsDiffer
 from peercore.cli.queue_view import console as stdout_console
 from peercore.demo import acts
 from peercore.demo.process import ProcessFailed
-from peercore.demo.server import ServerFailed
 
 _CHECK_FAILED, _USAGE_ERROR, _INTERRUPTED = 1, 2, 130
 
 
 def demo(
-    seconds: Annotated[float, typer.Option(min=3.0, max=90.0, help="How long the clients are let loose.")] = 20.0,
+    seconds: Annotated[float, typer.Option(min=3.0, max=90.0, help="How long the first act's clients run.")] = 20.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print the outcome as JSON in place of tables.")] = False,
     compare: Annotated[
         bool, typer.Option(help="Measure against plain Python as well (in a checkout; about 45 s).")
@@ -28,8 +27,8 @@ def demo(
     """Show the native services at work: a web application under abuse, an agent that sleeps, a node that is killed.
 
     A FastAPI application under uvicorn, in a process of its own on loopback; three well-behaved and three abusive
-    clients, each from an address of its own. It checks itself: nobody well-behaved is refused, and the abusive get
-    what their bucket allows. Then the same application is measured beside one with plain Python's middleware.
+    clients, each from an address of its own. It checks itself: no well-behaved client is refused, and abusive
+    ones get what their bucket allows. Then the same application is measured beside one with plain Python's middleware.
 
     In the second act an agent sleeps, a process of its own, while three others store messages for it; one of them is
     killed with SIGKILL at work. The agent wakes and receives everything that was acknowledged, once, in order. Then
@@ -67,9 +66,9 @@ def demo(
         console.show_cursor()  # it may have come while the live view was being put up or taken down
         typer.echo("Interrupted; every process is stopped.", err=True)
         raise typer.Exit(_INTERRUPTED) from None
-    except BrokenPipeError:  # perhaps nobody reads this any more: `reported` knows
+    except BrokenPipeError:  # a closed standard output, which the caller handles
         raise
-    except (ServerFailed, ProcessFailed, ResultsDiffer, OSError, EOFError) as error:
+    except (ProcessFailed, ResultsDiffer, OSError, EOFError) as error:
         typer.echo(f"python -m peercore demo: a process of the demonstration failed: {error}", err=True)
         raise typer.Exit(_CHECK_FAILED) from None
     if as_json:

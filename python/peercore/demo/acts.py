@@ -20,7 +20,7 @@ from peercore.demo.stage import Stage
 
 
 class Result(Protocol):
-    """What came of an act."""
+    """The outcome of an act."""
 
     def problems(self) -> list[str]:
         """Return what went wrong, in words; empty when everything is as it should be."""
@@ -59,7 +59,7 @@ class Act(NamedTuple):
 
 
 def program(seconds: float) -> tuple[Act, ...]:
-    """Return all acts; the clients of the first are let loose for so many seconds."""
+    """Return all acts; the clients of the first run for `seconds`."""
     return (
         Act(
             "abuse",
@@ -98,9 +98,9 @@ def _queues(stage: Stage) -> versus_queue.QueueVersus:
 
 
 def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, Any]:
-    """Play the acts, print what they say and came to, and return all that as plain values.
+    """Play the acts, print their narration and outcomes, and return all that as plain values.
 
-    Raises ServerFailed, ProcessFailed, ResultsDiffer, OSError, EOFError."""
+    Raises ProcessFailed, ResultsDiffer, OSError, EOFError."""
     began = time.monotonic()
     outcome: dict[str, Any] = {}
     summary: dict[str, dict[str, Any]] = {}
@@ -114,14 +114,14 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
             say(f"[red]FAILED[/] {problem}")
         if not problems:
             say(f"[green]OK[/] {result.success()}")
-        told = {"ok": not problems, **result.as_dict()}
+        entry = {"ok": not problems, **result.as_dict()}
         summary[act.name] = {"ok": not problems, "promised": act.promise, "seen": dict(result.figures())}
         if act.comparison is not None:
             title = f"Act {number} of {len(acts)}, {act.name}: beside plain Python"
             measured = _shown(*act.comparison, title, console) if compare else None
-            told["side_by_side"] = measured.as_dict() if measured else None
+            entry["side_by_side"] = measured.as_dict() if measured else None
             summary[act.name]["against_plain_python"] = measured.ratios() if measured else None
-        outcome |= {act.key: told} if act.key else told
+        outcome |= {act.key: entry} if act.key else entry
         console.print()
     console.print(view.summary(summary))
     failed = [name for name, act in summary.items() if not act["ok"]]
@@ -152,7 +152,7 @@ def _shown(
     console: Console,
     folder: Folder = tempfile.TemporaryDirectory,
 ) -> Any:
-    """Play on a stage of its own, for all to see; print the table of what came of it, and return that."""
+    """Play on a new stage with a live view; print the outcome's table, and return the outcome."""
     with folder() as path:
         stage = Stage(Path(path), _voice(console), console.is_interactive and not console.quiet)
         with view.live(stage, title, console):

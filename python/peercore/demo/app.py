@@ -1,15 +1,23 @@
-"""The web application of the demonstration, and the process that serves it."""
+"""The web application of the demonstration, and the process that serves it.
+
+``python -m peercore.demo.app FD [SIDE RPM BURST]`` serves on the listening socket FD until standard input ends.
+"""
 
 from __future__ import annotations
 
-import argparse
+import asyncio
 import socket
 import sys
-import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from types import ModuleType
 from typing import Any
 
 from peercore.bench import baseline
+from peercore.bench.serving import serve, tcp_listener
+from peercore.demo.process import Process, spawned
+from peercore.demo.stage import Stage
 from peercore.services import rate_limiter as native
 
 DEFAULT_LIMIT = (600, 20)
@@ -18,7 +26,7 @@ LIMITS = {"/message": (240, 10), "/auth/token": (30, 3)}
 
 NATIVE, BASELINE, BARE = "native", "baseline", "bare"
 GENEROUS = (60_000_000, 1_000_000)
-"""A limit that nobody reaches: for measuring what limiting costs."""
+"""A limit that is never reached: for measuring what limiting costs."""
 
 
 def limit_of(template: str) -> tuple[int, int]:
@@ -61,7 +69,7 @@ def protected_app() -> Any:
     return app
 
 
-def measured_app(side: str, limit: tuple[int, int]) -> Any:
+def measured_app(side: str, *limit: int) -> Any:
     """Return the application with the middleware of one `side` around it, set up in v1.2's way, alike on both sides."""
     app = bare_app()
     if side != BARE:
@@ -71,34 +79,17 @@ def measured_app(side: str, limit: tuple[int, int]) -> Any:
     return app
 
 
-def serve(app: Any, listener: socket.socket) -> None:
-    """Serve `app` until standard input ends, which it also does when the parent process is gone."""
-    import uvicorn
+@contextmanager
+def running(stage: Stage, *measured: object) -> Iterator[tuple[Process, int]]:
+    """Serve `protected_app`, or `measured_app` with these arguments, in a process; yields that and its port.
 
-    server = uvicorn.Server(uvicorn.Config(app, log_level="warning", access_log=False, lifespan="off"))
-
-    def stop_with_parent() -> None:
-        sys.stdin.buffer.read()
-        server.should_exit = True
-
-    threading.Thread(target=stop_with_parent, daemon=True).start()
-    server.run(sockets=[listener])
-
-
-def main() -> None:
-    """``python -m peercore.demo.app FD [--measure SIDE RPM BURST]``: serve on the listening socket FD."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("fd", type=int)
-    parser.add_argument("--measure", nargs=3, metavar=("SIDE", "RPM", "BURST"))
-    arguments = parser.parse_args()
-    listener = socket.socket(fileno=arguments.fd)
-    if arguments.measure:
-        side, requests_per_minute, burst = arguments.measure
-        app = measured_app(side, (int(requests_per_minute), int(burst)))
-    else:
-        app = protected_app()
-    serve(app, listener)
+    The socket listens before the process starts, so there is neither a race for the port nor a wait for it."""
+    with tcp_listener() as listener:
+        fd, backstage = listener.fileno(), replace(stage, cast={})
+        with spawned(backstage, "server", "app", *map(str, (fd, *measured)), pass_fds=[fd]) as server:
+            yield server, listener.getsockname()[1]
 
 
 if __name__ == "__main__":
-    main()
+    _app = measured_app(sys.argv[2], *map(int, sys.argv[3:])) if sys.argv[2:] else protected_app()
+    asyncio.run(serve(_app, socket.socket(fileno=int(sys.argv[1]))))

@@ -22,12 +22,11 @@ _ABSENCE_S = 3 * RECOVERY_S
 
 @dataclass(frozen=True)
 class Calls:
-    """What came of it. tallies: caller -> called -> what the calls came to, of those who lived through it all."""
+    """The outcome. tallies: caller -> called -> what the calls came to, of those who lived through it all."""
 
     tallies: dict[str, dict[str, Tally]]
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         found = []
         for caller, others in self.tallies.items():
             for called, tally in others.items():
@@ -45,11 +44,9 @@ class Calls:
         return found
 
     def success(self) -> str:
-        """Return what went well, in words."""
-        return "whoever was there was always answered; the one that was gone is called again."
+        return "every call to a living agent was answered; the restarted one is called again."
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         of_killed = [others[KILLED] for others in self.tallies.values()]
         there = [tally for others in self.tallies.values() for name, tally in others.items() if name != KILLED]
         return {
@@ -60,7 +57,6 @@ class Calls:
         }
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         return {"killed": KILLED, **asdict(self), "problems": self.problems()}
 
 
@@ -92,7 +88,7 @@ def play(stage: Stage) -> Calls:
         for agent in (*agents.values(), back):
             agent.tell("enough")
         for agent in (*agents.values(), back):
-            agent.wait_for(ASKS_NO_MORE)  # nobody ends while somebody else still asks
+            agent.wait_for(ASKS_NO_MORE)  # no agent ends while another still calls it
         said = {name: json.loads(agent.finish()[-1]) for name, agent in agents.items()}
         back.finish()
     return Calls({name: {other: Tally(**tally) for other, tally in others.items()} for name, others in said.items()})

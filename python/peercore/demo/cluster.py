@@ -25,9 +25,9 @@ CAPABILITIES = ("review", "translate", "paint", "plan")
 KILLED = "west"
 EXPIRE_S = 120.0
 """Seconds after its last heartbeat at which a registry takes an agent for gone."""
-_PATIENCE_S = 20.0
-_LOOK_S = 0.02
-_ASK_S = 5.0
+_TIMEOUT_S = 20.0
+_POLL_S = 0.02
+_REQUEST_TIMEOUT_S = 5.0
 
 Answers = dict[str, list[str]]
 """Capability -> ids of the agents that have it, sorted."""
@@ -35,7 +35,7 @@ Answers = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class Cluster:
-    """What came of it. before, after: node -> what it answered before the kill and at the end. met_s: real seconds
+    """The outcome. before, after: node -> what it answered before the kill and at the end. met_s: real seconds
     until every node knew of all agents. noticed_s: node -> real seconds from the kill until it answered without the
     agents of the dead one."""
 
@@ -45,7 +45,6 @@ class Cluster:
     noticed_s: dict[str, float]
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         found = []
         for node in AGENTS:
             if self.before.get(node) != expected():
@@ -60,7 +59,6 @@ class Cluster:
         return found
 
     def success(self) -> str:
-        """Return what went well, in words."""
         noticed = max(self.noticed_s.values())
         return (
             f"the others noticed within {noticed:.1f} s ({noticed * SPEED:.0f} s of their clocks) and answer with the "
@@ -68,7 +66,6 @@ class Cluster:
         )
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         return {
             "agents": sum(map(len, AGENTS.values())),
             "seconds_to_meet": round(self.met_s, 1),
@@ -76,7 +73,6 @@ class Cluster:
         }
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         return {"killed": KILLED, "clock_speed": SPEED, **asdict(self), "problems": self.problems()}
 
 
@@ -132,23 +128,23 @@ def play(stage: Stage) -> Cluster:
 def _until_they_answer(
     nodes: dict[str, Process], ports: dict[str, int], wanted: dict[str, Answers]
 ) -> dict[str, float]:
-    """Ask until every node answers as wanted, or patience ends; return after how many seconds each did so first."""
+    """Ask until every node answers as wanted, or the timeout; return after how many seconds each did so first."""
     start = time.monotonic()
     taken: dict[str, float] = {}
-    while taken.keys() != wanted.keys() and time.monotonic() - start < _PATIENCE_S:
+    while taken.keys() != wanted.keys() and time.monotonic() - start < _TIMEOUT_S:
         for name in wanted.keys() - taken.keys():
             nodes[name].check()
             if ask(ports[name]) == wanted[name]:
                 taken[name] = time.monotonic() - start
-        time.sleep(_LOOK_S)
-    return {name: taken.get(name, _PATIENCE_S) for name in wanted}
+        time.sleep(_POLL_S)
+    return {name: taken.get(name, _TIMEOUT_S) for name in wanted}
 
 
 def ask(port: int, capabilities: Sequence[str] = CAPABILITIES) -> Answers:
     """Ask the node at `port` who has which capability. Raises ProcessFailed when it does not answer."""
     answers = {}
     for capability in capabilities:
-        connection = HTTPConnection("127.0.0.1", port, timeout=_ASK_S)
+        connection = HTTPConnection("127.0.0.1", port, timeout=_REQUEST_TIMEOUT_S)
         try:
             connection.request("GET", f"/agents/{capability}")
             answers[capability] = sorted(json.loads(connection.getresponse().read()))

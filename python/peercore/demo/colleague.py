@@ -53,11 +53,11 @@ class Tally:
     states: list[str] = field(default_factory=list)
     noticed_s: float = 0.0
 
-    def note(self, state: CircuitState, silence_s: float) -> None:
+    def note(self, state: str, silence_s: float) -> None:
         """Look at the breaker, so many seconds after the last answer."""
-        if self.states[-1:] != [state.value]:
-            self.states.append(state.value)
-            if state is CircuitState.OPEN:
+        if self.states[-1:] != [state]:
+            self.states.append(state)
+            if state == CircuitState.OPEN.value:
                 self.since = 0
                 self.noticed_s = self.noticed_s or silence_s
 
@@ -119,7 +119,7 @@ async def _ask(pool: PooledConnectionManager, name: str, tally: Tally, stop: asy
             tally.answered += 1
             tally.since += 1
             tally.wrong += answer != {"name": name}
-        tally.note(pool._circuit_breakers[name].state, time.monotonic() - answered)
+        tally.note((await pool.get_circuit_states())[name], time.monotonic() - answered)
         await asyncio.sleep(_PAUSE_S)
 
 
@@ -132,16 +132,10 @@ async def _answer(name: str, reader: asyncio.StreamReader, writer: asyncio.Strea
             writer.write(head + body)
             await writer.drain()
     except (OSError, EOFError):
-        pass  # who asked is gone
+        pass  # the client is gone
     finally:
         writer.close()
 
 
-def main() -> None:
-    """Be the agent of the first argument."""
-    tallies = asyncio.run(live(Task(**json.loads(sys.argv[1]))))
-    print(json.dumps({name: asdict(tally) for name, tally in tallies.items()}))
-
-
 if __name__ == "__main__":
-    main()
+    print(json.dumps(asyncio.run(live(Task(**json.loads(sys.argv[1])))), default=asdict))

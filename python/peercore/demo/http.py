@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-_ANSWER_S = 30.0
+_TIMEOUT_S = 30.0
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """status: int. headers: names in lower case."""
 
     status: int
@@ -23,13 +23,13 @@ class Connection:
         self._port = port
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
-    async def get(self, path: str, headers: str = "") -> Answer:
-        """Send a GET request and return the answer. `headers`: further lines, each with its line end.
+    async def get(self, path: str, headers: str = "") -> Response:
+        """Send a GET request and return the response. `headers`: further lines, each with its line end.
 
-        Raises OSError, EOFError or TimeoutError when there is no answer.
+        Raises OSError, EOFError or TimeoutError when there is no response.
         """
         request = f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1:{self._port}\r\n{headers}\r\n".encode("latin-1")
-        return await asyncio.wait_for(self._exchange(request), _ANSWER_S)
+        return await asyncio.wait_for(self._exchange(request), _TIMEOUT_S)
 
     async def close(self) -> None:
         """Close the connection; it can be used again."""
@@ -37,7 +37,7 @@ class Connection:
             self._streams[1].close()
             self._streams = None
 
-    async def _exchange(self, request: bytes) -> Answer:
+    async def _exchange(self, request: bytes) -> Response:
         if self._streams is None:
             self._streams = await asyncio.open_connection("127.0.0.1", self._port, local_addr=(self._address, 0))
         reader, writer = self._streams
@@ -51,4 +51,4 @@ class Connection:
             raise
         if headers.get("connection") == "close":
             await self.close()
-        return Answer(int(head[0].split(" ", 2)[1]), headers)
+        return Response(int(head[0].split(" ", 2)[1]), headers)

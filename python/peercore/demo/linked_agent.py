@@ -14,7 +14,8 @@ import time
 from dataclasses import asdict, dataclass
 
 from peercore import Identity, Node
-from peercore.demo.old_agent import CHECK, REPORT, serve
+from peercore.bench.serving import serve
+from peercore.demo.old_agent import CHECK, REPORT
 from peercore.demo.process import telling
 from peercore.demo.stage import Figures
 from peercore.services.distributed_registry import DistributedRegistry
@@ -24,7 +25,7 @@ STEPS = (WRITE, CHECK)
 """What each piece of work goes through: capabilities, and types of messages."""
 OLD = "archive"
 _GOSSIP_S = 0.1
-_LOOK_S = 0.005
+_POLL_S = 0.005
 
 
 @dataclass(frozen=True)
@@ -83,7 +84,7 @@ async def hand_out(node: Node, registry: DistributedRegistry, pieces: int) -> Ou
     """Have each piece done step by step, all at once, and file it."""
     begun = time.perf_counter()
     while not all(registry.find_by_capability(step) for step in STEPS):  # noqa: ASYNC110  # it has no event
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
     helpers = {step: registry.find_by_capability(step)[0] for step in STEPS}
     met = time.perf_counter()
 

@@ -25,7 +25,7 @@ _WAYS = {"writer": "link", "checker": "link", OLD: "HTTP"}
 
 @dataclass(frozen=True)
 class Network:
-    """What came of it. work: what the planner tells. reports: the pieces of work that the old service has, by number.
+    """The outcome. work: what the planner tells. reports: the pieces of work that the old service has, by number.
     answers: that it got to its own questions."""
 
     work: Outcome
@@ -33,7 +33,6 @@ class Network:
     answers: int
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         found = []
         if self.work.ways != _WAYS:
             found.append(f"the planner reached the others by {self.work.ways}")
@@ -49,7 +48,6 @@ class Network:
         return found
 
     def success(self) -> str:
-        """Return what went well, in words."""
         ways = ", ".join(f"{name} by {way}" for name, way in self.work.ways.items())
         return (
             f"they had found each other after {self.work.met_s:.1f} s and were done {self.work.seconds:.1f} s later: "
@@ -57,11 +55,9 @@ class Network:
         )
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         return {**delivery(range(PIECES), self.reports), "seconds_to_meet": round(self.work.met_s, 1)}
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         told = {**asdict(self), "reports": len(self.reports)}
         return {"pieces": PIECES, "questions": QUESTIONS, **told, "problems": self.problems()}
 

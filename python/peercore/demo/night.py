@@ -34,7 +34,7 @@ class Sender:
 
 @dataclass(frozen=True)
 class Night:
-    """What came of it. received: the agent's messages in the order in which it received them. wake_s: how long that
+    """The outcome. received: the agent's messages in the order in which it received them. wake_s: how long that
     took. left: messages still pending afterwards."""
 
     senders: list[Sender]
@@ -47,7 +47,6 @@ class Night:
         return sum(one["from"] == name for one in self.received)
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         ids = Counter(one["id"] for one in self.received)
         found = [f"{self.left} messages are still pending"] if self.left else []
         if twice := [message_id for message_id, count in ids.items() if count > 1]:
@@ -57,7 +56,7 @@ class Night:
                 found.append(f"{sender.name}: {len(lost)} acknowledged messages never arrived")
             extra = self.received_from(sender.name) - len(sender.acknowledged)
             if extra > (CALLERS if sender.killed_after_s else 0):
-                found.append(f"{sender.name}: {extra} messages arrived that nobody sent")
+                found.append(f"{sender.name}: {extra} messages arrived that were never sent")
             if not sender.acknowledged:
                 found.append(f"{sender.name}: not one message was acknowledged")
         return found + self._disorder()
@@ -72,19 +71,16 @@ class Night:
         return found
 
     def success(self) -> str:
-        """Return what went well, in words."""
         return (
             f"{len(self.received):,} messages in {self.wake_s:.1f} s, by priority and time; nothing acknowledged was "
             "lost, nothing came twice."
         )
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         acknowledged = [message_id for sender in self.senders for message_id in sender.acknowledged]
         return delivery(acknowledged, [one["id"] for one in self.received])
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         return {
             "senders": [
                 {

@@ -15,6 +15,7 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
+from peercore.bench.serving import stdin_closed
 from peercore.demo.process import telling
 from peercore.demo.stage import Figures
 from peercore.services.distributed_registry import DistributedRegistry
@@ -59,22 +60,19 @@ class Node:
         )
         self._registry.add_gossip_callback(self._send)
 
-    async def live(self, listener: socket.socket) -> None:
+    async def live(self) -> None:
         """Register the agents and keep them alive until standard input ends."""
         for entity_id, capabilities in self._task.agents.items():
             await self._registry.register_local(entity_id, entity_id, f"http://{self._task.name}", capabilities)
-        stop = asyncio.Event()
-        asyncio.get_running_loop().add_reader(sys.stdin, stop.set)
-        server = await asyncio.start_server(self._serve, sock=listener)
+        stop = asyncio.create_task(stdin_closed())
+        server = await asyncio.start_server(self._serve, sock=socket.socket(fileno=self._task.fd))
         await self._registry.start()
         print(READY, flush=True)
         async with telling(self._figures):
-            while not stop.is_set():
-                with contextlib.suppress(asyncio.TimeoutError):
-                    await asyncio.wait_for(stop.wait(), HEARTBEAT_S)
+            while not stop.done():
+                await asyncio.wait([stop], timeout=HEARTBEAT_S)
                 for entity_id in self._task.agents:
                     self._registry.update_heartbeat(entity_id)
-        asyncio.get_running_loop().remove_reader(sys.stdin)
         await self._registry.stop()
         server.close()
 
@@ -104,15 +102,15 @@ class Node:
             writer.write(answer)
             await writer.drain()
         except (OSError, EOFError):
-            pass  # who asked is gone
+            pass  # the client is gone
         finally:
             writer.close()
 
     def _answer(self, path: str, body: bytes) -> bytes:
         if path == "/gossip":
-            letter = json.loads(body)
+            envelope = json.loads(body)
             self._received += 1
-            self._registry.on_gossip(letter["from"], letter["message"])
+            self._registry.on_gossip(envelope["from"], envelope["message"])
             return b""
         found = self._registry.find_by_capability(path.rpartition("/")[2])
         return json.dumps([entry.entity_id for entry in found]).encode()
@@ -127,11 +125,5 @@ async def _exchange(port: int, request: bytes) -> None:
         writer.close()
 
 
-def main() -> None:
-    """Be the node of the first argument."""
-    task = Task(**json.loads(sys.argv[1]))
-    asyncio.run(Node(task).live(socket.socket(fileno=task.fd)))
-
-
 if __name__ == "__main__":
-    main()
+    asyncio.run(Node(Task(**json.loads(sys.argv[1]))).live())

@@ -1,4 +1,4 @@
-"""The old one of the sixth act: ``python -m peercore.demo.old_agent FD URL COUNT``, a process of its own.
+"""The v1.2 service of the sixth act: ``python -m peercore.demo.old_agent FD URL COUNT``, a process of its own.
 
 A service as v1.2 stacks have them: FastAPI that takes messages at `/message` as v1.2's API server does, without its
 limit of one a second, and posts its own with a plain HTTP client. It knows nothing of links. It asks the agent at URL
@@ -18,11 +18,12 @@ from http.client import HTTPConnection
 from typing import Any
 from urllib.parse import urlsplit
 
+from peercore.bench.serving import serve
 from peercore.demo.process import telling
 
 REPORT, CHECK = "report", "check"
 ANSWERS, REPORTS = "answers", "reports"
-_ANSWER_S = 30.0
+_TIMEOUT_S = 30.0
 _MAX_AGE_S = 60.0
 
 
@@ -63,7 +64,7 @@ def application(reports: list[int]) -> Any:
 def ask(url: str, count: int, answers: list[bool]) -> None:
     """Post `count` messages of v1.2's shape, one after the other; put into `answers` whether each got the right one."""
     parts = urlsplit(url)
-    connection = HTTPConnection(str(parts.hostname), parts.port, timeout=_ANSWER_S)
+    connection = HTTPConnection(str(parts.hostname), parts.port, timeout=_TIMEOUT_S)
     for number in range(count):
         now, nonce = datetime.now(timezone.utc), secrets.token_hex(16)
         message = asdict(Message("0.3", CHECK, "archive", "checker", {"n": number}, now, nonce))
@@ -71,21 +72,6 @@ def ask(url: str, count: int, answers: list[bool]) -> None:
         connection.request("POST", "/message", body, {"Content-Type": "application/json"})
         answers.append(json.loads(connection.getresponse().read()).get("reply", {}).get("n") == number)
     connection.close()
-
-
-async def serve(app: Any, listener: socket.socket) -> None:
-    """Serve `app` until standard input ends."""
-    import uvicorn
-
-    server = uvicorn.Server(uvicorn.Config(app, log_level="error", access_log=False, lifespan="off"))
-    loop = asyncio.get_running_loop()
-
-    def end() -> None:
-        loop.remove_reader(sys.stdin)
-        server.should_exit = True
-
-    loop.add_reader(sys.stdin, end)
-    await server.serve([listener])
 
 
 async def live(listener: socket.socket, url: str, count: int) -> None:

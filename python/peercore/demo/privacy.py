@@ -20,7 +20,7 @@ QUESTIONS = 400
 
 @dataclass(frozen=True)
 class Privacy:
-    """What came of it. answered: questions of which Alice has the answer. heard: number -> how often Bob was asked.
+    """The outcome. answered: questions of which Alice has the answer. heard: number -> how often Bob was asked.
     senders: whom he takes the questions to be from. met: whether one of the two ever had a link to the other."""
 
     answered: int
@@ -30,7 +30,6 @@ class Privacy:
     seconds: float
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         found = []
         if self.answered != QUESTIONS:
             found.append(f"{QUESTIONS - self.answered} questions were not answered")
@@ -43,14 +42,12 @@ class Privacy:
         return found
 
     def success(self) -> str:
-        """Return what went well, in words."""
         return (
             f"every question was answered once, within {self.seconds:.1f} s; who asked, the messages do not say, and "
             "the two never had a link between them."
         )
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         return {
             "sent": QUESTIONS,
             "delivered": len(self.heard),
@@ -61,7 +58,6 @@ class Privacy:
         }
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         return {"questions": QUESTIONS, **asdict(self), "heard": len(self.heard), "problems": self.problems()}
 
 

@@ -18,20 +18,20 @@ from typing import IO
 from peercore.demo.stage import Figures, Stage
 
 _STOP_S = 20.0
-_LOOK_S = 0.02
-_TELL_S = 0.2
-_TOLD = re.compile(r"^now (.*)\n", re.MULTILINE)
-"""A line of `telling`, which is for those who watch and no part of what a process says."""
+_POLL_S = 0.02
+_STATUS_S = 0.2
+_STATUS = re.compile(r"^now (.*)\n", re.MULTILINE)
+"""A line of `telling`, which is for the live view and no part of the process's output."""
 
 
 class ProcessFailed(Exception):
-    """A process of the act ended otherwise than it should; the text is what it had to say."""
+    """A process of the act ended unexpectedly; the text is its standard error."""
 
 
 class Process:
     """One process of the act, whose output goes to a file: what it has written there outlives it.
 
-    state: what it is while it runs, in a word for those who watch; the act may change it."""
+    state: what it is while it runs, in a word for the live view; the act may change it."""
 
     def __init__(self, process: subprocess.Popen[bytes], output: Path, errors: IO[bytes], state: str) -> None:
         self.state = state
@@ -42,22 +42,22 @@ class Process:
 
     def said(self) -> str:
         """Return what the process has written so far."""
-        return _TOLD.sub("", self._output.read_text(encoding="utf-8"))
+        return _STATUS.sub("", self._output.read_text(encoding="utf-8"))
 
     def figures(self) -> Figures:
-        """Return how the process is, and the figures that it told last."""
-        told = _TOLD.findall(self._output.read_text(encoding="utf-8"))
+        """Return how the process is, and the figures that it printed last."""
+        status = _STATUS.findall(self._output.read_text(encoding="utf-8"))
         if self._process.poll() is not None:
             state = "killed" if self._expected else "ended"
         else:
-            state = self.state if told or self.said() else "starts"
-        return {"state": state, **(json.loads(told[-1]) if told else {})}
+            state = self.state if status or self.said() else "starts"
+        return {"state": state, **(json.loads(status[-1]) if status else {})}
 
     def wait_for(self, text: str) -> None:
         """Wait until the process has written `text`. Raises ProcessFailed when it ends before."""
         while text not in self.said():
             self.check()
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
     def check(self) -> None:
         """Raise ProcessFailed if the process is gone."""
@@ -75,20 +75,23 @@ class Process:
         self._expected = -signal.SIGKILL
         self._process.kill()
 
-    def finish(self, farewell: str = "") -> list[str]:
-        """Write `farewell`, end standard input, wait; return the lines it has written. Raises ProcessFailed."""
+    def finish(self, last_input: str = "") -> list[str]:
+        """Write `last_input`, end standard input, wait; return the lines it has written. Raises ProcessFailed."""
         try:
-            self._process.communicate(farewell.encode(), _STOP_S)
+            self._process.communicate(last_input.encode(), _STOP_S)
         except subprocess.TimeoutExpired:
             raise ProcessFailed(f"{self._output.stem} did not end within {_STOP_S:g} s") from None
         if self._process.returncode != self._expected:
             raise self._failed()
         return self.said().splitlines()
 
-    def _failed(self) -> ProcessFailed:
+    def log(self) -> str:
+        """Return what the process has written to standard error so far."""
         self._errors.seek(0)
-        said = self._errors.read().decode("utf-8", "replace").strip()
-        return ProcessFailed(said or f"{self._output.stem}: exit code {self._process.returncode}")
+        return self._errors.read().decode("utf-8", "replace").strip()
+
+    def _failed(self) -> ProcessFailed:
+        return ProcessFailed(self.log() or f"{self._output.stem}: exit code {self._process.returncode}")
 
 
 @contextmanager
@@ -97,7 +100,7 @@ def spawned(
 ) -> Iterator[Process]:
     """Run ``peercore.demo.<module>`` while the context lasts, in a session of its own: Ctrl-C reaches only this one.
 
-    It is on the stage under its name; whoever had been there under that name before is back."""
+    It is on the stage under its name; a name that was there before is shown as back."""
     output = stage.folder / f"{name}.out"
     with output.open("wb") as lines, tempfile.TemporaryFile() as errors, ExitStack() as stack:
         with undisturbed():
@@ -122,7 +125,7 @@ def _end(child: subprocess.Popen[bytes]) -> None:
 
 @contextmanager
 def undisturbed() -> Iterator[None]:
-    """Keep Ctrl-C back until the context ends: if it came while a process starts, nobody would know of that process."""
+    """Defer Ctrl-C until the context ends: during a process's start it would leak that process."""
     came = []
     before = signal.signal(signal.SIGINT, lambda *_: came.append(True))
     try:
@@ -135,7 +138,7 @@ def undisturbed() -> Iterator[None]:
 
 @asynccontextmanager
 async def telling(figures: Callable[[], Figures]) -> AsyncIterator[None]:
-    """In a process of an act: let those who watch know its figures, a few times a second while the context lasts."""
+    """In a process of an act: print its figures for the live view, a few times a second while the context lasts."""
 
     def tell() -> None:
         print("now", json.dumps(figures()), flush=True)
@@ -143,7 +146,7 @@ async def telling(figures: Callable[[], Figures]) -> AsyncIterator[None]:
     async def keep_on() -> None:
         while True:
             tell()
-            await asyncio.sleep(_TELL_S)
+            await asyncio.sleep(_STATUS_S)
 
     task = asyncio.create_task(keep_on())
     try:

@@ -19,12 +19,12 @@ from peercore.demo.stage import Figures, Stage
 NODES = ("alice", "relay", "carol")
 MESSAGES = 2000
 _DOWN_S = 1.0
-_LOOK_S = 0.2
+_POLL_S = 0.2
 
 
 @dataclass(frozen=True)
 class Relay:
-    """What came of it. confirmed: messages of which alice knows that carol has them. received: what carol's handler
+    """The outcome. confirmed: messages of which alice knows that carol has them. received: what carol's handler
     took, as numbers in the order of their arrival. early: how many of them came before the relay died."""
 
     confirmed: int
@@ -33,7 +33,6 @@ class Relay:
     seconds: float
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         found = []
         if self.confirmed != MESSAGES:
             found.append(f"{MESSAGES - self.confirmed} messages were not confirmed")
@@ -45,18 +44,15 @@ class Relay:
         return found
 
     def success(self) -> str:
-        """Return what went well, in words."""
         return (
             f"all {self.confirmed:,} messages were confirmed within {self.seconds:.1f} s; nothing was lost, nothing "
             "came twice."
         )
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         return delivery(range(MESSAGES), self.received)
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         told = {**asdict(self), "received": len(self.received)}
         return {"sent": MESSAGES, **told, "problems": self.problems()}
 
@@ -91,7 +87,7 @@ def _play(stage: Stage) -> Relay:
         introduce(nodes)
         connect(nodes, pairwise(NODES))
         stage.say(f"Carol had {early:,} of them. The relay is back after {_DOWN_S:g} s.")
-        while not wait([sending], _LOOK_S).done:
+        while not wait([sending], _POLL_S).done:
             told |= _figures(nodes, "back")
         confirmed = sending.result()
         return Relay(len(confirmed), carol.ask()["received"], early, time.monotonic() - began)

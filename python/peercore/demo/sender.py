@@ -11,6 +11,7 @@ import itertools
 import os
 import sys
 
+from peercore.bench.serving import stdin_closed
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
 RECIPIENT = "sleeper"
@@ -20,19 +21,12 @@ _PAUSE_S = 0.02
 
 async def send(path: str, name: str, priority: int) -> None:
     """Enqueue messages from several callers at once until standard input ends."""
-    loop = asyncio.get_running_loop()
-    stop = asyncio.Event()
+    stop = asyncio.create_task(stdin_closed())
     numbers = itertools.count()
     queue = PersistentOfflineQueue(path)
 
-    def end() -> None:
-        loop.remove_reader(sys.stdin)
-        stop.set()
-
-    loop.add_reader(sys.stdin, end)
-
     async def keep_on() -> None:
-        while not stop.is_set():
+        while not stop.done():
             number = next(numbers)
             payload = {"from": name, "number": number}
             message_id = await queue.enqueue(name, RECIPIENT, "note", payload, priority=priority)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 Figures = Mapping[str, object]
-"""What there is to tell of somebody at this moment: column -> text or number."""
+"""A participant's current figures: column -> text or number."""
 
 
 @dataclass(frozen=True)

@@ -11,12 +11,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from peercore.demo.app import limit_of
-from peercore.demo.http import Answer, Connection
-from peercore.demo.server import Server, running
+from peercore.demo.app import limit_of, running
+from peercore.demo.http import Connection, Response
+from peercore.demo.process import Process
 from peercore.demo.stage import Figures, Stage
-from peercore.ratelimit.routes import UNMATCHED
 
+UNMATCHED = "*"
+"""The template under which the middleware counts paths that no route serves."""
 _SLACK = 3
 """Requests by which a count may differ: when a check was made is known only to within a request's way and back."""
 _LINE_S = 2.0
@@ -41,7 +42,7 @@ class Client:
     sent: int = 0
     admitted: int = 0
     refused: int = 0
-    faults: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
     first_sent: float = 0.0
     first_answered: float = 0.0
     last_sent: float = 0.0
@@ -67,47 +68,47 @@ class Client:
         self.first_sent = self.first_sent or self.last_sent
         self.sent += 1
         try:
-            answer = await connection.get(self.path(number), headers)
+            response = await connection.get(self.path(number), headers)
         except (OSError, EOFError, asyncio.TimeoutError) as error:
-            self.faults.append(f"request {number}: {error!r}")
+            self.errors.append(f"request {number}: {error!r}")
             return
         self.last_answered = time.monotonic()
         self.first_answered = self.first_answered or self.last_answered
-        self._count(number, answer)
+        self._count(number, response)
 
-    def _count(self, number: int, answer: Answer) -> None:
-        if answer.status == 429:
+    def _count(self, number: int, response: Response) -> None:
+        if response.status == 429:
             self.refused += 1
-            later = answer.headers.get("retry-after", "")
+            later = response.headers.get("retry-after", "")
             if not (later.isdigit() and int(later) >= 1):
-                self.faults.append(f"request {number}: refused without a time to come back")
-        elif answer.status == (404 if self.template == UNMATCHED else 200):
+                self.errors.append(f"request {number}: refused without a valid Retry-After")
+        elif response.status == (404 if self.template == UNMATCHED else 200):
             self.admitted += 1
         else:
-            self.faults.append(f"request {number}: status {answer.status}")
+            self.errors.append(f"request {number}: status {response.status}")
 
     @property
     def allowance(self) -> tuple[int, int]:
-        """Least and most requests the bucket admits in the time the client was at it: burst + rate * time."""
+        """Min and max requests the bucket admits in the time the client was at it: burst + rate * time."""
         per_minute, burst = limit_of(self.template)
-        least = burst + per_minute / 60.0 * max(0.0, self.last_sent - self.first_answered)
-        most = burst + per_minute / 60.0 * max(0.0, self.last_answered - self.first_sent)
-        return min(self.sent, int(least)), min(self.sent, int(most))
+        low = burst + per_minute / 60.0 * max(0.0, self.last_sent - self.first_answered)
+        high = burst + per_minute / 60.0 * max(0.0, self.last_answered - self.first_sent)
+        return min(self.sent, int(low)), min(self.sent, int(high))
 
     def problems(self) -> list[str]:
         """Return what went wrong, in words; empty when the client got what it should."""
-        found = [f"{self.name}: {fault}" for fault in self.faults[:3]]
-        least, most = self.allowance
+        found = [f"{self.name}: {error}" for error in self.errors[:3]]
+        low, high = self.allowance
         if self.well_behaved and self.refused:
             found.append(f"{self.name}: well-behaved, but refused {self.refused} times")
         if not self.well_behaved and not self.refused:
             found.append(f"{self.name}: abusive, but never refused")
-        if not least - _SLACK <= self.admitted <= most + _SLACK:
-            found.append(f"{self.name}: admitted {self.admitted}, the bucket allows {least} to {most}")
+        if not low - _SLACK <= self.admitted <= high + _SLACK:
+            found.append(f"{self.name}: admitted {self.admitted}, the bucket allows {low} to {high}")
         return found
 
     def figures(self) -> Figures:
-        """Return the tally as things stand, for those who watch; the limit is requests per minute and burst."""
+        """Return the tally as things stand, for the live view; the limit is requests per minute and burst."""
         per_minute, burst = limit_of(self.template)
         return {
             "does": f"[{'green' if self.well_behaved else 'red'}]{self.habit}[/]",
@@ -132,22 +133,19 @@ class Client:
 
 @dataclass(frozen=True)
 class Traffic:
-    """What came of it. log_lines: that the server wrote about all refusals."""
+    """The outcome. log_lines: that the server wrote about all refusals."""
 
     clients: list[Client]
     seconds: float
     log_lines: int
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
         return [problem for client in self.clients for problem in client.problems()]
 
     def success(self) -> str:
-        """Return what went well, in words."""
-        return "nobody well-behaved was refused; the abusive got what their bucket allows."
+        return "no well-behaved client was refused; abusive ones got what their bucket allows."
 
     def figures(self) -> Mapping[str, float]:
-        """Return the figures of the summary."""
         return {
             "sent": sum(client.sent for client in self.clients),
             "refused": sum(client.refused for client in self.clients),
@@ -155,7 +153,6 @@ class Traffic:
         }
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         clients = [client.as_dict() for client in self.clients]
         return {"seconds": self.seconds, "log_lines": self.log_lines, "clients": clients}
 
@@ -176,22 +173,22 @@ def cast() -> list[Client]:
 
 
 def play(stage: Stage, seconds: float) -> Traffic:
-    """Let the clients loose on the application for so long. Raises ServerFailed."""
+    """Run the clients against the application. Raises ProcessFailed."""
     clients = cast()
     stage.cast.update({client.name: client.figures for client in clients})
     stage.say(f"Six clients, {seconds:g} s: three behave, three do not.")
-    with running() as server:
-        asyncio.run(_let_loose(clients, server, seconds, stage))
+    with running(stage) as (server, port):
+        asyncio.run(_run_clients(clients, server, port, seconds, stage))
         server.check()
-        result = Traffic(clients, seconds, len(server.log_lines()))
+        result = Traffic(clients, seconds, len(server.log().splitlines()))
     refused = sum(client.refused for client in clients)
     stage.say(f"The server logged {result.log_lines} lines about {refused} refusals: its log is limited, too.")
     return result
 
 
-async def _let_loose(clients: list[Client], server: Server, seconds: float, stage: Stage) -> None:
+async def _run_clients(clients: list[Client], server: Process, port: int, seconds: float, stage: Stage) -> None:
     # Answered as soon as the application is up; the clients' time starts then.
-    probe = Connection("127.0.0.1", server.port)
+    probe = Connection("127.0.0.1", port)
     ready = asyncio.ensure_future(probe.get("/health"))
     while not (await asyncio.wait([ready], timeout=0.2))[0]:
         server.check()
@@ -200,7 +197,7 @@ async def _let_loose(clients: list[Client], server: Server, seconds: float, stag
     telling = asyncio.ensure_future(_tell(clients, stage))
     try:
         until = time.monotonic() + seconds
-        await asyncio.gather(*(client.run(server.port, until) for client in clients))
+        await asyncio.gather(*(client.run(port, until) for client in clients))
     finally:
         telling.cancel()
         with contextlib.suppress(asyncio.CancelledError):

@@ -10,11 +10,11 @@ from functools import partial
 from statistics import median
 from typing import Any, NamedTuple
 
-from peercore.bench.rate_limiter_asgi import Message, discard, scope_of
+from peercore.bench.rate_limiter import Message, discard, scope_of
 from peercore.bench.rounds import Side, interleave
-from peercore.demo.app import BARE, BASELINE, GENEROUS, NATIVE, measured_app
-from peercore.demo.http import Answer, Connection
-from peercore.demo.server import Server, running
+from peercore.demo.app import BARE, BASELINE, GENEROUS, NATIVE, measured_app, running
+from peercore.demo.http import Connection, Response
+from peercore.demo.process import Process
 from peercore.demo.stage import Figures, Stage
 
 PATH = "/message"
@@ -37,7 +37,7 @@ class Versus(NamedTuple):
     cpu_us: dict[str, float]
     per_second: dict[str, float]
     ratio: float
-    refusals: dict[str, Answer]
+    refusals: dict[str, Response]
 
     def ratios(self) -> dict[str, float]:
         """Return how many times as good as plain Python the native side is, for the summary."""
@@ -45,10 +45,9 @@ class Versus(NamedTuple):
         return {"in_the_limiter": round(self.ratio, 1), "in_requests_per_second": round(rate, 1)}
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         refusals = {
-            side: {"status": answer.status, "retry_after": answer.headers.get("retry-after")}
-            for side, answer in self.refusals.items()
+            side: {"status": response.status, "retry_after": response.headers.get("retry-after")}
+            for side, response in self.refusals.items()
         }
         return {**self._asdict(), "refusals": refusals}
 
@@ -56,7 +55,7 @@ class Versus(NamedTuple):
 def measure(stage: Stage) -> Versus:
     """Measure all sides, interleaved. Raises what the servers raise."""
     stage.say("Measuring what a client over its limit is answered ...")
-    refusals = {side: asyncio.run(_refusal(side)) for side in (NATIVE, BASELINE)}
+    refusals = {side: asyncio.run(_refusal(stage, side)) for side in (NATIVE, BASELINE)}
     stage.say("Measuring processor time per request, in process ...")
     samples = _cpu_time()
     cpu_us = {side: median(values) / 1000.0 for side, values in samples.items()}
@@ -74,9 +73,9 @@ def so_far(rates: Sequence[float], rounds: int) -> Figures:
     return {"rounds": f"{len(rates)} of {rounds}", "per second": round(median(rates)) if rates else ""}
 
 
-async def _refusal(side: str) -> Answer:
-    with running("--measure", side, "60", "1") as server:
-        connection = Connection("127.0.0.1", server.port)
+async def _refusal(stage: Stage, side: str) -> Response:
+    with running(stage, side, 60, 1) as (_, port):
+        connection = Connection("127.0.0.1", port)
         try:
             await connection.get(PATH)
             return await connection.get(PATH)
@@ -90,7 +89,7 @@ def _cpu_time() -> dict[str, list[float]]:
     scopes = [{**scope_of(number), "path": PATH, "raw_path": PATH.encode()} for number in range(_CALLS)]
 
     def side(name: str) -> Side:
-        app = measured_app(name, GENEROUS)
+        app = measured_app(name, *GENEROUS)
         return Side(name, lambda: loop.run_until_complete(_calls(app, scopes)) / len(scopes))
 
     try:
@@ -124,18 +123,18 @@ async def _throughput(stage: Stage) -> dict[str, float]:
     samples: dict[str, list[float]] = {side: [] for side in SIDES}
     stage.cast.update({name: partial(so_far, samples[side], _ROUNDS) for side, name in SIDES.items()})
     with contextlib.ExitStack() as stack:
-        servers = {side: stack.enter_context(running("--measure", side, *map(str, GENEROUS))) for side in SIDES}
+        servers = {side: stack.enter_context(running(stage, side, *GENEROUS)) for side in SIDES}
         for side in SIDES:
-            await _requests_per_second(servers[side])
+            await _requests_per_second(*servers[side])
         for number in range(_ROUNDS):
             for side in SIDES if number % 2 == 0 else reversed(SIDES):
-                samples[side].append(await _requests_per_second(servers[side]))
+                samples[side].append(await _requests_per_second(*servers[side]))
     return {side: median(values) for side, values in samples.items()}
 
 
-async def _requests_per_second(server: Server) -> float:
+async def _requests_per_second(server: Process, port: int) -> float:
     start = time.monotonic()
-    counts = await asyncio.gather(*(_hammer(server.port, start + _ROUND_S) for _ in range(_CONNECTIONS)))
+    counts = await asyncio.gather(*(_hammer(port, start + _ROUND_S) for _ in range(_CONNECTIONS)))
     server.check()
     return sum(counts) / (time.monotonic() - start)
 
@@ -145,9 +144,9 @@ async def _hammer(port: int, until: float) -> int:
     count = 0
     try:
         while time.monotonic() < until:
-            answer = await connection.get(PATH)
-            if answer.status != 200:
-                raise ConnectionError(f"status {answer.status} where 200 was due")
+            response = await connection.get(PATH)
+            if response.status != 200:
+                raise ConnectionError(f"expected status 200, got {response.status}")
             count += 1
     finally:
         await connection.close()

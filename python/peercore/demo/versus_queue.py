@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from statistics import median
 from typing import Any, NamedTuple
 
-from peercore.bench.baseline import find
+from peercore.bench.baseline import Opponent, find
 from peercore.bench.queue_disk import Disk
 from peercore.bench.queue_sides import DELETE, WAITING, QueueBench
 from peercore.bench.rounds import WARM_UP_ROUNDS, Side, interleave, ratios
@@ -19,7 +18,6 @@ from peercore.demo.app import BASELINE, NATIVE
 from peercore.demo.stage import Stage
 from peercore.demo.versus import so_far
 
-COMPONENT = "persistent_offline_queue"
 _ROUNDS = 5
 _QUICK, _SLOW, _ALONE = 2_000, 100, 50
 _OURS, _THEIRS = "peercore", "plain Python"
@@ -42,7 +40,6 @@ class QueueVersus(NamedTuple):
         }
 
     def as_dict(self) -> dict[str, Any]:
-        """Return plain values, for JSON."""
         return self._asdict()
 
 
@@ -61,10 +58,9 @@ def _seen(side: Side, stage: Stage) -> Side:
 
 def measure(disk: Disk, stage: Stage) -> QueueVersus:
     """Measure both sides, interleaved, with files on `disk`. Raises NoBaseline, ResultsDiffer."""
-    native = importlib.import_module(f"peercore.services.{COMPONENT}")
     per_second, ratio = {}, {}
     with closing(asyncio.new_event_loop()) as loop:
-        bench = QueueBench(native, find().load(COMPONENT), _THEIRS, replace(FULL, queue_rounds=_ROUNDS), loop, disk)
+        bench = QueueBench(Opponent(find().folder, _THEIRS), FULL, loop, disk)
         for waiting, amounts in {WAITING: (_QUICK, _SLOW), 1: (_ALONE, _ALONE)}.items():
             stage.say(f"Measuring messages per second, each on disk, {waiting} waiting ...")
             pairs = zip((bench.native, bench.opponent), amounts, strict=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -41,7 +41,7 @@ def people(cast: dict[str, Callable[[], Figures]], title: str = "") -> Table:
 
 
 def live(stage: Stage, title: str, console: Console) -> AbstractContextManager[object]:
-    """Show who is on the stage while the context lasts, redrawn in place, if anybody watches."""
+    """Show who is on the stage while the context lasts, redrawn in place, on a terminal."""
     if not stage.watched:
         return nullcontext()
     return Live(
@@ -58,94 +58,77 @@ def clients(traffic: Traffic) -> Table:
     return people(cast, "What the native rate limiter admitted and refused")
 
 
+def _table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]], text_columns: int = 1) -> Table:
+    """Return a table whose columns after the first `text_columns` are right-aligned."""
+    table = Table(title=title, title_justify="left")
+    for place, heading in enumerate(headings):
+        table.add_column(heading, justify="left" if place < text_columns else "right")
+    for row in rows:
+        table.add_row(*row)
+    return table
+
+
 def side_by_side(versus: Versus) -> Table:
     """Return the comparison as a table."""
-    table = Table(title="The same application, side by side", title_justify="left")
-    table.add_column("")
-    for column in (*SIDES.values(), "native is"):
-        table.add_column(column, justify="right")
-    cpu, rate = versus.cpu_us, versus.per_second
-    table.add_row(
-        "CPU per request",
-        *(f"{cpu[side]:.1f} µs" for side in (BARE, NATIVE, BASELINE)),
-        f"{cpu[BASELINE] / cpu[NATIVE]:.1f}x",
-    )
-    added = {side: max(cpu[side] - cpu[BARE], 0.0) for side in (NATIVE, BASELINE)}
-    table.add_row(
-        "  of it the limiter", "", f"{added[NATIVE]:.1f} µs", f"{added[BASELINE]:.1f} µs", f"{versus.ratio:.1f}x"
-    )
-    table.add_row(
-        "requests/s over HTTP",
-        *(f"{rate[side]:,.0f}" for side in (BARE, NATIVE, BASELINE)),
-        f"{rate[NATIVE] / rate[BASELINE]:.1f}x",
-    )
-    refusals = [versus.refusals[side] for side in (NATIVE, BASELINE)]
-    table.add_row("over the limit: status", "", *(str(answer.status) for answer in refusals), "")
-    table.add_row("  Retry-After", "", *(answer.headers.get("retry-after", "none") for answer in refusals), "")
-    return table
+    cpu, rate, limited = versus.cpu_us, versus.per_second, (NATIVE, BASELINE)
+    rows = [
+        ("CPU per request", *(f"{cpu[side]:.1f} µs" for side in SIDES), f"{cpu[BASELINE] / cpu[NATIVE]:.1f}x"),
+        (
+            "  of it the limiter",
+            "",
+            *(f"{max(cpu[side] - cpu[BARE], 0):.1f} µs" for side in limited),
+            f"{versus.ratio:.1f}x",
+        ),
+        ("requests/s over HTTP", *(f"{rate[side]:,.0f}" for side in SIDES), f"{rate[NATIVE] / rate[BASELINE]:.1f}x"),
+        ("over the limit: status", "", *(str(versus.refusals[side].status) for side in limited)),
+        ("  Retry-After", "", *(versus.refusals[side].headers.get("retry-after", "none") for side in limited)),
+    ]
+    return _table("The same application, side by side", ("", *SIDES.values(), "native is"), rows)
 
 
 def morning(night: Night) -> Table:
     """Return the table of the second act: what each sender was promised, and what the agent received."""
-    table = Table(title="What the agent received when it woke", title_justify="left")
-    for column in ("sender", "end"):
-        table.add_column(column, no_wrap=True)
-    for column in ("priority", "acknowledged", "received", "place in the order"):
-        table.add_column(column, justify="right", no_wrap=True)
+    rows = []
     for sender in sorted(night.senders, key=lambda one: one.priority):
         places = [place for place, one in enumerate(night.received, 1) if one["from"] == sender.name]
-        killed = sender.killed_after_s is not None
-        table.add_row(
-            f"[{'red' if killed else 'green'}]{sender.name}[/]",
-            "kill -9" if killed else "at dawn",
-            str(sender.priority),
-            f"{len(sender.acknowledged):,}",
-            f"{len(places):,}",
-            f"{places[0]:,} to {places[-1]:,}" if places else "none",
+        colour, end = ("green", "at dawn") if sender.killed_after_s is None else ("red", "kill -9")
+        counts = (f"{count:,}" for count in (sender.priority, len(sender.acknowledged), len(places)))
+        rows.append(
+            (f"[{colour}]{sender.name}[/]", end, *counts, f"{places[0]:,} to {places[-1]:,}" if places else "none")
         )
-    return table
+    headings = ("sender", "end", "priority", "acknowledged", "received", "place in the order")
+    return _table("What the agent received when it woke", headings, rows, text_columns=2)
 
 
 def queues_side_by_side(versus: QueueVersus) -> Table:
     """Return the comparison of the queues as a table."""
-    title = f"Messages per second, each on disk before it is acknowledged ({versus.file_system})"
-    table = Table(title=title, title_justify="left")
-    table.add_column("")
-    for column in ("native", "plain Python", "native is"):
-        table.add_column(column, justify="right")
+    rows = []
     for waiting, rates in versus.per_second.items():
-        table.add_row(
-            f"{waiting} callers waiting" if waiting > 1 else "one after the other",
-            *(f"{rates[side]:,.0f}" for side in (NATIVE, BASELINE)),
-            f"{versus.ratio[waiting]:.1f}x",
-        )
-    return table
+        name = f"{waiting} callers waiting" if waiting > 1 else "one after the other"
+        rows.append((name, f"{rates[NATIVE]:,.0f}", f"{rates[BASELINE]:,.0f}", f"{versus.ratio[waiting]:.1f}x"))
+    title = f"Messages per second, each on disk before it is acknowledged ({versus.file_system})"
+    return _table(title, ("", "native", "plain Python", "native is"), rows)
 
 
 def capabilities(cluster: Cluster) -> Table:
     """Return the table of the third act: whom the living nodes answer with, before the kill and after it."""
-    table = Table(title="Which agents have it? The answers of the nodes that live", title_justify="left")
-    for column in ("capability", "before", *(f"{node}, after" for node in living())):
-        table.add_column(column)
-    for capability in CAPABILITIES:
-        answers = (cluster.before[living()[0]], *(cluster.after[node] for node in living()))
-        table.add_row(capability, *(", ".join(each[capability]) for each in answers))
+    answers = (cluster.before[living()[0]], *(cluster.after[node] for node in living()))
+    rows = [(capability, *(", ".join(each[capability]) for each in answers)) for capability in CAPABILITIES]
     seconds = (f"{cluster.noticed_s[node]:.1f} s" for node in living())
-    table.add_row("[dim]noticed after kill -9[/]", f"[dim]{KILLED}[/]", *seconds)
-    return table
+    rows.append(("[dim]noticed after kill -9[/]", f"[dim]{KILLED}[/]", *seconds))
+    headings = ("capability", "before", *(f"{node}, after" for node in living()))
+    return _table("Which agents have it? The answers of the nodes that live", headings, rows, len(headings))
 
 
 def calls(result: Calls) -> Table:
-    """Return the table of the fourth act: what the calls of each pair came to."""
-    table = Table(title="What became of the calls", title_justify="left")
-    table.add_column("caller, called")
-    for column in ("answered", "failed", "spared by the breaker", "since it was open"):
-        table.add_column(column, justify="right")
-    for caller, others in result.tallies.items():
-        for called, tally in others.items():
-            counts = (tally.answered, tally.failed, tally.refused, tally.since)
-            table.add_row(f"{caller}, {called}", *(f"{count:,}" for count in counts))
-    return table
+    """Return the table of the fourth act: the outcome of each pair's calls."""
+    rows = [
+        (f"{caller}, {called}", *(f"{count:,}" for count in (tally.answered, tally.failed, tally.refused, tally.since)))
+        for caller, others in result.tallies.items()
+        for called, tally in others.items()
+    ]
+    headings = ("caller, called", "answered", "failed", "spared by the breaker", "since it was open")
+    return _table("What became of the calls", headings, rows)
 
 
 def summary(acts: Mapping[str, Mapping[str, Any]]) -> Table:

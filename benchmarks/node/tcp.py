@@ -1,0 +1,122 @@
+"""Nodes over real TCP: two network namespaces with a veth pair between them, and one call for each message.
+
+Making namespaces needs root and iproute2. ``python -m benchmarks.node.tcp`` is the client in the near one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from benchmarks.node.rival_clients import ZENOH, ZenohSender, missing_rivals
+from benchmarks.node.rival_servers import QUERY, TOTAL
+from peercore.bench.baseline import V1_2, find
+from peercore.bench.child_environment import without_leak_check
+from peercore.bench.harness import PEERCORE
+from peercore.bench.node import BYTES, HttpSender, NodeBench, NodeSender, Sender, connected
+from peercore.bench.node_server import SINGLE
+from peercore.bench.report import Row
+from peercore.bench.rounds import ResultsDiffer, Samples, nothing_logged
+from peercore.bench.scale import Scale
+
+_HOSTS = ("192.0.2.1", "192.0.2.2")
+"""Of the client and of the server. Reserved for examples (RFC 5737), and known to these namespaces alone."""
+
+POST = f"post, {BYTES} B, TCP between network namespaces, one call for each message"
+TCP_REQUEST = f"request and response, {BYTES} B, TCP between network namespaces, one in flight, p50"
+_UNITS = {POST: "ns", TCP_REQUEST: "µs"}
+
+
+class NoNamespaces(Exception):
+    """Network namespaces cannot be made here. The text says why."""
+
+
+class _NodeOneByOne(NodeSender):
+    """One `post` for each message, and one call of the peer's handler."""
+
+    async def send(self, payloads: Sequence[bytes], burst: int) -> None:
+        post, peer = self._node.post, self._peer
+        for payload in payloads:
+            post(peer, SINGLE, payload)
+
+
+class _ZenohOneByOne(ZenohSender):
+    """`get` from a queryable, and `put` to a subscriber that only counts."""
+
+    async def request(self, payload: bytes) -> bytes:
+        return bytes(self._session.get(QUERY, payload=payload).recv().ok.payload)
+
+    async def send(self, payloads: Sequence[bytes], burst: int) -> None:
+        put, self._sent = self._publishers[SINGLE].put, len(payloads)
+        for payload in payloads:
+            put(payload)
+
+    async def count(self) -> int:
+        return int(bytes(self._session.get(TOTAL, payload=str(self._sent), timeout=60).recv().ok.payload))
+
+
+def tcp_rows(bench: NodeBench) -> list[Row]:
+    """Measure `post` and `request` beside v1.2's pool, and beside zenoh's `put` and `get`. Raises ResultsDiffer."""
+    try:
+        with namespaces() as (near, far):
+            task = json.dumps([far, str(bench.services.folder), asdict(bench.scale)])
+            command = ["ip", "netns", "exec", near, sys.executable, "-m", __name__, task]
+            done = subprocess.run(command, stdout=subprocess.PIPE, env=without_leak_check(), check=True)
+    except NoNamespaces as error:
+        note = f"no network namespaces: {error}"
+        return [Row(name, unit, V1_2, absent="not measured", note=note) for name, unit in _UNITS.items()]
+    samples = json.loads(done.stdout)
+    if isinstance(samples, str):
+        raise ResultsDiffer(samples)
+    return [row for name, unit in _UNITS.items() for row in bench.rows(name, unit, samples[name], [ZENOH])]
+
+
+@contextmanager
+def namespaces() -> Iterator[list[str]]:
+    """Give the names of two new namespaces that reach only each other, and remove them. Raises NoNamespaces."""
+    names = [f"peercore-bench-{os.getpid()}-{end}" for end in ("near", "far")]
+    with ExitStack() as stack:
+        for name in names:
+            _ip(f"netns add {name}")
+            stack.callback(_ip, f"netns delete {name}")  # the veth pair goes with it
+        _ip(f"-n {names[0]} link add veth0 type veth peer name veth0 netns {names[1]}")
+        for name, host in zip(names, _HOSTS, strict=True):
+            _ip(f"-n {name} address add {host}/24 dev veth0")
+            _ip(f"-n {name} link set veth0 up")
+        yield names
+
+
+def _ip(arguments: str) -> None:
+    try:
+        subprocess.run(["ip", *arguments.split()], capture_output=True, text=True, check=True)
+    except FileNotFoundError:
+        raise NoNamespaces("apt-get install iproute2") from None
+    except subprocess.CalledProcessError as error:
+        raise NoNamespaces(f"ip {arguments}: {error.stderr.strip()}") from None
+
+
+def _samples(far: str, services: str, scale: dict[str, Any]) -> dict[str, Samples]:
+    """Be the client; return the samples of each row."""
+    with nothing_logged(), closing(asyncio.new_event_loop()) as loop:
+        bench = NodeBench(find(Path(services)), Scale(**scale), loop)
+        clients: dict[str, Sender] = {PEERCORE: _NodeOneByOne(), V1_2: HttpSender(bench.opponent)}
+        if ZENOH not in missing_rivals():
+            clients[ZENOH] = _ZenohOneByOne()
+        with connected(loop, clients, namespace=far, host=_HOSTS[1]):
+            sides = [bench.one_way_side(name, client) for name, client in clients.items()]
+            return {POST: bench.one_way(sides), TCP_REQUEST: bench.requests(clients)}
+
+
+if __name__ == "__main__":
+    try:
+        print(json.dumps(_samples(*json.loads(sys.argv[1]))))
+    except ResultsDiffer as difference:
+        print(json.dumps(str(difference)))
