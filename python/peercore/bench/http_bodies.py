@@ -1,4 +1,4 @@
-"""What the servers of tests and benchmarks answer, byte by byte the same on each of them."""
+"""What the servers of tests and benchmarks respond with, the same bytes on each."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ MEDIUM_JSON = json.dumps(MEDIUM).encode()
 LARGE = bytes(range(256)) * 4096
 """1 MB."""
 POSTED_JSON = b'{"received": true}'
-"""The answer to whatever is posted."""
+"""The response to every POST."""
 
 JSON = "application/json"
 BODIES = {"/small": (JSON, SMALL_JSON), "/medium": (JSON, MEDIUM_JSON), "/large": ("application/octet-stream", LARGE)}

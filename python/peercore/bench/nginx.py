@@ -63,7 +63,7 @@ _TLS = """
 
 
 class NginxFailed(Exception):
-    """nginx is not there, or did not start; the text is what it had to say."""
+    """nginx is not there, or did not start; the text is its error log."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,7 @@ def running(
 ) -> Iterator[Nginx]:
     """Run nginx in `folder` (empty, a short path) while the context lasts. Raises NginxFailed.
 
-    It answers the paths of `http_bodies`. Its listening sockets are made here and inherited, as in an upgrade of its
+    It serves the paths of `http_bodies`. Its listening sockets are made here and inherited, as in an upgrade of its
     binary: no race for a port, no waiting for its start. locations: more of its configuration, inside `server`.
     """
     path = find()
@@ -144,7 +144,7 @@ def running(
             )
     # From here on only nginx holds the sockets: were it gone, a connection would be refused rather than hang.
     try:
-        _await_answer(nginx, process, folder / "error.log")
+        _await_response(nginx, process, folder / "error.log")
         yield nginx
     finally:
         _stop(process)
@@ -154,7 +154,7 @@ def _configured(
     folder: Path, nginx: Nginx, tls: Tls | None, keepalive_requests: int, keepalive_timeout_s: int, locations: str
 ) -> str:
     from_memory = {path: body for path, (kind, body) in BODIES.items() if kind == JSON} | {SINK: POSTED_JSON}
-    answers = "\n".join(
+    responses = "\n".join(
         f"location = {path} {{ default_type {JSON}; return 200 '{body.decode()}'; }}"
         for path, body in from_memory.items()
     )
@@ -174,7 +174,7 @@ def _configured(
         tls=secure,
         keepalive_requests=keepalive_requests,
         keepalive_timeout_s=keepalive_timeout_s,
-        locations=f"{answers}\n{locations}",
+        locations=f"{responses}\n{locations}",
     )
 
 
@@ -203,8 +203,8 @@ def _port(listener: socket.socket) -> int:
     return port
 
 
-def _await_answer(nginx: Nginx, process: subprocess.Popen[bytes], log: Path) -> None:
-    """Wait for a first answer. Raises NginxFailed when there is none."""
+def _await_response(nginx: Nginx, process: subprocess.Popen[bytes], log: Path) -> None:
+    """Wait for a first response. Raises NginxFailed when there is none."""
     try:
         with socket.create_connection(("127.0.0.1", nginx.port), _STOP_S) as client:
             client.sendall(b"GET /small HTTP/1.0\r\n\r\n")
@@ -217,7 +217,7 @@ def _await_answer(nginx: Nginx, process: subprocess.Popen[bytes], log: Path) -> 
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    """End nginx: politely, then for certain, its worker too."""
+    """End nginx by SIGTERM, or else kill it and its worker."""
     if process.poll() is None:
         process.send_signal(signal.SIGTERM)
     try:

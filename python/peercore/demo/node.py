@@ -15,9 +15,11 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from peercore.bench.serving import stdin_closed
+from peercore.bench.serving import serve
 from peercore.demo.process import telling
 from peercore.demo.stage import Figures
+from peercore.pool.errors import ClientError
+from peercore.services.connection_pool import ConnectionPoolError, PooledConnectionManager
 from peercore.services.distributed_registry import DistributedRegistry
 
 READY = "ready"
@@ -26,7 +28,6 @@ SPEED = 40.0
 """
 GOSSIP_S, HEARTBEAT_S, CLEANUP_S = 0.2, 0.4, 0.5
 """Real seconds between two rounds, heartbeats, cleanups."""
-_SEND_S = 1.0
 
 
 @dataclass(frozen=True)
@@ -59,13 +60,15 @@ class Node:
             clock=task.clock,
         )
         self._registry.add_gossip_callback(self._send)
+        self._pool = PooledConnectionManager()
+        for name, port in task.ports.items():
+            self._pool.register_peer(name, f"http://127.0.0.1:{port}", max_retries=1)
 
     async def live(self) -> None:
         """Register the agents and keep them alive until standard input ends."""
+        stop = asyncio.create_task(serve(self._application(), socket.socket(fileno=self._task.fd)))
         for entity_id, capabilities in self._task.agents.items():
             await self._registry.register_local(entity_id, entity_id, f"http://{self._task.name}", capabilities)
-        stop = asyncio.create_task(stdin_closed())
-        server = await asyncio.start_server(self._serve, sock=socket.socket(fileno=self._task.fd))
         await self._registry.start()
         print(READY, flush=True)
         async with telling(self._figures):
@@ -74,7 +77,7 @@ class Node:
                 for entity_id in self._task.agents:
                     self._registry.update_heartbeat(entity_id)
         await self._registry.stop()
-        server.close()
+        await self._pool.stop()
 
     def _figures(self) -> Figures:
         """Return how many messages of gossip there were, and the agents that are known here."""
@@ -83,46 +86,25 @@ class Node:
 
     async def _send(self, to: str, message: dict[str, Any]) -> None:
         """Carry a message of the registry's to another node; one that is gone does not get it."""
-        body = json.dumps({"from": self._task.name, "message": message}).encode()
-        head = f"POST /gossip HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
-        if to in self._task.ports:
-            with contextlib.suppress(OSError, asyncio.TimeoutError):
-                await asyncio.wait_for(_exchange(self._task.ports[to], head.encode() + body), _SEND_S)
-                self._sent += 1
+        with contextlib.suppress(ClientError, ConnectionPoolError, asyncio.TimeoutError):
+            await self._pool.post(to, f"/gossip/{self._task.name}", json=message)
+            self._sent += 1
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one request: `POST /gossip`, or `GET /agents/CAPABILITY` with the ids as a JSON list."""
-        try:
-            head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-            path = head.split(" ", 2)[1]
-            sizes = [line.split(":")[1] for line in head.split("\r\n") if line.lower().startswith("content-length:")]
-            body = await reader.readexactly(int(sizes[0])) if sizes else b""
-            answer = self._answer(path, body)
-            writer.write(f"HTTP/1.1 200 OK\r\nContent-Length: {len(answer)}\r\nConnection: close\r\n\r\n".encode())
-            writer.write(answer)
-            await writer.drain()
-        except (OSError, EOFError):
-            pass  # the client is gone
-        finally:
-            writer.close()
+    def _application(self) -> Any:
+        from fastapi import FastAPI
 
-    def _answer(self, path: str, body: bytes) -> bytes:
-        if path == "/gossip":
-            envelope = json.loads(body)
+        app = FastAPI()
+
+        @app.post("/gossip/{sender}")
+        async def gossip(sender: str, message: dict[str, Any]) -> None:
             self._received += 1
-            self._registry.on_gossip(envelope["from"], envelope["message"])
-            return b""
-        found = self._registry.find_by_capability(path.rpartition("/")[2])
-        return json.dumps([entry.entity_id for entry in found]).encode()
+            self._registry.on_gossip(sender, message)
 
+        @app.get("/agents/{capability}")
+        async def agents(capability: str) -> list[str]:
+            return [entry.entity_id for entry in self._registry.find_by_capability(capability)]
 
-async def _exchange(port: int, request: bytes) -> None:
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    try:
-        writer.write(request)
-        await reader.read()
-    finally:
-        writer.close()
+        return app
 
 
 if __name__ == "__main__":

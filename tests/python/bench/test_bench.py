@@ -1,61 +1,34 @@
-"""python -m peercore bench: the harness, and one quick run of everything."""
+"""`python -m peercore bench`: the harness and the command."""
 
 from __future__ import annotations
 
 import gc
 import json
+import os
 import re
+import shutil
 import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from peercore.bench import baseline, environment, queue_disk, report_page
-from peercore.bench.rate_limiter_checks import same_answer, shuffled_keys
-from peercore.bench.report import Goal, Report, Row, Section, always, bounded, compared
-from peercore.bench.rounds import Side, Spread, interleave, order_of, own_code
+import peercore
+from benchmarks.figures import HEADLINES
+from peercore.bench import baseline, child_environment, environment, queue_disk
+from peercore.bench.components import COMPONENTS, SERVICES, chosen
+from peercore.bench.queue_disk import file_system_of
+from peercore.bench.rounds import Side, interleave, order_of, own_code
 from peercore.cli import main
 
 ROOT = Path(__file__).parents[3]
-TIMEOUT_S = 300
-TIMES = {"ns", "µs", "ms"}
-ABSENT = {"not installed", "not built", "not measured", "not durable"}
-ROWS = {
-    "rate_limiter": 16,
-    "persistent_offline_queue": 22,
-    "distributed_registry": 20,
-    "connection_pool": 34,
-    "message_router": 12,
-    "multi_hop_router": 6,
-    "cbor": 4,
-    "node": 26,
-    "onion": 8,
-}
-CURVES = {
-    "rate_limiter": 1,
-    "persistent_offline_queue": 2,
-    "distributed_registry": 1,
-    "connection_pool": 2,
-    "node": 1,
-}
+BASELINE = ROOT / "benchmarks" / "baseline"
 
 
-def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run Python in the checkout, with the installed package."""
-    command = [sys.executable, "-P"] if sys.version_info >= (3, 11) else [sys.executable]
-    return subprocess.run(
-        [*command, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
-    )
-
-
-def bench(*options: str) -> subprocess.CompletedProcess[str]:
-    return run("-m", "peercore", "bench", *options)
-
-
-# -- rounds
+def bench(*options: object, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "peercore", "bench", "--quick", *map(str, options)]
+    return subprocess.run(command, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, timeout=280)
 
 
 def test_every_side_takes_every_place_and_goes_both_ways() -> None:
@@ -106,133 +79,12 @@ def test_sides_do_not_share_code_objects() -> None:
     assert copy.__code__ is not driver.__code__
 
 
-# -- figures and verdicts
-
-
-def test_ratio_is_the_median_of_the_rounds_own_ratios() -> None:
-    samples = {"peercore": [1.0, 2.0, 10.0], "baseline": [8.0, 18.0, 100.0]}
-    row = compared("work", Goal("ratio", 9), "baseline", samples)
-    assert (row.ours, row.theirs) == (2.0, 18.0)
-    assert row.ratio == Spread(9.0, 8.5, 9.5)
-    assert row.verdict == "reached"
-
-
-@pytest.mark.parametrize(
-    ("row", "verdict"),
-    [
-        (Row("a", "ns", Goal("ratio", 6), ratio=Spread(5.99, 5, 7)), "not reached"),
-        (Row("a", "ns", Goal("ratio", 6)), "not reached"),
-        (Row("a", "B", Goal("value", 82), ours=82.0), "reached"),
-        (Row("a", "B", Goal("value", 82), ours=82.5), "not reached"),
-        (Row("a", "ns", ours=1.0), "informational"),
-        (Row("a", "ns", Goal("ratio", 6), absent="not installed"), "not installed"),
-    ],
-)
-def test_verdicts(row: Row, verdict: str) -> None:
-    assert row.verdict == verdict
-    assert row.as_dict()["verdict"] == verdict
-
-
-def test_a_goal_for_every_round_is_missed_by_one() -> None:
-    samples = {"peercore": [1.0, 1.0, 2.0], "baseline": [5.0, 5.0, 5.0]}
-    rows = [compared("a", always(bound), "baseline", samples) for bound in (2.5, 3)]
-    rows += [bounded("b", "ns", bound, [400, 410, 520]) for bound in (520, 500)]
-    assert [row.verdict for row in rows] == ["reached", "not reached"] * 2
-    assert [row.as_dict()["goal_text"] for row in rows[1::2]] == [
-        "≥ 3× in the worst round: 2.50×",
-        "≤ 500 ns in the worst round: 520 ns",
-    ]
-
-
-def test_report_is_plain_data() -> None:
-    rows = [Row("a", "ns", Goal("ratio", 6), "b", 1.0, 5.0, Spread(5.0, 4.0, 6.0)), Row("c", "B", ours=1.0)]
-    report = Report(False, {"python": "3"}, [Section("rate_limiter", 3, rows), Section("another", 5, rows[1:])])
-    assert report.missed == rows[:1]
-    data = json.loads(report.as_json())
-    assert data["rounds"] == {"rate_limiter": 3, "another": 5}
-    assert [row["component"] for row in data["rows"]] == ["rate_limiter", "rate_limiter", "another"]
-    first, second, _ = data["rows"]
-    assert first["ratio"] == {"median": 5.0, "low": 4.0, "high": 6.0}
-    assert (first["goal_text"], second["goal_text"]) == ("≥ 6×", "")
-
-
-def full_report() -> Report:
-    """A report with a row of every kind."""
-    goal = Goal("ratio", 6)
-    rows = [
-        Row("fast", "ns", goal, "baseline", 251.0, 1600.0, Spread(6.3, 5.8, 6.7), note="a note"),
-        Row("slow", "µs", goal, "baseline", 952.4, 1649.6, Spread(1.69, 1.6, 1.84)),
-        Row("fast", "ns", None, "a | rival", 251.0, 131.0, Spread(0.52, 0.5, 0.55)),
-        Row("huge", "ms", goal, "a rival", 0.0006, 120.0, Spread(190_000, 167_000, 250_000)),
-        Row("memory", "B", Goal("value", 82), ours=74.0),
-        Row("fast", "ns", goal, "absent one", absent="not installed"),
-        Row("slow", "ns", goal, "absent one", absent="not installed"),
-    ]
-    return Report(False, environment.describe("baseline"), [Section("rate_limiter", 25, rows)])
-
-
-def test_a_page_has_a_table_for_v1_2_one_for_others_and_names_what_is_missing() -> None:
-    page = report_page.as_markdown(full_report(), "report.png").splitlines()
-    for line in (
-        "![How many times as quick as the other side, for all comparisons](<report.png>)",
-        "| fast | 1.6 µs | 251 ns | 6.3× (5.8–6.7) | ≥ 6× | reached |",
-        "| slow | 1.6 ms | 952 µs | 1.69× (1.60–1.84) | ≥ 6× | **missed** |",
-        "| memory |  | 74 B |  | ≤ 82 B | reached |",
-        "| fast | a \\| rival | 131 ns | 251 ns | 0.52× (0.50–0.55) |  |  |",
-        "| huge | a rival | 120 ms | 600 ns | 190,000× (167,000–250,000) | ≥ 6× | reached |",
-        "- fast (against baseline): a note",
-        "- absent one (not installed): fast; slow",
-    ):
-        assert line in page
-    assert any(line.startswith("3 of 4 goals are reached, 1 missed.") for line in page)
-
-
 def test_the_interpreter_s_build_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "base_prefix", "/opt/python")
     monkeypatch.setattr("sysconfig.get_config_var", lambda name: "'--enable-optimizations' '--with-lto'")
     assert environment.python_build() == "optimised (PGO), LTO"
     monkeypatch.setattr("sysconfig.get_config_var", lambda name: None)
     assert environment.python_build() == "not optimised (no PGO)"
-
-
-# -- equal work
-
-
-def test_keys_are_distinct_and_in_the_same_order_every_time() -> None:
-    keys = shuffled_keys(1000)
-    assert len(set(keys)) == 1000
-    assert keys == shuffled_keys(1000)
-    assert keys != sorted(keys)
-
-
-INFO = {"limit": 60, "remaining": 0, "reset_at": 100.0, "window": 60}
-
-
-@pytest.mark.parametrize(
-    ("theirs", "same"),
-    [
-        ((True, INFO), True),
-        ((True, {**INFO, "reset_at": 100.2}), True),
-        ((False, {**INFO, "retry_after": 1}), False),
-        ((True, {**INFO, "remaining": 1}), False),
-        ((True, {**INFO, "reset_at": 160.0}), False),
-        ((True, {**INFO, "extra": 1}), False),
-    ],
-)
-def test_same_answer(theirs: Any, same: bool) -> None:
-    assert same_answer((True, INFO), theirs) is same
-
-
-def test_same_answer_knows_the_two_roundings_of_retry_after() -> None:
-    def denied(wait: float) -> Any:
-        return False, {**INFO, "retry_after": wait}
-
-    assert same_answer(denied(0.3), denied(1))
-    assert same_answer(denied(1.0), denied(2))
-    assert not same_answer(denied(1.0), denied(12))
-
-
-# -- the other side
 
 
 def test_the_baseline_is_found_from_below_the_checkout(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -257,75 +109,6 @@ def test_a_service_is_loaded_with_its_neighbours(tmp_path: Path) -> None:
         baseline.load_file(tmp_path / "broken.py")
 
 
-# -- the command
-
-
-def without_numbers(name: str) -> str:
-    """Return a row's name without what a quick run has less of."""
-    return re.sub(r"[\d,]+", "", name)
-
-
-ONE_ROUND = """
-import sys
-from dataclasses import replace
-from peercore.bench import components
-from peercore.cli import main
-
-components.QUICK = replace(components.QUICK, rounds=1, flood_keys=200_000)
-sys.exit(main(["bench", *sys.argv[1:]]))
-"""
-
-
-@pytest.mark.rss
-def test_quick_run(tmp_path: Path) -> None:
-    file = tmp_path / "deep" / "report.json"
-    options = ["--quick", "--json", str(file), "--markdown", str(file.with_suffix(".md"))]
-    done = run("-c", ONE_ROUND, *options)
-    assert done.returncode == 0, done.stderr
-    assert "QUICK" in done.stdout
-    assert "cancelled waits" in done.stdout
-    report = json.loads(file.read_text(encoding="utf-8"))
-    assert report["quick"] is True
-    assert {"python", "python_build", "native", "packages", "cpu", "date", "disk"} <= report["environment"].keys()
-    assert Counter(row["component"] for row in report["rows"]) == ROWS
-    assert Counter(curve["component"] for curve in report["curves"]) == CURVES
-    for curve in report["curves"]:
-        sides = {"peercore", "v1.2 over HTTP" if curve["component"] == "node" else "baseline"}
-        assert len(curve["points"]) >= 2
-        assert all(sides <= point["times"].keys() for point in curve["points"])
-    assert "not to be quoted" in file.with_suffix(".md").read_text(encoding="utf-8")
-    known = {(row["component"], without_numbers(row["name"]), row["opponent"]) for row in report["rows"]}
-    for figure in json.loads((ROOT / "benchmarks" / "figures.json").read_text(encoding="utf-8")):
-        assert (figure["component"], without_numbers(figure["name"]), figure["opponent"]) in known
-    for row in report["rows"]:
-        is_difference = " above " in row["name"]  # of two times, which one round does not tell apart
-        if row["unit"] in TIMES and not is_difference and row["opponent"] != "wrk" and row["verdict"] not in ABSENT:
-            assert row["ours"] > 0, row
-            assert row["ratio"] is None or row["ratio"]["median"] > 0, row
-    left_behind = next(row for row in report["rows"] if "cancelled waits" in row["name"])
-    assert left_behind["ours"] == 0
-
-
-def test_different_results_are_not_compared(tmp_path: Path) -> None:
-    source = (ROOT / "benchmarks" / "baseline" / "rate_limiter.py").read_text(encoding="utf-8")
-    wrong = source.replace("bucket.tokens -= 1.0", "bucket.tokens -= 2.0")
-    assert wrong != source
-    (tmp_path / "rate_limiter.py").write_text(wrong, encoding="utf-8")
-    done = bench("--quick", "--against", str(tmp_path))
-    assert done.returncode == 1
-    assert "not the same results" in done.stderr
-
-
-def test_different_files_are_not_compared(tmp_path: Path) -> None:
-    source = (ROOT / "benchmarks" / "baseline" / "persistent_offline_queue.py").read_text(encoding="utf-8")
-    wrong = source.replace("json.dumps(payload)", "json.dumps(payload, sort_keys=True)")
-    assert wrong != source
-    (tmp_path / "persistent_offline_queue.py").write_text(wrong, encoding="utf-8")
-    done = bench("persistent_offline_queue", "--quick", "--against", str(tmp_path))
-    assert done.returncode == 1
-    assert "stored" in done.stderr
-
-
 def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(environment, "version_of", lambda name: None)
     monkeypatch.setattr(queue_disk, "file_system_of", lambda path: "tmpfs")
@@ -342,3 +125,81 @@ def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: py
             main(["bench", *options])
         assert ended.value.code == 2
         assert text in " ".join(capsys.readouterr().err.split())
+
+
+def test_file_system_of_the_innermost_mount(tmp_path: Path) -> None:
+    mounts = tmp_path / "mounts"
+    inner = tmp_path / "a b"
+    escaped = str(inner).replace(" ", r"\040")
+    mounts.write_text(f"/dev/sda / ext4 rw 0 0\nx {tmp_path} xfs rw 0 0\ny {escaped} tmpfs rw 0 0\n")
+    assert file_system_of(inner / "deep", mounts) == "tmpfs"
+    assert file_system_of(tmp_path, mounts) == "xfs"
+    assert file_system_of(Path("/"), mounts) == "ext4"
+    assert file_system_of(inner, tmp_path / "none") == "unknown"
+
+
+def test_children_are_not_sanitized(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LD_PRELOAD", "/nowhere/libasan.so")
+    monkeypatch.setenv("ASAN_OPTIONS", "detect_leaks=1")
+    assert "LD_PRELOAD" not in child_environment.without_preload()
+    assert child_environment.without_leak_check()["LD_PRELOAD"] == "/nowhere/libasan.so"
+    assert child_environment.without_leak_check()["ASAN_OPTIONS"] == "detect_leaks=1:detect_leaks=0"
+    monkeypatch.delenv("ASAN_OPTIONS")
+    assert child_environment.without_leak_check()["ASAN_OPTIONS"] == "detect_leaks=0"
+
+
+def test_by_default_every_component_with_another_side_is_measured(tmp_path: Path) -> None:
+    (tmp_path / "message_router.py").touch()
+    assert chosen([], baseline.find(tmp_path)) == ["message_router"]
+    assert chosen(["cbor", "node", "cbor"], baseline.find(tmp_path)) == ["node", "cbor"]
+    assert chosen([], baseline.find()) == list(COMPONENTS)
+
+
+def test_gate_passes_where_results_are_equal(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as ended:
+        main(["bench", "cbor", "--quick", "--gate", "--json", "-"])
+    assert not ended.value.code
+    rows = json.loads(capsys.readouterr().out)["rows"]
+    assert {row["opponent"] for row in rows if row["ratio"]} >= {"json", "cbor2"}
+
+
+@pytest.mark.slow
+def test_gate_fails_where_results_differ(tmp_path: Path) -> None:
+    source = (BASELINE / "rate_limiter.py").read_text(encoding="utf-8")
+    (tmp_path / "rate_limiter.py").write_text(source.replace("bucket.tokens -= 1.0", "bucket.tokens -= 2.0"))
+    done = bench("--gate", "--against", tmp_path)
+    assert done.returncode == 1
+    assert "different results" in done.stderr
+
+
+@pytest.mark.slow
+def test_a_services_folder_is_measured_without_a_checkout(tmp_path: Path) -> None:
+    shutil.copytree(Path(peercore.__file__).parent, tmp_path / "site" / "peercore")
+    shutil.copytree(BASELINE, tmp_path / "services")
+    outside: dict[str, Any] = {"cwd": tmp_path, "PYTHONPATH": str(tmp_path / "site")}
+    done = bench(*SERVICES, "node", "cbor", "--against", tmp_path, "--json", "-", **outside)
+    assert done.returncode == 0, done.stderr
+    rows = json.loads(done.stdout)["rows"]
+    assert {row["component"] for row in rows} == {*SERVICES, "node", "cbor"}
+    assert {row["opponent"] for row in rows} == {baseline.YOURS, baseline.V1_2, "json"}
+    assert all(row["ratio"] for row in rows)
+    done = bench("onion", "--against", tmp_path, **outside)
+    assert (done.returncode, "inside a checkout" in done.stderr) == (2, True)
+
+
+@pytest.mark.slow
+@pytest.mark.rss
+@pytest.mark.parametrize("component", COMPONENTS)
+def test_every_part_runs_in_a_checkout(component: str) -> None:
+    done = bench(component, "--json", "-")
+    assert done.returncode == 0, done.stderr
+    report = json.loads(done.stdout)
+    assert any(row["ratio"] for row in report["rows"])
+    assert all(len(curve["points"]) >= 2 for curve in report["curves"])
+
+    def stem(name: str) -> str:
+        """A row's name without what depends on the scale, or on what is built."""
+        return re.sub(r"[\d,]+|epoll server|nginx", "", name)
+
+    headlines = {stem(each.row or each.part) for each in HEADLINES if each.component == component}
+    assert headlines <= {stem(row["name"]) for row in report["rows"]}

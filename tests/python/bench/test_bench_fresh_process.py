@@ -64,6 +64,7 @@ def test_a_process_that_dies_is_an_error() -> None:
         fresh_process.call(die)
 
 
+@pytest.mark.slow
 def test_interrupted_work_cleans_up_and_says_nothing(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     def interrupt() -> None:
         assert (tmp_path / "in use").exists()

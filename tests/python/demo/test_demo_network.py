@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from peercore.demo import network
 from peercore.demo.linked_agent import Outcome
-from peercore.demo.stage import Stage
 
 WAYS = {"writer": "link", "checker": "link", "archive": "HTTP"}
 
@@ -37,12 +35,3 @@ def test_the_sixth_act_checks_itself(changes: dict[str, Any], says: str | None) 
     act = an_act(**changes)
     assert act.problems() == [] if says is None else says in " ".join(act.problems())
     assert json.loads(json.dumps(act.as_dict()))["problems"] == act.problems()
-
-
-def test_agents_work_together_over_links_and_http(tmp_path: Path) -> None:
-    said: list[str] = []
-    stage = Stage(tmp_path, said.append)
-    act = network.play(stage)
-    assert act.problems() == []
-    assert stage.cast["archive"]() == {"state": "ended", "sent": network.QUESTIONS, "received": network.PIECES}
-    assert len(said) == 1

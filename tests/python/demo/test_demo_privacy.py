@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from peercore.demo import privacy
-from peercore.demo.stage import Stage
 
 HEARD = {str(number): 1 for number in range(1, privacy.QUESTIONS + 1)}
 
@@ -30,13 +28,3 @@ def test_the_seventh_act_checks_itself(changes: dict[str, Any], says: str | None
     act = privacy.Privacy(**{**whole, **changes})
     assert act.problems() == [] if says is None else says in " ".join(act.problems())
     assert json.loads(json.dumps(act.as_dict()))["problems"] == act.problems()
-
-
-def test_questions_are_answered_though_a_relay_dies(tmp_path: Path) -> None:
-    said: list[str] = []
-    stage = Stage(tmp_path, said.append)
-    act = privacy.play(stage)
-    assert act.problems() == []
-    assert [name for name, figures in stage.cast.items() if figures()["state"] == "killed"] == ["relay-1"]
-    assert stage.cast["alice"]()["waits for"] == ""
-    assert len(said) == 1

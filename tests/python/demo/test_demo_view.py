@@ -118,6 +118,7 @@ sys.exit(main(["demo", "--seconds", "3", "--no-compare"]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("act", "sight"), [("abuse", "flood"), ("relays", "killed")])
 def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
     terminal, end = pty.openpty()
@@ -133,7 +134,7 @@ def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
         try:
             while said := os.read(terminal, 65536):
                 shown += said
-        except OSError:  # how a terminal tells that nobody has it open any more
+        except OSError:  # how a terminal tells that its other end is closed
             os.close(terminal)
     assert process.returncode == 130
     assert shown.endswith(b"Interrupted; every process is stopped.\r\n")

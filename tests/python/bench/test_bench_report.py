@@ -1,27 +1,20 @@
-"""Curves of the benchmark: what they are made of, how they are shown, and who is missing on them."""
+"""What a run reports: rows and curves, as data, as a page and as pictures."""
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
-from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from peercore.bench import curve_plot, environment, node, pool_http, report_page
-from peercore.bench.baseline import find
-from peercore.bench.curve import KINDS, Curve, latency, scaling
-from peercore.bench.pool_sides import PoolBench
-from peercore.bench.rate_limiter_checks import Bench, keys_curve
-from peercore.bench.report import Report, Row, Section
-from peercore.bench.rounds import ResultsDiffer, Side, Spread
-from peercore.bench.scale import QUICK
+from benchmarks import curve_plot
+from benchmarks.curves import latency, scaling
+from peercore.bench import environment, plot, report_page
+from peercore.bench.report import KINDS, Curve, Report, Row, Section, compared
+from peercore.bench.rounds import Side, Spread
 from peercore.cli import bench as command
 from peercore.cli import main
-from peercore.services import rate_limiter
 
 SAMPLES = {
     10: {"peercore": [1.0, 2.0, 4.0], "baseline": [10.0, 10.0, 10.0]},
@@ -30,17 +23,23 @@ SAMPLES = {
 
 
 def full_report() -> Report:
-    """A report with a curve of each kind, one whose every side is missing, and a row."""
+    """A report with a row and a curve of every kind."""
     side = Side("peercore", lambda: 0.0, calls=[[9_000_000] * 2, [50_000] * 999 + [7_000_000]])
-    curves = [
+    results = [
+        Row("fast", "ns", "baseline", 251.0, 1600.0, Spread(6.3, 5.8, 6.7), note="a note"),
+        Row("huge", "ms", "a | rival", 0.0006, 120.0, Spread(190_000, 167_000, 250_000)),
+        Row("memory", "B", ours=74.0),
+        compared("fast", "absent one", {"peercore": [1.0]}),
         scaling("work", "keys", "µs", SAMPLES, {"a rival": "not installed"}),
         latency("a call", [side], 1),
         Curve("other work", "scaling", "callers", "µs", absent={"peercore": "no server"}),
     ]
-    return Report(False, environment.describe("baseline"), [Section("rate_limiter", 3, [Row("row", "ns"), *curves])])
+    return Report(False, environment.describe("baseline"), [Section("rate_limiter", 3, results)])
 
 
-# -- what they are made of
+def test_a_ratio_is_the_median_of_the_ratios_of_the_rounds() -> None:
+    row = compared("work", "baseline", {"peercore": [1.0, 2.0, 10.0], "baseline": [8.0, 18.0, 100.0]})
+    assert (row.ours, row.theirs, row.ratio) == (2.0, 18.0, Spread(9.0, 8.5, 9.5))
 
 
 def test_a_point_has_the_spread_of_each_side_and_of_the_rounds_own_ratios() -> None:
@@ -67,49 +66,10 @@ def test_percentiles_are_of_single_calls_without_the_warm_up() -> None:
     assert found == pytest.approx({50: 500.5, 90: 900.1, 99: 990.01, 99.9: 999.001})
 
 
-def test_each_size_is_measured_with_equal_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    theirs = find().load("rate_limiter")
-    with closing(asyncio.new_event_loop()) as loop:
-        bench = Bench(rate_limiter, theirs, "baseline", replace(QUICK, keys=50, curve_keys=(3, 70)), loop)
-        curve = keys_curve(bench)
-        assert [point.at for point in curve.points] == [3, 70]
-        assert all(spread.median > 0 for point in curve.points for spread in point.times.values())
-        monkeypatch.setattr(
-            theirs, "RateLimitConfig", lambda rate, burst: rate_limiter.RateLimitConfig(rate + 1, burst)
-        )
-        with pytest.raises(ResultsDiffer, match="'limit': 61"):
-            keys_curve(bench)
-
-
-# -- who is missing
-
-
-def test_without_a_server_every_client_is_named() -> None:
-    with closing(asyncio.new_event_loop()) as loop:
-        module = find().load("connection_pool")
-        bench = PoolBench(module, module, "baseline", QUICK, loop, {}, None, {"nginx": "apt-get install nginx-light"})
-        for curve in pool_http.curves(bench):
-            assert not curve.points
-            assert curve.absent.keys() >= {"peercore", "baseline"}
-            assert set(curve.absent.values()) == {"apt-get install nginx-light"}
-
-
-def test_ways_between_nodes_that_are_missing_are_named() -> None:
-    with closing(asyncio.new_event_loop()) as loop:
-        missing = {node.ZENOH: "pip install eclipse-zenoh", node.NATS: ""}
-        bench = node.NodeBench(QUICK, loop, find().load("connection_pool"), missing=missing)
-        with bench.open([node.NODE, node.V1_2]) as bench.talkers:
-            curve = node.latency_curve(bench)
-    assert curve.sides == [node.NODE, node.V1_2]
-    assert curve.absent == {node.ZENOH: "pip install eclipse-zenoh"}
-
-
-# -- how they are shown
-
-
-def test_the_report_has_them_as_data_beside_its_rows() -> None:
+def test_the_report_is_plain_data() -> None:
     data = json.loads(full_report().as_json())
-    assert [row["name"] for row in data["rows"]] == ["row"]
+    assert [row["absent"] for row in data["rows"]] == [None, None, None, "not installed"]
+    assert data["rows"][0]["ratio"] == {"median": 6.3, "low": 5.8, "high": 6.7}
     first, second, third = data["curves"]
     assert (first["component"], first["kind"], first["axis"], first["unit"]) == (
         "rate_limiter",
@@ -126,10 +86,16 @@ def test_a_page_has_a_table_for_each_and_its_pictures_are_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(command.picture, "save", lambda report, path: path.touch())
-    monkeypatch.setattr(command.curve_plot, "save", lambda report, kind, path: path.touch())
+    monkeypatch.setenv("PYTHONPATH", "")  # restored afterwards
+    monkeypatch.setattr(curve_plot, "save", lambda report, kind, path: path.touch())
     command._publish(full_report(), None, tmp_path / "report.md", tmp_path / "p.png")
     page = (tmp_path / "report.md").read_text(encoding="utf-8")
     for line in (
+        "| fast | v1.2 | 1.6 µs | 251 ns | 6.3× (5.8–6.7) |",
+        "| huge | a \\| rival | 120 ms | 600 ns | 190,000× (167,000–250,000) |",
+        "| memory |  |  | 74 B |  |",
+        "- fast (against baseline): a note",
+        "- absent one (not installed): fast",
         "| keys | peercore | v1.2 |",
         "| 10 | 2.0 µs | 10.0 µs, 5.0× |",
         "| 1,000 | 2.0 µs | 90.0 µs, 45.0× |",
@@ -144,22 +110,6 @@ def test_a_page_has_a_table_for_each_and_its_pictures_are_there(
     assert "Scaling" not in report_page.as_markdown(Report(False, full_report().environment, []))
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_pictures(kind: str, tmp_path: Path) -> None:
-    path = tmp_path / "p.svg"
-    if environment.version_of("matplotlib") is None:
-        with pytest.raises(ImportError):
-            curve_plot.save(full_report(), kind, path)
-        return
-    curve_plot.save(full_report(), kind, path)
-    drawn = re.findall(r"<!-- (.*) -->", path.read_text(encoding="utf-8"))  # matplotlib's, beside each text's outline
-    wanted = {
-        "scaling": ["v1.2", "1,000", "45.0×", "100 µs", "Not measured: a rival (not installed)"],
-        "latency": ["p99.9"],
-    }
-    assert {"peercore", *wanted[kind]} <= set(drawn)
-
-
 def test_a_picture_s_place_is_looked_at_before_anything_is_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -169,3 +119,22 @@ def test_a_picture_s_place_is_looked_at_before_anything_is_measured(
         main(["bench", "--plot", str(tmp_path / "p.png")])
     assert ended.value.code == 2
     assert "cannot be written" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_pictures(kind: str, tmp_path: Path) -> None:
+    path = tmp_path / "p.svg"
+    if environment.version_of("matplotlib") is None:
+        with pytest.raises(ImportError):
+            curve_plot.save(full_report(), kind, path)
+        return
+    plot.save(full_report(), path)
+    assert "6.3×" in path.read_text(encoding="utf-8")
+    curve_plot.save(full_report(), kind, path)
+    drawn = re.findall(r"<!-- (.*) -->", path.read_text(encoding="utf-8"))  # matplotlib's, beside each text's outline
+    wanted = {
+        "scaling": ["v1.2", "1,000", "45.0×", "100 µs", "Not measured: a rival (not installed)"],
+        "latency": ["p99.9"],
+    }
+    assert {"peercore", *wanted[kind]} <= set(drawn)
