@@ -32,7 +32,7 @@ MESSAGE = {
         "pages": [1, 2],
     },
 }
-"""162 bytes of CBOR."""
+"""160 bytes of CBOR."""
 
 
 def codec_rows(bench: Bench, others: Mapping[str, Codec | None]) -> list[Row]:

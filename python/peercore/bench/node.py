@@ -19,13 +19,14 @@ from time import perf_counter_ns
 from types import ModuleType
 from typing import Any
 
-from peercore import Identity, Node
 from peercore.bench.baseline import V1_2
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE, Bench, Parts
 from peercore.bench.node_server import ASK, COUNT, NOTE, serve_node, serve_v1_2
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Samples, Side, interleave
+from peercore.identity import Identity
+from peercore.node.node import Node
 
 LOOPBACK = "127.0.0.1"
 BYTES = 200

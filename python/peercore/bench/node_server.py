@@ -14,8 +14,9 @@ import resource
 import sys
 from typing import Any
 
-from peercore import Identity, Node
 from peercore.bench.serving import serve, stdin_closed, tcp_listener
+from peercore.identity import Identity
+from peercore.node.node import Node
 
 ASK, NOTE, COUNT = "ask", "note", "count"
 SINGLE = "single"

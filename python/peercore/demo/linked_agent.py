@@ -13,11 +13,12 @@ import sys
 import time
 from dataclasses import asdict, dataclass
 
-from peercore import Identity, Node
 from peercore.bench.serving import serve
 from peercore.demo.old_agent import CHECK, REPORT
 from peercore.demo.process import telling
 from peercore.demo.stage import Figures
+from peercore.identity import Identity
+from peercore.node.node import Node
 from peercore.services.distributed_registry import DistributedRegistry
 
 WRITE = "write"

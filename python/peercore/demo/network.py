@@ -9,12 +9,12 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from peercore import Identity
 from peercore.demo.delivery import delivery
 from peercore.demo.linked_agent import OLD, WRITE, Outcome, Task
 from peercore.demo.old_agent import ANSWERS, CHECK, REPORTS
 from peercore.demo.process import spawned
 from peercore.demo.stage import Stage
+from peercore.identity import Identity
 
 AGENTS = {"planner": "plan", "writer": WRITE, "checker": CHECK}
 """Name -> what it can do."""

@@ -12,10 +12,11 @@ from collections import Counter
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from peercore import Identity, Node
 from peercore.demo.linked_agent import traffic_of
 from peercore.demo.process import telling
 from peercore.demo.stage import Figures
+from peercore.identity import Identity
+from peercore.node.node import Node
 
 QUESTION = "question"
 BUSY = "busy"
