@@ -18,7 +18,8 @@ import aiohttp
 import pytest
 from websockets.asyncio.client import connect
 
-from peercore.bench import epoll_server, nginx
+from benchmarks.connection_pool import epoll_server
+from peercore.bench import nginx
 from peercore.bench.certificates import Authority
 from peercore.bench.child_environment import without_preload
 from peercore.bench.http_bodies import BODIES, MEDIUM_JSON, POSTED_JSON, SMALL, SMALL_JSON

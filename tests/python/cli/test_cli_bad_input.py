@@ -255,7 +255,7 @@ def nothing_lasts(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def measured() -> Report:
     """Return a report with a single row."""
-    row = Row("work", "µs", None, "v1.2", 1.0, 5.0, Spread(5.0, 4.0, 6.0))
+    row = Row("work", "µs", "v1.2", 1.0, 5.0, Spread(5.0, 4.0, 6.0))
     return Report(True, environment.describe("baseline"), [Section("rate_limiter", 3, [row])])
 
 

@@ -12,8 +12,8 @@ import pytest
 from node_pairs import identity, pair
 from waiting import until
 
+from benchmarks.memory import resident_bytes
 from peercore import Node
-from peercore.bench.memory_probe import resident_bytes
 from peercore.cbor import CborError
 from peercore.node import errors
 
