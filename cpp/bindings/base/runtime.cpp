@@ -2,7 +2,6 @@
 
 #include "base/bindings.hpp"
 #include "base/coroutine.hpp"
-#include "base/dict_items.hpp"
 #include "base/native_method.hpp"
 #include "peercore/storage/sqlite.hpp"
 
@@ -28,7 +27,7 @@ pybind11::dict build_info() {
   info["cxx_standard"] = __cplusplus;
   info["pybind11"] = std::to_string(PYBIND11_VERSION_MAJOR) + "." + std::to_string(PYBIND11_VERSION_MINOR) + "." +
                      std::to_string(PYBIND11_VERSION_MICRO);
-  info["dicts_read_in_place"] = DictTable::readable_kind == DictTable::kTextKeys;
+  info["dicts_read_in_place"] = false;  // a released key of `doctor --json`
   pybind11::list libraries;
   libraries.append(std::string("SQLite ") + storage::sqlite_version());
   info["libraries"] = libraries;
@@ -66,7 +65,7 @@ PyMethodDef references_method = {"references", method(references), METH_FASTCALL
 }  // namespace
 
 void register_runtime(pybind11::module_& module) {
-  if (init_coroutine_type() < 0 || init_native_method_type() < 0 || !check_dict_layout()) {
+  if (init_coroutine_type() < 0 || init_native_method_type() < 0) {
     throw pybind11::error_already_set();
   }
   module.add_object("NativeCoroutine", reinterpret_cast<PyObject*>(coroutine_type()));

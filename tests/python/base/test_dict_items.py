@@ -1,9 +1,8 @@
-"""Dicts are read in place where that is possible: every way in which CPython lays one out reads the same."""
+"""Native code reads the same items from a dict, whatever its order, history and type of keys."""
 
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -48,16 +47,10 @@ LAYOUTS: dict[str, Layout] = {
     "keys not interned": lambda items: {key.encode().decode(): value for key, value in items.items()},
     "keys of a subclass": lambda items: {Text(key): value for key, value in items.items()},
     "with gaps": after("first"),
-    "index of two bytes": after(*map(str, range(300))),
-    "index of four bytes": after(*map(str, range(50_000))),
     "once had a number as key": after(1),
     "keys shared with a class": as_attributes,
 }
 layouts = pytest.mark.parametrize("lay_out", LAYOUTS.values(), ids=LAYOUTS)
-
-
-def test_the_layout_of_supported_interpreters_is_known() -> None:
-    assert _core.build_info()["dicts_read_in_place"] is ((3, 11) <= sys.version_info < (3, 15))
 
 
 @layouts
