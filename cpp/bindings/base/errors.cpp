@@ -1,163 +1,111 @@
 #include "base/errors.hpp"
 
+#include <array>
+
 #include "base/registration.hpp"
 
 namespace peercore::bindings {
 
 namespace {
 
-// Classes that live in Python modules are fetched when they are first raised: importing this module must not import
-// sqlite3. The reference is kept for good.
-PyObject* class_of(PyObject*& kept, const char* module, const char* name) noexcept {
-  if (kept == nullptr) {
-    const Ref imported = Ref::steal(PyImport_ImportModule(module));
-    kept = imported ? PyObject_GetAttrString(imported.get(), name) : nullptr;
-  }
-  if (kept == nullptr) {
-    PyErr_Clear();
-    return PyExc_RuntimeError;
-  }
-  return kept;
-}
+struct ClassName {
+  const char* module;
+  const char* name;
+};
 
-PyObject* sqlite3_class(const char* name, PyObject*& kept) noexcept { return class_of(kept, "sqlite3", name); }
-PyObject* queue_class(const char* name, PyObject*& kept) noexcept {
-  return class_of(kept, "peercore.queue.errors", name);
-}
-
-PyObject* store_class(Errc code) noexcept {
-  static PyObject *operational, *database, *integrity, *programming, *schema, *full, *conflict, *too_large;
-  switch (code) {
-    case Errc::store_closed:
-      return sqlite3_class("ProgrammingError", programming);
-    case Errc::store_not_a_database:
-    case Errc::store_corrupt:
-      return sqlite3_class("DatabaseError", database);
-    case Errc::store_constraint:
-      return sqlite3_class("IntegrityError", integrity);
-    case Errc::store_schema:
-      return queue_class("SchemaVersionError", schema);
-    case Errc::queue_full:
-    case Errc::queue_too_small:
-      return queue_class("QueueFull", full);
-    case Errc::message_id_conflict:
-      return queue_class("MessageIdConflict", conflict);
-    case Errc::payload_too_large:
-      return queue_class("PayloadTooLarge", too_large);
-    default:
-      return sqlite3_class("OperationalError", operational);
-  }
-}
-
-PyObject* pool_class(const char* name, PyObject*& kept) noexcept {
-  return class_of(kept, "peercore.pool.errors", name);
-}
-
-PyObject* connection_class(Errc code) noexcept {
-  static PyObject *connect, *connect_time, *saturated, *disconnected, *timeout, *tls, *certificate, *bad, *large,
-      *socket, *not_found;
-  switch (code) {
-    case Errc::host_not_found:
-      return pool_class("PeerNotFound", not_found);
-    case Errc::connect_failed:
-      return pool_class("PeerConnectError", connect);
-    case Errc::connect_timeout:
-      return pool_class("PeerConnectTimeout", connect_time);
-    case Errc::pool_saturated:
-      return pool_class("PoolSaturated", saturated);
-    case Errc::connection_lost:
-      return pool_class("PeerDisconnected", disconnected);
-    case Errc::request_timeout:
-      return class_of(timeout, "asyncio", "TimeoutError");
-    case Errc::tls_failed:
-      return pool_class("PeerTlsError", tls);
-    case Errc::tls_certificate:
-      return pool_class("PeerCertificateError", certificate);
-    case Errc::http_too_large:
-      return pool_class("AnswerTooLarge", large);
-    case Errc::websocket_protocol:
-    case Errc::websocket_too_large:
-      return pool_class("WebSocketError", socket);
-    default:
-      return pool_class("BadAnswer", bad);
-  }
-}
-
-PyObject* link_class(Errc code) noexcept {
-  static PyObject *handshake, *wrong_peer, *violation, *too_large, *full, *lost;
-  constexpr const char* kModule = "peercore.node.errors";
-  switch (code) {
-    case Errc::link_handshake:
-      return class_of(handshake, kModule, "HandshakeError");
-    case Errc::link_wrong_peer:
-      return class_of(wrong_peer, kModule, "WrongPeerError");
-    case Errc::link_protocol:
-      return class_of(violation, kModule, "ProtocolViolation");
-    case Errc::link_too_large:
-      return class_of(too_large, kModule, "MessageTooLarge");
-    case Errc::link_queue_full:
-      return class_of(full, kModule, "SendQueueFull");
-    default:
-      return class_of(lost, kModule, "LinkLost");
-  }
-}
-
-}  // namespace
-
-PyObject* exception_class(Errc code) noexcept {
+ClassName class_name_of(Errc code) noexcept {
+  constexpr const char* kQueue = "peercore.queue.errors";
+  constexpr const char* kPool = "peercore.pool.errors";
+  constexpr const char* kNode = "peercore.node.errors";
   switch (code) {
     case Errc::invalid_config:
     case Errc::invalid_argument:
     case Errc::key_too_long:
     case Errc::request_refused:
-      return PyExc_ValueError;
+      return {"builtins", "ValueError"};
     case Errc::time_out_of_range:
-      return PyExc_OverflowError;
+      return {"builtins", "OverflowError"};
     case Errc::table_full:
     case Errc::out_of_memory:
-      return PyExc_MemoryError;
+      return {"builtins", "MemoryError"};
     case Errc::forked:
     case Errc::crypto_failed:
-      return PyExc_RuntimeError;
+      return {"builtins", "RuntimeError"};
     case Errc::store_closed:
+      return {"sqlite3", "ProgrammingError"};
     case Errc::store_busy:
     case Errc::store_cannot_open:
     case Errc::store_full:
     case Errc::store_io:
     case Errc::store_read_only:
+    case Errc::store_failed:
+      return {"sqlite3", "OperationalError"};
     case Errc::store_not_a_database:
     case Errc::store_corrupt:
-    case Errc::store_schema:
+      return {"sqlite3", "DatabaseError"};
     case Errc::store_constraint:
-    case Errc::store_failed:
+      return {"sqlite3", "IntegrityError"};
+    case Errc::store_schema:
+      return {kQueue, "SchemaVersionError"};
     case Errc::queue_full:
     case Errc::queue_too_small:
+      return {kQueue, "QueueFull"};
     case Errc::message_id_conflict:
+      return {kQueue, "MessageIdConflict"};
     case Errc::payload_too_large:
-      return store_class(code);
+      return {kQueue, "PayloadTooLarge"};
     case Errc::host_not_found:
+      return {kPool, "PeerNotFound"};
     case Errc::connect_failed:
+      return {kPool, "PeerConnectError"};
     case Errc::connect_timeout:
+      return {kPool, "PeerConnectTimeout"};
     case Errc::pool_saturated:
+      return {kPool, "PoolSaturated"};
     case Errc::connection_lost:
+      return {kPool, "PeerDisconnected"};
     case Errc::request_timeout:
+      return {"asyncio", "TimeoutError"};
     case Errc::tls_failed:
+      return {kPool, "PeerTlsError"};
     case Errc::tls_certificate:
+      return {kPool, "PeerCertificateError"};
     case Errc::http_malformed:
-    case Errc::http_too_large:
     case Errc::http_encoding:
+      return {kPool, "BadAnswer"};
+    case Errc::http_too_large:
+      return {kPool, "AnswerTooLarge"};
     case Errc::websocket_protocol:
     case Errc::websocket_too_large:
-      return connection_class(code);
+      return {kPool, "WebSocketError"};
     case Errc::link_handshake:
+      return {kNode, "HandshakeError"};
     case Errc::link_wrong_peer:
+      return {kNode, "WrongPeerError"};
     case Errc::link_protocol:
+      return {kNode, "ProtocolViolation"};
     case Errc::link_too_large:
+      return {kNode, "MessageTooLarge"};
     case Errc::link_queue_full:
+      return {kNode, "SendQueueFull"};
     case Errc::link_lost:
-      return link_class(code);
+      return {kNode, "LinkLost"};
   }
-  return PyExc_SystemError;
+  return {"builtins", "SystemError"};
+}
+
+}  // namespace
+
+// A class is imported when it is first raised: importing this module must not import sqlite3.
+PyObject* exception_class(Errc code) noexcept {
+  static std::array<PyObject*, kLastErrc + 1> classes{};
+  const auto [module, name] = class_name_of(code);
+  PyObject* const found = import_cached(classes[static_cast<std::size_t>(code)], module, name);
+  if (found == nullptr) {
+    PyErr_Clear();
+    return PyExc_RuntimeError;
+  }
+  return found;
 }
 
 std::nullptr_t raise(const Error& error) {

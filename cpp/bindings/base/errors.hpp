@@ -22,9 +22,9 @@ std::nullptr_t raise(const Error& error);
 template <auto Function, auto Failure = nullptr>
 struct Guarded;
 
-template <class Answer, class... Arguments, Answer (*Function)(Arguments...), auto Failure>
+template <class Return, class... Arguments, Return (*Function)(Arguments...), auto Failure>
 struct Guarded<Function, Failure> {
-  static Answer call(Arguments... arguments) noexcept {
+  static Return call(Arguments... arguments) noexcept {
     try {
       return Function(arguments...);
     } catch (const std::bad_alloc&) {

@@ -49,7 +49,7 @@ void KeyRing::forget(const KeyView& key) {
   }
 }
 
-// Whoever wants to free the number meanwhile leaves that to us: the dict would keep it, for another object.
+// The number must not be freed meanwhile: the dict would keep it, and it would then name another object.
 void KeyRing::put_back(PyObject* numbers, PyObject* object, PyObject* value) {
   const std::uint64_t number = PyLong_AsUnsignedLongLong(value);
   if (number >= objects_.size() || !objects_[number].object) {
@@ -61,15 +61,15 @@ void KeyRing::put_back(PyObject* numbers, PyObject* object, PyObject* value) {
     PyErr_WriteUnraisable(object);
   }
   if (number >= objects_.size() || objects_[number].object.get() != kept.get() || objects_[number].returning == 0) {
-    return;  // somebody has dropped everything
+    return;  // the ring was cleared meanwhile
   }
   if (--objects_[number].returning == 0 && objects_[number].leaving) {
     leaving_.push_back(number);
   }
 }
 
-// While an object is taken out of the dict its `__hash__` and `__eq__` run, and meanwhile others may come here, also
-// with the same key.
+// Removing an object from the dict runs its `__hash__` and `__eq__`, which may re-enter this function, even with the
+// same key.
 [[gnu::noinline]] void KeyRing::drop_leaving() {
   while (!leaving_.empty()) {
     const std::uint64_t number = leaving_.back();
@@ -90,7 +90,7 @@ void KeyRing::put_back(PyObject* numbers, PyObject* object, PyObject* value) {
       put_back(numbers.get(), object.get(), taken.get());  // of an equal key that came in the meantime
     }
     if (number >= objects_.size() || objects_[number].object.get() != object.get()) {
-      continue;  // somebody else has dropped it, or everything
+      continue;  // a re-entrant call has dropped it
     }
     if (objects_[number].returning != 0) {
       continue;
@@ -132,7 +132,7 @@ bool KeyRing::number_of(PyObject* key, bool add, std::uint64_t& number) {
     objects_[number].object = Ref::share(key);
     const Ref value = Ref::steal(PyLong_FromUnsignedLongLong(number));
     known = value ? PyDict_SetDefault(numbers.get(), key, value.get()) : nullptr;
-    if (known != value.get() || known == nullptr) {  // an error, or somebody else was quicker
+    if (known != value.get() || known == nullptr) {  // an error, or a re-entrant call added it first
       if (number < objects_.size()) {
         objects_[number] = {};
         free_.push_back(number);

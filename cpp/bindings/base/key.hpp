@@ -31,7 +31,7 @@ class KeyRing {
 
   /// Notes that a key has left its table. The object itself is dropped by the next `settle`, outside the table.
   void forget(const KeyView& key);
-  /// Drops what `forget` noted. May run Python code (`__del__`); call it with the table at rest.
+  /// Drops what `forget` noted. May run Python code (`__del__`); do not call it while the table is being changed.
   void settle() {
     if (!leaving_.empty()) [[unlikely]] {
       drop_leaving();
@@ -54,7 +54,7 @@ class KeyRing {
 
   struct Kept {
     Ref object;                   ///< null: the number is free
-    bool leaving = false;         ///< its key is in no table, and nobody has resolved it since
+    bool leaving = false;         ///< its key is in no table, and was not resolved since
     std::uint32_t returning = 0;  ///< threads that put it back into the dict, which runs `__eq__`
   };
 
@@ -71,12 +71,10 @@ inline bool KeyRing::is_text(PyObject* key) noexcept {
 }
 
 inline bool KeyRing::text_view(PyObject* key, KeyView& out) {
-#if PY_VERSION_HEX < 0x030C0000
-  if (PyUnicode_READY(key) < 0) {
+  if (!make_str_ready(key)) {
     return false;
   }
-#endif
-  Py_hash_t hash = reinterpret_cast<PyASCIIObject*>(key)->hash;
+  Py_hash_t hash = cached_str_hash(key);
   if (hash == -1) {
     hash = PyObject_Hash(key);
   }

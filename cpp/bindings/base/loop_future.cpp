@@ -31,30 +31,21 @@ struct LoopFuture {
   State state;
   char blocking;
   bool direct;
-  bool unseen;  // it failed, and nobody has asked yet
+  bool unseen;  // it failed, and the exception was not retrieved yet
   bool finalised;
 };
 
 LoopFuture* as_future(PyObject* object) noexcept { return reinterpret_cast<LoopFuture*>(object); }
 
-// Futures are as many as requests: their memory is kept, except that of those whose finaliser ran. CPython runs it once
-// per allocation, so a recycled one would keep its failure to itself.
+// There is a future for each request, so their memory is reused, unless the finaliser ran. CPython runs it once per
+// allocation, so a recycled future would not report an unretrieved exception.
 constexpr std::size_t kFreeListSize = 128;
 std::array<LoopFuture*, kFreeListSize> free_list_;
 std::size_t free_count_ = 0;
 
-/// A class of asyncio.exceptions, borrowed; null with a Python error set.
-PyObject* asyncio_exception(PyObject*& kept, const char* name) {
-  if (kept == nullptr) {
-    const Ref module = Ref::steal(PyImport_ImportModule("asyncio.exceptions"));
-    kept = module ? PyObject_GetAttrString(module.get(), name) : nullptr;
-  }
-  return kept;
-}
-
-PyObject* refuse(const char* message) {
+PyObject* raise_invalid_state(const char* message) {
   static PyObject* invalid_state = nullptr;
-  if (PyObject* type = asyncio_exception(invalid_state, "InvalidStateError")) {
+  if (PyObject* type = import_cached(invalid_state, "asyncio.exceptions", "InvalidStateError")) {
     PyErr_SetString(type, message);
   }
   return nullptr;
@@ -86,7 +77,7 @@ void complete(LoopFuture* self, State state, PyObject* value) noexcept {
 
 PyObject* cancelled_error(LoopFuture* self) {
   static PyObject* cancelled = nullptr;
-  PyObject* type = asyncio_exception(cancelled, "CancelledError");
+  PyObject* type = import_cached(cancelled, "asyncio.exceptions", "CancelledError");
   const bool plain = self->value == nullptr || self->value == Py_None;
   return type == nullptr ? nullptr : plain ? PyObject_CallNoArgs(type) : PyObject_CallOneArg(type, self->value);
 }
@@ -95,7 +86,7 @@ PyObject* cancelled_error(LoopFuture* self) {
 PyObject* failure(LoopFuture* self) {
   switch (self->state) {
     case State::pending:
-      return refuse("Result is not set.");
+      return raise_invalid_state("Result is not set.");
     case State::cancelled: {
       const Ref error = Ref::steal(cancelled_error(self));
       if (error) {
@@ -153,7 +144,7 @@ PyObject* method_cancel(PyObject* object, PyObject* args, PyObject* kwargs) {
 
 PyObject* method_set_result(PyObject* object, PyObject* value) {
   if (is_future_done(object)) {
-    return refuse("invalid state");
+    return raise_invalid_state("invalid state");
   }
   set_future_result(object, value);
   Py_RETURN_NONE;
@@ -161,7 +152,7 @@ PyObject* method_set_result(PyObject* object, PyObject* value) {
 
 PyObject* method_set_exception(PyObject* object, PyObject* given) {
   if (is_future_done(object)) {
-    return refuse("invalid state");
+    return raise_invalid_state("invalid state");
   }
   const Ref error = PyExceptionClass_Check(given) ? Ref::steal(PyObject_CallNoArgs(given)) : Ref::share(given);
   if (!error) {
@@ -247,7 +238,7 @@ PyObject* get_cancel_message(PyObject* object, void* /*unused*/) {
 
 PyObject* get_none(PyObject* /*object*/, void* /*unused*/) { Py_RETURN_NONE; }
 
-// ---- awaiting: a future is its own iterator, since it has nothing to remember for whoever steps it
+// ---- awaiting: a future is its own iterator, since iterating needs no state
 
 PySendResult future_send(PyObject* object, PyObject* /*value*/, PyObject** result) {
   if (!is_future_done(object)) {
@@ -273,15 +264,14 @@ PyObject* future_repr(PyObject* object) {
 
 // ---- life
 
-// As asyncio's: a failure that nobody asked for is told to the loop's exception handler.
+// As in asyncio, an exception that was never retrieved goes to the loop's exception handler.
 void future_finalize(PyObject* object) {
   LoopFuture* self = as_future(object);
-  self->finalised = true;  // the collector finalises those in cycles, whatever became of them
+  self->finalised = true;  // the collector finalises those in cycles, whatever their state
   if (!std::exchange(self->unseen, false)) {
     return;
   }
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;
   const Ref context = Ref::steal(Py_BuildValue("{sssOsO}", "message", "LoopFuture exception was never retrieved",
                                                "exception", self->value, "future", object));
   const Ref told =
@@ -289,7 +279,6 @@ void future_finalize(PyObject* object) {
   if (!told) {
     PyErr_WriteUnraisable(object);
   }
-  PyErr_Restore(type, value, traceback);
 }
 
 int future_traverse(PyObject* object, visitproc visit, void* arg) {
@@ -334,7 +323,7 @@ PyMethodDef methods[] = {
     {"exception", method_exception, METH_NOARGS, "exception(): the exception, or None."},
     {"done", method_done, METH_NOARGS, "done() -> bool"},
     {"cancelled", method_cancelled, METH_NOARGS, "cancelled() -> bool"},
-    {"cancel", method(method_cancel), METH_VARARGS | METH_KEYWORDS, "cancel(msg=None) -> bool: give it up."},
+    {"cancel", method(method_cancel), METH_VARARGS | METH_KEYWORDS, "cancel(msg=None) -> bool"},
     {"set_result", method_set_result, METH_O, "set_result(result)"},
     {"set_exception", method_set_exception, METH_O, "set_exception(exception)"},
     {"add_done_callback", method(method_add_done_callback), METH_FASTCALL | METH_KEYWORDS,
@@ -374,11 +363,7 @@ PyType_Spec spec = {
 LoopFuture* allocate() {
   if (free_count_ > 0) {
     LoopFuture* self = free_list_[--free_count_];
-#ifdef Py_TRACE_REFS
-    _Py_NewReference(reinterpret_cast<PyObject*>(self));
-#else
-    Py_SET_REFCNT(reinterpret_cast<PyObject*>(self), 1);
-#endif
+    revive(reinterpret_cast<PyObject*>(self));
     return self;
   }
   return PyObject_GC_New(LoopFuture, type_);

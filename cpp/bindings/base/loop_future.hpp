@@ -6,9 +6,9 @@ namespace peercore::bindings {
 
 /// peercore._core.LoopFuture: a result that an event loop's I/O will have, for Tasks to await.
 ///
-/// It follows the protocol by which asyncio knows a future (`_asyncio_future_blocking`, `get_loop`,
-/// `add_done_callback` with a context, …), so `await`, `gather`, `wait`, `wait_for` and `shield` take it as it is;
-/// `isinstance(…, asyncio.Future)` is false. What waits for it is woken through the loop's Wakeups, many at once.
+/// It follows the protocol by which asyncio knows a future (`_asyncio_future_blocking`, `get_loop`, `add_done_callback`
+/// with a context, …), so `await`, `gather`, `wait`, `wait_for` and `shield` take it as it is; `isinstance(…,
+/// asyncio.Future)` is false. Its callbacks run in batches, through the loop's Wakeups.
 /// Thread safety: as asyncio's, the loop's thread. Ownership: holds its loop, and what it waits for.
 ///
 /// `direct`: a Task that awaits it is stepped in the turn of the I/O that completed it (`end_turn`). New reference,

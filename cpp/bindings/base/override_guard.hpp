@@ -7,13 +7,13 @@
 
 namespace peercore::bindings {
 
-/// Tells whether an object still has the methods that a native short cut bypasses.
+/// Tells whether an object still has the methods that a native fast path bypasses.
 ///
-/// v1.2's classes are plain Python: callers subclass them, patch them and set attributes on instances
-/// (contract/general, G5). A native method that would skip `self.get_config(...)` may do so only while that name means
-/// what it meant when the class was made. The answer is cached per type under CPython's type version tag, which changes
-/// with every change to the type or its bases, so the usual check is two comparisons. Thread safety: the GIL. Guards
-/// are static: what they watch is kept for good, and no destructor runs after the interpreter.
+/// v1.2's classes are plain Python: callers subclass them, patch them and set attributes on instances. A native method
+/// that would skip `self.get_config(...)` may do so only while that name means what it meant when the class was made.
+/// The result is cached per type under CPython's type version tag, which changes with every change to the type or its
+/// bases, so the usual check is two comparisons. Thread safety: the GIL. Guards are static: what they watch is kept for
+/// good, and no destructor runs after the interpreter.
 class OverrideGuard {
  public:
   static constexpr std::size_t kMaxNames = 4;
@@ -29,27 +29,18 @@ class OverrideGuard {
 
   [[nodiscard]] bool type_is_pristine(PyTypeObject* type);
   [[nodiscard]] bool instance_is_pristine(PyObject* dict);
-  /// A number that no other dict has, nor this one after a change (PEP 509); 0 from CPython 3.12 on.
-  [[nodiscard]] static std::uint64_t version_of(PyObject* dict) noexcept;
 
   std::array<PyObject*, kMaxNames> names_{};
-  std::array<PyObject*, kMaxNames> meanings_{};
+  std::array<PyObject*, kMaxNames> originals_{};
   std::size_t count_ = 0;
-  PyTypeObject* known_type_ = nullptr;  ///< compared, never followed: a new type at the same address has another tag
+  PyTypeObject* known_type_ =
+      nullptr;  ///< compared, never dereferenced: a new type at the same address has another tag
   unsigned int known_version_ = 0;
   std::uint64_t known_dict_ = kNoDict;  ///< version of the last dict that overrode nothing
 };
 
-inline std::uint64_t OverrideGuard::version_of([[maybe_unused]] PyObject* dict) noexcept {
-#if PY_VERSION_HEX < 0x030C0000
-  return reinterpret_cast<PyDictObject*>(dict)->ma_version_tag;
-#else
-  return 0;
-#endif
-}
-
 [[gnu::always_inline]] inline bool OverrideGuard::pristine(PyTypeObject* type, PyObject* dict) {
-  if (type != known_type_ || type->tp_version_tag != known_version_ || known_version_ == 0) [[unlikely]] {
+  if (type != known_type_ || type_version_tag(type) != known_version_ || known_version_ == 0) [[unlikely]] {
     if (!type_is_pristine(type)) {
       return false;
     }
@@ -57,7 +48,7 @@ inline std::uint64_t OverrideGuard::version_of([[maybe_unused]] PyObject* dict) 
   if (dict == nullptr) [[unlikely]] {
     return true;
   }
-  if (version_of(dict) == known_dict_) [[likely]] {
+  if (dict_version_tag(dict) == known_dict_) [[likely]] {
     return true;
   }
   return PyDict_GET_SIZE(dict) == 0 || instance_is_pristine(dict);

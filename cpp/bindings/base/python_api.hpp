@@ -1,10 +1,10 @@
 #pragma once
 
-#include <Python.h>
-
 #include <cstdint>
 #include <string_view>
 #include <utility>
+
+#include "base/cpython_compat.hpp"
 
 namespace peercore::bindings {
 
@@ -36,48 +36,44 @@ class Ref {
   PyObject* object_ = nullptr;
 };
 
-/// Whether any of some objects is there: one branch for all, where mostly none is.
+/// Whether any of the pointers is not null, in one branch.
 template <class... Objects>
 [[nodiscard]] inline bool any_of(Objects*... objects) noexcept {
   return (reinterpret_cast<std::uintptr_t>(objects) | ...) != 0;
 }
 
-/// Gives an object of a free list its first reference.
-inline void revive(PyObject* object) noexcept {
-#ifdef Py_TRACE_REFS
-  _Py_NewReference(object);
-#else
-  Py_SET_REFCNT(object, 1);
-#endif
+/// Moves the Python error that is set, if any, out of the way and restores it at the end of the scope.
+class SavedError {
+ public:
+  SavedError() noexcept { PyErr_Fetch(&type_, &value_, &traceback_); }
+  SavedError(const SavedError&) = delete;
+  SavedError& operator=(const SavedError&) = delete;
+  ~SavedError() { PyErr_Restore(type_, value_, traceback_); }
+
+ private:
+  PyObject *type_ = nullptr, *value_ = nullptr, *traceback_ = nullptr;
+};
+
+/// Takes the exception that is set, with its traceback.
+[[nodiscard]] inline Ref fetch_exception() noexcept {
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  PyErr_NormalizeException(&type, &value, &traceback);
+  if (traceback != nullptr) {
+    PyException_SetTraceback(value, traceback);
+  }
+  Py_XDECREF(type);
+  Py_XDECREF(traceback);
+  return Ref::steal(value);
 }
 
-/// The characters of a str for which PyUnicode_IS_COMPACT_ASCII holds: they follow its head.
-[[nodiscard]] inline std::string_view ascii_of(PyObject* text) noexcept {
-  return {reinterpret_cast<const char*>(reinterpret_cast<PyASCIIObject*>(text) + 1),
-          static_cast<std::size_t>(PyUnicode_GET_LENGTH(text))};
-}
-
-/// The value of an int, or of an object derived from one; false when it takes more than 64 bits.
-[[nodiscard]] inline bool integer_of(PyObject* number, std::int64_t& out) noexcept {
-#if PY_VERSION_HEX >= 0x030B0000 && PY_VERSION_HEX < 0x030C0000
-  // One or two digits: all but what nobody counts to. The call below costs three times as much.
-  const Py_ssize_t size = Py_SIZE(number);
-  if (size >= -2 && size <= 2) [[likely]] {
-    const auto* const digits = reinterpret_cast<PyLongObject*>(number)->ob_digit;
-    const std::int64_t high = size == 2 || size == -2 ? std::int64_t{digits[1]} << PyLong_SHIFT : 0;
-    const std::int64_t amount = size == 0 ? 0 : high | digits[0];
-    out = size < 0 ? -amount : amount;
-    return true;
+/// An attribute of a module, imported on first use and kept in `cache` for good. Borrowed; null with a Python error set.
+[[nodiscard]] inline PyObject* import_cached(PyObject*& cache, const char* module, const char* name) noexcept {
+  if (cache == nullptr) {
+    const Ref imported = Ref::steal(PyImport_ImportModule(module));
+    cache = imported ? PyObject_GetAttrString(imported.get(), name) : nullptr;
   }
-#elif PY_VERSION_HEX >= 0x030C0000
-  if (PyUnstable_Long_IsCompact(reinterpret_cast<PyLongObject*>(number)) != 0) {
-    out = PyUnstable_Long_CompactValue(reinterpret_cast<PyLongObject*>(number));
-    return true;
-  }
-#endif
-  int overflow = 0;
-  out = PyLong_AsLongLongAndOverflow(number, &overflow);
-  return overflow == 0;
+  return cache;
 }
 
 /// Slot and method tables store every function as one generic pointer type.

@@ -16,14 +16,14 @@ PyObject *call_soon_ = nullptr, *call_exception_handler_ = nullptr;
 using Batch = std::vector<Wakeup>;
 
 struct Batches {
-  Batch waiting;  // for the `call_soon` that is under way
+  Batch waiting;  // for the `call_soon` that is scheduled
   Batch direct;   // for `end_turn`
-  // Shared by runs within runs: a callback may run the loop, and wait there for what a later callback does.
+  // Shared by nested runs: a callback may run the loop, and wait there for what a later callback does.
   Batch running;
   std::size_t next = 0;  // of `running`
   WakeupObserver* observer = nullptr;
   bool in_turn = false;
-  bool unscheduled = false;  // `waiting` has some, and no `call_soon` is under way
+  bool unscheduled = false;  // `waiting` has some, and no `call_soon` is scheduled
 };
 
 struct WakeupsObject {
@@ -33,17 +33,15 @@ struct WakeupsObject {
 
 Batches& batches_of(PyObject* object) noexcept { return *reinterpret_cast<WakeupsObject*>(object)->batches; }
 
-// Errors of the closed loop, or of no memory, have nobody to go to here: whoever awaits is not woken either way. One
-// that is set already stays.
+// Errors (a closed loop, no memory) are dropped: there is no caller to report them to. An error that is already set
+// stays.
 void call_soon(PyObject* wakeups, PyObject* loop) noexcept {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;
   const Ref handle = Ref::steal(PyObject_CallMethodOneArg(loop, call_soon_, wakeups));
   if (!handle) {
     PyErr_Clear();
     batches_of(wakeups).waiting.clear();
   }
-  PyErr_Restore(type, value, traceback);
 }
 
 bool call(const Wakeup& wakeup) {
@@ -56,13 +54,7 @@ bool call(const Wakeup& wakeup) {
 
 // What Handle._run does with an exception that is not to end the loop.
 void report(const Wakeup& wakeup) {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
-  PyErr_NormalizeException(&type, &value, &traceback);
-  if (traceback != nullptr) {
-    PyException_SetTraceback(value, traceback);
-  }
-  const Ref kept_type = Ref::steal(type), exception = Ref::steal(value), kept_traceback = Ref::steal(traceback);
+  const Ref exception = fetch_exception();
   const Ref message = Ref::steal(PyUnicode_FromFormat("Exception in callback %R", wakeup.callback.get()));
   const Ref context = message ? Ref::steal(Py_BuildValue("{sOsOsO}", "message", message.get(), "exception",
                                                          exception.get(), "future", wakeup.future.get()))
@@ -162,12 +154,10 @@ PyType_Slot slots[] = {{Py_tp_dealloc, slot(wakeups_dealloc)}, {Py_tp_traverse, 
 PyType_Spec spec = {"peercore._core.Wakeups", sizeof(WakeupsObject), 0,
                     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, slots};
 
-// asyncio wakes a Task through a built-in method of it that nobody else has.
+// asyncio wakes a Task through a built-in method of it that no other object has.
 bool resumes_task(PyObject* callback) noexcept {
   static PyObject* task_type = nullptr;
-  if (task_type == nullptr) {
-    const Ref module = Ref::steal(PyImport_ImportModule("_asyncio"));
-    task_type = module ? PyObject_GetAttrString(module.get(), "Task") : nullptr;
+  if (import_cached(task_type, "_asyncio", "Task") == nullptr) {
     PyErr_Clear();  // an interpreter without it has no such Tasks
   }
   PyObject* self = PyCFunction_CheckExact(callback) != 0 ? PyCFunction_GET_SELF(callback) : nullptr;

@@ -11,7 +11,7 @@ struct Wakeup {
   Ref future;
 };
 
-/// Whose wake-ups they are: told when a batch of them begins and when it has run, on the loop's thread.
+/// Notified when a batch of wakeups begins and ends, on the loop's thread.
 class WakeupObserver {
  public:
   virtual void begin_batch() noexcept = 0;
@@ -35,11 +35,11 @@ class WakeupObserver {
 [[nodiscard]] PyObject* new_wakeups(WakeupObserver& observer);
 void forget_observer(PyObject* wakeups) noexcept;
 
-/// Has the loop run it in its next turn. A loop that was closed has nobody left to tell.
+/// Schedules it for the loop's next iteration. Does nothing if the loop is closed.
 void wake_soon(PyObject* wakeups, PyObject* loop, Wakeup wakeup) noexcept;
 /// As `wake_soon`, but what resumes a Task that awaits is run by `end_turn`, whatever else the loop has to do.
 void wake_directly(PyObject* wakeups, PyObject* loop, Wakeup wakeup) noexcept;
-/// Has a batch run in the loop's next turn even if nothing waits: for its observer.
+/// Schedules a batch for the loop's next iteration even if it is empty, so that the observer is notified.
 void run_batch_soon(PyObject* wakeups, PyObject* loop) noexcept;
 
 /// For the loop's own reader callback, where no Task runs. Until `end_turn` nothing is run, and nothing scheduled.
