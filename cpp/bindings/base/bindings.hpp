@@ -1,6 +1,6 @@
 #pragma once
 
-// The one includer of pybind11; what does without it is in registration.hpp.
+// The only file that includes pybind11. Bindings that do not use it are listed in registration.hpp.
 #include <pybind11/pybind11.h>
 #include <pybind11/stl.h>
 
@@ -32,6 +32,14 @@ inline void check(const Result<void>& done) {
   }
 }
 
+/// Takes over a new reference from the C API; raises the Python error that is set if it is null.
+inline pybind11::object steal_or_raise(PyObject* object) {
+  if (object == nullptr) {
+    throw pybind11::error_already_set();
+  }
+  return pybind11::reinterpret_steal<pybind11::object>(object);
+}
+
 /// Raises TypeError for what is not bytes-like.
 inline ByteView view_of(const pybind11::handle& object) {
   ByteView view(object.ptr());
@@ -50,7 +58,7 @@ void register_identity(pybind11::module_& module);
 void register_entry_batch(pybind11::module_& module);
 void register_entry_table(pybind11::module_& module);
 void register_websocket_handshake(pybind11::module_& module);
-/// After all classes are there.
+/// Call it after all classes are registered.
 void refuse_pickling(pybind11::module_& module);
 
 void register_loop_io(pybind11::module_& module);

@@ -12,23 +12,23 @@
 namespace peercore::bindings {
 namespace {
 
-constexpr std::size_t kMostEvents = 64;
-// How long a nested run of the loop may wait for what the batch around it holds back. A busy loop pays one empty turn
-// in this time.
+constexpr std::size_t kMaxEvents = 64;
+// How long a nested run of the loop may wait for output that the enclosing batch defers. A busy loop pays one empty
+// iteration in this time.
 constexpr Seconds kNestingDelay{5e-3};
 
-// Python functions that are fetched when they are first needed, and kept for good.
+// Python functions, imported on first use.
 PyObject* get_running_loop_ = nullptr;
 PyObject* io_of_ = nullptr;
 
 // The driver used last: nearly always that of the running loop. A weak reference, or a loop's sockets would outlive it.
 std::weak_ptr<LoopIo> last_;
 
-/// Puts a copy in the place of the current context, while it lives. The loop enters the reader callback's context for
-/// every call, and cannot while a call further up the stack is in it.
+/// Replaces the current context with a copy for its lifetime. The loop enters the reader callback's context for every
+/// call, which fails if a call further up the stack is still in it.
 class ContextCopy {
  public:
-  ContextCopy() noexcept : own_(Ref::share(PyThreadState_Get()->context)), copy_(Ref::steal(PyContext_CopyCurrent())) {
+  ContextCopy() noexcept : own_(Ref::share(current_context())), copy_(Ref::steal(PyContext_CopyCurrent())) {
     if (!own_ || !copy_ || !replace(own_, copy_)) {  // called by hand, in the thread's own context
       PyErr_Clear();
       own_ = Ref();
@@ -65,17 +65,9 @@ PyObject* referent(PyObject* weak) noexcept {
 #endif
 }
 
-bool fetch(PyObject*& kept, const char* module, const char* name) noexcept {
-  if (kept == nullptr) {
-    const Ref imported = Ref::steal(PyImport_ImportModule(module));
-    kept = imported ? PyObject_GetAttrString(imported.get(), name) : nullptr;
-  }
-  return kept != nullptr;
-}
-
 // Null with a Python error set.
 Ref running_loop() noexcept {
-  return fetch(get_running_loop_, "asyncio.events", "get_running_loop")
+  return import_cached(get_running_loop_, "asyncio.events", "get_running_loop") != nullptr
              ? Ref::steal(PyObject_CallNoArgs(get_running_loop_))
              : Ref();
 }
@@ -99,7 +91,6 @@ std::shared_ptr<LoopIo> LoopIo::create(PyObject* loop) {
   }
   made->driver_ = std::move(driver).value();
   made->http_ = std::make_unique<net::HttpLoop>(*made->driver_, net::Dialer(*made->driver_, net::Resolver::shared()));
-  made->large_bytes_ = std::make_unique<LargeBytes>(*made->driver_);
   return made;
 }
 
@@ -116,10 +107,10 @@ void LoopIo::begin_batch() noexcept {
   if (!driver_->timers().is_scheduled(nesting_guard_)) {
     nesting_guard_ = driver_->schedule(now() + kNestingDelay, *this);
   }
-  hold_back();
+  defer_output();
 }
 
-void LoopIo::hold_back() noexcept {
+void LoopIo::defer_output() noexcept {
   batch_wanted_ = false;
   in_batch_ = true;
   http_->cork();
@@ -129,8 +120,8 @@ void LoopIo::end_batch() noexcept {
   const std::shared_ptr<LoopIo> self = shared_from_this();
   in_batch_ = false;
   http_->uncork();
-  for (std::size_t i = 0; i < residents_.size(); ++i) {  // one may move out meanwhile
-    residents_[i]->after_batch();
+  for (std::size_t i = 0; i < clients_.size(); ++i) {  // one may be removed meanwhile
+    clients_[i]->after_batch();
   }
 }
 
@@ -140,31 +131,31 @@ void LoopIo::want_batch() noexcept {
   }
 }
 
-// Their handlers' answers go out together, as what woken Tasks send. Tasks that wait for what the handlers do are
-// stepped in this turn as well.
-bool LoopIo::tell_residents() {
-  if (batch_wanted_ || residents_have_news()) {
+// The responses of their handlers are sent in one batch, like the output of woken Tasks. Tasks that wait for the
+// handlers are stepped in this iteration too.
+bool LoopIo::notify_clients() {
+  if (batch_wanted_ || clients_have_events()) {
     begin_batch();
   } else {
-    hold_back();  // without the timer, whose own turn would set it again
+    defer_output();  // without the timer, whose own turn would set it again
   }
   begin_turn(wakeups_.get());
   bool fine = true;
-  for (std::size_t i = 0; fine && i < residents_.size(); ++i) {
-    fine = residents_[i]->after_turn();
+  for (std::size_t i = 0; fine && i < clients_.size(); ++i) {
+    fine = clients_[i]->after_turn();
   }
   if (!fine) {
-    want_turn();  // the others' turn
+    want_turn();  // for the remaining clients
   }
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
-  end_batch();
-  PyErr_Restore(type, value, traceback);
+  {
+    const SavedError saved;
+    end_batch();
+  }
   return fine && end_turn(wakeups_.get(), loop_);
 }
 
-bool LoopIo::residents_have_news() const noexcept {
-  return std::any_of(residents_.begin(), residents_.end(), [](const auto* each) { return each->has_news(); });
+bool LoopIo::clients_have_events() const noexcept {
+  return std::any_of(clients_.begin(), clients_.end(), [](const auto* each) { return each->has_news(); });
 }
 
 bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
@@ -196,69 +187,69 @@ void LoopIo::wake(Wakeup wakeup) noexcept {
 }
 
 bool LoopIo::drain() {
-  if (in_batch_) [[unlikely]] {  // it runs the loop from inside
+  if (in_batch_) [[unlikely]] {  // a nested run of the loop
     end_batch();
   }
   const ContextCopy context;
   awake_.emplace(*driver_);
   std::size_t done = 0;
-  const bool fine = take_turn(done, kMostEvents) && (linger_ <= Seconds{0} || linger());
+  const bool fine = run_once(done, kMaxEvents) && (linger_ <= Seconds{0} || linger());
   awake_.reset();
   return fine;
 }
 
-// Keeps the core awake for the next message.
+// Busy-polls for the next message.
 bool LoopIo::linger() {
-  constexpr Seconds kLongest{1e-3};  // the loop's other work waits meanwhile
+  constexpr Seconds kMaxPollTime{1e-3};  // the loop's other work waits meanwhile
   const Seconds begun = now();
   bool fine = true;
   std::size_t done = 0;
-  for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kLongest);) {
-    fine = take_turn(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : kMostEvents);
+  for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kMaxPollTime);) {
+    fine = run_once(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : kMaxEvents);
     last = done > 0 ? now() : last;
   }
   return fine;
 }
 
-bool LoopIo::take_turn(std::size_t& done, std::size_t most) {
+bool LoopIo::run_once(std::size_t& done, std::size_t max_events) {
   begin_turn(wakeups_.get());
-  turning_ = true;  // the residents are told below: no batch has to be scheduled for them
-  done = driver_->turn(most);
+  turning_ = true;  // the clients are notified below, so no batch has to be scheduled
+  done = driver_->turn(max_events);
   turning_ = false;
   const bool fine = end_turn(wakeups_.get(), loop_);
-  if (fine && !residents_.empty()) {
-    return tell_residents();
+  if (fine && !clients_.empty()) {
+    return notify_clients();
   }
   if (!fine) {
-    want_turn();  // the residents' turn
+    want_turn();  // for the clients
   }
   return fine;
 }
 
-void LoopIo::move_in(LoopResident& resident) {
-  residents_.push_back(&resident);
-  linger_ = std::max(linger_, resident.linger());
+void LoopIo::move_in(LoopResident& client) {
+  clients_.push_back(&client);
+  linger_ = std::max(linger_, client.linger());
 }
 
-void LoopIo::move_out(LoopResident& resident) noexcept {
-  std::erase(residents_, &resident);
+void LoopIo::move_out(LoopResident& client) noexcept {
+  std::erase(clients_, &client);
   linger_ = Seconds{0};
-  for (const LoopResident* const each : residents_) {
+  for (const LoopResident* const each : clients_) {
     linger_ = std::max(linger_, each->linger());
   }
 }
 
-void LoopIo::spin(const std::function<bool()>& pending, Seconds most) {
+void LoopIo::spin(const std::function<bool()>& pending, Seconds max_time) {
   const bool corked = http_->corked;
   http_->uncork();
   const net::LoopDriver::Awake awake(*driver_);
-  const Seconds end = now() + most;
+  const Seconds end = now() + max_time;
   driver_->turn();
   while (pending() && now() < end) {
     driver_->turn(driver_->look_out() ? net::LoopDriver::kMemoryOnly : net::Poller::kMostEvents);
   }
   http_->corked = corked;
-  if (residents_have_news()) {
+  if (clients_have_events()) {
     want_turn();
   }
 }
@@ -270,13 +261,10 @@ void LoopIo::close() {
   while (!origins_.empty()) {
     close_origin(origins_.begin()->first, {Errc::connection_lost, "the event loop was closed"});
   }
-  while (!residents_.empty()) {  // one may take others with it
-    LoopResident* const resident = residents_.back();
-    residents_.pop_back();
-    resident->on_close();
-  }
-  if (large_bytes_ != nullptr) {
-    large_bytes_->clear();
+  while (!clients_.empty()) {  // closing one may remove others
+    LoopResident* const client = clients_.back();
+    clients_.pop_back();
+    client->on_close();
   }
 }
 
@@ -288,7 +276,7 @@ net::HttpOrigin* LoopIo::find_origin(std::uint64_t peer) const noexcept {
 void LoopIo::close_origin(std::uint64_t peer, const Error& error) {
   const auto found = origins_.find(peer);
   if (found != origins_.end()) {
-    // Out of the table first: whoever is told of the end may begin anew.
+    // Erased first: a callback that the close triggers may create it again.
     const std::unique_ptr<net::HttpOrigin> origin = std::move(found->second);
     origins_.erase(found);
     origin->close(error);
@@ -304,8 +292,9 @@ std::shared_ptr<LoopIo> running_io() {
   if (found != nullptr && !found->closed() && found->is_for(loop.get())) [[likely]] {
     return found;
   }
-  const Ref driver =
-      fetch(io_of_, "peercore.base.loop_io", "io_of") ? Ref::steal(PyObject_CallOneArg(io_of_, loop.get())) : Ref();
+  const Ref driver = import_cached(io_of_, "peercore.base.loop_io", "io_of") != nullptr
+                         ? Ref::steal(PyObject_CallOneArg(io_of_, loop.get()))
+                         : Ref();
   if (!driver) {
     return nullptr;
   }
@@ -316,7 +305,7 @@ std::shared_ptr<LoopIo> running_io() {
 
 void register_loop_io(pybind11::module_& module) {
   module.def("close_io_threads", &net::IoThread::close_shared, pybind11::call_guard<ReleasedGil>(),
-             "End the threads that look names up. The next look-up starts them again.");
+             "Stop the DNS threads. The next lookup starts them again.");
   pybind11::class_<LoopIo, std::shared_ptr<LoopIo>>(
       module, "LoopIo", "The native sockets and timers of one event loop. Made and kept by peercore.base.loop_io.")
       .def(pybind11::init([](const pybind11::object& loop) {
@@ -337,16 +326,9 @@ void register_loop_io(pybind11::module_& module) {
           },
           "Do what is ready, without waiting.")
       .def(
-          "new_future",
-          [](const LoopIo& self, bool direct) {
-            PyObject* made = self.new_future(direct);
-            if (made == nullptr) {
-              throw pybind11::error_already_set();
-            }
-            return pybind11::reinterpret_steal<pybind11::object>(made);
-          },
+          "new_future", [](const LoopIo& self, bool direct) { return steal_or_raise(self.new_future(direct)); },
           pybind11::arg("direct") = false, "Return a LoopFuture for the caller to complete.")
-      .def("close", &LoopIo::close, "End every connection; what is under way fails.")
+      .def("close", &LoopIo::close, "Close every connection; requests in flight fail.")
       .def_property_readonly("closed", &LoopIo::closed, "Whether it was closed.");
 }
 

@@ -15,18 +15,19 @@
 
 namespace peercore::bindings {
 
-/// What shares a loop's native I/O besides HTTP, and has Python code to call: a node. Called on the loop's thread.
+/// A user of a loop's native I/O, other than HTTP, that has Python code to call: a node or the offline queue. Called on
+/// the loop's thread.
 class LoopResident {
  public:
   /// Whether `after_turn` has anything to do.
   [[nodiscard]] virtual bool has_news() const noexcept = 0;
-  /// A turn's I/O has been dealt with. False with a Python error set, KeyboardInterrupt or SystemExit.
+  /// One round of I/O has been processed. False with a Python error set, KeyboardInterrupt or SystemExit.
   [[nodiscard]] virtual bool after_turn() = 0;
   /// Python code has run that may have sent something.
   virtual void after_batch() noexcept = 0;
   /// The loop is gone, or belongs to the parent process.
   virtual void on_close() noexcept = 0;
-  /// After something has come, `LoopIo::drain` looks for so long whether more does. Never changes.
+  /// How long `LoopIo::drain` busy-polls after an event. Constant.
   [[nodiscard]] virtual Seconds linger() const noexcept = 0;
 
  protected:
@@ -38,9 +39,9 @@ class LoopResident {
 
 /// The native I/O of one asyncio or uvloop loop: what `loop.add_reader(driver.fileno(), driver.drain)` keeps going.
 ///
-/// Thread safety: the GIL, which is let go between two turns alone, so that a pool may be stopped from another thread.
-/// Only what wakes a Task has to happen on the loop's thread: `on_own_thread`. Ownership: shared by Python and by the
-/// exchanges that are under way; the loop is not kept alive.
+/// Thread safety: the GIL, which is released only between rounds of I/O, so a pool may be stopped from another thread.
+/// Only waking a Task must happen on the loop's thread (`on_own_thread`). Ownership: shared by Python and by requests
+/// in flight; it does not keep the loop alive.
 class LoopIo final : public std::enable_shared_from_this<LoopIo>,
                      private WakeupObserver,
                      private net::TimerHeap::Handler {
@@ -55,15 +56,14 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] Seconds now() const noexcept { return driver_->now(); }
   /// Does what is ready; the loop's reader callback. False with a Python error set, KeyboardInterrupt or SystemExit.
   [[nodiscard]] bool drain();
-  /// Does what is ready, and again and again while `pending()`, for at most `most`. For a caller who would rather keep
-  /// a core busy than wait until an idle one has woken.
-  void spin(const std::function<bool()>& pending, Seconds most);
+  /// Busy-polls while `pending()`, for at most `max_time`. Trades CPU for the latency of waking an idle core.
+  void spin(const std::function<bool()>& pending, Seconds max_time);
   void count_under_way(int more) noexcept { under_way_ += more; }
   [[nodiscard]] int under_way() const noexcept { return under_way_; }
-  /// Ends every connection; what is under way fails. In a forked child nothing of it reaches the parent's connections.
+  /// Closes every connection; requests in flight fail. In a forked child the parent's connections are not affected.
   void close();
   [[nodiscard]] bool closed() const noexcept { return closed_; }
-  /// Never 0, never given twice: tells a driver from a later one at the same address.
+  /// Unique and never 0: distinguishes a driver from a later one at the same address.
   [[nodiscard]] std::uint64_t serial() const noexcept { return serial_; }
 
   /// The connections to the peer of this number, made by `settings` when there are none yet.
@@ -79,12 +79,12 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   void close_origin(std::uint64_t peer, const Error& error);
 
   [[nodiscard]] net::LoopDriver& io() noexcept { return *driver_; }
-  [[nodiscard]] LargeBytes& large_bytes() noexcept { return *large_bytes_; }
-  void move_in(LoopResident& resident);
-  void move_out(LoopResident& resident) noexcept;
-  /// `after_batch` follows: now if Python code runs in a batch, else in the loop's next turn.
+  [[nodiscard]] static LargeBytes large_bytes() noexcept { return {}; }
+  void move_in(LoopResident& client);
+  void move_out(LoopResident& client) noexcept;
+  /// Requests `after_batch`: at the end of the current batch, if there is one, else in the loop's next iteration.
   void want_batch() noexcept;
-  /// So does `after_turn`, in the loop's next turn.
+  /// Requests `after_turn` in the loop's next iteration.
   void want_turn() { driver_->schedule(now(), *this); }
 
   [[nodiscard]] bool is_for(PyObject* loop) const noexcept { return loop_ == loop && alive(); }
@@ -95,22 +95,22 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] bool on_own_thread() const noexcept;
   /// A new LoopFuture. Null with a Python error set.
   [[nodiscard]] PyObject* new_future(bool direct = false) const;
-  /// Has a callback run in the loop's next turn.
+  /// Schedules a callback for the loop's next iteration.
   void wake(Wakeup wakeup) noexcept;
 
  private:
   explicit LoopIo(PyObject* loop) : loop_(loop) {}
   [[nodiscard]] bool alive() const noexcept;
-  /// What the Tasks that this driver woke send is held back, and sent together when all have been stepped.
+  /// Output of the Tasks that this driver woke is deferred, and sent together when all have been stepped.
   void begin_batch() noexcept override;
   void end_batch() noexcept override;
-  void hold_back() noexcept;
-  /// One turn of the I/O, and all that waits for it. `done`: how much there was.
-  [[nodiscard]] bool take_turn(std::size_t& done, std::size_t most);
+  void defer_output() noexcept;
+  /// One round of I/O and its callbacks. `done`: the number of events.
+  [[nodiscard]] bool run_once(std::size_t& done, std::size_t max_events);
   [[nodiscard]] bool linger();
-  [[nodiscard]] bool residents_have_news() const noexcept;
-  [[nodiscard]] bool tell_residents();
-  /// Has nothing to do: it is there to make the loop take a turn.
+  [[nodiscard]] bool clients_have_events() const noexcept;
+  [[nodiscard]] bool notify_clients();
+  /// The timer only wakes the loop.
   void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {}
 
   PyObject* loop_;  ///< compared and used only while `alive`
@@ -122,10 +122,9 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   std::unique_ptr<net::LoopDriver> driver_;
   std::optional<net::LoopDriver::Awake> awake_;  ///< during `drain`; a nested one ends that of the one around it
   std::unique_ptr<net::HttpLoop> http_;
-  std::unique_ptr<LargeBytes> large_bytes_;
   std::unordered_map<std::uint64_t, std::unique_ptr<net::HttpOrigin>> origins_;
-  std::vector<LoopResident*> residents_;
-  Seconds linger_{0};  ///< the longest of theirs
+  std::vector<LoopResident*> clients_;
+  Seconds linger_{0};  ///< the maximum over the clients
   net::Timer nesting_guard_;
   bool in_batch_ = false;
   bool batch_wanted_ = false;

@@ -1,14 +1,11 @@
-"""Memory that large bodies are received into, one after the other: used again, but never while anybody has it."""
+"""Large bodies are received directly into bytes objects."""
 
 from __future__ import annotations
 
 import asyncio
-import tracemalloc
 
-import pytest
 from node_pairs import pair
 from pool_managers import PEER, manager_for
-from waiting import until
 
 from peercore.services.connection_pool import PooledConnectionManager
 from tests.servers.scripted import ScriptedServer, answer, request, send
@@ -26,7 +23,7 @@ async def body(manager: PooledConnectionManager) -> bytes:
     return content
 
 
-async def test_what_somebody_has_is_never_written_to() -> None:
+async def test_large_responses_of_one_size_stay_apart() -> None:
     with ScriptedServer(script(b"a", b"b", b"c", b"d")) as server:
         async with manager_for(server.url) as manager:
             first = await body(manager)
@@ -34,30 +31,6 @@ async def test_what_somebody_has_is_never_written_to() -> None:
             part = (await body(manager))[:10]
             last = await body(manager)
     assert (first, bytes(view), part, last) == (b"a" * SIZE, b"b" * SIZE, b"c" * 10, b"d" * SIZE)
-
-
-async def test_what_nobody_has_any_more_is_used_again_with_a_hash_of_its_own() -> None:
-    with ScriptedServer(script(b"a", b"b")) as server:
-        async with manager_for(server.url) as manager:
-            first = await body(manager)
-            place, known = id(first), hash(first)
-            del first
-            second = await body(manager)
-    assert id(second) == place
-    assert hash(second) == hash(bytes(bytearray(second))) != known
-
-
-@pytest.mark.rss
-async def test_it_is_given_back_after_a_second() -> None:
-    with ScriptedServer(script(b"a")) as server:
-        async with manager_for(server.url) as manager:
-            tracemalloc.start()
-            try:
-                size = len(await body(manager))
-                assert size == SIZE < tracemalloc.get_traced_memory()[0]
-                await until(lambda: tracemalloc.get_traced_memory()[0] < SIZE)
-            finally:
-                tracemalloc.stop()
 
 
 async def test_large_messages_of_one_size_stay_apart() -> None:
