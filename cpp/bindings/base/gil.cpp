@@ -3,14 +3,15 @@
 #include <unistd.h>
 #include <unwind.h>
 
-// A daemon thread that asks for the GIL once the interpreter shuts down does not get it. From CPython 3.14 on it stands
-// still there. Older versions end it by unwinding its stack: that would run destructors, which drop references without
-// the GIL, and end the process at the first `noexcept` function. So here such a thread stands still in every version,
-// wherever it asks: native code that took the GIL back, or Python code that native code has called.
+// A daemon thread that asks for the GIL during interpreter shutdown never gets it. From CPython 3.14 on it hangs there.
+// Older versions end it by unwinding its stack, which would run destructors that drop references without the GIL, and
+// abort the process at the first `noexcept` function. So before 3.14 we make such a thread hang too, whether native
+// code asked for the GIL or Python code that native code called.
 //
 // The unwinder asks the "personality" of each C++ function on the stack what there is to clean up. The linker puts the
-// function below in the place of the compiler's own (--wrap in CMakeLists.txt); exceptions are left to that.
+// function below in place of the compiler's own (--wrap in CMakeLists.txt); exceptions are left to that.
 
+#if PY_VERSION_HEX < 0x030E0000
 extern "C" {
 
 // NOLINTBEGIN(bugprone-reserved-identifier,readability-identifier-naming): the linker's names
@@ -29,3 +30,4 @@ _Unwind_Reason_Code __wrap___gxx_personality_v0(int version, _Unwind_Action acti
 // NOLINTEND(bugprone-reserved-identifier,readability-identifier-naming)
 
 }  // extern "C"
+#endif

@@ -4,8 +4,8 @@
 
 namespace peercore::bindings {
 
-/// Lets go of the GIL for as long as it lives: the only way by which native code here does so. At the interpreter's end
-/// the thread may stop for good where this takes the GIL back, so no lock may be held there.
+/// Releases the GIL for its lifetime; the bindings release it in no other way. During interpreter shutdown the thread
+/// may hang in the destructor, so no lock may be held then.
 class ReleasedGil {
  public:
   ReleasedGil() noexcept : thread_(PyEval_SaveThread()) {}
