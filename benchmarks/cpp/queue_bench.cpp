@@ -13,10 +13,10 @@
 #include <system_error>
 #include <utility>
 
-#include "peercore/queue/json_text.hpp"
 #include "peercore/queue/queue.hpp"
 #include "peercore/queue/timestamp.hpp"
 #include "peercore/storage/queue_engine.hpp"
+#include "peercore/wire/json/value.hpp"
 
 // The core alone: no Python. The engine's figures are wall time, on files in the working folder: run it on a disk.
 namespace peercore::storage {
@@ -51,7 +51,7 @@ class Folder {
 /// Counts answers; lets one thread wait for them.
 class Answers final : public CompletionSink {
  public:
-  void complete(std::uint64_t /*ticket*/, Result<Answer> answer) override {
+  void complete(std::uint64_t /*ticket*/, Result<Response> answer) override {
     const std::lock_guard lock(mutex_);
     ++(answer.ok() ? stored_ : failed_);
   }
@@ -109,9 +109,9 @@ void enqueue(benchmark::State& state, JournalMode journal, std::int64_t waiting)
     engine.begin_turn();
     for (std::int64_t number = 0; number < waiting; ++number) {
       engine.write(
-          [message = messages.next()](queue::Queue& rules) -> Result<Answer> {
+          [message = messages.next()](queue::Queue& rules) -> Result<Response> {
             const Result<void> done = rules.enqueue(message, now());
-            return done.ok() ? Result<Answer>(Answer{}) : Result<Answer>(done.error());
+            return done.ok() ? Result<Response>(Response{}) : Result<Response>(done.error());
           },
           answers, 0);
     }
@@ -143,7 +143,7 @@ void always(benchmark::State& state, const Judge& judge) {
 }
 
 void payload_check(benchmark::State& state) {
-  always(state, [] { return queue::is_json(kPayload); });
+  always(state, [] { return wire::json::is_json(kPayload); });
 }
 BENCHMARK(payload_check);
 

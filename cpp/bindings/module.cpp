@@ -10,7 +10,6 @@ PYBIND11_MODULE(_core, module) {
     throw pybind11::error_already_set();
   }
   pc::register_runtime(module);
-  pc::register_completion(module);
   pc::register_http_parser(module);
   pc::register_queue_messages(module);
   pc::register_queue_engine(module);

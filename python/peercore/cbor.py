@@ -16,4 +16,4 @@ __all__ = ["CborError", "decode", "encode"]
 
 
 class CborError(ValueError):
-    """Bytes that are no CBOR, or none that `decode` accepts. The text says what is wrong, and at which byte."""
+    """Invalid or unsupported CBOR. The message says what is wrong, and at which byte."""

@@ -1,5 +1,5 @@
 // The innermost loops of the JSON reader on any bytes: they keep within them, and agree with slower ways to the same
-// answer: byte by byte, the C library, and the queue's own reader of JSON.
+// result: byte by byte, and the C library.
 
 #include <algorithm>
 #include <bit>
@@ -11,9 +11,9 @@
 #include <vector>
 
 #include "byte_reader.hpp"
-#include "peercore/queue/json_text.hpp"
 #include "peercore/wire/json/scan.hpp"
 #include "peercore/wire/json/text.hpp"
+#include "peercore/wire/json/value.hpp"
 
 namespace peercore::fuzz {
 namespace {
@@ -35,7 +35,7 @@ void check_number(const char* at, const char* end) {
   }
   require(number.end > at && number.end <= end, "a number ends within the text");
   const std::string text(at, number.end);
-  require(queue::is_json(text), "what was read is a number");
+  require(is_json(text), "what was read is a number");
   if (number.kind == NumberKind::integer) {
     require(number.integer == std::strtoll(text.c_str(), nullptr, 10), "integers as the C library reads them");
   } else {
@@ -55,12 +55,11 @@ void check_copy(const char* at, const TextShape& shape, const std::vector<std::u
 void check_text(const char* at, const char* end) {
   const TextShape shape = measure_text(at, end);
   if (shape.end == nullptr) {
-    // Every closing quote was wrong, as the other reader has it too.
-    require(!queue::is_json('"' + std::string(at, end)), "a malformed string is no JSON");
+    require(!is_json('"' + std::string(at, end)), "a malformed string is no JSON");
     return;
   }
   require(shape.end >= at && shape.end < end && *shape.end == '"', "a string ends with a quote");
-  require(queue::is_json('"' + std::string(at, shape.end + 1)), "a string is JSON");
+  require(is_json('"' + std::string(at, shape.end + 1)), "a string is JSON");
   std::vector<std::uint32_t> wide(shape.characters);
   copy_text(at, shape.end, wide.data());
   require(std::all_of(wide.begin(), wide.end(), [&](std::uint32_t c) { return c <= shape.highest; }), "none is higher");

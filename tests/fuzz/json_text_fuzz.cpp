@@ -5,13 +5,13 @@
 #include <string_view>
 
 #include "byte_reader.hpp"
-#include "peercore/queue/json_text.hpp"
+#include "peercore/wire/json/value.hpp"
 
 namespace peercore::fuzz {
 namespace {
 
-using queue::equal_json_text;
-using queue::is_json;
+using wire::json::equal_json_text;
+using wire::json::is_json;
 
 // White space between tokens, where a string is not in the way, changes nothing.
 std::string spread(std::string_view text) {

@@ -50,7 +50,6 @@ inline ByteView view_of(const pybind11::handle& object) {
 }
 
 void register_runtime(pybind11::module_& module);
-void register_completion(pybind11::module_& module);
 void register_http_parser(pybind11::module_& module);
 void register_queue_messages(pybind11::module_& module);
 void register_queue_engine(pybind11::module_& module);

@@ -1,5 +1,3 @@
-#include "queue/queue_engine.hpp"
-
 #include <algorithm>
 #include <chrono>
 #include <map>
@@ -7,24 +5,112 @@
 #include <string>
 #include <utility>
 
-#include "base/errors.hpp"
-#include "peercore/queue/json_text.hpp"
+#include "base/bindings.hpp"
+#include "base/gil.hpp"
+#include "peercore/net/fork_guard.hpp"
+#include "peercore/wire/json/value.hpp"
+#include "queue/queue_calls.hpp"
 #include "queue/queue_messages.hpp"
+#include "queue/queue_responses.hpp"
+#include "wire/json_writer.hpp"
 
 namespace peercore::bindings {
 namespace {
 
+namespace py = pybind11;
+using queue::Instant;
 using queue::Queue;
 using std::chrono::microseconds;
-using Inbox = LoopInbox;
+using std::chrono::steady_clock;
+using storage::Response;
+using MaybeTime = std::optional<std::int64_t>;  // microseconds since the epoch; none: the system clock
+
+// An engine and the process that owns it. Methods that give it work return `(future, ticket)`. For `context`, see
+// `response_to_python`.
+class Engine {
+ public:
+  explicit Engine(storage::EngineOptions options)
+      : engine_(std::make_shared<storage::QueueEngine>(std::move(options))) {}
+  Engine(const Engine&) = delete;
+  Engine& operator=(const Engine&) = delete;
+  ~Engine() { finish(); }
+
+  // Finishes accepted work and closes the file. A forked child does not have the threads, and leaves everything alone.
+  void finish() {
+    if (process_.forked()) {
+      net::leave_to_parent(std::move(engine_));
+      return;
+    }
+    const ReleasedGil released;
+    engine_->finish();
+  }
+
+  template <class Operation>
+  py::tuple write(LoopIo& io, Operation operation, py::object context = py::none(), bool block_when_full = false) {
+    return submit(io, std::move(context), [&](const auto& sink, std::uint64_t ticket) {
+      return engine_->write(work_of(std::move(operation)), sink, ticket, block_when_full);
+    });
+  }
+
+  template <class Operation>
+  py::tuple read(LoopIo& io, Operation operation, py::object context = py::none()) {
+    return submit(io, std::move(context), [&](const auto& sink, std::uint64_t ticket) {
+      return engine_->read(work_of(std::move(operation)), sink, ticket);
+    });
+  }
+
+  py::tuple close(LoopIo& io) {
+    return submit(io, py::none(), [&](const auto& sink, std::uint64_t ticket) {
+      engine_->close(sink, ticket);
+      return storage::JobPtr();
+    });
+  }
+
+  py::tuple compact(LoopIo& io) {
+    return submit(io, py::none(),
+                  [&](const auto& sink, std::uint64_t ticket) { return engine_->compact(sink, ticket); });
+  }
+
+  [[nodiscard]] const std::shared_ptr<storage::QueueEngine>& usable() const {
+    if (process_.forked()) {
+      throw_error({Errc::forked, "this queue was opened before the process was forked; make a new one in the child"});
+    }
+    return engine_;
+  }
+
+ private:
+  py::tuple submit(LoopIo& io, py::object context, const QueueCalls::Start& start) const {
+    return QueueCalls::of(io)->submit(usable(), std::move(context), start);
+  }
+
+  template <class Operation>
+  static storage::Work work_of(Operation operation) {
+    return [operation = std::move(operation)](Queue& queue) -> Result<Response> {
+      auto result = operation(queue);
+      if constexpr (std::is_same_v<decltype(result), Result<void>>) {
+        return result ? Result<Response>(Response()) : result.error();
+      } else {
+        return result ? Result<Response>(Response(std::move(result).value())) : result.error();
+      }
+    };
+  }
+
+  std::shared_ptr<storage::QueueEngine> engine_;
+  net::ForkGuard process_;
+};
+
+// ---- arguments
+
+Instant instant_of(const MaybeTime& now) {
+  return now ? Instant{microseconds{*now}}
+             : std::chrono::time_point_cast<microseconds>(std::chrono::system_clock::now());
+}
 
 // No longer than the calendar: a lease "for ever" must not overflow.
 microseconds duration_of(double seconds) {
-  const std::chrono::duration<double> longest = queue::kLatest - queue::kEarliest;
-  return std::chrono::duration_cast<microseconds>(std::min(std::chrono::duration<double>(seconds), longest));
+  const std::chrono::duration<double> calendar = queue::kLatest - queue::kEarliest;
+  return std::chrono::duration_cast<microseconds>(std::min(std::chrono::duration<double>(seconds), calendar));
 }
-
-// ---- arguments
 
 std::size_t bound_of(const py::object& value, const char* name) {
   if (value.is_none()) {
@@ -37,7 +123,7 @@ std::size_t bound_of(const py::object& value, const char* name) {
   const Py_ssize_t number = PyLong_AsSsize_t(value.ptr());
   if (number < 1) {
     PyErr_Clear();
-    fail({Errc::invalid_config, std::string(name) + " must be at least 1"});
+    throw_error({Errc::invalid_config, std::string(name) + " must be at least 1, got " + std::string(py::repr(value))});
   }
   return static_cast<std::size_t>(number);
 }
@@ -52,7 +138,7 @@ queue::OnFull on_full_of(const std::string& text) {
   if (text == "block") {
     return queue::OnFull::block;
   }
-  fail({Errc::invalid_config, "on_full must be 'error', 'drop_oldest' or 'block', got '" + text + "'"});
+  throw_error({Errc::invalid_config, "on_full must be 'error', 'drop_oldest' or 'block', got '" + text + "'"});
 }
 
 storage::JournalMode journal_of(const std::optional<std::string>& text) {
@@ -65,7 +151,7 @@ storage::JournalMode journal_of(const std::optional<std::string>& text) {
   if (*text == "delete") {
     return storage::JournalMode::rollback;
   }
-  fail({Errc::invalid_config, "journal_mode must be None, 'delete' or 'wal', got '" + *text + "'"});
+  throw_error({Errc::invalid_config, "journal_mode must be None, 'delete' or 'wal', got '" + *text + "'"});
 }
 
 storage::EngineOptions options_of(const std::string& path, const py::dict& given) {
@@ -90,15 +176,8 @@ storage::EngineOptions options_of(const std::string& path, const py::dict& given
   config.quota.max_rows = bound_of(given["max_messages"], "max_messages");
   config.quota.max_bytes = bound_of(given["max_bytes"], "max_bytes");
   config.quota.on_full = on_full_of(given["on_full"].cast<std::string>());
-  if (auto valid = config.validate(); !valid) {
-    fail(valid.error());
-  }
+  check(config.validate());
   return options;
-}
-
-EnqueueRules rules_of(const py::dict& given) {
-  return {py::module_::import("peercore.queue.codec"), given["compact_json"].cast<bool>(),
-          given["reopen_final"].cast<bool>(), given["on_full"].cast<std::string>() == "block"};
 }
 
 queue::Filter filter_of(const py::dict& given) {
@@ -118,21 +197,43 @@ std::optional<queue::Lease> lease_of(const std::string& owner, double lease_s, I
 
 // ---- calls
 
-py::object import_records(Engine& engine, Inbox& inbox, const py::object& loop, std::vector<std::string> columns,
-                          const py::list& rows) {
+// peercore.queue.codec has checked the arguments.
+py::tuple enqueue(Engine& engine, LoopIo& io, const MaybeTime& at, std::int64_t ttl_us, std::optional<std::string> id,
+                  std::string sender, std::string recipient, std::string type, std::string payload,
+                  std::optional<queue::Scalar> priority, std::optional<queue::Scalar> max_retries) {
+  const Instant now = instant_of(at);
+  if (microseconds{ttl_us} > queue::kLatest - now) {
+    throw_error({Errc::time_out_of_range, {}});
+  }
+  queue::NewMessage message{id ? std::move(*id) : new_message_id(),
+                            std::move(sender),
+                            std::move(recipient),
+                            std::move(type),
+                            std::move(payload),
+                            std::move(priority),
+                            std::move(max_retries),
+                            now + microseconds{ttl_us}};
+  const py::str stored_id(message.message_id);
+  const bool blocks = engine.usable()->options().queue.quota.on_full == queue::OnFull::block;
+  const auto called = blocks ? std::optional(steady_clock::now()) : std::nullopt;
+  auto store = [message = std::move(message), now, called](Queue& queue) {
+    const auto waited = called ? steady_clock::now() - *called : steady_clock::duration{};
+    return queue.enqueue(message, now, std::chrono::duration_cast<microseconds>(waited));
+  };
+  return engine.write(io, std::move(store), stored_id, blocks);
+}
+
+py::tuple import_records(Engine& engine, LoopIo& io, std::vector<std::string> columns, const py::list& rows) {
   std::vector<queue::Record> records;
   for (const py::handle row : rows) {
     queue::Record& record = records.emplace_back();
     for (const py::handle value : row) {
-      if (!to_raw(value.ptr(), record.emplace_back())) {
-        throw py::error_already_set();
-      }
+      record.push_back(raw_value_of(value));
     }
   }
-  return engine.write(inbox, loop, pair_from, py::none(),
-                      [columns = std::move(columns), records = std::move(records)](Queue& queue) {
-                        return queue.import(columns, records);
-                      });
+  return engine.write(io, [columns = std::move(columns), records = std::move(records)](Queue& queue) {
+    return queue.import(columns, records);
+  });
 }
 
 py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& rules) {
@@ -158,141 +259,132 @@ py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& 
 
 using Class = py::class_<Engine>;
 
-void define_changes(Class& type) {
-  add_enqueue(type);
-  type.def("open", [](Engine& engine, Inbox& inbox, const py::object& loop) {
-    return engine.write(inbox, loop, none_from, py::none(), [](Queue& /*queue*/) { return Result<void>(); });
+void define_writes(Class& type) {
+  type.def("enqueue", enqueue);
+  type.def("open", [](Engine& engine, LoopIo& io) {
+    return engine.write(io, [](Queue& /*queue*/) { return Result<void>(); });
   });
-  type.def("set_peer", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& peer, bool online,
-                          const MaybeTime& at) {
-    return engine.write(inbox, loop, none_from, py::none(),
-                        [=, now = instant_of(at)](Queue& queue) { return queue.set_peer(peer, online, now); });
+  type.def("set_peer", [](Engine& engine, LoopIo& io, const std::string& peer, bool online, const MaybeTime& at) {
+    return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.set_peer(peer, online, now); });
   });
-  type.def("peer_online", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
-                             const std::string& peer, std::size_t limit, const std::string& owner, double lease_s,
-                             const MaybeTime& at) {
+  type.def("peer_online", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& peer,
+                             std::size_t limit, const std::string& owner, double lease_s, const MaybeTime& at) {
     const Instant now = instant_of(at);
-    return engine.write(inbox, loop, messages_from, factory, [=, lease = lease_of(owner, lease_s, now)](Queue& queue) {
-      return queue.peer_online(peer, limit, lease, now);
-    });
-  });
-  type.def("mark_delivered",
-           [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& id, const MaybeTime& at) {
-             return engine.write(inbox, loop, bool_from, py::none(),
-                                 [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now); });
-           });
-  type.def("mark_failed", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& id,
-                             const std::string& error, const std::string& owner, const MaybeTime& at, double chance,
-                             bool as_text, bool give_up) {
     return engine.write(
-        inbox, loop, as_text ? failure_from : retried_from, py::none(),
-        [=, now = instant_of(at)](Queue& queue) { return queue.mark_failed(id, error, owner, now, chance, give_up); });
+        io,
+        [=, lease = lease_of(owner, lease_s, now)](Queue& queue) { return queue.peer_online(peer, limit, lease, now); },
+        factory);
   });
-  type.def("take_due", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
-                          const py::object& limit, bool include_offline, const std::string& owner, double lease_s,
-                          const MaybeTime& at) {
+  type.def("mark_delivered", [](Engine& engine, LoopIo& io, const std::string& id, const MaybeTime& at) {
+    return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now); });
+  });
+  type.def("mark_failed", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& error,
+                             const std::string& owner, const MaybeTime& at, double chance, bool as_text, bool give_up) {
+    return engine.write(
+        io,
+        [=, now = instant_of(at)](Queue& queue) { return queue.mark_failed(id, error, owner, now, chance, give_up); },
+        py::bool_(as_text));
+  });
+  type.def("take_due", [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit,
+                          bool include_offline, const std::string& owner, double lease_s, const MaybeTime& at) {
     const Instant now = instant_of(at);
-    return engine.write(inbox, loop, messages_from, factory,
-                        [=, most = bound_of(limit, "limit"), lease = lease_of(owner, lease_s, now)](Queue& queue) {
-                          return queue.take_due(most, include_offline, lease, now);
-                        });
+    return engine.write(
+        io,
+        [=, max_count = bound_of(limit, "limit"), lease = lease_of(owner, lease_s, now)](Queue& queue) {
+          return queue.take_due(max_count, include_offline, lease, now);
+        },
+        factory);
   });
-  type.def("cleanup", [](Engine& engine, Inbox& inbox, const py::object& loop, std::int64_t max_age_us,
-                         std::size_t limit, const MaybeTime& at) {
-    return engine.write(inbox, loop, integer_from, py::none(), [=, now = instant_of(at)](Queue& queue) {
-      return queue.cleanup(microseconds{max_age_us}, limit, now);
-    });
+  type.def("cleanup", [](Engine& engine, LoopIo& io, std::int64_t max_age_us, std::size_t limit, const MaybeTime& at) {
+    return engine.write(
+        io, [=, now = instant_of(at)](Queue& queue) { return queue.cleanup(microseconds{max_age_us}, limit, now); });
   });
-  type.def("replay", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::dict& filter,
-                        std::int64_t expires_at_us, const MaybeTime& at) {
-    return engine.write(inbox, loop, integer_from, py::none(),
-                        [filter = filter_of(filter), expires_at_us, now = instant_of(at)](Queue& queue) {
-                          return queue.replay(filter, Instant{microseconds{expires_at_us}}, now);
-                        });
+  type.def("replay",
+           [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t expires_at_us, const MaybeTime& at) {
+             return engine.write(io, [filter = filter_of(filter), expires_at_us, now = instant_of(at)](Queue& queue) {
+               return queue.replay(filter, Instant{microseconds{expires_at_us}}, now);
+             });
+           });
+  type.def("purge", [](Engine& engine, LoopIo& io, const py::dict& filter, std::size_t limit) {
+    return engine.write(io, [filter = filter_of(filter), limit](Queue& queue) { return queue.purge(filter, limit); });
   });
-  type.def(
-      "purge", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::dict& filter, std::size_t limit) {
-        return engine.write(inbox, loop, integer_from, py::none(),
-                            [filter = filter_of(filter), limit](Queue& queue) { return queue.purge(filter, limit); });
-      });
-  type.def("sweep_orphans", [](Engine& engine, Inbox& inbox, const py::object& loop, std::size_t limit) {
-    return engine.write(inbox, loop, bool_from, py::none(),
-                        [limit](Queue& queue) { return queue.sweep_orphans(limit); });
+  type.def("sweep_orphans", [](Engine& engine, LoopIo& io, std::size_t limit) {
+    return engine.write(io, [limit](Queue& queue) { return queue.sweep_orphans(limit); });
   });
   type.def("import_records", import_records);
   type.def("compact", &Engine::compact);
 }
 
 void define_delivery(Class& type) {
-  type.def("claim",
-           [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory, const std::string& owner,
-              double lease_s, std::size_t recipients, std::size_t per_recipient, std::string after,
-              const std::map<std::string, bool>& named, bool in_order, const MaybeTime& at) {
-             const queue::ClaimRequest request{
-                 owner, duration_of(lease_s), recipients, per_recipient, std::move(after), named, in_order};
-             return engine.write(inbox, loop, claim_from, factory,
-                                 [request, now = instant_of(at)](Queue& queue) { return queue.claim(request, now); });
-           });
-  type.def("renew", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& owner,
-                       const std::vector<std::string>& ids, double lease_s, const MaybeTime& at, bool alone) {
-    return engine.write(inbox, loop, strings_from, py::none(), [=, now = instant_of(at)](Queue& queue) {
+  type.def("claim", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& owner, double lease_s,
+                       std::size_t recipients, std::size_t per_recipient, std::string after,
+                       const std::map<std::string, bool>& named, bool in_order, const MaybeTime& at) {
+    const queue::ClaimRequest request{owner,   duration_of(lease_s), recipients, per_recipient, std::move(after), named,
+                                      in_order};
+    return engine.write(
+        io, [request, now = instant_of(at)](Queue& queue) { return queue.claim(request, now); }, factory);
+  });
+  type.def("renew", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids,
+                       double lease_s, const MaybeTime& at, bool alone) {
+    return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
       return queue.renew(owner, ids, duration_of(lease_s), now, alone);
     });
   });
-  type.def("release", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& owner,
-                         const std::vector<std::string>& ids) {
-    return engine.write(inbox, loop, integer_from, py::none(), [=](Queue& queue) { return queue.release(owner, ids); });
+  type.def("release", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids) {
+    return engine.write(io, [=](Queue& queue) { return queue.release(owner, ids); });
   });
 }
 
-void define_looks(Class& type) {
-  type.def("pending", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
-                         const std::string& recipient, std::size_t limit, const MaybeTime& at) {
-    return engine.read(inbox, loop, messages_from, factory,
-                       [=, now = instant_of(at)](Queue& queue) { return queue.pending(recipient, limit, now); });
+void define_reads(Class& type) {
+  type.def("pending", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& recipient,
+                         std::size_t limit, const MaybeTime& at) {
+    return engine.read(
+        io, [=, now = instant_of(at)](Queue& queue) { return queue.pending(recipient, limit, now); }, factory);
   });
-  type.def("pending_rows",
-           [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& recipient, const MaybeTime& at) {
-             return engine.read(inbox, loop, integers_from, py::none(),
-                                [=, now = instant_of(at)](Queue& queue) { return queue.pending_rows(recipient, now); });
-           });
-  type.def("fetch", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
-                       const std::vector<std::int64_t>& rows, const MaybeTime& at) {
-    return engine.read(inbox, loop, messages_from, factory,
-                       [=, now = instant_of(at)](Queue& queue) { return queue.fetch(rows, now); });
+  type.def("pending_rows", [](Engine& engine, LoopIo& io, const std::string& recipient, const MaybeTime& at) {
+    return engine.read(io, [=, now = instant_of(at)](Queue& queue) { return queue.pending_rows(recipient, now); });
   });
-  type.def("due", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
-                     const py::object& limit, bool include_offline, const MaybeTime& at) {
-    return engine.read(inbox, loop, messages_from, factory,
-                       [=, most = bound_of(limit, "limit"), now = instant_of(at)](Queue& queue) {
-                         return queue.due(most, include_offline, now);
-                       });
+  type.def("fetch", [](Engine& engine, LoopIo& io, const py::object& factory, const std::vector<std::int64_t>& rows,
+                       const MaybeTime& at) {
+    return engine.read(
+        io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch(rows, now); }, factory);
   });
-  type.def("find",
-           [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory, const std::string& id) {
-             return engine.read(inbox, loop, message_from, factory, [=](Queue& queue) { return queue.find(id); });
-           });
-  type.def("dead", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory,
+  type.def("due", [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit,
+                     bool include_offline, const MaybeTime& at) {
+    return engine.read(
+        io,
+        [=, max_count = bound_of(limit, "limit"), now = instant_of(at)](Queue& queue) {
+          return queue.due(max_count, include_offline, now);
+        },
+        factory);
+  });
+  type.def("find", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& id) {
+    return engine.read(
+        io, [=](Queue& queue) { return queue.find(id); }, factory);
+  });
+  type.def("dead", [](Engine& engine, LoopIo& io, const py::object& factory,
                       const std::optional<std::string>& recipient, std::size_t limit) {
-    return engine.read(inbox, loop, messages_from, factory,
-                       [=](Queue& queue) { return queue.store().dead(recipient, limit); });
+    return engine.read(
+        io, [=](Queue& queue) { return queue.store().dead(recipient, limit); }, factory);
   });
-  type.def("attempts", [](Engine& engine, Inbox& inbox, const py::object& loop, const std::string& id) {
-    return engine.read(inbox, loop, attempts_from, py::none(),
-                       [=](Queue& queue) { return queue.store().attempts(id); });
+  type.def("attempts", [](Engine& engine, LoopIo& io, const std::string& id) {
+    return engine.read(io, [=](Queue& queue) { return queue.store().attempts(id); });
   });
-  type.def("records", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::tuple& columns,
-                         const py::dict& filter, std::int64_t after, std::size_t limit) {
-    return engine.read(inbox, loop, records_from, columns, [filter = filter_of(filter), after, limit](Queue& queue) {
-      return queue.store().records(filter, after, limit);
-    });
+  type.def("records", [](Engine& engine, LoopIo& io, const py::tuple& columns, const py::dict& filter,
+                         std::int64_t after, std::size_t limit) {
+    return engine.read(
+        io,
+        [filter = filter_of(filter), after, limit](Queue& queue) {
+          return queue.store().records(filter, after, limit);
+        },
+        columns);
   });
-  type.def("count", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::dict& filter) {
-    return engine.read(inbox, loop, counts_from, py::none(),
-                       [filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter); });
+  type.def("count", [](Engine& engine, LoopIo& io, const py::dict& filter) {
+    return engine.read(io, [filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter); });
   });
-  type.def("stats", [](Engine& engine, Inbox& inbox, const py::object& loop, const py::object& factory) {
-    return engine.read(inbox, loop, stats_from, factory, [](Queue& queue) { return queue.store().stats(); });
+  type.def("stats", [](Engine& engine, LoopIo& io, const py::object& factory) {
+    return engine.read(
+        io, [](Queue& queue) { return queue.store().stats(); }, factory);
   });
 }
 
@@ -300,14 +392,14 @@ void define_looks(Class& type) {
 
 void register_queue_engine(py::module_& module) {
   Class type(module, "QueueEngine",
-             "The offline queue's engine on one file. Calls that hand it work return (future, ticket).");
+             "The offline queue's engine on one file. Calls that give it work return (future, ticket).");
   type.def(py::init([](const std::string& path, const py::dict& options) {
-             return std::make_unique<Engine>(options_of(path, options), rules_of(options));
+             return std::make_unique<Engine>(options_of(path, options));
            }),
            py::arg("path"), py::arg("options"));
-  define_changes(type);
+  define_writes(type);
   define_delivery(type);
-  define_looks(type);
+  define_reads(type);
   type.def("close", &Engine::close);
   type.def("finish", &Engine::finish, "Finish what was accepted, close the file, and wait for that.");
   type.def("counters", [](const Engine& engine) {
@@ -323,7 +415,20 @@ void register_queue_engine(py::module_& module) {
   type.def("resume", [](const Engine& engine) { engine.usable()->resume(); });
   module.def("new_message_id", new_message_id,
              "Return a new UUID4 as lower-case text; ids made one after the other are neighbours in order.");
-  module.def("is_readable_payload", queue::is_json, py::arg("text"),
+  module.def(
+      "withdraw_queue_call", [](LoopIo& io, std::uint64_t ticket) { return QueueCalls::of(io)->withdraw(ticket); },
+      "Withdraw a call to an engine. Return True if its work had not begun: it never will.");
+  module.def(
+      "pending_queue_calls", [](LoopIo& io) { return QueueCalls::of(io)->pending(); },
+      "Return how many calls to engines wait for a response on a loop.");
+  module.def(
+      "plain_json",
+      [](py::handle value, bool compact) {
+        std::string text;
+        return write_json(value.ptr(), compact, text) ? std::optional(std::move(text)) : std::nullopt;
+      },
+      "Return the JSON text of a value made of built-in types, or None where json.dumps has to decide.");
+  module.def("is_readable_payload", wire::json::is_json, py::arg("text"),
              "Return whether a text is JSON that the queue reads back.");
   module.attr("WORKER_DIED") = Queue::kWorkerDied;
   module.attr("QUEUE_COUNTERS") = py::tuple(counters_of({}, {}));

@@ -39,7 +39,7 @@ beyond the limits that encode has. Takes memory for what is there, not for what 
 PyMethodDef encode_method = {"encode", Guarded<encode>::call, METH_O, kEncodeText};
 PyMethodDef decode_method = {"decode", Guarded<decode>::call, METH_O, kDecodeText};
 
-// They are public as they are, so they name the module that people know.
+// These functions are public, so they name the public module.
 bool add_function(PyObject* module, const char* name, PyMethodDef& method) {
   const Ref home = Ref::steal(PyUnicode_FromString("peercore.cbor"));
   const Ref function = home ? Ref::steal(PyCFunction_NewEx(&method, nullptr, home.get())) : Ref();

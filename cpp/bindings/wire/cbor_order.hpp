@@ -14,7 +14,7 @@
 // The order that deterministic encoding gives to keys: that of their encoded bytes (RFC 8949, section 4.2.1).
 namespace peercore::bindings {
 
-/// So many are put in order by insertion, and fit on the stack.
+/// Up to this many keys are sorted by insertion, on the stack.
 inline constexpr std::size_t kFewKeys = 16;
 
 /// A key and its value, and what decides their place: for texts the length, then the first seven bytes.
@@ -24,11 +24,11 @@ struct CborEntry {
   PyObject* value;
 };
 
-/// Encoded texts have the order of their lengths first, because these come first, in as few bytes as they need. With
-/// zeros in the place of what a short text does not have.
+/// Encoded texts have the order of their lengths first, because these come first, in as few bytes as they need. Short
+/// texts are padded with zeros.
 inline std::uint64_t order_of(std::string_view text) noexcept {
   constexpr std::size_t kKept = 7;
-  constexpr std::uint64_t kLongest = 0xFF;
+  constexpr std::uint64_t kMaxBytes = 0xFF;
   const std::size_t size = text.size();
   std::uint64_t first = 0;
   if (size >= kKept) {
@@ -39,7 +39,7 @@ inline std::uint64_t order_of(std::string_view text) noexcept {
     std::memcpy(&first, text.data() + size - sizeof first, sizeof first);
     first = size == 0 ? 0 : big_endian(first) << 8U * (sizeof first - size) >> 8U;
   }
-  return std::min<std::uint64_t>(size, kLongest) << 56U | first;
+  return std::min<std::uint64_t>(size, kMaxBytes) << 56U | first;
 }
 
 /// Bytes that `put_short_key` may touch.

@@ -8,10 +8,10 @@
 namespace peercore::bindings {
 
 /// Writes into a string whose end it keeps itself: one comparison for each piece, however many bytes it has. What the
-/// string holds beyond `size()` means nothing.
+/// string holds beyond `size()` is undefined.
 class CborOutput {
  public:
-  /// Goes on behind the first `size` bytes of `text`.
+  /// Continues after the first `size` bytes of `text`.
   CborOutput(std::string& text, std::size_t size) : text_(text) { go_on(size); }
 
   /// Where at least `bytes` may be written; `written` then says up to where they were.
@@ -53,10 +53,10 @@ class CborOutput {
     end_ = text_.data() + text_.size();
   }
   [[gnu::noinline]] void grow(std::size_t bytes) {
-    constexpr std::size_t kLeast = 512;
+    constexpr std::size_t kMinGrowth = 512;
     const std::size_t written = size();
     const std::size_t needed = written + bytes;
-    text_.resize(std::max(written + kLeast, needed + needed / 2));
+    text_.resize(std::max(written + kMinGrowth, needed + needed / 2));
     go_on(written);
   }
 

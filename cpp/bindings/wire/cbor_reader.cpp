@@ -40,11 +40,11 @@ class PythonValues {
   static PyObject* real(double value) noexcept { return PyFloat_FromDouble(value); }
 
   static PyObject* positive(std::uint64_t number) noexcept {
-    return number <= kLargest ? PyLong_FromLongLong(static_cast<long long>(number))
-                              : PyLong_FromUnsignedLongLong(number);
+    return number <= kMaxValue ? PyLong_FromLongLong(static_cast<long long>(number))
+                               : PyLong_FromUnsignedLongLong(number);
   }
   static PyObject* negative(std::uint64_t number) noexcept {
-    if (number <= kLargest) {
+    if (number <= kMaxValue) {
       return PyLong_FromLongLong(-1 - static_cast<long long>(number));
     }
     return complement(PyLong_FromUnsignedLongLong(number));
@@ -58,7 +58,7 @@ class PythonValues {
   PyObject* text(std::string_view text) noexcept {
     if (text.size() <= kShort) {
       PyObject* const made = PyUnicode_New(static_cast<Py_ssize_t>(text.size()), '~');
-      // The empty str is one for all, and is not written to.
+      // The empty str is a singleton and must not be written to.
       if (made == nullptr || text.empty() ||
           wire::cbor::copy_ascii(text.data(), text.size(), reinterpret_cast<char*>(PyUnicode_1BYTE_DATA(made)))) {
         return made;
@@ -97,7 +97,7 @@ class PythonValues {
   static PyObject* list(std::uint64_t count, bool hashable) noexcept {
     const auto size = static_cast<Py_ssize_t>(count);
     PyObject* const made = hashable ? PyTuple_New(size) : PyList_New(size);
-    if (made != nullptr && (size > 0 || !hashable)) {  // the empty tuple is one for all
+    if (made != nullptr && (size > 0 || !hashable)) {  // the empty tuple is a singleton
       PyObject_GC_UnTrack(made);
     }
     return made;
@@ -111,13 +111,7 @@ class PythonValues {
     }
   }
 
-  static PyObject* map([[maybe_unused]] std::uint64_t count) noexcept {
-#if PY_VERSION_HEX < 0x030E0000
-    return _PyDict_NewPresized(static_cast<Py_ssize_t>(count));
-#else
-    return PyDict_New();
-#endif
-  }
+  static PyObject* map(std::uint64_t count) noexcept { return new_presized_dict(count); }
   bool put(PyObject* map, PyObject* key, PyObject* value) noexcept {
     const bool done = may_take(map, PyDict_GET_SIZE(map), key) && PyDict_SetItem(map, key, value) == 0;
     Py_DECREF(key);
@@ -149,7 +143,7 @@ class PythonValues {
   }
 
  private:
-  static constexpr std::uint64_t kLargest = std::numeric_limits<long long>::max();
+  static constexpr std::uint64_t kMaxValue = std::numeric_limits<long long>::max();
 
   static PyObject* shared(PyObject* value) noexcept {
     Py_INCREF(value);
@@ -161,7 +155,7 @@ class PythonValues {
     return held ? PyNumber_Invert(held.get()) : nullptr;
   }
 
-  // Hashes of text and bytes have a secret in them: nobody can choose equal ones.
+  // Hashes of text and bytes are keyed, so a peer cannot choose collisions.
   bool may_take(PyObject* container, Py_ssize_t size, PyObject* key) noexcept {
     if (size < static_cast<Py_ssize_t>(EqualHashes::kSmall) || PyUnicode_CheckExact(key) || PyBytes_CheckExact(key))
         [[likely]] {

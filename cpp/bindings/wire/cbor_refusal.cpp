@@ -5,7 +5,7 @@
 namespace peercore::bindings {
 namespace {
 
-constexpr std::size_t kMostSteps = 12;
+constexpr std::size_t kMaxSteps = 12;
 constexpr Py_ssize_t kKey = -1;
 
 // Without a call of Python code: only what has a repr of its own.
@@ -79,10 +79,10 @@ void CborRefusal::raise(std::string_view name) const {
     reason = "the " + std::string(Py_TYPE(steps_[steps_.size() - 1 - count].container)->tp_name) + " contains itself";
   }
   std::string message(name);
-  for (std::size_t i = 0; i < std::min(count, kMostSteps); ++i) {
+  for (std::size_t i = 0; i < std::min(count, kMaxSteps); ++i) {
     message += text_of(steps_[steps_.size() - 1 - i]);
   }
-  message += count > kMostSteps ? "…: " : ": ";
+  message += count > kMaxSteps ? "…: " : ": ";
   PyErr_SetString(wrong_type_ ? PyExc_TypeError : PyExc_ValueError, (message + reason).c_str());
 }
 

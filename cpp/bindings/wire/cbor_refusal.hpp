@@ -9,8 +9,8 @@
 
 namespace peercore::bindings {
 
-/// Why a value has no encoding, and the way to it, which is noted from the inside out while the writer gives up. All
-/// that notes returns false, to be returned in turn. Refers to the objects on the way: they have to stay until `raise`.
+/// Why a value cannot be encoded, and the path to it, recorded from the inside out as the writer unwinds. The recording
+/// methods return false, for the caller to return. It borrows the objects on the path until `raise`.
 class CborRefusal {
  public:
   bool wrong_type(PyObject* value);

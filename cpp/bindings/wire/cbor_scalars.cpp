@@ -5,7 +5,7 @@
 
 namespace peercore::bindings {
 
-// Beyond 64 bits with a sign. Asks int itself, whatever a derived class answers.
+// Beyond 64 bits with a sign. Calls int's own methods, ignoring overrides.
 bool CborScalars::big(PyObject* number, bool negative) {
   auto* const type = reinterpret_cast<PyObject*>(&PyLong_Type);
   const Ref size = Ref::steal(negative ? PyLong_Type.tp_as_number->nb_invert(number) : Ref::share(number).release());
@@ -60,7 +60,7 @@ bool CborScalars::time(PyObject* datetime) {
     case TimeRefusal::none:
       break;
     case TimeRefusal::no_zone:
-      return refusal_.because("a datetime without a time zone is no moment");
+      return refusal_.because("a datetime needs a time zone; set its tzinfo");
     case TimeRefusal::out_of_range:
       return refusal_.because("in UTC, the datetime is outside the years 1 to 9999");
     case TimeRefusal::raised:

@@ -17,8 +17,8 @@ namespace peercore::bindings {
 /// Writes values that hold no others. Each gives false when there is no encoding, with the refusal or a Python error
 /// set, or when only a careful writer may go on.
 ///
-/// Who is not careful runs no Python code and lets no garbage collection run, so nothing that is looked at can change
-/// or go. The rare values that need more are left to a second, careful attempt.
+/// The fast writer runs no Python code and triggers no garbage collection, so the values cannot change under it. The
+/// rare values that need more are left to a second, careful pass.
 class CborScalars {
  public:
   CborScalars(CborOutput& out, bool careful) : out_(out), careful_(careful) {}
@@ -36,7 +36,7 @@ class CborScalars {
   }
 
   void head(Major major, std::uint64_t number) {
-    out_.written(wire::cbor::put_head(out_.room(wire::cbor::kLongestHead), major, number));
+    out_.written(wire::cbor::put_head(out_.room(wire::cbor::kMaxHeadBytes), major, number));
   }
 
   /// None, False or True.
@@ -48,23 +48,16 @@ class CborScalars {
   }
 
   bool real(PyObject* number) {
-    out_.written(wire::cbor::put_real(out_.room(wire::cbor::kLongestHead), PyFloat_AS_DOUBLE(number)));
+    out_.written(wire::cbor::put_real(out_.room(wire::cbor::kMaxHeadBytes), PyFloat_AS_DOUBLE(number)));
     return true;
   }
 
   bool integer(PyObject* number) {
-    int overflow = 0;
-#if PY_VERSION_HEX < 0x030C0000
-    // At most one digit: without a call.
-    const Py_ssize_t digits = Py_SIZE(number);
-    const long long small = digits >= -1 && digits <= 1
-                                ? digits * static_cast<long long>(reinterpret_cast<PyLongObject*>(number)->ob_digit[0])
-                                : PyLong_AsLongLongAndOverflow(number, &overflow);
-#else
-    const long long small = PyLong_AsLongLongAndOverflow(number, &overflow);
-#endif
-    if (overflow != 0) [[unlikely]] {
-      return careful() && big(number, overflow < 0);
+    std::int64_t small = 0;
+    if (!integer_of(number, small)) [[unlikely]] {
+      int sign = 0;
+      static_cast<void>(PyLong_AsLongLongAndOverflow(number, &sign));
+      return careful() && big(number, sign < 0);
     }
     // Of a negative one, the complement is what is written.
     const bool negative = small < 0;
@@ -82,11 +75,9 @@ class CborScalars {
   bool buffer(PyObject* object);
 
   bool text(PyObject* text) {
-#if PY_VERSION_HEX < 0x030C0000
-    if (PyUnicode_READY(text) < 0) {
+    if (!make_str_ready(text)) {
       return false;
     }
-#endif
     if (PyUnicode_IS_COMPACT_ASCII(text)) [[likely]] {
       ascii(ascii_of(text));
       return true;
@@ -101,7 +92,7 @@ class CborScalars {
       out_.put(text);
       return;
     }
-    char* const at = wire::cbor::put_head(out_.room(wire::cbor::kLongestHead + kShort), Major::text, text.size());
+    char* const at = wire::cbor::put_head(out_.room(wire::cbor::kMaxHeadBytes + kShort), Major::text, text.size());
     wire::cbor::copy_ascii(text.data(), text.size(), at);
     out_.written(at + text.size());
   }

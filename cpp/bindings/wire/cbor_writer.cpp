@@ -142,7 +142,7 @@ class Writer : public CborScalars {
     }
     head(Major::map, count);
     if (count <= kFewKeys) [[likely]] {
-      // Left as they are, because clearing them would cost more.
+      // Uninitialised, because clearing them would cost more.
       std::array<CborEntry, kFewKeys> entries;
       std::array<const CborEntry*, kFewKeys> ordered;
       return entries_of(dict, entries.data(), ordered.data(), count);
@@ -268,7 +268,7 @@ bool write(CborOutput& out, PyObject* value, std::string_view name) {
   return false;
 }
 
-// Room to write in, kept from one call to the next. Who is called inside another call has room of its own.
+// The output buffer, kept between calls. A nested call gets its own.
 class KeptRoom {
  public:
   KeptRoom() noexcept : text_(taken_ ? own_ : kept_), outermost_(!taken_) { taken_ = true; }
@@ -277,7 +277,7 @@ class KeptRoom {
   ~KeptRoom() {
     if (outermost_) {
       taken_ = false;
-      if (kept_.size() > kMostKept) {
+      if (kept_.size() > kMaxKeptBytes) {
         kept_.clear();
         kept_.shrink_to_fit();
       }
@@ -287,7 +287,7 @@ class KeptRoom {
   [[nodiscard]] std::string& text() noexcept { return text_; }
 
  private:
-  static constexpr std::size_t kMostKept = std::size_t{1} << 20U;
+  static constexpr std::size_t kMaxKeptBytes = std::size_t{1} << 20U;
   static std::string kept_;
   static bool taken_;
 

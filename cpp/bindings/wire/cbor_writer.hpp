@@ -15,7 +15,7 @@ namespace peercore::bindings {
 ///
 /// 0 with a Python error set: TypeError for an object of another kind; ValueError for one that
 /// contains itself or nests too deep, for a lone surrogate and for a datetime without a time zone; what a tzinfo
-/// raises. The message begins with the way to the value, `name['jobs'][3]: …`.
+/// raises. The message begins with the path to the value, `name['jobs'][3]: …`.
 ///
 /// With the GIL held and no Python error set. Runs Python code only for a tzinfo that is not datetime.timezone.
 [[nodiscard]] std::size_t write_cbor(std::string& room, PyObject* value, std::string_view name);

@@ -15,8 +15,8 @@ namespace peercore::bindings {
 
 /// The CBOR of a payload that a node is about to send.
 ///
-/// Takes the `shared` room away for as long as it lives: encoding may run anybody's code, and that may send something
-/// too. Thread safety: the GIL.
+/// Takes the `shared` buffer for its lifetime: encoding may run user code, which may send a message too. Thread safety:
+/// the GIL.
 class EncodedPayload {
  public:
   explicit EncodedPayload(std::string& shared) noexcept : shared_(shared), room_(std::move(shared)) {}
@@ -24,7 +24,7 @@ class EncodedPayload {
   EncodedPayload& operator=(const EncodedPayload&) = delete;
   ~EncodedPayload() { shared_ = std::move(room_); }
 
-  /// In the place of the one before. False with a Python error set.
+  /// Replaces the previous payload. False with a Python error set.
   [[nodiscard]] bool write(PyObject* payload) {
     tail_ = {};
     size_ = PyBytes_CheckExact(payload) ? write_bytes(payload) : write_cbor(room_, payload, "payload");
@@ -43,7 +43,8 @@ class EncodedPayload {
   [[nodiscard]] std::size_t write_bytes(PyObject* payload) {
     const std::string_view bytes(PyBytes_AS_STRING(payload), static_cast<std::size_t>(PyBytes_GET_SIZE(payload)));
     CborOutput output(room_, 0);
-    output.written(wire::cbor::put_head(output.room(wire::cbor::kLongestHead), wire::cbor::Major::bytes, bytes.size()));
+    output.written(
+        wire::cbor::put_head(output.room(wire::cbor::kMaxHeadBytes), wire::cbor::Major::bytes, bytes.size()));
     if (bytes.size() <= kCopiedBytes) [[likely]] {
       output.put(bytes);
     } else {

@@ -7,7 +7,7 @@ PyObject* JsonKeys::replace(PyObject*& place, std::string_view text) {
   if (made == nullptr) {
     return nullptr;
   }
-  // The empty str is one for all, and is not written to.
+  // The empty str is a singleton and must not be written to.
   if (!text.empty()) {
     std::memcpy(PyUnicode_1BYTE_DATA(made), text.data(), text.size());
   }

@@ -10,22 +10,21 @@
 
 namespace peercore::bindings {
 
-/// Remembers the str objects of short ASCII texts that come again and again: the keys of JSON objects. One that is
-/// found costs neither memory nor a hash.
+/// A cache of the str objects of short ASCII keys. A hit needs no allocation and no hashing.
 ///
-/// Each text has one place, which the last comer takes: the size is fixed, whatever a peer sends. Only with the GIL
-/// held. The module is of one interpreter, and so is the table; it is never freed.
+/// It is direct-mapped, so its size is fixed whatever a peer sends. Only with the GIL held. The module is of one
+/// interpreter, and so is the table; it is never freed.
 class JsonKeys {
  public:
-  /// A longer text is seldom met twice.
-  static constexpr std::size_t kLongest = 64;
+  /// Longer keys rarely repeat.
+  static constexpr std::size_t kMaxKeyBytes = 64;
 
-  /// The str of an ASCII text of at most kLongest bytes: a new reference, or null with an error set.
+  /// The str of an ASCII text of at most kMaxKeyBytes bytes: a new reference, or null with an error set.
   [[nodiscard]] PyObject* find(std::string_view text) {
     PyObject* const known = find_known(text);
     return known != nullptr ? known : replace(places_[place_of(text)], text);
   }
-  /// The same for any bytes, as many; null without an error when they are not in the table.
+  /// The same for any bytes up to that length; null without an error when they are not in the table.
   [[nodiscard]] PyObject* find_known(std::string_view text) noexcept {
     PyObject* const kept = places_[place_of(text)];
     if (kept == nullptr || !equals(kept, text)) {
@@ -45,7 +44,7 @@ class JsonKeys {
     return word;
   }
 
-  // Most keys are short: two loads that overlap take the place of a call.
+  // Most keys are short: two loads that overlap replace a call.
   static bool equals(PyObject* kept, std::string_view text) noexcept {
     const std::size_t length = text.size();
     if (static_cast<std::size_t>(PyUnicode_GET_LENGTH(kept)) != length) {
@@ -71,7 +70,7 @@ class JsonKeys {
     return load<Word>(left) == load<Word>(right) && load<Word>(left + last) == load<Word>(right + last);
   }
 
-  // Looks at the ends and the middle only: two keys that share a place are slower, not wrong.
+  // Looks at the ends and the middle only: two keys that share a slot are slower, not wrong.
   static std::size_t place_of(std::string_view text) noexcept {
     constexpr std::uint64_t kFirst = 0x9E3779B97F4A7C15U;
     constexpr std::uint64_t kSecond = 0xC2B2AE3D27D4EB4FU;

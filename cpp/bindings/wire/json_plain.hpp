@@ -12,8 +12,8 @@ using Sixteen [[gnu::vector_size(16)]] = signed char;
 /// The same bits. In an array they would pass through memory, and wait there.
 using TwoWords [[gnu::vector_size(16)]] = std::uint64_t;
 
-/// Which of them JSON text of json.dumps does not have as they are: control characters, DEL, quotes, backslashes, and
-/// all beyond ASCII, which are negative.
+/// Which of them json.dumps escapes: control characters, DEL, quotes, backslashes, and all beyond ASCII, which are
+/// negative.
 [[nodiscard]] inline Sixteen not_plain(Sixteen text) noexcept {
   return (text < ' ') | (text == '"') | (text == '\\') | (text == '\x7f');
 }
@@ -23,10 +23,10 @@ using TwoWords [[gnu::vector_size(16)]] = std::uint64_t;
   return (words[0] | words[1]) != 0;
 }
 
-/// Copies text as long as JSON has its characters as they are: for short texts, where calling a function costs more
-/// than the copy. False when one is not; what was written then means nothing.
+/// Copies short text, for which a function call would cost more than the copy. False if a character needs an escape;
+/// the output is then undefined.
 [[nodiscard]] [[gnu::always_inline]] inline bool copy_plain(const char* text, std::size_t size, char* out) noexcept {
-  constexpr std::uint64_t kSpaces = 0x2020202020202020U;  // plain ones in the place of what is not there
+  constexpr std::uint64_t kSpaces = 0x2020202020202020U;  // padding that needs no escape
   const auto copy = [&]<class Word>(std::size_t at, Word& word) {
     std::memcpy(&word, text + at, sizeof word);
     std::memcpy(out + at, &word, sizeof word);

@@ -9,6 +9,7 @@
 
 #include "peercore/wire/json/scan.hpp"
 #include "peercore/wire/json/text.hpp"
+#include "peercore/wire/json/value.hpp"
 #include "wire/json_keys.hpp"
 
 namespace peercore::bindings {
@@ -16,7 +17,7 @@ namespace {
 
 namespace scan = wire::json;
 
-// Deeper texts are Python's: it has a limit of its own, which depends on how deep the caller is.
+// Deeper text is left to Python's parser, whose limit depends on the caller's stack depth.
 constexpr int kMaxDepth = 200;
 
 // What the containers that are still open hold so far. Owns the references.
@@ -50,7 +51,7 @@ class OpenValues {
     room_ = more_.size();
   }
 
-  std::array<PyObject*, 128> first_;  // enough for most texts; left as it is, because clearing it would cost more
+  std::array<PyObject*, 128> first_;  // enough for most texts; uninitialised, because clearing it would cost more
   std::vector<PyObject*> more_;
   PyObject** values_ = first_.data();
   std::size_t size_ = 0;
@@ -59,7 +60,7 @@ class OpenValues {
 
 PyObject* ascii_text(std::string_view text) {
   PyObject* made = PyUnicode_New(static_cast<Py_ssize_t>(text.size()), '~');
-  // The empty str is one for all, and is not written to.
+  // The empty str is a singleton and must not be written to.
   if (made != nullptr && !text.empty()) {
     std::copy(text.begin(), text.end(), PyUnicode_1BYTE_DATA(made));
   }
@@ -84,16 +85,8 @@ PyObject* any_text(const char* at, const scan::TextShape& shape) {
   return made;
 }
 
-PyObject* empty_dict([[maybe_unused]] std::size_t keys) {
-#if PY_VERSION_HEX < 0x030E0000
-  return _PyDict_NewPresized(static_cast<Py_ssize_t>(keys));
-#else
-  return PyDict_New();
-#endif
-}
-
-// One pass over the text. Every step gives null, either with a Python error set (no memory) or without: the text is not
-// for this reader.
+// One pass over the text. A step that fails returns null, with a Python error set (no memory) or without (fall back to
+// Python's parser).
 class Reader {
  public:
   /// `left`: key of the outermost object whose value is to be its JSON text, in bytes; null: none.
@@ -108,7 +101,7 @@ class Reader {
   }
 
  private:
-  // The byte at hand, or a zero at the end, which begins nothing.
+  // The current byte, or zero at the end, which starts no token.
   [[nodiscard]] char peek() const noexcept { return at_ != end_ ? *at_ : '\0'; }
   void skip_space() noexcept { at_ = scan::skip_space(at_, end_); }
   bool take(char wanted) noexcept {
@@ -165,7 +158,7 @@ class Reader {
     const auto count = static_cast<Py_ssize_t>(values_.size() - base);
     PyObject* list = PyList_New(count);
     if (list != nullptr) {
-      std::copy_n(values_.from(base), count, reinterpret_cast<PyListObject*>(list)->ob_item);
+      std::copy_n(values_.from(base), count, PySequence_Fast_ITEMS(list));
       values_.release(base);
     }
     return list;
@@ -206,65 +199,18 @@ class Reader {
 
   PyObject* text_of_value() {
     const char* const start = at_;
-    return skip() ? PyBytes_FromStringAndSize(start, at_ - start) : nullptr;
+    const char* const stop = scan::value_end(start, end_, static_cast<std::size_t>(kMaxDepth - depth_));
+    if (stop == nullptr) {
+      return nullptr;
+    }
+    at_ = stop;
+    return PyBytes_FromStringAndSize(start, stop - start);
   }
 
-  // Goes over a value as strictly as `value` does, but makes nothing of texts and containers.
-  bool skip() {
-    const char first = peek();
-    if (first == '"') {
-      return skip_text();
-    }
-    if (first != '{' && first != '[') {
-      return static_cast<bool>(Ref::steal(value()));
-    }
-    if (depth_ == kMaxDepth) {
-      return false;
-    }
-    ++depth_;
-    ++at_;
-    skip_space();
-    const char last = first == '{' ? '}' : ']';
-    if (!take(last)) {
-      do {
-        skip_space();
-        if ((first == '{' && !skip_key()) || !skip()) {
-          return false;
-        }
-        skip_space();
-      } while (take(','));
-      if (!take(last)) {
-        return false;
-      }
-    }
-    --depth_;
-    return true;
-  }
-
-  bool skip_key() {
-    if (peek() != '"' || !skip_text()) {
-      return false;
-    }
-    skip_space();
-    const bool found = take(':');
-    skip_space();
-    return found;
-  }
-
-  bool skip_text() {
-    const char* const start = at_ + 1;
-    const char* stop = scan::plain_end(start, end_);
-    if (stop == end_ || *stop != '"') {
-      stop = scan::measure_text(start, end_).end;
-    }
-    at_ = stop != nullptr ? stop + 1 : at_;
-    return stop != nullptr;
-  }
-
-  // Keys and values take turns from `base` on. The last one of equal keys wins, at the place of the first.
+  // Keys and values alternate from `base` on. The last one of equal keys wins, at the place of the first.
   PyObject* dict(std::size_t base) {
     const std::size_t count = (values_.size() - base) / 2;
-    Ref made = Ref::steal(empty_dict(count));
+    Ref made = Ref::steal(new_presized_dict(count));
     if (!made) {
       return nullptr;
     }
@@ -290,7 +236,7 @@ class Reader {
     const char* const start = at_ + 1;
     const char* const stop = scan::plain_end(start, end_);
     const auto length = static_cast<std::size_t>(stop - start);
-    if (stop == end_ || *stop != '"' || length > JsonKeys::kLongest) {
+    if (stop == end_ || *stop != '"' || length > JsonKeys::kMaxKeyBytes) {
       return text();
     }
     at_ = stop + 1;
@@ -362,7 +308,7 @@ class Reader {
   OpenValues values_;
 };
 
-// Null without an error: not for this reader.
+// Null without an error: fall back to Python's parser.
 PyObject* try_read(std::string_view text, PyObject* left = nullptr) {
   try {
     return Reader(text, left).document();
@@ -400,7 +346,7 @@ PyObject* read_json_around(std::string_view body, PyObject* left) {
 }
 
 PyObject* read_json_str(PyObject* text) {
-  // Looked up anew each time: what somebody put in its place counts.
+  // Looked up each time, so that a patched function is used.
   const Ref module = Ref::steal(PyImport_ImportModule("json"));
   return module ? PyObject_CallMethod(module.get(), "loads", "(O)", text) : nullptr;
 }

@@ -12,7 +12,7 @@ namespace peercore::bindings {
 /// MemoryError.
 ///
 /// Integers, NaN and the infinities, the last one of equal keys, lone surrogates: as there. What this reader does not
-/// know, wrong text above all, is left to Python's own, whose answer or message is the right one.
+/// know, wrong text above all, is left to Python's own, whose result or error is returned.
 ///
 /// With the GIL held and no Python error set. A garbage collection may run Python code meanwhile; `text`, which need
 /// not end in a zero byte, must stay where it is. Nothing is stripped: white space that JSON does not know (form feed),
@@ -22,7 +22,7 @@ namespace peercore::bindings {
 /// The same for a caller with another reader for the rest: null without an error for what this one does not know.
 [[nodiscard]] PyObject* try_read_json(std::string_view text);
 
-/// The value of an HTTP answer's body in UTF-8, as aiohttp's `response.json()` gives it: stripped as bytes.strip()
+/// The value of an HTTP response body in UTF-8, as aiohttp's `response.json()` gives it: stripped as bytes.strip()
 /// does, None when nothing is left, else read as above. So a form feed around the text is no error, and the positions
 /// in errors count from the first byte that is left.
 [[nodiscard]] PyObject* read_json_body(std::string_view body);

@@ -22,15 +22,15 @@ namespace {
 // Far below the depth at which Python's encoder gives up, and where circular structures end up.
 constexpr int kMaxDepth = 100;
 // No number is longer than 24 ("-2.2250738585072014e-308").
-constexpr std::size_t kLongestNumber = 32;
+constexpr std::size_t kMaxNumberBytes = 32;
 // Texts that are copied before it is known whether they need an escape.
 constexpr std::size_t kShort = 64;
 // Keys that are copied: with quotes, colon and space.
-constexpr std::size_t kLongestKey = 32;
-// A short key, a short text, their quotes and two separators, for which nobody asks.
+constexpr std::size_t kMaxKeyBytes = 32;
+// A short key, a short text, their quotes and two separators, which need no capacity check.
 constexpr std::size_t kItem = 160;
 // Most bodies fit at once.
-constexpr std::size_t kLeastGrowth = 512;
+constexpr std::size_t kMinGrowth = 512;
 
 // A str of ASCII characters that is being made, used like a std::string, so that its text need not be copied.
 class AsciiText {
@@ -58,8 +58,7 @@ class AsciiText {
   Ref text_;
 };
 
-// Where the text is written. Who writes asks for room first: once for an item or a closing bracket, not for each of
-// its characters.
+// The output buffer. Callers reserve space once for each item or closing bracket, not for each character.
 template <class Bytes>
 class Output {
  public:
@@ -83,7 +82,7 @@ class Output {
   [[gnu::noinline]] void grow(std::size_t more) {
     const std::size_t used = size();
     const std::size_t needed = used + more;
-    bytes_.resize(std::max(kLeastGrowth, needed + needed / 2));
+    bytes_.resize(std::max(kMinGrowth, needed + needed / 2));
     continue_at(used);
   }
   void continue_at(std::size_t used) noexcept {
@@ -107,10 +106,10 @@ char* put_character(char* at, Py_UCS4 c) noexcept {
 
 // As repr() writes it: the shortest text that is read back as the same number, with an exponent where repr has one.
 char* put_real(char* at, char* end, double number) noexcept {
-  constexpr double kLeastFixed = 1e-4;
-  constexpr double kLeastScientific = 1e16;
+  constexpr double kMinFixed = 1e-4;
+  constexpr double kMinScientific = 1e16;
   const double size = std::fabs(number);
-  if (size != 0 && (size < kLeastFixed || size >= kLeastScientific)) {
+  if (size != 0 && (size < kMinFixed || size >= kMinScientific)) {
     return std::to_chars(at, end, number, std::chars_format::scientific).ptr;
   }
   char* stop = std::to_chars(at, end, number, std::chars_format::fixed).ptr;
@@ -169,7 +168,7 @@ class Writer {
     out_.written(at + gap_);
   }
 
-  // In the place of what separates the last item from the next, which there is not.
+  // Overwrites the separator after the last item.
   void close(char bracket, bool empty) {
     out_.written(out_.at() - (empty ? 0 : gap_));
     out_.ask(0);
@@ -183,7 +182,7 @@ class Writer {
     for (std::size_t place = kPlaces * static_cast<std::size_t>(depth); next_item(dict, position, name, item);
          ++place) {
       out_.ask(0);
-      // The outermost dict has none beside it whose keys it could have.
+      // The outermost dict has no sibling to share keys with.
       if (!(depth == 1 ? write_key(name) : key(name, place % kKeys)) || !value(item, depth)) {
         return false;
       }
@@ -199,7 +198,7 @@ class Writer {
     if (names_[place] != name) [[unlikely]] {
       return new_key(name, place);
     }
-    char text[kLongestKey];  // the two places may be so near that they share bytes
+    char text[kMaxKeyBytes];  // the two places may be so near that they share bytes
     std::memcpy(text, out_.written_at(keys_[place].start), sizeof text);
     std::memcpy(out_.at(), text, sizeof text);
     out_.written(out_.at() + keys_[place].bytes);
@@ -228,7 +227,7 @@ class Writer {
       return false;
     }
     const std::size_t bytes = out_.size() - start;
-    if (bytes <= kLongestKey) {
+    if (bytes <= kMaxKeyBytes) {
       names_[place] = name;
       keys_[place] = {start, bytes};
     }
@@ -257,7 +256,7 @@ class Writer {
     if (small >= 0 && small < 10) {
       out_.put(static_cast<char>('0' + small));
     } else {
-      out_.written(std::to_chars(out_.at(), out_.at() + kLongestNumber, small).ptr);
+      out_.written(std::to_chars(out_.at(), out_.at() + kMaxNumberBytes, small).ptr);
     }
     return true;
   }
@@ -266,7 +265,7 @@ class Writer {
     if (!std::isfinite(number)) {
       return false;
     }
-    out_.written(put_real(out_.at(), out_.at() + kLongestNumber, number));
+    out_.written(put_real(out_.at(), out_.at() + kMaxNumberBytes, number));
     return true;
   }
 
@@ -284,12 +283,10 @@ class Writer {
   }
 
   [[gnu::noinline]] bool any_text(PyObject* text) {
-#if PY_VERSION_HEX < 0x030C0000
-    if (PyUnicode_READY(text) < 0) {
+    if (!make_str_ready(text)) {
       PyErr_Clear();
       return false;
     }
-#endif
     const auto length = static_cast<std::size_t>(PyUnicode_GET_LENGTH(text));
     out_.put('"');
     switch (PyUnicode_KIND(text)) {
@@ -311,7 +308,7 @@ class Writer {
     const char* const end = text + length;
     while (true) {
       const char* const stop = wire::json::printable_end(text, end);
-      out_.ask(static_cast<std::size_t>(end - text) + kLongestJsonEscape);  // for all others as well
+      out_.ask(static_cast<std::size_t>(end - text) + kMaxJsonEscapeBytes);  // for all others as well
       char* const at = std::copy(text, stop, out_.at());
       if (stop == end) {
         out_.written(at);
@@ -326,7 +323,7 @@ class Writer {
   void wide(const Character* text, std::size_t length) {
     constexpr std::size_t kBlock = 64;
     for (std::size_t start = 0; start < length; start += kBlock) {
-      out_.ask(kBlock * kLongestJsonEscape);
+      out_.ask(kBlock * kMaxJsonEscapeBytes);
       char* at = out_.at();
       for (std::size_t i = start; i < std::min(start + kBlock, length); ++i) {
         at = put_character(at, text[i]);
@@ -365,16 +362,16 @@ std::optional<std::string_view> write_json_over(std::string& room, PyObject* val
 }
 
 Ref json_text(PyObject* value) {
-  constexpr std::size_t kMost = std::size_t{1} << 20U;
+  constexpr std::size_t kMaxReserve = std::size_t{1} << 20U;
   static std::size_t last = 0;  // how long the last one was, and the next mostly is; used under the GIL
   AsciiText text;
-  text.resize(last + last / 8 + kLeastGrowth);
+  text.resize(last + last / 8 + kMinGrowth);
   Writer writer(false, text, 0);
   if (!writer.write(value)) {
     return {};
   }
   text.resize(writer.end());
-  last = std::min(writer.end(), kMost);
+  last = std::min(writer.end(), kMaxReserve);
   return text.take();
 }
 
@@ -382,7 +379,7 @@ bool append_json(std::string& out, PyObject* value) {
   if (write_json(value, false, out)) {
     return true;
   }
-  // Looked up anew each time: what somebody put in its place counts.
+  // Looked up each time, so that a patched function is used.
   const Ref module = Ref::steal(PyImport_ImportModule("json"));
   const Ref dumped = Ref::steal(module ? PyObject_CallMethod(module.get(), "dumps", "(O)", value) : nullptr);
   Py_ssize_t size = 0;

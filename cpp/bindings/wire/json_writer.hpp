@@ -13,11 +13,11 @@ namespace peercore::bindings {
 ///
 /// Knows the plain types only: exact dict, list, tuple, str, int, float, bool, None, and all but the first three as
 /// keys. False for anything else, for integers beyond 64 bits, for NaN and infinities and for deep nesting, with no
-/// Python error set and nothing appended: the caller then asks Python's own encoder, whose answer or error is the right
-/// one. Runs no Python code.
+/// Python error set and nothing appended: the caller then asks Python's own encoder, whose result or error counts. Runs
+/// no Python code.
 [[nodiscard]] bool write_json(PyObject* value, bool compact, std::string& out);
-/// The same over what `room` holds, which keeps its size for the next text: growing it again would write it twice. The
-/// answer is valid until that is changed.
+/// The same, overwriting `room`. That keeps its size for the next call, because growing it again would write it twice.
+/// The result is valid until `room` changes.
 [[nodiscard]] std::optional<std::string_view> write_json_over(std::string& room, PyObject* value, bool compact);
 
 /// A new str of the same text, with spaces behind the separators. Null, with no Python error set, where `write_json` is
@@ -27,7 +27,7 @@ namespace peercore::bindings {
 /// Appends the JSON text of any `value`, as aiohttp sends `json=`: what json.dumps writes, in UTF-8. False, with the
 /// error of json.dumps set (TypeError, ValueError; that too for deep nesting) and nothing appended, when there is none.
 ///
-/// Asks json.dumps where `write_json` does not know better, so Python code may run.
+/// Asks json.dumps for what `write_json` does not support, so Python code may run.
 [[nodiscard]] bool append_json(std::string& out, PyObject* value);
 
 /// Replaces a RecursionError that is set with the ValueError of a payload that is nested too deep.

@@ -22,7 +22,7 @@ class CoreCategory final : public std::error_category {
       case Errc::out_of_memory:
         return "out of memory";
       case Errc::forked:
-        return "opened before this process was forked; open it anew";
+        return "opened before this process was forked; open it again in the child";
       case Errc::store_closed:
         return "the queue is closed";
       case Errc::store_busy:
@@ -62,7 +62,7 @@ class CoreCategory final : public std::error_category {
       case Errc::connect_failed:
         return "cannot connect";
       case Errc::connect_timeout:
-        return "connecting took too long";
+        return "connect timed out";
       case Errc::pool_saturated:
         return "all connections to the peer are busy";
       case Errc::connection_lost:
@@ -74,9 +74,9 @@ class CoreCategory final : public std::error_category {
       case Errc::tls_certificate:
         return "certificate not trusted";
       case Errc::http_malformed:
-        return "not an HTTP/1.1 answer";
+        return "not an HTTP/1.1 response";
       case Errc::http_too_large:
-        return "answer too large";
+        return "response too large";
       case Errc::http_encoding:
         return "content does not decode";
       case Errc::websocket_protocol:
@@ -84,15 +84,15 @@ class CoreCategory final : public std::error_category {
       case Errc::websocket_too_large:
         return "WebSocket message too large";
       case Errc::link_handshake:
-        return "no secure link to the peer";
+        return "link handshake failed";
       case Errc::link_wrong_peer:
-        return "somebody else answered in the peer's place";
+        return "peer identity mismatch";
       case Errc::link_protocol:
-        return "the peer broke the protocol of the link";
+        return "the peer violated the link protocol";
       case Errc::link_too_large:
         return "message too large";
       case Errc::link_queue_full:
-        return "too much is waiting for the peer";
+        return "the peer's send queue is full";
       case Errc::link_lost:
         return "the link to the peer was lost";
     }

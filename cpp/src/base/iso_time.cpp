@@ -151,10 +151,10 @@ std::int64_t read_date(Reader& reader) noexcept {
 
 std::uint32_t read_fraction(Reader& reader) noexcept {
   constexpr int kKept = 6;
-  constexpr int kMost = 9;
+  constexpr int kMaxDigits = 9;
   std::uint32_t us = reader.one();
   int digits = 1;
-  for (; digits < kMost && reader.digit_follows(); ++digits) {
+  for (; digits < kMaxDigits && reader.digit_follows(); ++digits) {
     const std::uint32_t next = reader.one();
     us = digits < kKept ? 10 * us + next : us;
   }

@@ -38,7 +38,7 @@ void append_json_string(std::string_view text, std::string& out) {
     out += text.substr(0, plain);
     text.remove_prefix(plain);
     if (!text.empty()) {
-      char escape[kLongestJsonEscape];
+      char escape[kMaxJsonEscapeBytes];
       out.append(escape, put_json_escape(escape, next_character(text)));
     }
   }

@@ -10,12 +10,12 @@ namespace {
 
 constexpr const char* kUnreadable = "unreadable row";
 
-// A cursor is this mark and the last recipient that was looked at, who may be the empty text.
+// A cursor is this mark and the last recipient that was looked at, which may be the empty text.
 constexpr char kCursorMark = '>';
 
 // No retry is that far off, with all jitter. One that seems to be was scheduled before the clock was set back: it would
 // keep its message, and those behind it, until the clock is there again.
-constexpr std::chrono::seconds kBeyondRetries = 2 * RetryPolicy::kLongestDelay;
+constexpr std::chrono::seconds kBeyondRetries = 2 * RetryPolicy::kMaxDelay;
 
 bool is_due(const Message& message, const std::string& now) noexcept {
   return !message.next_retry_at || *message.next_retry_at <= now;
@@ -204,7 +204,7 @@ Result<std::int64_t> Queue::release(const std::string& owner, const std::vector<
   return released;
 }
 
-// A lease that ran out is still its owner's as long as nobody else has taken it.
+// A lease that ran out is still its owner's until another worker takes it.
 Result<std::optional<Queue::HeldLease>> Queue::held_by(const std::string& owner, const std::string& message_id) {
   using Found = std::optional<HeldLease>;
   auto state = store_.state(message_id, false);

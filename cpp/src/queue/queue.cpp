@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "peercore/queue/json_text.hpp"
+#include "peercore/wire/json/value.hpp"
 
 namespace peercore::queue {
 namespace {
@@ -97,7 +97,7 @@ Result<void> Queue::same_content(const NewMessage& message) {
   const std::optional<Message>& there = found.value();
   if (there && there->sender_id == message.sender_id && there->recipient_id == message.recipient_id &&
       there->message_type == message.message_type && there->priority == message.priority &&
-      there->max_retries == message.max_retries && equal_json_text(there->payload, message.payload)) {
+      there->max_retries == message.max_retries && wire::json::equal_json_text(there->payload, message.payload)) {
     ++unsettled_.duplicates;
     return {};
   }
@@ -139,7 +139,7 @@ Result<void> Queue::make_room(const NewMessage& message, const std::string& now)
 Result<bool> Queue::drop_expired() {
   const auto dropped = drop_expired_before(std::exchange(refused_at_, {}));
   if (dropped && dropped.value() && config_.quota.on_full != OnFull::block) {
-    --unsettled_.refused_full;  // that was not the last word
+    --unsettled_.refused_full;  // it will be retried
   }
   return dropped;
 }

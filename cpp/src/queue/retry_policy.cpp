@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <cmath>
 
+#include "peercore/base/backoff.hpp"
+
 namespace peercore::queue {
 namespace {
 
@@ -15,19 +17,16 @@ bool is_last_attempt(std::int64_t retry_count, const Scalar* max_retries) noexce
     return static_cast<double>(retry_count) >= *real - 1;
   }
   const auto* integer = std::get_if<std::int64_t>(max_retries);
-  const std::int64_t most = integer != nullptr ? *integer : kDefaultMaxRetries;
-  return retry_count >= most || retry_count == most - 1;
+  const std::int64_t max = integer != nullptr ? *integer : kDefaultMaxRetries;
+  return retry_count >= max || retry_count == max - 1;
 }
 
 }  // namespace
 
 std::chrono::microseconds RetryPolicy::delay(std::int64_t retry_count, double chance) const noexcept {
-  // 2^9 is beyond the longest delay; below zero, which a foreign row may hold, v1.2 halves.
-  constexpr std::int64_t kBeyondLongest = 9;
-  constexpr std::int64_t kBelowMicrosecond = -30;
   constexpr double kMicroseconds = 1e6;
-  const auto exponent = static_cast<int>(std::clamp(retry_count, kBelowMicrosecond, kBeyondLongest));
-  const double seconds = std::min(std::ldexp(1.0, exponent), static_cast<double>(kLongestDelay.count()));
+  // A foreign row may hold a negative count, for which v1.2 halves the delay too.
+  const double seconds = backoff_delay(retry_count, Seconds{1}, kMaxDelay).count();
   const double share = std::min(positive(jitter), 1.0) * std::min(positive(chance), 1.0);
   return std::chrono::microseconds{std::llround(seconds * kMicroseconds)} +
          std::chrono::microseconds{static_cast<std::int64_t>(seconds * kMicroseconds * share)};

@@ -13,7 +13,7 @@ using std::chrono::microseconds;
 constexpr std::size_t kDateLength = 10;     // 2026-11-20
 constexpr std::size_t kSecondsLength = 19;  // 2026-11-20 23:47:41
 constexpr std::size_t kOffsetLength = 6;    // +00:00
-constexpr std::size_t kMostDigits = 6;      // of a fraction
+constexpr std::size_t kMaxDigits = 6;       // of a fraction
 
 // This file's forms are the ones of `parse_iso` with seconds, a shorter fraction, and one way to write an offset.
 bool is_form_of_queue(std::string_view text) noexcept {
@@ -23,7 +23,7 @@ bool is_form_of_queue(std::string_view text) noexcept {
   std::string_view rest = text.substr(kSecondsLength);
   if (!rest.empty() && rest.front() == '.') {
     const std::size_t end = std::min(rest.find_first_not_of("0123456789", 1), rest.size());
-    if (end > 1 + kMostDigits) {
+    if (end > 1 + kMaxDigits) {
       return false;
     }
     rest.remove_prefix(end);

@@ -8,9 +8,9 @@ namespace {
 /// Failures in a row after which the rest of an undone batch is not tried any more: the disk is broken or full.
 constexpr int kGiveUpAfter = 2;
 
-bool is_broken(const Result<Answer>& answer) noexcept {
-  return !answer && answer.error().code >= Errc::store_closed && answer.error().code <= Errc::store_failed &&
-         answer.error().code != Errc::store_constraint;
+bool is_broken(const Result<Response>& response) noexcept {
+  return !response && response.error().code >= Errc::store_closed && response.error().code <= Errc::store_failed &&
+         response.error().code != Errc::store_constraint;
 }
 
 }  // namespace
@@ -21,7 +21,7 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
   if (auto begun = connection_.begin(); !begun) {
     for (JobPtr& job : batch) {
       if (job->take()) {
-        outcome.answered.push_back({std::move(job), begun.error()});
+        outcome.completions.push_back({std::move(job), begun.error()});
       } else {
         ++outcome.withdrawn;
       }
@@ -31,7 +31,7 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
   bool whole = true;
   do {
     whole = perform_all(std::exchange(batch, {}), outcome, true);
-  } while (whole && more(batch, outcome.answered.size()));
+  } while (whole && more(batch, outcome.completions.size()));
   if (whole && !outcome.parked.empty()) {  // the others may have made room
     whole = perform_all(std::exchange(outcome.parked, {}), outcome, false);
   }
@@ -41,8 +41,8 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
     if (!committed && committed.error().code != Errc::store_full) {
       // Others have kept the file locked for the whole timeout: doing it one by one would wait as long for each. Or the
       // disk failed: then the commit may have happened all the same, and doing it again could do it twice.
-      for (Answered& each : outcome.answered) {
-        each.answer = committed.error();
+      for (Completion& each : outcome.completions) {
+        each.response = committed.error();
       }
       return outcome;
     }
@@ -54,12 +54,12 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
   return outcome;
 }
 
-// False when the transaction was undone because a piece of work failed half-way. The rest is taken all the same.
-// `in_line`: patient work lines up behind what waits already, so that it does not take the room that is made for that.
-bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool in_line) {
+// False when the transaction was undone because a job failed half-way. The rest is taken all the same. `behind_waiters`:
+// blocking jobs queue behind those already waiting, so that they do not take the room made for those.
+bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool behind_waiters) {
   bool whole = true;
   for (JobPtr& job : batch) {
-    if (in_line && job->patient() && !outcome.parked.empty()) {
+    if (behind_waiters && job->block_when_full() && !outcome.parked.empty()) {
       outcome.parked.push_back(std::move(job));
       continue;
     }
@@ -72,47 +72,47 @@ bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool i
       continue;
     }
     if (!whole) {
-      outcome.answered.push_back({std::move(job), Errc::store_failed});
+      outcome.completions.push_back({std::move(job), Errc::store_failed});
       continue;
     }
     bool dirty = false;
-    Result<Answer> answer = connection_.perform(job->work(), dirty);
+    Result<Response> response = connection_.perform(job->work(), dirty);
     if (dirty) {
-      connection_.roll_back(answer.error());
+      connection_.roll_back(response.error());
       whole = false;
-    } else if (park(job, answer, outcome)) {
+    } else if (park(job, response, outcome)) {
       continue;
     }
-    outcome.answered.push_back({std::move(job), std::move(answer)});
+    outcome.completions.push_back({std::move(job), std::move(response)});
   }
   return whole;
 }
 
 void GroupCommit::run_alone(Outcome& outcome) {
   int failures = 0;
-  std::vector<Answered> undone = std::exchange(outcome.answered, {});
-  for (Answered& each : undone) {
-    each.answer = failures < kGiveUpAfter ? run_one(*each.job) : outcome.answered.back().answer;
-    failures = is_broken(each.answer) ? failures + 1 : 0;
-    if (!park(each.job, each.answer, outcome)) {
-      outcome.answered.push_back(std::move(each));
+  std::vector<Completion> undone = std::exchange(outcome.completions, {});
+  for (Completion& each : undone) {
+    each.response = failures < kGiveUpAfter ? run_one(*each.job) : outcome.completions.back().response;
+    failures = is_broken(each.response) ? failures + 1 : 0;
+    if (!park(each.job, each.response, outcome)) {
+      outcome.completions.push_back(std::move(each));
     }
   }
   outcome.committed = true;
 }
 
-Result<Answer> GroupCommit::run_one(Job& job) {
+Result<Response> GroupCommit::run_one(Job& job) {
   if (auto begun = connection_.begin(); !begun) {
     return begun.error();
   }
   bool dirty = false;
-  Result<Answer> answer = connection_.perform(job.work(), dirty);
-  if (!answer) {
-    connection_.roll_back(answer.error());
-    return answer;
+  Result<Response> response = connection_.perform(job.work(), dirty);
+  if (!response) {
+    connection_.roll_back(response.error());
+    return response;
   }
   auto committed = commit();
-  return committed ? std::move(answer) : committed.error();
+  return committed ? std::move(response) : committed.error();
 }
 
 Result<void> GroupCommit::commit() {
@@ -127,8 +127,8 @@ Result<void> GroupCommit::commit() {
   return committed;
 }
 
-bool GroupCommit::park(const JobPtr& job, const Result<Answer>& answer, Outcome& outcome) {
-  if (answer || !job->patient() || answer.error().code != Errc::queue_full || !job->put_back()) {
+bool GroupCommit::park(const JobPtr& job, const Result<Response>& response, Outcome& outcome) {
+  if (response || !job->block_when_full() || response.error().code != Errc::queue_full || !job->put_back()) {
     return false;
   }
   outcome.first_parked += job->first_wait() ? 1U : 0U;

@@ -6,7 +6,7 @@ namespace peercore::storage {
 
 bool Job::withdraw() noexcept {
   State state = State::waiting;
-  // Whoever tries the work may put it back meanwhile.
+  // The thread that runs the work may put it back meanwhile.
   while (state != State::withdrawn &&
          !state_.compare_exchange_weak(state, state == State::waiting ? State::withdrawn : State::unwanted)) {
   }
@@ -23,10 +23,10 @@ bool Job::take() noexcept {
   return state_.compare_exchange_strong(expected, State::taken);
 }
 
-void hand_out(std::vector<Answered> answered) {
+void deliver_responses(std::vector<Completion> completions) {
   std::vector<CompletionSink*> sinks;
-  for (Answered& each : answered) {
-    each.job->answer(std::move(each.answer));
+  for (Completion& each : completions) {
+    each.job->respond(std::move(each.response));
     CompletionSink* sink = &each.job->sink();
     if (std::find(sinks.begin(), sinks.end(), sink) == sinks.end()) {
       sinks.push_back(sink);

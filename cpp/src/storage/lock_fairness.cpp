@@ -15,9 +15,9 @@ LockFairness::Duration LockFairness::held(TimePoint began, TimePoint ended, bool
     others_seen_ = ended;
   }
   if (others_seen_ && ended - *others_seen_ < kRemembered) {
-    return std::min<Duration>(ended - began, kLongestTurn);
+    return std::min<Duration>(ended - began, kMaxPause);
   }
-  if (ended - since_ < kPatience - kWholePoll) {
+  if (ended - since_ < kV12BusyTimeout - kWholePoll) {
     return {};
   }
   const bool nearly_all = held_ * 100 >= (ended - since_) * kNearlyAll;

@@ -93,7 +93,7 @@ Result<void> QueueConnection::set_journal(Database& database) const {
   }
   const bool wal = options_.journal == JournalMode::wal;
   const char* pragma = wal ? "PRAGMA journal_mode = WAL" : "PRAGMA journal_mode = DELETE";
-  // SQLite changes the mode only while nobody else has the file locked, and does not wait for that.
+  // SQLite changes the mode only while no other connection has the file locked, and does not wait for that.
   auto set = database.query_text(pragma);
   for (int attempt = 0; !set && set.error().code == Errc::store_busy && database.wait_busy(attempt); ++attempt) {
     set = database.query_text(pragma);
@@ -112,7 +112,7 @@ void QueueConnection::close() noexcept {
   if (open_ != nullptr) {
     past_ += open_->queue.counters();
     if (!open_->wal && role_ == Role::writer && !options_.read_only && !open_->database.moved()) {
-      // Removes the journal file, unless somebody else is using it.
+      // Removes the journal file, unless another connection is using it.
       open_->database.set_busy_timeout(std::chrono::milliseconds{0}, busy_waits_);
       static_cast<void>(open_->database.execute("PRAGMA journal_mode = DELETE"));
     }
@@ -166,30 +166,30 @@ Result<void> QueueConnection::notice_others() {
   return {};
 }
 
-Result<Answer> QueueConnection::perform(const Work& work, bool& dirty) {
-  Result<Answer> answer = try_once(work, dirty);
-  if (answer || dirty || answer.error().code != Errc::queue_full) {
-    return answer;
+Result<Response> QueueConnection::perform(const Work& work, bool& dirty) {
+  Result<Response> response = try_once(work, dirty);
+  if (response || dirty || response.error().code != Errc::queue_full) {
+    return response;
   }
   const auto room = open_->queue.drop_expired();
   if (!room) {
     dirty = true;
     return room.error();
   }
-  return room.value() ? try_once(work, dirty) : answer;
+  return room.value() ? try_once(work, dirty) : response;
 }
 
-Result<Answer> QueueConnection::try_once(const Work& work, bool& dirty) {
+Result<Response> QueueConnection::try_once(const Work& work, bool& dirty) {
   const std::int64_t before = open_->database.total_changes();
-  Result<Answer> answer = Errc::out_of_memory;
+  Result<Response> response = Errc::out_of_memory;
   try {
-    answer = work(open_->queue);
+    response = work(open_->queue);
   } catch (const std::bad_alloc&) {
-    answer = Errc::out_of_memory;
+    response = Errc::out_of_memory;
   }
   // An error can have ended the transaction, too.
-  dirty = !answer && (open_->database.total_changes() != before || !open_->database.in_transaction());
-  return answer;
+  dirty = !response && (open_->database.total_changes() != before || !open_->database.in_transaction());
+  return response;
 }
 
 Result<void> QueueConnection::commit() {

@@ -13,7 +13,7 @@ namespace {
 
 using std::chrono::steady_clock;
 
-/// How often a writer with work that waits for room looks whether another process has made some.
+/// How often a writer with work that waits for room checks whether another process has made some.
 constexpr std::chrono::milliseconds kRoomPoll{50};
 /// How long the writer stays awake for the end of a turn.
 constexpr std::chrono::microseconds kWatchTurn{50};
@@ -54,7 +54,7 @@ void QueueEngine::Core::write(JobPtr job) {
       return;
     }
   }
-  job->answer(Errc::store_closed);
+  job->respond(Errc::store_closed);
   job->sink().flush();
 }
 
@@ -68,7 +68,7 @@ void QueueEngine::Core::read(JobPtr job) {
       return;
     }
   }
-  job->answer(Errc::store_closed);
+  job->respond(Errc::store_closed);
   job->sink().flush();
 }
 
@@ -101,7 +101,7 @@ void QueueEngine::Core::close(JobPtr job) {
       return;
     }
   }
-  job->answer(Answer{});
+  job->respond(Response{});
   job->sink().flush();
 }
 
@@ -265,7 +265,7 @@ void QueueEngine::Core::write_loop() {
   while (next_batch(batch)) {
     const bool was_open = writer_.is_open();
     run_batch(std::exchange(batch, {}));
-    keep_house();
+    add_index_if_wanted();
     leave_work(was_open, writer_);
     linger();
   }
@@ -279,22 +279,22 @@ void QueueEngine::Core::run_batch(std::deque<JobPtr> batch) {
   parked_ = std::move(outcome.parked);
   note_outcome(outcome);
   note_unreadable(writer_);
-  hand_out(std::move(outcome.answered));
+  deliver_responses(std::move(outcome.completions));
   compact_all(std::move(outcome.compactions));
 }
 
 void QueueEngine::Core::compact_all(std::vector<JobPtr> jobs) {
-  std::vector<Answered> answered;
+  std::vector<Completion> completions;
   for (JobPtr& job : jobs) {
     gate_.enter_commit();
     auto done = writer_.compact();
     gate_.leave_commit();
-    answered.push_back({std::move(job), done ? Result<Answer>(std::monostate{}) : done.error()});
+    completions.push_back({std::move(job), done ? Result<Response>(std::monostate{}) : done.error()});
   }
-  hand_out(std::move(answered));
+  deliver_responses(std::move(completions));
 }
 
-void QueueEngine::Core::keep_house() {
+void QueueEngine::Core::add_index_if_wanted() {
   if ((index_wanted_.exchange(false) || writer_.wants_index()) && !options_.read_only) {
     gate_.enter_commit();
     // Without it lists are slower and nothing else: the next one asks again.
@@ -305,9 +305,9 @@ void QueueEngine::Core::keep_house() {
 
 void QueueEngine::Core::note_outcome(const GroupCommit::Outcome& outcome) {
   const MutexLock lock(mutex_);
-  if (outcome.committed && !outcome.answered.empty()) {
+  if (outcome.committed && !outcome.completions.empty()) {
     ++counters_.commits;
-    counters_.largest_batch = std::max<std::uint64_t>(counters_.largest_batch, outcome.answered.size());
+    counters_.largest_batch = std::max<std::uint64_t>(counters_.largest_batch, outcome.completions.size());
   }
   counters_.withdrawn += outcome.withdrawn;
   counters_.blocked += outcome.first_parked;
@@ -315,13 +315,13 @@ void QueueEngine::Core::note_outcome(const GroupCommit::Outcome& outcome) {
 }
 
 void QueueEngine::Core::close_all() {
-  std::vector<Answered> answered;
+  std::vector<Completion> completions;
   for (JobPtr& job : std::exchange(parked_, {})) {
     if (job->take()) {
-      answered.push_back({std::move(job), Errc::queue_full});
+      completions.push_back({std::move(job), Errc::queue_full});
     }
   }
-  hand_out(std::move(answered));
+  deliver_responses(std::move(completions));
   std::vector<std::thread> readers;
   {
     const MutexLock lock(mutex_);
@@ -342,7 +342,7 @@ void QueueEngine::Core::close_all() {
     waiting = std::exchange(close_jobs_, {});
   }
   for (const JobPtr& job : waiting) {
-    job->answer(Answer{});
+    job->respond(Response{});
     job->sink().flush();
   }
 }
@@ -356,7 +356,8 @@ void QueueEngine::Core::read_loop() {
     {
       const MutexLock lock(mutex_);
       ++idle_readers_;
-      // Whoever stops the readers waits for them, and a pause waits for him: this one must not wait for the pause.
+      // The thread that stops the readers waits for them, and a pause waits for that thread: so do not wait for the
+      // pause here.
       while (!readers_stop_ && (pauses_ > 0 || reads_.empty())) {
         close_for_pause(connection);
         for_readers_.wait(mutex_);
@@ -373,9 +374,9 @@ void QueueEngine::Core::read_loop() {
     }
     const bool was_open = connection.is_open();
     if (job->take()) {
-      Result<Answer> answer = read_one(connection, *job);
+      Result<Response> response = read_one(connection, *job);
       note_unreadable(connection);
-      job->answer(std::move(answer));
+      job->respond(std::move(response));
       job->sink().flush();
     }
     if (connection.wants_index()) {
@@ -385,18 +386,18 @@ void QueueEngine::Core::read_loop() {
   }
 }
 
-Result<Answer> QueueEngine::Core::read_one(QueueConnection& connection, Job& job) {
+Result<Response> QueueEngine::Core::read_one(QueueConnection& connection, Job& job) {
   gate_.enter_reader();
-  Result<Answer> answer = Errc::store_failed;
+  Result<Response> response = Errc::store_failed;
   if (auto begun = connection.begin(); !begun) {
-    answer = begun.error();
+    response = begun.error();
   } else {
     bool dirty = false;
-    answer = connection.perform(job.work(), dirty);
-    connection.roll_back(answer ? Error{Errc::store_busy, {}} : answer.error());
+    response = connection.perform(job.work(), dirty);
+    connection.roll_back(response ? Error{Errc::store_busy, {}} : response.error());
   }
   gate_.leave_reader();
-  return answer;
+  return response;
 }
 
 // ---- QueueEngine
@@ -406,8 +407,8 @@ QueueEngine::QueueEngine(EngineOptions options) : core_(std::make_unique<Core>(s
 QueueEngine::~QueueEngine() { core_->finish(); }
 
 std::shared_ptr<Job> QueueEngine::write(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket,
-                                        bool patient) {
-  auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, patient);
+                                        bool block_when_full) {
+  auto job = std::make_shared<Job>(std::move(work), std::move(sink), ticket, block_when_full);
   core_->write(job);
   return job;
 }

@@ -52,13 +52,13 @@ class QueueEngine::Core {
   void take_arrivals(std::deque<JobPtr>& batch, std::size_t most) PEERCORE_REQUIRES(mutex_);
   void run_batch(std::deque<JobPtr> batch);
   void compact_all(std::vector<JobPtr> jobs);
-  void keep_house();
+  void add_index_if_wanted();
   void note_outcome(const GroupCommit::Outcome& outcome);
   void close_all();
 
   void note_unreadable(QueueConnection& connection);
   void read_loop();
-  Result<Answer> read_one(QueueConnection& connection, Job& job);
+  Result<Response> read_one(QueueConnection& connection, Job& job);
 
   const EngineOptions options_;
   CommitGate gate_;
@@ -86,7 +86,7 @@ class QueueEngine::Core {
   std::thread writer_thread_ PEERCORE_GUARDED_BY(mutex_);
   std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
   std::atomic<bool> index_wanted_{false};
-  std::atomic<bool> turn_is_open_{false};    ///< open_turns_ > 0, for who looks without the lock
+  std::atomic<bool> turn_is_open_{false};    ///< open_turns_ > 0, for reading without the lock
   std::atomic<bool> nothing_arrived_{true};  ///< inbox_ is empty
 
   // The writer thread's own.

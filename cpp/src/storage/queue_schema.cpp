@@ -7,7 +7,7 @@
 namespace peercore::storage {
 namespace {
 
-// v1.2's own (contract A4). The column types matter: TIMESTAMP has NUMERIC affinity.
+// v1.2's tables. The column types matter: TIMESTAMP has NUMERIC affinity.
 constexpr const char* kMessages =
     "CREATE TABLE IF NOT EXISTS messages (id INTEGER PRIMARY KEY AUTOINCREMENT, message_id TEXT UNIQUE NOT NULL, "
     "sender_id TEXT NOT NULL, recipient_id TEXT NOT NULL, message_type TEXT NOT NULL, payload TEXT NOT NULL, "

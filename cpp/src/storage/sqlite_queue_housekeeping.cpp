@@ -13,7 +13,7 @@ using queue::Usage;
 
 namespace {
 
-// The columns of `messages` that an exported row brings back. The id is given anew.
+// The columns of `messages` that an exported row brings back. It gets a new row id.
 constexpr std::array kImported = {"message_id",  "sender_id",     "recipient_id", "message_type",  "payload",
                                   "priority",    "created_at",    "expires_at",   "status",        "retry_count",
                                   "max_retries", "next_retry_at", "delivered_at", "error_message", "failed_at"};
@@ -81,7 +81,7 @@ Result<std::int64_t> SqliteQueueStore::delete_failed(std::string_view before, st
 }
 
 Result<std::int64_t> SqliteQueueStore::delete_orphans(std::int64_t after, std::size_t limit) {
-  if (after == 0 && extras_.leases) {  // there are no more of them than there are deliveries under way
+  if (after == 0 && extras_.leases) {  // there are no more of them than there are deliveries in flight
     const auto leases = statement(
                             "DELETE FROM peercore_leases WHERE NOT EXISTS (SELECT 1 FROM messages m WHERE "
                             "m.id = peercore_leases.message)")
@@ -215,7 +215,7 @@ Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_
 
 Result<std::size_t> SqliteQueueStore::row_bound() {
   std::size_t rows = 0;
-  // As two sub-queries, each of them is a look at one end of the table.
+  // As two sub-queries, each of them reads one end of the table.
   const auto ran = statement("SELECT coalesce((SELECT max(id) FROM messages) - (SELECT min(id) FROM messages) + 1, 0)")
                        .for_each([&](Statement& row) { rows = static_cast<std::size_t>(row.integer(0)); });
   return ran ? Result<std::size_t>(rows) : ran.error();

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <utility>
 
-#include "peercore/queue/json_text.hpp"
 #include "peercore/queue/timestamp.hpp"
+#include "peercore/wire/json/value.hpp"
 
 namespace peercore::storage {
 
@@ -20,7 +20,7 @@ constexpr const char* kColumns =
     "m.expires_at, m.next_retry_at, m.status, m.retry_count, m.max_retries";
 constexpr const char* kOrder = " ORDER BY m.priority, m.created_at, m.id";
 
-// Steps of SQLite's virtual machine beyond which a look is worth an index: a few thousand rows gone through.
+// Steps of SQLite's virtual machine beyond which a query is worth an index: a few thousand rows gone through.
 constexpr int kManySteps = 100'000;
 
 queue::Status status_of(const std::string& text) noexcept {
@@ -50,8 +50,8 @@ Message message_of(const Statement& row) {
   message.status = status_of(row.text(10));
   message.retry_count = row.integer(11);
   message.max_retries = row.optional_scalar(12);
-  message.readable = queue::is_json(message.payload) && is_time(message.created_at) && is_time(message.expires_at) &&
-                     is_time(message.next_retry_at);
+  message.readable = wire::json::is_json(message.payload) && is_time(message.created_at) &&
+                     is_time(message.expires_at) && is_time(message.next_retry_at);
   return message;
 }
 

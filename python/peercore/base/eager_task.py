@@ -1,4 +1,4 @@
-"""Tasks that take their first step where they are made: a handler that never waits costs no turn of the loop."""
+"""Tasks that take their first step where they are made: a handler that never waits costs no loop iteration."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One native I/O driver for each event loop: its sockets, its timers, its name look-ups.
+"""One native I/O driver for each event loop: its sockets, its timers, its DNS lookups.
 
 The driver has an epoll set of its own, which the loop watches through a single `add_reader`, and one loop timer for
 all its deadlines. Everything happens on the loop's thread (docs/runtime.md).
@@ -15,27 +15,51 @@ import weakref
 
 from peercore import _core
 
-_drivers: dict[weakref.ref[asyncio.AbstractEventLoop], _core.LoopIo] = {}
-"""By loop. A driver outlasts its loop until `sweep`: a node may have ports there and not be known to anybody else."""
-_lock = threading.RLock()  # loops of several threads
+_Key = weakref.ref[asyncio.AbstractEventLoop]
+
+_drivers: dict[_Key, _core.LoopIo] = {}
+"""A driver outlives its loop until `sweep`: it may hold the ports of a node that has no other reference."""
+_borrowed: weakref.WeakValueDictionary[_Key, _core.LoopIo] = weakref.WeakValueDictionary()
+"""Drivers that hold no sockets. Only the loop's reader keeps one alive, so it goes when the loop is closed."""
+_lock = threading.RLock()  # loops run in several threads
 
 
 def io_of(loop: asyncio.AbstractEventLoop) -> _core.LoopIo:
-    """Return the driver of `loop`, made now if there is none. Call it on the loop's own thread."""
+    """Return the driver of `loop`, creating it if necessary. Call it on the loop's thread."""
+    key = weakref.ref(loop)
     with _lock:
-        driver = _drivers.get(weakref.ref(loop))
-        if driver is None:
+        if key not in _drivers:
+            _drivers[key] = borrow(loop)
+            del _borrowed[key]
+        return _drivers[key]
+
+
+def borrow(loop: asyncio.AbstractEventLoop) -> _core.LoopIo:
+    """Like `io_of`, for a caller that only receives results from other threads and does not keep the driver."""
+    key = weakref.ref(loop)
+    driver = _drivers.get(key) or _borrowed.get(key)
+    if driver is None:
+        with _lock:
             sweep()
-            driver = _core.LoopIo(loop)
-            # In an empty context: the callback serves everybody, and must not keep that of the first caller.
+            driver = _borrowed[key] = _core.LoopIo(loop)
+            # In an empty context: the callback serves all callers and must not keep the first one's.
             contextvars.Context().run(loop.add_reader, driver.fileno(), driver.drain)
-            _drivers[weakref.ref(loop)] = driver
             _prepare()
-        return driver
+    return driver
+
+
+def release(loop: asyncio.AbstractEventLoop) -> None:
+    """Close the driver of `loop` if it was only borrowed and no call is pending. Call it on the loop's thread."""
+    key = weakref.ref(loop)
+    driver = _borrowed.get(key)
+    if driver is not None and not _core.pending_queue_calls(driver):
+        del _borrowed[key]
+        loop.remove_reader(driver.fileno())
+        driver.close()
 
 
 def sweep() -> None:
-    """Close the drivers of loops that were closed under them, with every connection they hold."""
+    """Close the drivers of closed loops, with all their connections."""
     with _lock:
         for known in list(_drivers):
             loop = known()
@@ -55,7 +79,7 @@ def _prepare() -> None:
 
 
 def _finish() -> None:
-    """At the interpreter's exit: no socket and no thread is left, but for loops that still run in daemon threads.
+    """At interpreter exit, close all sockets and threads, except those of loops that still run in daemon threads.
 
     Closing theirs would fail what they are waiting for, and they would print that if they got the GIL once more.
     """
@@ -68,9 +92,10 @@ def _finish() -> None:
 
 
 def _forget() -> None:
-    """In a child: its parent's sockets are not its own to use; its copies of them are closed."""
+    """In a forked child, close its copies of the parent's sockets."""
     global _lock
     _lock = threading.RLock()
-    for driver in list(_drivers.values()):
+    for driver in [*_drivers.values(), *_borrowed.values()]:
         driver.close()
     _drivers.clear()
+    _borrowed.clear()

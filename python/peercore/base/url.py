@@ -44,7 +44,7 @@ def parse_url(text: str) -> Url:
     Raises
     ------
     ValueError
-        If it is no URL; the message says why.
+        If it is not a URL; the message says why.
     """
     return Url(*_core.parse_url(ascii_url(text).encode()))
 

@@ -1,4 +1,4 @@
-"""Waiting for something, but not for ever, and for the end of what is not wanted any more."""
+"""Timeout and cancellation helpers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _Result = TypeVar("_Result")
 
 
 async def end_task(task: asyncio.Task[None]) -> None:
-    """Cancel a task, if it goes on, and wait for its end; one of another event loop is only told."""
+    """Cancel a task and wait until it has finished. A task of another event loop is cancelled without waiting."""
     loop = task.get_loop()
     if task.done() or loop.is_closed():
         return
@@ -29,8 +29,8 @@ else:
     async def wait_for(work: Awaitable[_Result], timeout: float | None) -> _Result:
         """Do what `asyncio.wait_for` does.
 
-        Before CPython 3.12 that one forgets that its caller was cancelled when `work` ends in the same turn of the
-        loop, and a task that goes round in a loop never ends then.
+        Before CPython 3.12 that one loses its caller's cancellation when `work` ends in the same iteration of the
+        loop, so a task that calls it repeatedly may never stop.
         """
         task = asyncio.ensure_future(work)
         try:
@@ -45,7 +45,7 @@ else:
         return task.result()
 
     async def _end(task: asyncio.Future[_Result]) -> None:
-        """Cancel and wait for what is done then; nobody asks how it ended if the caller does not."""
+        """Cancel a task, wait until it has finished, and mark its exception as retrieved."""
         task.cancel()
         await asyncio.wait((task,))
         if not task.cancelled():

@@ -1,4 +1,4 @@
-"""From callers' values to what the queue's file holds (contract A2, A5), with v1.2's errors for what does not fit."""
+"""Checks callers' values and converts them to what the queue's file holds, raising v1.2's errors."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from datetime import timedelta
 from typing import Any
 
 from peercore import _core
+from peercore.queue.options import QueueOptions
 
 _encode_json = json.JSONEncoder(allow_nan=False).encode
 _encode_compact_json = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
@@ -28,7 +29,7 @@ def _long_integer(digits: str) -> int:
 
 
 # A payload may have integers of 4300 digits, Python's usual limit. An interpreter with a lower one has to read them as
-# well: a worker that fails to would deliver nothing to anybody.
+# well: a worker that fails to would deliver nothing at all.
 _has_low_limit = 0 < getattr(sys, "get_int_max_str_digits", int)() < 4300
 scan: Callable[[str, int], tuple[Any, int]] = vars(
     json.JSONDecoder(parse_int=_long_integer if _has_low_limit else None)
@@ -42,8 +43,34 @@ _MAX_ID_LENGTH = 255
 _CannotBind = sqlite3.InterfaceError if sys.version_info < (3, 11) else sqlite3.ProgrammingError
 
 
+def new_message(
+    options: QueueOptions,
+    id_: Any,
+    sender: Any,
+    recipient: Any,
+    message_type: Any,
+    payload: Any,
+    priority_: Any,
+    ttl_hours: Any,
+    retries: Any,
+) -> tuple[Any, ...]:
+    """Check the arguments of `enqueue`, and return them in the form and order that the engine takes."""
+    return (
+        ttl_us(ttl_hours, options.v1_2),
+        None if id_ is None else text(message_id(id_), "messages.message_id"),
+        text(sender, "messages.sender_id"),
+        text(recipient, "messages.recipient_id"),
+        text(message_type, "messages.message_type"),
+        payload_text(payload, options.compact_json),
+        priority(priority_),
+        max_retries(retries),
+    )
+
+
 def text(value: Any, column: str) -> str:
-    """The text that SQLite would store. IntegrityError for None, as v1.2's NOT NULL columns answered."""
+    """The text that SQLite would store. IntegrityError for None, as v1.2's NOT NULL columns raised."""
+    if type(value) is str and value.isascii():
+        return value
     value = _adapted(value)
     if isinstance(value, str):
         if not value.isascii():
@@ -63,6 +90,8 @@ def _adapted(value: Any) -> Any:
 
 def payload_text(value: Any, compact: bool = False) -> str:
     """A payload's JSON as v1.2 wrote it. ValueError for NaN, infinities and what could not be read back."""
+    if encoded := _core.plain_json(value, compact):
+        return encoded
     try:
         encoded = _encode_compact_json(value) if compact else _encode_json(value)
     except RecursionError:
@@ -77,6 +106,8 @@ def priority(value: Any, name: str = "priority") -> int | float | str | None:
 
     OverflowError for an int beyond 64 bits, TypeError for what is neither number nor text.
     """
+    if type(value) is int and abs(value) < 2**63:
+        return value
     value = _adapted(value)
     if isinstance(value, str):
         found = _NUMBER.fullmatch(value)
@@ -105,7 +136,7 @@ def max_retries(value: Any) -> int | float | None:
 def ttl_us(hours: Any, accept_past: bool) -> int:
     """Microseconds of a time to live in hours.
 
-    ValueError for 0 and less (fault P22) unless `accept_past`, OverflowError beyond the calendar.
+    ValueError for 0 and less unless `accept_past`, OverflowError beyond the calendar.
     """
     if not (hours > 0 or accept_past):
         raise ValueError(f"ttl_hours must be positive, got {hours!r}")
@@ -135,5 +166,5 @@ def reason(error: Any) -> str:
 
 
 def known_id(value: Any) -> str:
-    """The id of a message to look for: None and "" are nobody's, as in v1.2."""
+    """The id of a message to look for: None and "" match no message, as in v1.2."""
     return "" if value is None else text(value, "messages.message_id")

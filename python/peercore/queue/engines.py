@@ -8,7 +8,6 @@ import threading
 import weakref
 
 from peercore import _core
-from peercore.queue import completion
 
 lock = threading.RLock()
 """Held while an engine is opened, and while the process forks: so no child finds a queue that is half open."""
@@ -18,7 +17,7 @@ _prepared = False
 
 
 def register(engine: _core.QueueEngine) -> None:
-    """Have `engine` finish its work at the interpreter's exit, and stand still while the process forks.
+    """Have `engine` finish its work at the interpreter's exit, and pause while the process forks.
 
     The caller holds `lock`.
     """
@@ -35,7 +34,7 @@ def _finish() -> None:
 
 
 def _pause() -> None:
-    """No file may be open while the process forks: the child would inherit SQLite's idea of its locks."""
+    """No file may be open while the process forks: the child would inherit SQLite's lock state, but not the locks."""
     lock.acquire()
     for engine in list(_live):
         engine.pause()
@@ -53,7 +52,6 @@ def _forget() -> None:
     _paused.clear()
     _live.clear()
     lock.release()
-    completion.after_fork()
 
 
 os.register_at_fork(before=_pause, after_in_parent=_resume, after_in_child=_forget)

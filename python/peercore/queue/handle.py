@@ -1,4 +1,4 @@
-"""The offline queue's hold on its native engine: opening, calling, closing."""
+"""Opening, calling and closing the offline queue's native engine."""
 
 from __future__ import annotations
 
@@ -13,17 +13,19 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base import loop_io
 from peercore.base.logs import get_logger
-from peercore.queue import completion, engines
-from peercore.queue.codec import scan, text
+from peercore.queue import codec, engines
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions, keyword_parameters
 
 logger = get_logger("services.persistent_offline_queue")
 
 _SLICE = 2000
-"""Rows deleted, or gone through, in one transaction: a few milliseconds of the writer."""
+"""Rows deleted or scanned in one transaction: a few milliseconds of the writer's time."""
 _Self = TypeVar("_Self", bound="QueueHandle")
+_Call = tuple[Any, int]
+"""The future of a call to the engine, and the ticket with which the call is withdrawn."""
 Watcher = Callable[[str | None, bool], None]
 
 
@@ -44,13 +46,12 @@ class QueueHandle:
         self._engine: _core.QueueEngine | None = None
         _core.QueueEngine(str(self.db_path), self._engine_options)  # checks the options; opens nothing
         self._factory = _core.MessageFactory(
-            QueuedMessage, MessageStatus, QueueStats, scan, self._options.text_timestamps
+            QueuedMessage, MessageStatus, QueueStats, codec.scan, self._options.text_timestamps
         )
-        self._undecided: object | None = None  # stands for the last cancelled change that may still be on its way
+        self._undecided: object | None = None  # identifies the last cancelled write that may still be committed
         self._closed = False
         self._owner_pid = 0
         self._opening = threading.Lock()
-        self._here: tuple[asyncio.AbstractEventLoop | None, Any] = (None, None)
         self._lock = asyncio.Lock()  # v1.2's one lock for everything: kept for callers that take it, unused here
         self._closing: list[_core.QueueEngine] = []  # those that are not known to be closed yet
         self._past_counters = dict.fromkeys(_core.QUEUE_COUNTERS, 0)
@@ -63,25 +64,29 @@ class QueueHandle:
     async def initialize(self) -> None:
         """Open the file, creating it and its tables where missing. Every other method does it when needed.
 
-        Raises SchemaVersionError for a file with other tables, sqlite3.DatabaseError for one that is no database,
-        sqlite3.OperationalError when it cannot be opened or stays locked for `busy_timeout`.
+        Raises
+        ------
+        SchemaVersionError
+            If the file has other tables.
+        sqlite3.DatabaseError
+            If it is not a database.
+        sqlite3.OperationalError
+            If it cannot be opened, or stays locked for `busy_timeout`.
         """
         if not self._initialized:
-            loop, inbox = self._enter()
-            await self._wait(inbox, self._opened().open(inbox, loop))
+            await self._wait(self._opened().open(_running_io()))
             self._initialized = True
 
     async def _change(self, name: str, *args: Any) -> Any:
-        """Do the engine's operation `name`, one of the writer's, and return its answer. They are done in order."""
+        """Run the engine's write operation `name` and return its result. Writes run in the order of their calls."""
         if self._initialize_is_overridden():
             await self.initialize()
-        loop, inbox = self._enter()
-        answer = await self._wait(inbox, getattr(self._opened(), name)(inbox, loop, *args))
+        response = await self._wait(getattr(self._opened(), name)(_running_io(), *args))
         self._initialized = True
-        return answer
+        return response
 
     async def _change_in_slices(self, name: str, what: Any, *rest: Any) -> int:
-        """Do a change that deletes rows, again and again with few of them, so that others get at the file; how many."""
+        """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted."""
         deleted = 0
         while True:
             count: int = await self._change(name, what, _SLICE, *rest)
@@ -93,44 +98,38 @@ class QueueHandle:
         return deleted
 
     async def _look(self, name: str, *args: Any) -> Any:
-        """Do the engine's operation `name`, one of the readers', and return its answer."""
+        """Run the engine's read operation `name` and return its result."""
         if not self._initialized or self._initialize_is_overridden():
             await self.initialize()
-        loop, inbox = self._enter()
-        return await self._wait(inbox, getattr(self._opened(), name)(inbox, loop, *args))
+        return await self._wait(getattr(self._opened(), name)(_running_io(), *args))
 
     def _initialize_is_overridden(self) -> bool:
-        """Whether a caller has put something of its own there: every call goes through it then (contract/general, G5).
+        """Whether `initialize` was overridden or patched. Every call then goes through it, as in v1.2.
 
-        Otherwise a change does without that step: the writer opens the file when it comes to it, and calls made before
+        Otherwise a write skips that step: the writer thread opens the file when it needs to, and calls made before
         it was open keep their order.
         """
         return type(self).initialize is not QueueHandle.initialize or "initialize" in vars(self)
 
-    async def _wait(self, inbox: _core.CompletionInbox, waiting: tuple[asyncio.Future[Any], int]) -> Any:
-        """Wait for an answer. Work that has not begun when the wait is cancelled never will (fault P20)."""
-        future, ticket = waiting
+    def _start_enqueue(self, *fields: Any) -> _Call:
+        """Give a message to the engine. `fields` are the arguments of `codec.new_message` after the options."""
+        return self._opened().enqueue(_running_io(), self._now(), *codec.new_message(self._options, *fields))
+
+    async def _wait(self, call: _Call) -> Any:
+        """Wait for a response. Work that has not begun when the wait is cancelled never will."""
+        future, ticket = call
         try:
             return await future
         except asyncio.CancelledError:
-            self._take_back(inbox, ticket)
+            self._try_cancel(ticket)
             raise
 
-    def _take_back(self, inbox: _core.CompletionInbox, ticket: int) -> bool:
-        """Withdraw a cancelled change; False when it is too late for that."""
-        withdrawn = inbox.withdraw(ticket)
+    def _try_cancel(self, ticket: int) -> bool:
+        """Withdraw a cancelled call; False if it is too late."""
+        withdrawn = _core.withdraw_queue_call(_running_io(), ticket)
         if not withdrawn:
             self._undecided = object()
         return withdrawn
-
-    def _enter(self) -> tuple[asyncio.AbstractEventLoop, _core.CompletionInbox]:
-        """Return the running loop and its inbox."""
-        loop = asyncio.get_running_loop()
-        known, inbox = self._here
-        if known is not loop:
-            inbox = completion.enter(loop, self)
-            self._here = (loop, inbox)
-        return loop, inbox
 
     def _opened(self) -> _core.QueueEngine:
         engine = self._engine
@@ -170,21 +169,18 @@ class QueueHandle:
             return
         if self._owner_pid != os.getpid():  # a forked child has nothing of it to close
             self._closing.clear()
-            completion.leave(self)
             return
-        loop, inbox = self._enter()
+        loop = asyncio.get_running_loop()
         try:
-            for engine, waiting in [(engine, engine.close(inbox, loop)) for engine in closing]:
-                await self._wait(inbox, waiting)
+            for engine, call in [(engine, engine.close(_running_io())) for engine in closing]:
+                await self._wait(call)
                 engine.finish()
                 self._forget(engine)
         finally:
-            if self._engine is None:
-                self._here = (None, None)
-                completion.leave(self)
+            loop_io.release(loop)
 
     def _forget(self, engine: _core.QueueEngine) -> None:
-        """Keep nothing but the counters of an engine that is closed. Several calls may have waited for that."""
+        """Keep only the counters of a closed engine. Concurrent calls of `close` may each get here."""
         with self._opening:
             if engine in self._closing:
                 self._closing.remove(engine)
@@ -201,7 +197,7 @@ class QueueHandle:
 
     @property
     def counters(self) -> dict[str, int]:
-        """What has happened through this object, by name (int). Survives `close()`."""
+        """Event counters of this object, by name. They survive `close()`."""
         counters = self._past_counters
         for engine in (*self._closing, self._engine):
             if engine is not None:
@@ -231,7 +227,7 @@ class QueueHandle:
 
     def _notify(self, recipient_id: Any, online: bool) -> None:
         here = asyncio.get_running_loop()
-        name = None if recipient_id is None else text(recipient_id, "messages.recipient_id")
+        name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         for callback, loop in list(self._watchers.items()):
             if loop is here:
                 callback(name, online)
@@ -242,6 +238,10 @@ class QueueHandle:
     def __repr__(self) -> str:
         state = "open" if self._engine is not None else "closed" if self._closed else "not opened"
         return f"<{type(self).__name__} {str(self.db_path)!r} {state}>"
+
+
+def _running_io() -> _core.LoopIo:
+    return loop_io.borrow(asyncio.get_running_loop())
 
 
 def _sum(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:

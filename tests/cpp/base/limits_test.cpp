@@ -7,7 +7,7 @@
 namespace peercore {
 namespace {
 
-TEST(Limits, DefaultsAreThoseOfTheContract) {
+TEST(Limits, DefaultsAreTheDocumentedOnes) {
   const Limits limits;
   EXPECT_EQ(limits.max_buckets, 100'000U);
   EXPECT_EQ(limits.max_key_bytes, 64U * 1024 * 1024);

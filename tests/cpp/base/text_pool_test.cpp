@@ -16,7 +16,7 @@ namespace {
 
 using namespace std::string_view_literals;
 
-// What the contract promises per text: 4 bytes and rounding up to 8.
+// The documented overhead of a text: 4 bytes and rounding up to 8.
 std::size_t block_bytes(std::size_t text) { return (text + 4 + 7) / 8 * 8; }
 
 constexpr std::size_t kPage = 4096;

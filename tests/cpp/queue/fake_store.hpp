@@ -8,7 +8,7 @@
 #include <utility>
 #include <vector>
 
-#include "peercore/queue/json_text.hpp"
+#include "peercore/wire/json/value.hpp"
 #include "queue/fake_table.hpp"
 
 namespace peercore::queue::testing {
@@ -39,7 +39,7 @@ class FakeStore final : public QueueStore, public FakeTable {
     row.max_retries = message.max_retries;
     row.created_at = created_at;
     row.expires_at = expires_at;
-    row.readable = is_json(message.payload);
+    row.readable = wire::json::is_json(message.payload);
     rows.push_back(std::move(row));
     return true;
   }

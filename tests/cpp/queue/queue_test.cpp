@@ -115,7 +115,7 @@ TEST(QueueEnqueue, P23_AnIdWithOtherContentIsAConflict) {
   EXPECT_EQ(rules.store.rows.size(), 1U);
 }
 
-// ---- failures (contract A3)
+// ---- failures
 
 TEST(QueueFailure, SchedulesRetriesAndGivesUpInTheEnd) {
   Rules rules;

@@ -22,7 +22,7 @@ constexpr Instant kAttempt = sys_days{2027y / 1 / 15} + 8h;
 constexpr RetryPolicy kPlain{.jitter = 0.0};
 constexpr RetryPolicy kTenth{.jitter = 0.1};
 
-// ---- delays (contract A3)
+// ---- delays
 
 TEST(RetryDelay, DoublesUpToFiveMinutes) {
   std::int64_t retry_count = 0;

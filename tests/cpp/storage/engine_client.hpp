@@ -28,10 +28,10 @@ inline queue::NewMessage message(const std::string& id, const std::string& recip
 // -- pieces of work
 
 template <class T>
-Result<Answer> answer(Result<T> result) {
-  return result ? Result<Answer>(Answer{std::move(result).value()}) : result.error();
+Result<Response> answer(Result<T> result) {
+  return result ? Result<Response>(Response{std::move(result).value()}) : result.error();
 }
-inline Result<Answer> answer(Result<void> result) { return result ? Result<Answer>(Answer{}) : result.error(); }
+inline Result<Response> answer(Result<void> result) { return result ? Result<Response>(Response{}) : result.error(); }
 
 inline Work enqueue(queue::NewMessage wanted) {
   return [wanted = std::move(wanted)](queue::Queue& queue) { return answer(queue.enqueue(wanted, kNow)); };
@@ -56,7 +56,7 @@ inline Work stats() {
 /// Collects answers, in the order in which they come.
 class Inbox final : public CompletionSink {
  public:
-  void complete(std::uint64_t ticket, Result<Answer> result) override {
+  void complete(std::uint64_t ticket, Result<Response> result) override {
     const std::lock_guard lock(mutex_);
     EXPECT_FALSE(answers_.contains(ticket)) << "answered twice: " << ticket;
     answers_.emplace(ticket, std::move(result));
@@ -73,7 +73,7 @@ class Inbox final : public CompletionSink {
   }
 
   /// The answer, once it has been flushed.
-  Result<Answer> wait(std::uint64_t ticket) {
+  Result<Response> wait(std::uint64_t ticket) {
     std::unique_lock lock(mutex_);
     if (!changed_.wait_for(lock, kSafetyNet, [&] { return flushed(ticket); })) {
       ADD_FAILURE() << "no answer for " << ticket;
@@ -97,7 +97,7 @@ class Inbox final : public CompletionSink {
   }
 
   /// Called with each answer on the engine's thread; set before the first piece of work.
-  std::function<void(std::uint64_t, const Result<Answer>&)> on_answer;
+  std::function<void(std::uint64_t, const Result<Response>&)> on_answer;
 
  private:
   bool flushed(std::uint64_t ticket) const {
@@ -112,7 +112,7 @@ class Inbox final : public CompletionSink {
 
   std::mutex mutex_;
   std::condition_variable changed_;
-  std::map<std::uint64_t, Result<Answer>> answers_;
+  std::map<std::uint64_t, Result<Response>> answers_;
   std::vector<std::uint64_t> order_;
   std::vector<std::size_t> batches_;
 };
@@ -123,27 +123,27 @@ class EngineClient {
   explicit EngineClient(EngineOptions options)
       : inbox(std::make_shared<Inbox>()), engine(std::make_unique<QueueEngine>(std::move(options))) {}
 
-  std::uint64_t write(Work work, bool patient = false) {
-    job = engine->write(std::move(work), inbox, ++last_ticket_, patient);
+  std::uint64_t write(Work work, bool block_when_full = false) {
+    job = engine->write(std::move(work), inbox, ++last_ticket_, block_when_full);
     return last_ticket_;
   }
   std::uint64_t read(Work work) {
     job = engine->read(std::move(work), inbox, ++last_ticket_);
     return last_ticket_;
   }
-  Result<Answer> wait(std::uint64_t ticket) { return inbox->wait(ticket); }
-  Result<Answer> do_write(Work work) { return wait(write(std::move(work))); }
-  Result<Answer> do_read(Work work) { return wait(read(std::move(work))); }
+  Result<Response> wait(std::uint64_t ticket) { return inbox->wait(ticket); }
+  Result<Response> do_write(Work work) { return wait(write(std::move(work))); }
+  Result<Response> do_read(Work work) { return wait(read(std::move(work))); }
 
   /// The value of an answer that must not be an error.
   template <class T>
-  T get(const Result<Answer>& result) {
+  T get(const Result<Response>& result) {
     EXPECT_TRUE(result) << result.error().message();
     return result ? std::get<T>(result.value()) : T{};
   }
 
   /// Errc{} for success.
-  static Errc code(const Result<Answer>& result) { return result ? Errc{} : result.error().code; }
+  static Errc code(const Result<Response>& result) { return result ? Errc{} : result.error().code; }
 
   std::vector<std::string> pending_ids(const std::string& recipient = "bob") {
     std::vector<std::string> ids;

@@ -31,8 +31,8 @@ class GroupCommitTest : public ::testing::Test {
     options_.queue.retry.jitter = 0.0;
   }
 
-  JobPtr job(Work work, bool patient = false) {
-    return std::make_shared<Job>(std::move(work), inbox_, ++last_ticket_, patient);
+  JobPtr job(Work work, bool block_when_full = false) {
+    return std::make_shared<Job>(std::move(work), inbox_, ++last_ticket_, block_when_full);
   }
   std::deque<JobPtr> jobs(std::vector<Work> works) {
     std::deque<JobPtr> batch;
@@ -46,8 +46,8 @@ class GroupCommitTest : public ::testing::Test {
   }
   static std::vector<Errc> codes(const GroupCommit::Outcome& outcome) {
     std::vector<Errc> all;
-    for (const Answered& each : outcome.answered) {
-      all.push_back(EngineClient::code(each.answer));
+    for (const Completion& each : outcome.completions) {
+      all.push_back(EngineClient::code(each.response));
     }
     return all;
   }
@@ -56,14 +56,14 @@ class GroupCommitTest : public ::testing::Test {
   }
   // Stores a message and then fails.
   static Work half(const std::string& id) {
-    return [id](queue::Queue& queue) -> Result<Answer> {
+    return [id](queue::Queue& queue) -> Result<Response> {
       EXPECT_TRUE(queue.enqueue(message(id), kNow));
       return Errc::invalid_argument;
     };
   }
 
   static Work changes_and_fails() {
-    return [](queue::Queue& queue) -> Result<Answer> {
+    return [](queue::Queue& queue) -> Result<Response> {
       EXPECT_TRUE(queue.set_peer("bob", true, kNow));
       return Errc::invalid_argument;
     };
@@ -101,7 +101,7 @@ TEST_F(GroupCommitTest, TakesMoreWhileItIsOpen) {
     batch.push_back(job(enqueue("more" + std::to_string(more_asked))));
     return true;
   });
-  EXPECT_EQ(outcome.answered.size(), 3U);
+  EXPECT_EQ(outcome.completions.size(), 3U);
   EXPECT_THAT(stored(), ElementsAre("a", "more1", "more2"));
 }
 
@@ -117,13 +117,13 @@ TEST_F(GroupCommitTest, WithdrawnWorkIsLeftOut) {
   ASSERT_TRUE(batch.front()->withdraw());
   const auto outcome = run(std::move(batch));
   EXPECT_EQ(outcome.withdrawn, 1U);
-  EXPECT_EQ(outcome.answered.size(), 1U);
+  EXPECT_EQ(outcome.completions.size(), 1U);
   EXPECT_THAT(stored(), ElementsAre("b"));
 }
 
 TEST_F(GroupCommitTest, CompactionsAreSetAside) {
   const auto outcome = run(jobs({enqueue("a"), Work()}));
-  EXPECT_EQ(outcome.answered.size(), 1U);
+  EXPECT_EQ(outcome.completions.size(), 1U);
   EXPECT_EQ(outcome.compactions.size(), 1U);
 }
 
@@ -179,9 +179,9 @@ TEST_F(FullGroupCommit, PatientWorkStaysPatientInAnUndoneBatch) {
   std::deque<JobPtr> batch{job(enqueue("a")),       job(enqueue("b"), true),  job(mark_delivered("a")),
                            job(enqueue("c"), true), job(changes_and_fails()), job(enqueue("d"), true)};
   const auto outcome = run(std::move(batch));
-  EXPECT_EQ(outcome.answered.size() + outcome.parked.size(), 6U);
-  for (const Answered& each : outcome.answered) {
-    EXPECT_TRUE(each.answer || !each.job->patient()) << "patient work was refused";
+  EXPECT_EQ(outcome.completions.size() + outcome.parked.size(), 6U);
+  for (const Completion& each : outcome.completions) {
+    EXPECT_TRUE(each.response || !each.job->block_when_full()) << "block_when_full work was refused";
   }
 }
 
@@ -246,7 +246,7 @@ TEST_F(GroupCommitTest, ABrokenDiskIsGivenUpSoon) {
     many.push_back(enqueue("m" + std::to_string(i)));
   }
   const auto outcome = run(jobs(std::move(many)));
-  EXPECT_EQ(outcome.answered.size(), 1000U);
+  EXPECT_EQ(outcome.completions.size(), 1000U);
   EXPECT_THAT(codes(outcome), ::testing::Each(Errc::store_io));
   EXPECT_LT(disk_.failures(), 50U);
   disk_.heal();
@@ -257,7 +257,7 @@ TEST_F(GroupCommitTest, ABrokenDiskIsGivenUpSoon) {
 TEST_F(GroupCommitTest, NothingToDoIsNoWrite) {
   ASSERT_TRUE(run(jobs({enqueue("first")})).committed);
   const std::size_t operations = disk_.log_size();
-  EXPECT_THAT(run({}).answered, IsEmpty());
+  EXPECT_THAT(run({}).completions, IsEmpty());
   EXPECT_EQ(disk_.log_size(), operations);
 }
 

@@ -15,8 +15,8 @@ namespace {
 
 using ::testing::ElementsAre;
 
-JobPtr job_for(const std::shared_ptr<Inbox>& inbox, std::uint64_t ticket, bool patient = false) {
-  return std::make_shared<Job>(stats(), inbox, ticket, patient);
+JobPtr job_for(const std::shared_ptr<Inbox>& inbox, std::uint64_t ticket, bool block_when_full = false) {
+  return std::make_shared<Job>(stats(), inbox, ticket, block_when_full);
 }
 
 TEST(Job, IsTakenOrWithdrawnNotBoth) {
@@ -33,7 +33,7 @@ TEST(Job, IsTakenOrWithdrawnNotBoth) {
 
 TEST(Job, PutBackItCanBeWithdrawnAgain) {
   const JobPtr job = job_for(std::make_shared<Inbox>(), 1, true);
-  EXPECT_TRUE(job->patient());
+  EXPECT_TRUE(job->block_when_full());
   ASSERT_TRUE(job->take());
   ASSERT_TRUE(job->put_back());
   EXPECT_TRUE(job->withdraw());
@@ -68,17 +68,17 @@ TEST(Job, OneOfTwoThreadsWins) {
 TEST(HandOut, GivesEveryAnswerAndFlushesEachSinkOnce) {
   const auto first = std::make_shared<Inbox>();
   const auto second = std::make_shared<Inbox>();
-  std::vector<Answered> answered;
-  answered.push_back({job_for(first, 1), Answer{true}});
+  std::vector<Completion> answered;
+  answered.push_back({job_for(first, 1), Response{true}});
   answered.push_back({job_for(second, 2), Errc::queue_full});
-  answered.push_back({job_for(first, 3), Answer{false}});
-  hand_out(std::move(answered));
+  answered.push_back({job_for(first, 3), Response{false}});
+  deliver_responses(std::move(answered));
   EXPECT_THAT(first->order(), ElementsAre(1, 3));
   EXPECT_THAT(first->batches(), ElementsAre(2));
   EXPECT_THAT(second->batches(), ElementsAre(1));
   EXPECT_FALSE(second->wait(2));
   EXPECT_TRUE(std::get<bool>(first->wait(1).value()));
-  hand_out({});
+  deliver_responses({});
 }
 
 }  // namespace

@@ -43,7 +43,7 @@ TEST(LockFairness, OthersGetAsMuchTimeAsTheTransactionTook) {
 
 TEST(LockFairness, ALongTransactionIsNotPaidBackInFull) {
   Writer writer;
-  EXPECT_EQ(writer.transact(milliseconds{900}, true), LockFairness::kLongestTurn);
+  EXPECT_EQ(writer.transact(milliseconds{900}, true), LockFairness::kMaxPause);
 }
 
 TEST(LockFairness, OthersAreForgotten) {

@@ -79,10 +79,10 @@ TEST_F(QueueConnectionTest, TellsWhetherAFailureLeftChanges) {
   QueueConnection writer(opened, Role::writer);
   ASSERT_TRUE(writer.begin());
   bool dirty = true;
-  EXPECT_FALSE(writer.perform([](queue::Queue&) -> Result<Answer> { return Errc::queue_full; }, dirty));
+  EXPECT_FALSE(writer.perform([](queue::Queue&) -> Result<Response> { return Errc::queue_full; }, dirty));
   EXPECT_FALSE(dirty);
   EXPECT_FALSE(writer.perform(
-      [](queue::Queue& queue) -> Result<Answer> {
+      [](queue::Queue& queue) -> Result<Response> {
         EXPECT_TRUE(queue.enqueue(message("a"), kNow));
         return Errc::queue_full;
       },

@@ -103,7 +103,7 @@ class Workload {
  public:
   Workload(JournalMode journal, std::uint32_t seed) : random_(seed), vfs_(disk_), client_(options(journal)) {
     recorded_.states.push_back(model_.text());
-    client_.inbox->on_answer = [this](std::uint64_t ticket, const Result<Answer>& result) {
+    client_.inbox->on_answer = [this](std::uint64_t ticket, const Result<Response>& result) {
       EXPECT_TRUE(result) << result.error().message();
       acknowledged_[ticket] = disk_.log_size();
     };

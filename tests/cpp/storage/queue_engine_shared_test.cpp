@@ -89,14 +89,14 @@ TEST_P(SharedFile, AReaderOfAnotherProcessIsWaitedFor) {
 
 // ---- several engines, many threads
 
-// The contract's fault P17: a state change is one transaction, so no process undoes another's.
+// A state change is one transaction, so no process undoes another's.
 TEST_P(SharedFile, P17_TwoEnginesLoseNoUpdate) {
   constexpr int kEach = 40;
   EngineClient first(options());
   EngineClient second(options());
-  queue::NewMessage patient = message("m");
-  patient.max_retries = 1000;
-  ASSERT_TRUE(first.do_write(enqueue(patient)));
+  queue::NewMessage block_when_full = message("m");
+  block_when_full.max_retries = 1000;
+  ASSERT_TRUE(first.do_write(enqueue(block_when_full)));
   const auto fail_many = [](EngineClient& client) {
     for (int i = 0; i < kEach; ++i) {
       EXPECT_EQ(client.get<queue::Failure>(client.do_write(mark_failed("m"))), queue::Failure::retry);

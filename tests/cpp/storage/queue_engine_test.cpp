@@ -89,7 +89,7 @@ TEST_F(QueueEngineTest, AnswersComeInTheOrderOfTheCallsAndOncePerBatch) {
 TEST_F(QueueEngineTest, AnAnswerIsGivenAfterTheSync) {
   EngineClient client(options());
   ASSERT_TRUE(client.do_write(enqueue("first")));
-  client.inbox->on_answer = [this](std::uint64_t, const Result<Answer>&) {
+  client.inbox->on_answer = [this](std::uint64_t, const Result<Response>&) {
     EXPECT_EQ(disk_.log().back().kind, Kind::sync) << "nothing was written that is not synced";
   };
   for (int i = 0; i < 20; ++i) {
@@ -111,9 +111,9 @@ TEST_F(QueueEngineTest, TransactionsAreBounded) {
 }
 
 TEST_F(QueueEngineTest, AnOpenTurnIsWaitedFor) {
-  EngineOptions patient = options();
-  patient.gather = std::chrono::duration_cast<std::chrono::microseconds>(kSafetyNet);
-  EngineClient client(patient);
+  EngineOptions block_when_full = options();
+  block_when_full.gather = std::chrono::duration_cast<std::chrono::microseconds>(kSafetyNet);
+  EngineClient client(block_when_full);
   ASSERT_TRUE(client.do_write(enqueue("first")));
   const auto before = client.engine->counters().commits;
   client.engine->begin_turn();
@@ -153,7 +153,7 @@ TEST_F(QueueEngineTest, AFailureHalfWayIsUndoneAlone) {
   EngineClient client(options());
   client.engine->pause();
   const auto first = client.write(enqueue("a"));
-  const auto half = client.write([](queue::Queue& queue) -> Result<Answer> {
+  const auto half = client.write([](queue::Queue& queue) -> Result<Response> {
     EXPECT_TRUE(queue.enqueue(message("half"), kNow));
     return Errc::message_id_conflict;
   });
@@ -168,7 +168,7 @@ TEST_F(QueueEngineTest, AFailureHalfWayIsUndoneAlone) {
 
 TEST_F(QueueEngineTest, LackOfMemoryIsAnError) {
   EngineClient client(options());
-  const Work greedy = [](queue::Queue&) -> Result<Answer> { throw std::bad_alloc(); };
+  const Work greedy = [](queue::Queue&) -> Result<Response> { throw std::bad_alloc(); };
   EXPECT_EQ(EngineClient::code(client.do_write(greedy)), Errc::out_of_memory);
   EXPECT_EQ(EngineClient::code(client.do_read(greedy)), Errc::out_of_memory);
   EXPECT_TRUE(client.do_write(enqueue("m")));
@@ -238,13 +238,13 @@ TEST_F(QueueEngineTest, ReadersRunSideBySide) {
   EngineClient client(options());
   ASSERT_TRUE(client.do_write(enqueue("a")));
   std::atomic<int> inside{0};
-  const Work both_inside = [&](queue::Queue&) -> Result<Answer> {
+  const Work both_inside = [&](queue::Queue&) -> Result<Response> {
     ++inside;
     const auto until = std::chrono::steady_clock::now() + kSafetyNet;
     while (inside < 2 && std::chrono::steady_clock::now() < until) {
       std::this_thread::yield();
     }
-    return Answer{inside >= 2};
+    return Response{inside >= 2};
   };
   const auto first = client.read(both_inside);
   const auto second = client.read(both_inside);

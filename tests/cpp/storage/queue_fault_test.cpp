@@ -114,7 +114,7 @@ class Struck {
   [[nodiscard]] std::size_t errors() const { return errors_; }
 
  private:
-  bool acknowledged(const Result<Answer>& result) {
+  bool acknowledged(const Result<Response>& result) {
     if (!result) {
       ++errors_;
       EXPECT_TRUE(case_.expected.contains(result.error().code)) << result.error().message();

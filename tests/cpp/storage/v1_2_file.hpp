@@ -4,7 +4,7 @@ namespace peercore::storage::testing {
 
 inline constexpr const char* kNowText = "2027-01-15 08:00:00+00:00";
 
-/// The statements by which v1.2 makes its tables (contract A4).
+/// The statements by which v1.2 makes its tables.
 inline constexpr const char* kV12Schema = R"sql(
 CREATE TABLE messages (id INTEGER PRIMARY KEY AUTOINCREMENT, message_id TEXT UNIQUE NOT NULL, sender_id TEXT NOT NULL,
   recipient_id TEXT NOT NULL, message_type TEXT NOT NULL, payload TEXT NOT NULL, priority INTEGER DEFAULT 5,

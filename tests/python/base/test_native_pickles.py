@@ -16,14 +16,13 @@ def from_pybind11(value):
     return isinstance(value, type) and "pybind11" in type(value).__name__
 
 
-@pytest.fixture(params=["SigningKey", "EntryBatch", "EntryVerifier", "EntryTable", "CompletionInbox"])
+@pytest.fixture(params=["SigningKey", "EntryBatch", "EntryVerifier", "EntryTable"])
 def native(request):
     validator = EntrySignatureValidator()
     return {
         "SigningKey": _core.SigningKey.generate,
         "EntryBatch": lambda: _core.EntryBatch(validator._verifier, [], set(), None),
         "EntryVerifier": lambda: validator._verifier,
-        "CompletionInbox": _core.CompletionInbox,
         "EntryTable": lambda: DistributedRegistry("here")._table,
     }[request.param]()
 

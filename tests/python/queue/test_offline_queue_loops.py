@@ -8,6 +8,7 @@ import weakref
 
 import pytest
 import uvloop
+from node_pairs import pair
 from queue_files import (
     TIMEOUT_S,
     WallClock,
@@ -154,6 +155,30 @@ def test_close_from_another_loop_while_calls_are_under_way(shared, queue_path):
             thread.join(TIMEOUT_S)
     assert len(rows_of(queue_path)) == 2
     assert open_files(queue_path.parent) == []
+
+
+async def test_closing_a_queue_leaves_other_users_of_the_loop_working(open_queue, queue_path, tmp_path):
+    locked = open_queue(busy_timeout=TIMEOUT_S)
+    other = PersistentOfflineQueue(str(tmp_path / "other.db"))
+    await put(locked)
+    with write_lock(queue_path) as holder:
+        call = asyncio.ensure_future(put(locked))
+        await put(other)
+        await other.close()
+        holder.execute("ROLLBACK")
+    await asyncio.wait_for(call, TIMEOUT_S)
+    async with pair() as (left, right):
+        right.on("echo", lambda message: message.payload)
+        await locked.close()
+        assert await left.request(right.peer_id, "echo", 1) == 1
+
+
+async def test_closing_the_last_queue_closes_its_descriptors_while_the_loop_runs(queue_path):
+    gc.collect()
+    before = open_handle_count()
+    async with PersistentOfflineQueue(str(queue_path)) as queue:
+        await put(queue)
+    await until(lambda: open_handle_count() <= before)
 
 
 async def test_close_waits_for_calls_under_way(queue, queue_path):

@@ -33,7 +33,7 @@ SPOKEN = {
 REFUSED = {
     "undefined": "simple value 23 is not accepted",
     "simple(16)": "simple value 16 is not accepted",
-    "simple(24)": "no meaning in CBOR",  # as RFC 8949 has it; RFC 7049 allowed it
+    "simple(24)": "reserved initial byte",  # as RFC 8949 has it; RFC 7049 allowed it
     "simple(255)": "simple value 255 is not accepted",
     "23(h'01020304')": "tag 23 is not accepted",
     "24(h'6449455446')": "tag 24 is not accepted",

@@ -11,8 +11,7 @@
 namespace peercore {
 
 /// Chunks of a table that grows: they stay where they are, and those of a large table lie together in pages of 2 MB.
-/// Who looks at random places of megabytes in small pages waits for the processor to look up the page each time, as
-/// long as for the memory itself. Not thread-safe.
+/// With small pages, random access to megabytes costs as much in TLB misses as in cache misses. Not thread-safe.
 template <class Chunk>
 class ChunkStore {
  public:

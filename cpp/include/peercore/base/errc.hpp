@@ -63,17 +63,17 @@ enum class Errc {
   /// A request that may not be sent: a bad URL, a line break in a header or in the path. Nothing was sent. Python:
   /// ValueError.
   request_refused,
-  /// The name of a host has no address, or its name servers do not answer. Python:
+  /// The name of a host has no address, or its name servers do not respond. Python:
   /// peercore.pool.errors.PeerConnectError.
   host_not_found,
   /// No address of the host took a connection. Python: peercore.pool.errors.PeerConnectError.
   connect_failed,
-  /// No connection came about in the time allowed for that. Python: peercore.pool.errors.PeerConnectTimeout.
+  /// No connection was established within the connect timeout. Python: peercore.pool.errors.PeerConnectTimeout.
   connect_timeout,
   /// All connections to the peer were busy for the time allowed for waiting. The peer is not to blame. Python:
   /// peercore.pool.errors.PoolSaturated.
   pool_saturated,
-  /// The connection ended or broke before the answer was whole. Python: peercore.pool.errors.PeerDisconnected.
+  /// The connection ended or broke before the response was complete. Python: peercore.pool.errors.PeerDisconnected.
   connection_lost,
   /// The whole request took longer than it was allowed to. Python: TimeoutError (asyncio's).
   request_timeout,
@@ -82,28 +82,28 @@ enum class Errc {
   /// The peer's certificate is not one to trust: expired, of another name, of an unknown authority, not the pinned one.
   /// Python: peercore.pool.errors.PeerCertificateError.
   tls_certificate,
-  /// The peer's answer is not HTTP/1.1 as RFC 9112 has it. Python: peercore.pool.errors.BadAnswer.
+  /// The peer's response is not valid HTTP/1.1 (RFC 9112). Python: peercore.pool.errors.BadAnswer.
   http_malformed,
-  /// An answer larger than the limits allow, before or after its content was decoded. Python:
+  /// A response larger than the limits allow, before or after its content was decoded. Python:
   /// peercore.pool.errors.AnswerTooLarge.
   http_too_large,
-  /// The content of an answer does not decode. Python: peercore.pool.errors.BadAnswer.
+  /// The content of a response does not decode. Python: peercore.pool.errors.BadAnswer.
   http_encoding,
   /// The other side broke RFC 6455, or refused the handshake. Python: peercore.pool.errors.WebSocketError.
   websocket_protocol,
   /// A WebSocket message larger than the limit. Python: peercore.pool.errors.WebSocketError.
   websocket_too_large,
-  /// No link came about: the other side does not speak the protocol, its handshake does not decrypt, or the signature
-  /// of its identity is wrong. Python: peercore.node.errors.HandshakeError.
+  /// No link was established: the other side does not speak the protocol, its handshake does not decrypt, or the
+  /// signature of its identity is wrong. Python: peercore.node.errors.HandshakeError.
   link_handshake,
-  /// Who answered is not the peer that was asked for. Python: peercore.node.errors.WrongPeerError.
+  /// The peer's identity is not the expected one. Python: peercore.node.errors.WrongPeerError.
   link_wrong_peer,
   /// The peer sent a record or a frame that the wire format does not allow; the link has been ended. Python:
   /// peercore.node.errors.ProtocolViolation.
   link_protocol,
   /// A message larger than the limit of either side. It was not sent. Python: peercore.node.errors.MessageTooLarge.
   link_too_large,
-  /// As much as may wait for the peer is waiting already. Python: peercore.node.errors.SendQueueFull.
+  /// The peer's send queue is full. Python: peercore.node.errors.SendQueueFull.
   link_queue_full,
   /// The peer could not be reached, or not again, before the message was acknowledged. Python:
   /// peercore.node.errors.LinkLost.

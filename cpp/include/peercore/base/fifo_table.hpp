@@ -11,8 +11,8 @@ namespace peercore {
 
 /// Values in the order of their arrival, which are also found by hash: what a window of recent ids is made of.
 ///
-/// The entries lie in a ring and are numbered as they come. Each knows how far back the one before it in its bucket
-/// is, as in the window of deflate: a chain ends where it leaves the ring, so none has to be mended. The values hold
+/// The entries lie in a ring and are numbered as they come. Each knows how far back the one before it in its bucket is,
+/// as in the window of deflate: a chain ends where it leaves the ring, so none has to be repaired. The values hold
 /// their own keys. Any entry may be erased; the gaps are closed when the ring is full, so memory follows what is kept
 /// and not what has passed. With trivial values no part of the ring is touched before it is used. References to entries
 /// last until the next `push`. Not thread-safe.
@@ -28,7 +28,7 @@ class FifoTable {
     [[nodiscard]] std::uint32_t distance() const noexcept { return link / 2 + 1; }
   };
 
-  /// `first`: the number of the first entry. Numbers go round.
+  /// `first`: the number of the first entry. Numbers wrap around.
   explicit FifoTable(std::uint32_t first = 1) : ring_(new_ring(index_)), first_(first), next_(first) {}
   FifoTable(const FifoTable&) = delete;
   FifoTable& operator=(const FifoTable&) = delete;
@@ -38,7 +38,7 @@ class FifoTable {
   [[nodiscard]] bool empty() const noexcept { return size() == 0; }
   /// Entries that there is memory for.
   [[nodiscard]] std::size_t capacity() const noexcept { return index_.capacity(); }
-  /// Neither of an empty table.
+  /// The table must not be empty.
   [[nodiscard]] Entry& oldest() noexcept { return at(first_); }
   [[nodiscard]] Entry& newest() noexcept { return at(next_ - 1); }
 
@@ -51,7 +51,7 @@ class FifoTable {
     if (!index_.may_have(hash)) {
       return nullptr;
     }
-    // A number that is left from an earlier round leads into another chain, which costs a look and no more.
+    // A number that is left from an earlier round leads into another chain, which only costs a comparison.
     for (std::int64_t from_first = index_.head(hash) - first_; from_first >= 0 && from_first < next_ - first_;) {
       Entry& entry = at(first_ + static_cast<std::uint32_t>(from_first));
       if (entry.hash == hash && !entry.erased() && is_it(entry.value)) [[likely]] {

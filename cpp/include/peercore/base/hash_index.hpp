@@ -9,15 +9,15 @@
 
 namespace peercore {
 
-/// The buckets of a chained hash table, each with a filter that spares nearly all walks along a chain in vain.
+/// The buckets of a chained hash table, each with a filter that avoids nearly all chain walks for missing keys.
 ///
-/// Made for tables in which most keys are looked for in vain and then added, as the ids of new messages are: both touch
+/// Made for tables in which most lookups miss and are followed by an insert, as the ids of new messages are: both touch
 /// one place of this index, and no other item. The filter has seven bits of each item's hash, in groups of seven with
 /// open addressing, after Abseil's Swiss tables and Folly's F14. Those also have an address for each tag, which is six
-/// times the memory: 100,000 items would not fit in the processor's second cache.
+/// times the memory: 100,000 items would not fit in the L2 cache.
 ///
 /// The owner has the items and their chains; a `Link` names one of them, and `Link{}` is in a new bucket. The index
-/// does not grow: its owner, who knows the hashes, fills a larger one. Hashes have to be well mixed. Not thread-safe.
+/// does not grow: its owner, which knows the hashes, fills a larger one. Hashes have to be well mixed. Not thread-safe.
 template <class Link>
 class HashIndex {
  public:
@@ -64,7 +64,7 @@ class HashIndex {
     return former;
   }
 
-  /// Takes a hash that was inserted out of the filter. The chain is the owner's to mend.
+  /// Takes a hash that was inserted out of the filter. The owner unlinks it from the chain.
   void erase(std::uint32_t hash) noexcept {
     // The first such tag may be another item's, to which this one's is left: the counts lead there as well.
     std::size_t at = hash & mask_;

@@ -24,11 +24,11 @@ namespace peercore {
 /// Writes the last `Digits` digits of a number, the highest first; returns where they end.
 template <std::size_t Digits>
 inline char* put_hex(char* at, std::uint64_t value) noexcept {
-  constexpr std::size_t kMost = 8;
-  if constexpr (Digits > kMost) {
-    at = put_hex<Digits - kMost>(at, value >> 32U);
+  constexpr std::size_t kMaxDigits = 8;
+  if constexpr (Digits > kMaxDigits) {
+    at = put_hex<Digits - kMaxDigits>(at, value >> 32U);
   }
-  return put_number<std::min(Digits, kMost)>(at, hex_digits(static_cast<std::uint32_t>(value)));
+  return put_number<std::min(Digits, kMaxDigits)>(at, hex_digits(static_cast<std::uint32_t>(value)));
 }
 
 /// Two digits for each byte.

@@ -45,7 +45,7 @@ struct RecentDate {
   std::array<char, 10> text{'1', '9', '7', '0', '-', '0', '1', '-', '0', '1'};
   std::int64_t midnight_s = 0;  ///< since the Unix epoch
 };
-/// The same for who reads many: times that come together are mostly of one day, whose date is looked at once.
+/// The same for many times in a row: they mostly share a date, which is parsed once.
 [[nodiscard]] std::optional<ZonedTime> parse_iso(std::string_view text, NaiveTime naive, RecentDate& recent);
 
 }  // namespace peercore

@@ -12,7 +12,7 @@ namespace peercore {
 void append_json_string(std::string_view text, std::string& out);
 
 /// Bytes of the longest escape: a pair of surrogates.
-inline constexpr std::size_t kLongestJsonEscape = 12;
+inline constexpr std::size_t kMaxJsonEscapeBytes = 12;
 /// Writes the escape for a character that such a string does not have as it is; returns its end.
 char* put_json_escape(char* at, std::uint32_t character) noexcept;
 

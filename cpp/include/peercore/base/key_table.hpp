@@ -57,15 +57,15 @@ class KeyTable {
     return search(key.hash, [&](Word word) { return texts_.holds(word.text, key.text, key.tag); });
   }
 
-  /// The same without a look at the table's own texts, for values that hold their key: `has_key(value)` tells whether
-  /// it is the one that is looked for.
+  /// The same without reading the table's own texts, for values that hold their key: `has_key(value)` tells whether it
+  /// is the one that is looked for.
   template <class HasKey>
   [[nodiscard]] Slot find_value(std::uint64_t key_hash, HasKey&& has_key) const noexcept {
     return search(key_hash, [&](Word word) { return has_key(value(slot_in(word))); });
   }
 
   /// Starts loading what `find` and the caller will read for a key of this hash. Waits for nothing but the index. The
-  /// slot is a guess, made without a look at the key: nearly always what `find` will give. `value_only`: what
+  /// slot is a guess, made without comparing the key: nearly always what `find` will give. `value_only`: what
   /// `find_value` needs, without the text and what `touch` changes.
   Slot prefetch(std::uint64_t key_hash, bool value_only = false) const noexcept {
     const Word word = first_that_agrees(fold(key_hash));

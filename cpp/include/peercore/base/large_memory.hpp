@@ -14,12 +14,12 @@ inline constexpr std::size_t kLargePage = std::size_t{2} << 20U;
 void prefer_large_pages(void* memory, std::size_t size) noexcept;
 
 /// Has the kernel bring in all pages of memory that is about to be written, in one call: a page at a time, as they are
-/// touched, takes a virtual machine three times as long. Takes the memory in fact, so not for what might not be filled.
-/// Only a hint, from Linux 5.14 on; thread-safe.
+/// touched, takes a virtual machine three times as long. It commits the memory, so do not use it for what might not be
+/// filled. Only a hint, from Linux 5.14 on; thread-safe.
 void bring_in(void* memory, std::size_t size) noexcept;
 
-/// Has the kernel put each whole large page of this memory, written or not, in one piece. That takes it in fact, and
-/// copies what is written. Only a hint, from Linux 6.1 on at once and before some time later; thread-safe.
+/// Has the kernel put each whole large page of this memory, written or not, in one piece. That commits it, and copies
+/// what is written. Only a hint, from Linux 6.1 on at once and before some time later; thread-safe.
 void join_pages(void* memory, std::size_t size) noexcept;
 
 struct FreeMemory {

@@ -7,8 +7,8 @@ namespace peercore {
 
 /// Starts loading the cache lines of some bytes. Any address will do, null as well: nothing is read.
 ///
-/// The empty statement is one with an effect, and no other function may be between it and the builtins. GCC takes one
-/// that does nothing but prefetch for one that does nothing, and drops the calls of it.
+/// The empty asm statement has a side effect and must be in the same function as the builtins: GCC removes calls to a
+/// function that only prefetches.
 [[gnu::always_inline]] inline void prefetch(const void* at, std::size_t bytes = 1) noexcept {
   constexpr std::size_t kCacheLine = 64;
   // As a number: there may be nothing there that a pointer could be moved in.

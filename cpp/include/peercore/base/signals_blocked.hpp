@@ -6,8 +6,7 @@
 
 namespace peercore {
 
-/// No signal reaches a thread that is started while one of these is there. Signals are for the threads that the process
-/// knows; Python handles them in its main one.
+/// No signal reaches a thread that is started while this object exists. Python handles signals in its main thread.
 class SignalsBlocked {
  public:
   SignalsBlocked() {

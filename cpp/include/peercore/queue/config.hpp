@@ -6,19 +6,19 @@
 
 namespace peercore::queue {
 
-/// The queue's rules, each with v1.2's side (contract part E). Plain values; `validate` once.
+/// The queue's rules, each with v1.2's behaviour. Plain values; `validate` once.
 struct Config {
   RetryPolicy retry{};
   Quota quota{};
-  /// Whether the lists contain messages past their expiry. v1.2: true (fault P1).
+  /// Whether the lists contain messages past their expiry. v1.2: true.
   bool return_expired = false;
   /// Whether `mark_peer_online` leaves out messages whose retry is not due. v1.2: false, the peer is reachable now.
   bool respect_backoff = false;
-  /// Whether a failure may change a delivered or failed message. v1.2: true (fault P10).
+  /// Whether a failure may change a delivered or failed message. v1.2: true.
   bool reopen_final = false;
-  /// Whether cleanup leaves failed messages. v1.2: true, by mistake (fault P2).
+  /// Whether cleanup leaves failed messages. v1.2: true, by mistake.
   bool keep_failed = false;
-  /// Whether the lists contain rows that cannot be read, for a caller who wants the error. v1.2: true (fault P14).
+  /// Whether the lists contain rows that cannot be read, for a caller who wants the error. v1.2: true.
   bool return_unreadable = false;
   /// Whether `created_at` gets microseconds. v1.2: false.
   bool precise_created_at = false;

@@ -59,7 +59,7 @@ struct MessageState {
   std::size_t payload_bytes = 0;  ///< 0 unless the store was asked for it
 };
 
-/// Numbers of one look at the file. `by_recipient` counts pending messages.
+/// Counts from one snapshot of the file. `by_recipient` counts pending messages.
 struct Stats {
   std::int64_t total = 0;
   std::int64_t pending = 0;
@@ -68,7 +68,7 @@ struct Stats {
   std::map<std::string, std::int64_t> by_recipient;
 };
 
-/// A column's value as SQLite stores it, for those who look at raw rows.
+/// A column's value as SQLite stores it, for raw listings.
 struct RawValue {
   enum class Kind : std::uint8_t { null, integer, real, text, blob } kind = Kind::null;
   std::int64_t integer = 0;

@@ -15,7 +15,7 @@
 
 namespace peercore::queue {
 
-/// What has happened, for those who watch. Moved only when a transaction is committed.
+/// Event counters. Updated only when a transaction is committed.
 struct Counters {
   std::uint64_t enqueued = 0;
   std::uint64_t duplicates = 0;
@@ -34,23 +34,23 @@ struct Counters {
 /// What became of a message whose delivery failed.
 enum class Failure : std::uint8_t {
   unknown,    ///< no such message
-  unchanged,  ///< it is in a final state, or not leased to who tried
+  unchanged,  ///< it is in a final state, or not leased to the caller
   retry,      ///< it will be tried again
-  dead,       ///< that was the last time
+  dead,       ///< that was the last attempt
 };
 
 /// What a worker asks for.
 struct ClaimRequest {
   std::string owner;
   std::chrono::microseconds lease{};
-  std::size_t recipients = 0;         ///< most recipients to serve
-  std::size_t per_recipient = 0;      ///< most messages of each
+  std::size_t recipients = 0;         ///< max recipients to serve
+  std::size_t per_recipient = 0;      ///< max messages for each
   std::string after;                  ///< the last claim's cursor; empty: from the first recipient
   std::map<std::string, bool> named;  ///< look at these recipients alone; true: whatever back-off and mark say
   bool in_order = true;               ///< stop at a recipient's first message that is not due
 };
 
-/// What it gets. The messages are leased to it.
+/// What a worker gets. The messages are leased to it.
 struct Claim {
   std::vector<Message> messages;
   std::vector<std::string> unreadable;  ///< ids of messages that were given up because their row cannot be read
@@ -61,11 +61,11 @@ struct Claim {
   std::vector<std::pair<std::string, bool>> suspects;
 };
 
-/// The rules of the offline queue (contract part A and E), over whatever store it is given.
+/// The rules of the offline queue, over whatever store it is given.
 ///
-/// It decides; the store keeps. Time and chance are arguments; nothing here waits, locks or commits: the driver calls
-/// it inside a transaction and then `committed()` or `rolled_back()`. Not thread-safe; one Queue per connection.
-/// Differences from v1.2: contract part E.
+/// Time and randomness are arguments; nothing here waits, locks or commits: the driver calls it inside a transaction
+/// and then `committed()` or `rolled_back()`. Not thread-safe; one Queue per connection.
+/// Differences from v1.2: see Config.
 class Queue {
  public:
   /// Recipients looked at by one claim, served or not: bounds how long a claim holds the writer.
@@ -95,8 +95,8 @@ class Queue {
                                                          const std::optional<Lease>& lease, Instant now);
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
   [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now);
-  /// `owner` (may be empty) is who tried; without a lease, or with another owner's live one, the failure is none of its
-  /// business: telling it again counts once. `give_up`: no retry, whatever `max_retries` says.
+  /// `owner` (may be empty) made the attempt. Without a lease, or with another owner's live one, the failure is
+  /// ignored, so reporting it twice counts once. `give_up`: no retry, whatever `max_retries` says.
   [[nodiscard]] Result<Failure> mark_failed(const std::string& message_id, const std::string& error,
                                             const std::string& owner, Instant now, double chance, bool give_up = false);
   /// Messages whose retry is due, leased when a lease is given.
@@ -123,7 +123,7 @@ class Queue {
                                                        bool alone = false);
   [[nodiscard]] Result<std::int64_t> release(const std::string& owner, const std::vector<std::string>& ids);
 
-  // -- looking
+  // -- reads
   /// Nothing for an unreadable row, unless the configuration wants those.
   [[nodiscard]] Result<std::optional<Message>> find(const std::string& message_id);
   [[nodiscard]] Result<std::vector<Message>> pending(const std::string& recipient, std::size_t limit, Instant now);
@@ -135,9 +135,9 @@ class Queue {
   // -- the transaction's end
   void committed() noexcept;
   void rolled_back() noexcept;
-  /// Somebody else has written to the file: what is known of its usage is stale. In a long file it is counted anew only
-  /// when the driver says that it is time to (`recount`). What has expired is not looked for anew, as that means going
-  /// through all that was delivered, and what others store expires later anyway.
+  /// Another connection has written to the file, so the cached usage is stale. A large file is counted again only when
+  /// the driver asks (`recount`). Expired messages are not searched for again: that scans all delivered rows, and what
+  /// others store expires later anyway.
   void foreign_change(bool recount) noexcept;
 
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
@@ -172,7 +172,7 @@ class Queue {
   bool orphans_ = false;       ///< rows were deleted whose attempts and leases may still be there
   std::string refused_at_;     ///< when `enqueue` had no room; empty: it had
   std::string expired_until_;  ///< nothing pending is known to have expired before
-  std::int64_t swept_ = 0;     ///< the last attempt that a sweep has come to; 0: none is under way
+  std::int64_t swept_ = 0;     ///< the last attempt that a sweep has come to; 0: none is in progress
 };
 
 }  // namespace peercore::queue

@@ -19,7 +19,7 @@ enum class OnFull : std::uint8_t {
   block,        ///< refused here; the driver keeps it and tries again when room was made
 };
 
-/// Bounds on pending messages (fault P23). Delivered and failed ones do not count: cleanup removes those by age.
+/// Bounds on pending messages. Delivered and failed ones do not count: cleanup removes those by age.
 struct Quota {
   std::size_t max_payload_bytes = Limits{}.max_queue_payload_bytes;
   std::size_t max_rows_per_recipient = Limits{}.max_queue_rows_per_recipient;
@@ -51,7 +51,7 @@ struct Usage {
 /// are forgotten when another process has written (`forget`), or when something was rolled back.
 class UsageTable {
  public:
-  /// Recipients whose counts are kept at once; beyond it all are forgotten and counted anew as needed.
+  /// Recipients whose counts are kept at once; beyond it all are forgotten and counted again as needed.
   static constexpr std::size_t kMaxRecipients = 100'000;
 
   [[nodiscard]] std::optional<std::size_t> row_bound() const noexcept { return row_bound_; }

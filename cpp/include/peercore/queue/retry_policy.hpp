@@ -9,23 +9,23 @@
 
 namespace peercore::queue {
 
-/// v1.2's `max_retries` of a row that holds none (fault P15).
+/// v1.2's `max_retries` of a row that holds none.
 inline constexpr std::int64_t kDefaultMaxRetries = 5;
 
-/// What follows a failed attempt to deliver (contract A3). Pure arithmetic.
+/// What follows a failed attempt to deliver. Pure arithmetic.
 struct RetryPolicy {
-  /// Longest wait before jitter; v1.2's figure.
-  static constexpr std::chrono::seconds kLongestDelay{300};
+  /// The maximum delay before jitter, as in v1.2.
+  static constexpr std::chrono::seconds kMaxDelay{300};
 
   /// Up to this share is added to a delay, so that messages which failed together do not come back together
-  /// (fault P24). Never earlier than v1.2 would have.
+  ///. Never earlier than v1.2 would have.
   double jitter = 0.1;
 
   /// min(300, 2^retry_count) seconds, and `chance` (0 to 1) of the jitter on top.
   [[nodiscard]] std::chrono::microseconds delay(std::int64_t retry_count, double chance) const noexcept;
 
   /// When to try again after a failure of a message that had failed `retry_count` times before; nothing when that was
-  /// the last time: `max_retries` counts failures until then, so 0 and 1 both give up at once (fault P25).
+  /// the last time: `max_retries` counts failures until then, so 0 and 1 both give up at once.
   [[nodiscard]] std::optional<Instant> next_attempt(std::int64_t retry_count, const std::optional<Scalar>& max_retries,
                                                     Instant now, double chance) const noexcept;
 };

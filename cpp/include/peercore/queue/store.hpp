@@ -20,7 +20,7 @@ struct Selection {
   std::string_view not_expired_at;
   /// Leaves out what is due later than this text; empty: takes everything.
   std::string_view due_at;
-  /// Leaves out what somebody holds a lease on at this time.
+  /// Leaves out what is leased at this time.
   std::string_view not_leased_at;
   /// Takes rows that cannot be read too; else they are left out and do not count towards the limit.
   bool with_unreadable = false;
@@ -52,7 +52,7 @@ struct Lease {
 /// What may stand in the way of delivering to a recipient.
 struct RecipientState {
   bool offline = false;  ///< `peers` says so
-  bool leased = false;   ///< somebody holds a lease on one of its messages
+  bool leased = false;   ///< one of its messages is leased
 };
 
 /// The seam between the queue's rules and where messages are kept. Every method is one statement or a few on one
@@ -128,7 +128,7 @@ class QueueStore {
   virtual Result<std::size_t> row_bound() = 0;
   virtual Result<Usage> usage(std::string_view recipient, bool with_bytes) = 0;
   virtual Result<Usage> total_usage(bool with_bytes) = 0;
-  /// Deletes the oldest pending message (of `recipient`, or of all when empty) that nobody holds a lease on at `now`.
+  /// Deletes the oldest pending message (of `recipient`, or of all when empty) that is not leased at `now`.
   virtual Result<std::optional<MessageState>> drop_oldest(std::string_view recipient, std::string_view now) = 0;
   /// Deletes at most `limit` pending messages that expire at `since` or later, and before `now`.
   virtual Result<std::vector<MessageState>> drop_expired(std::string_view since, std::string_view now,

@@ -11,19 +11,19 @@
 
 namespace peercore::storage {
 
-/// Many pieces of work, one transaction, one sync of the disk.
+/// Runs many jobs in one transaction, with one fsync.
 ///
-/// When the transaction cannot be completed it is undone and its pieces of work are done one by one, so that only those
-/// fail that fail by themselves. But when the disk fails its commit, all are answered with that: it may have happened.
-/// Not thread-safe: the writer's thread runs it.
+/// If the transaction cannot be completed it is rolled back and its jobs are retried one by one, so that only the
+/// faulty ones fail. If the disk fails the commit, all jobs get that error: the commit may have happened. Not
+/// thread-safe: the writer's thread runs it.
 class GroupCommit {
  public:
   GroupCommit(QueueConnection& connection, CommitGate& gate) : connection_(connection), gate_(gate) {}
 
-  /// What a batch came to. Nobody has been told yet.
+  /// The outcome of a batch. No response has been delivered yet.
   struct Outcome {
-    std::vector<Answered> answered;
-    std::deque<JobPtr> parked;        ///< patient ones for which there is no room, put back, in the order they came
+    std::vector<Completion> completions;
+    std::deque<JobPtr> parked;        ///< blocking jobs that found the queue full, in order of arrival
     std::vector<JobPtr> compactions;  ///< to be done outside a transaction
     std::uint64_t first_parked = 0;   ///< those of the parked that had not waited before
     std::uint64_t withdrawn = 0;
@@ -35,11 +35,11 @@ class GroupCommit {
                             const std::function<bool(std::deque<JobPtr>& batch, std::size_t done)>& more);
 
  private:
-  [[nodiscard]] bool perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool in_line);
+  [[nodiscard]] bool perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool behind_waiters);
   void run_alone(Outcome& outcome);
-  [[nodiscard]] Result<Answer> run_one(Job& job);
+  [[nodiscard]] Result<Response> run_one(Job& job);
   [[nodiscard]] Result<void> commit();
-  [[nodiscard]] static bool park(const JobPtr& job, const Result<Answer>& answer, Outcome& outcome);
+  [[nodiscard]] static bool park(const JobPtr& job, const Result<Response>& response, Outcome& outcome);
 
   QueueConnection& connection_;
   CommitGate& gate_;

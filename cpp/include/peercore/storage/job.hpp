@@ -15,17 +15,18 @@
 
 namespace peercore::storage {
 
-/// What a piece of work found out, before it is turned into something for the caller.
-using Answer = std::variant<std::monostate, bool, std::int64_t, std::string, queue::Failure, queue::Stats, queue::Claim,
-                            std::optional<queue::Message>, std::vector<queue::Message>, std::vector<std::int64_t>,
-                            std::vector<std::string>, std::vector<queue::Record>, std::vector<queue::Attempt>,
-                            std::vector<std::pair<std::string, std::int64_t>>, std::pair<std::int64_t, std::int64_t>>;
+/// The result of a job, before it is converted for the caller.
+using Response =
+    std::variant<std::monostate, bool, std::int64_t, std::string, queue::Failure, queue::Stats, queue::Claim,
+                 std::optional<queue::Message>, std::vector<queue::Message>, std::vector<std::int64_t>,
+                 std::vector<std::string>, std::vector<queue::Record>, std::vector<queue::Attempt>,
+                 std::vector<std::pair<std::string, std::int64_t>>, std::pair<std::int64_t, std::int64_t>>;
 
-/// A piece of work on the queue's rules. Runs on one of the engine's threads, inside a transaction; again from the
-/// start when the transaction had to be undone for another one's sake, so it must not use up what it captured.
-using Work = std::function<Result<Answer>(queue::Queue&)>;
+/// An operation on the queue. Runs on one of the engine's threads, inside a transaction. It runs again if another job
+/// forces a rollback, so it must not consume what it captured.
+using Work = std::function<Result<Response>(queue::Queue&)>;
 
-/// Where answers go. Called from the engine's threads: `complete` for each piece of work, then one `flush`.
+/// Receives responses. Called from the engine's threads: `complete` for each job, then one `flush`.
 class CompletionSink {
  public:
   CompletionSink() = default;
@@ -33,30 +34,30 @@ class CompletionSink {
   CompletionSink& operator=(const CompletionSink&) = delete;
   virtual ~CompletionSink() = default;
 
-  virtual void complete(std::uint64_t ticket, Result<Answer> answer) = 0;
+  virtual void complete(std::uint64_t ticket, Result<Response> response) = 0;
   virtual void flush() = 0;
 };
 
-/// A piece of work on its way. `withdraw` takes it back.
+/// Work that was given to an engine.
 class Job {
  public:
-  Job(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket, bool patient)
-      : work_(std::move(work)), sink_(std::move(sink)), ticket_(ticket), patient_(patient) {}
+  Job(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket, bool block_when_full)
+      : work_(std::move(work)), sink_(std::move(sink)), ticket_(ticket), block_when_full_(block_when_full) {}
 
-  /// True when the work has not begun: it never will, and nobody is told. False: it is done, or being tried for the
-  /// last time, and answered.
+  /// True when the work has not begun: it never will, and there is no response. False: it is done or in its last
+  /// attempt, and gets a response.
   bool withdraw() noexcept;
 
   // -- for the engine
   /// Begins the work, unless it was withdrawn.
   [[nodiscard]] bool take() noexcept;
-  /// Back to the line it came from, to be begun again. False when somebody has wanted to withdraw it meanwhile.
+  /// Returns it to the wait queue, to be run again. False if `withdraw` was called meanwhile.
   [[nodiscard]] bool put_back() noexcept;
   /// True the first time it is asked.
   [[nodiscard]] bool first_wait() noexcept { return !std::exchange(has_waited_, true); }
   [[nodiscard]] const Work& work() const noexcept { return work_; }
-  [[nodiscard]] bool patient() const noexcept { return patient_; }
-  void answer(Result<Answer> answer) { sink_->complete(ticket_, std::move(answer)); }
+  [[nodiscard]] bool block_when_full() const noexcept { return block_when_full_; }
+  void respond(Result<Response> response) { sink_->complete(ticket_, std::move(response)); }
   [[nodiscard]] CompletionSink& sink() const noexcept { return *sink_; }
 
  private:
@@ -65,20 +66,20 @@ class Job {
   Work work_;  ///< empty: compaction
   std::shared_ptr<CompletionSink> sink_;
   std::uint64_t ticket_;
-  bool patient_;  ///< waits for room instead of failing with Errc::queue_full
+  bool block_when_full_;  ///< waits for room instead of failing with Errc::queue_full
   bool has_waited_ = false;
   std::atomic<State> state_{State::waiting};
 };
 
 using JobPtr = std::shared_ptr<Job>;
 
-/// A piece of work and what came of it.
-struct Answered {
+/// A job and its response.
+struct Completion {
   JobPtr job;
-  Result<Answer> answer;
+  Result<Response> response;
 };
 
-/// Gives every answer to its sink, then flushes each sink once.
-void hand_out(std::vector<Answered> answered);
+/// Gives every response to its sink, then flushes each sink once.
+void deliver_responses(std::vector<Completion> completions);
 
 }  // namespace peercore::storage

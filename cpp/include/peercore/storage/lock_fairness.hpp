@@ -5,15 +5,16 @@
 
 namespace peercore::storage {
 
-/// Decides how long a writer leaves the file alone after a transaction, so that writers in other processes get a turn.
+/// Decides how long a writer leaves the file alone after a transaction, so that writers in other processes get the
+/// lock.
 ///
-/// SQLite has no line for its locks: whoever waits polls, and gives up in the end. A v1.2 process (the busy timeout of
+/// SQLite has no wait queue for its locks: a waiter polls until its timeout. A v1.2 process (the busy timeout of
 /// Python's sqlite3) polls every 100 ms at the most, for 5 s. A writer that begins its next transaction right after the
-/// last one leaves so little of the time that such a process can poll in vain to the end. So:
+/// last one leaves so little of the time that such a process may never get the lock. So:
 ///
 ///  - while others have written lately, the file is free after each transaction for as long as that one held it;
 ///  - others that never got through cannot be seen. A file that was held nearly all the time is left alone for one
-///    whole poll, once in a poller's patience.
+///    whole poll, once in each busy timeout.
 ///
 /// Not thread-safe. Time is passed in.
 class LockFairness {
@@ -28,12 +29,12 @@ class LockFairness {
   /// How long others count as still there.
   static constexpr std::chrono::milliseconds kRemembered{1000};
   /// The longest pause between two transactions while others write.
-  static constexpr std::chrono::milliseconds kLongestTurn{25};
-  /// SQLite's longest pause between two looks at a lock is 100 ms.
+  static constexpr std::chrono::milliseconds kMaxPause{25};
+  /// SQLite's longest pause between two polls of a lock is 100 ms.
   static constexpr std::chrono::milliseconds kWholePoll{105};
   /// v1.2 gives up after 5 s.
-  static constexpr std::chrono::milliseconds kPatience{4500};
-  /// Percentage of the time from which on a file counts as held nearly all the time. Below it a poller that looks fifty
+  static constexpr std::chrono::milliseconds kV12BusyTimeout{4500};
+  /// Percentage of the time from which on a file counts as held nearly all the time. Below it a poller that polls fifty
   /// times succeeds.
   static constexpr int kNearlyAll = 75;
 

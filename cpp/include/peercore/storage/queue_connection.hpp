@@ -13,15 +13,15 @@
 
 namespace peercore::storage {
 
-/// One connection to a queue's file with the rules on top, opened when it is first needed and anew after an error of
-/// the disk. Not thread-safe.
+/// One connection to a queue's file with the rules on top, opened when it is first needed and again after a disk error.
+/// Not thread-safe.
 class QueueConnection {
  public:
   enum class Role : std::uint8_t { writer, reader };
 
   QueueConnection(const EngineOptions& options, Role role) : options_(options), role_(role) {}
 
-  /// Opens a transaction: a writer's takes the lock at once, so that it cannot fail half-way for want of it.
+  /// Opens a transaction: a writer's takes the lock at once, so that it cannot fail half-way because of the lock.
   [[nodiscard]] Result<void> begin();
   [[nodiscard]] Result<void> commit();
   /// Undoes the open transaction, if there is one. After an error of the disk the connection is closed as well: nothing
@@ -33,7 +33,7 @@ class QueueConnection {
 
   /// Does the work inside the open transaction; again when expired messages have made room for it. `dirty` tells
   /// whether rows were changed although it failed.
-  [[nodiscard]] Result<Answer> perform(const Work& work, bool& dirty);
+  [[nodiscard]] Result<Response> perform(const Work& work, bool& dirty);
 
   /// Outside a transaction.
   [[nodiscard]] Result<void> compact();
@@ -64,14 +64,14 @@ class QueueConnection {
     std::int64_t seen_version = kNeverSeen;
     bool wal = false;
   };
-  /// Another process's writes make the counts stale; counting anew is worth it only now and then.
+  /// Another process's writes make the counts stale; recounting is worth it only now and then.
   static constexpr std::chrono::seconds kRecountEvery{1};
 
   [[nodiscard]] Result<void> ensure_open();
   [[nodiscard]] Result<void> set_up(Open& open);
   [[nodiscard]] Result<void> set_journal(Database& database) const;
   [[nodiscard]] Result<void> notice_others();
-  [[nodiscard]] Result<Answer> try_once(const Work& work, bool& dirty);
+  [[nodiscard]] Result<Response> try_once(const Work& work, bool& dirty);
   void let_go() noexcept;
 
   const EngineOptions& options_;

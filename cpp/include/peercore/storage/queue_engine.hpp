@@ -22,7 +22,7 @@ struct EngineOptions {
   std::chrono::milliseconds busy_timeout{5000};
   /// Nothing is created or changed; a change fails with Errc::store_read_only.
   bool read_only = false;
-  /// Rows in one transaction at the most, so that it holds the lock for tens of milliseconds only.
+  /// Max rows in one transaction, so that it holds the lock for tens of milliseconds only.
   std::size_t max_batch = 2048;
   /// How long an open transaction waits for the rest of a loop's turn (see `begin_turn`).
   std::chrono::microseconds gather{2000};
@@ -39,7 +39,7 @@ struct EngineCounters {
   std::uint64_t commits = 0;
   std::uint64_t largest_batch = 0;
   std::uint64_t busy_waits = 0;
-  std::uint64_t blocked = 0;  ///< pieces of work that had to wait for room
+  std::uint64_t blocked = 0;  ///< jobs that had to wait for room
   std::uint64_t withdrawn = 0;
   std::uint64_t corrupt = 0;  ///< unreadable rows that were met, each counted once (the first kMaxUnreadable of them)
 };
@@ -47,41 +47,40 @@ struct EngineCounters {
 /// The offline queue on an SQLite file: one thread that writes, a few that read, none of which knows Python.
 ///
 /// Group commit: whatever has arrived while the last transaction was being synced to disk goes into the next one
-/// together, and every answer is given after that one's fsync. An answer without error therefore means: on disk.
+/// together, and every response follows its fsync. A response without error therefore means: on disk.
 ///
 /// Thread safety: every method may be called from any thread. Work on one engine is done in the order of `write` calls.
 /// Ownership: the engine owns its threads and connections. `close` or the destructor finishes what was accepted, then
 /// closes them; the destructor waits for that.
-/// Failure: when a piece of work fails half-way the transaction is undone and its pieces of work are tried one by one;
-/// those that fail again are answered with the error. A commit that the disk failed is not tried again, since it may
-/// have happened: everyone in it gets the error. The connection is then opened anew, so the engine works again once the
-/// disk does.
+/// Failure: when a job fails half-way the transaction is rolled back and its jobs are retried one by one; those that
+/// fail again get the error. A commit that the disk failed is not retried, since it may have happened: all its jobs get
+/// the error. The connection is then reopened, so the engine works again once the disk does.
 /// Differences from v1.2: one connection instead of one for each call, and one fsync for many calls.
 class QueueEngine {
  public:
-  /// Starts no thread and opens no file: the first piece of work does.
+  /// Starts no thread and opens no file: the first job does.
   explicit QueueEngine(EngineOptions options);
   QueueEngine(const QueueEngine&) = delete;
   QueueEngine& operator=(const QueueEngine&) = delete;
   ~QueueEngine();
 
-  /// Has the writer do `work` in its next transaction. `patient`: see Job.
+  /// Has the writer do `work` in its next transaction. `block_when_full`: see Job.
   std::shared_ptr<Job> write(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket,
-                             bool patient = false);
+                             bool block_when_full = false);
   /// Has a reader do `work`, beside the writer, on a snapshot of what is committed.
   std::shared_ptr<Job> read(Work work, std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
   /// VACUUM: gives the space of deleted rows back to the file system. Runs between transactions.
   std::shared_ptr<Job> compact(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
 
-  /// An event loop that is about to hand over several pieces of work says so, and says when it is through: a
-  /// transaction that is open then waits for them, up to EngineOptions::gather.
+  /// An event loop brackets a batch of calls with these. An open transaction waits for the batch to end, up to
+  /// EngineOptions::gather.
   void begin_turn();
   void end_turn();
 
-  /// Accepts nothing more, finishes what was accepted, closes the files, then answers `ticket`; also when it was called
-  /// before.
+  /// Accepts nothing more, finishes what was accepted, closes the files, then completes `ticket`; also when it was
+  /// called before.
   void close(std::shared_ptr<CompletionSink> sink, std::uint64_t ticket);
-  /// The same for a caller who waits.
+  /// The same, blocking.
   void finish();
 
   /// Waits until no file is open and keeps any from being opened until `resume`: what fork needs. A child would inherit

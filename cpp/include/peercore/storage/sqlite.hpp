@@ -56,7 +56,7 @@ class Database {
   /// Whether a transaction is open.
   [[nodiscard]] bool in_transaction() const noexcept;
   [[nodiscard]] std::int64_t changes() const noexcept;
-  /// Whether the file was removed or replaced: what this connection writes can be found by nobody.
+  /// Whether the file was removed or replaced: what this connection writes is lost.
   [[nodiscard]] bool moved() const noexcept;
   /// Rows changed since the connection was opened.
   [[nodiscard]] std::int64_t total_changes() const noexcept;
@@ -87,7 +87,7 @@ class Statement {
     return for_each([](Statement&) {}, arguments...);
   }
 
-  /// Binds, and calls `row(*this)` for each row of the answer; number of rows changed.
+  /// Binds, and calls `row(*this)` for each row of the result; number of rows changed.
   template <class Row, class... Arguments>
   [[nodiscard]] Result<std::int64_t> for_each(Row&& row, const Arguments&... arguments) {
     if (auto ready = prepare(); !ready) {
@@ -116,7 +116,7 @@ class Statement {
   [[nodiscard]] int columns() const noexcept;
   [[nodiscard]] std::string column_name(int column) const;
 
-  /// Work of the statement's last run, in steps of SQLite's virtual machine, counted anew from now on.
+  /// Work of the statement's last run, in steps of SQLite's virtual machine, and resets the count.
   [[nodiscard]] int take_steps() noexcept;
 
   void bind(int index, std::string_view text) noexcept;

@@ -8,11 +8,11 @@ std::string text_of(const Finding& finding) {
     case Flaw::none:
       return "no object could be made of it";
     case Flaw::truncated:
-      return "more is announced than there is";
+      return "the declared length exceeds the remaining input";
     case Flaw::trailing:
       return "more bytes follow the value";
     case Flaw::reserved:
-      return "this first byte has no meaning in CBOR";
+      return "reserved initial byte";
     case Flaw::indefinite:
       return "indefinite lengths are not accepted";
     case Flaw::too_deep:

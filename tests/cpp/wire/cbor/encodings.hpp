@@ -48,7 +48,7 @@ class Encodings {
   Value positive(std::uint64_t number) { return head(Major::positive, number); }
   Value negative(std::uint64_t number) { return head(Major::negative, number); }
   Value real(double number) {
-    char bytes[kLongestHead];
+    char bytes[kMaxHeadBytes];
     return make({bytes, put_real(bytes, number)});
   }
   Value big(std::string_view digits, bool negative) {
@@ -124,7 +124,7 @@ class Encodings {
 
  private:
   static std::string head_of(Major major, std::uint64_t number) {
-    char bytes[kLongestHead];
+    char bytes[kMaxHeadBytes];
     return {bytes, put_head(bytes, major, number)};
   }
   static std::string string_of(Major major, std::string_view bytes) {

@@ -7,7 +7,7 @@ namespace {
 
 TEST(EqualHashes, RefusesManyOfOneHashInOneContainer) {
   EqualHashes hashes({1, 2}, 1'000'000);
-  for (std::uint8_t i = 0; i < EqualHashes::kMost; ++i) {
+  for (std::uint8_t i = 0; i < EqualHashes::kMaxEqual; ++i) {
     EXPECT_TRUE(hashes.take(1, 7));
     EXPECT_TRUE(hashes.take(2, 7)) << "another container";
   }

@@ -8,7 +8,7 @@ namespace peercore::wire::cbor {
 namespace {
 
 std::string written(Major major, std::uint64_t number) {
-  char bytes[kLongestHead];
+  char bytes[kMaxHeadBytes];
   return to_hex({bytes, put_head(bytes, major, number)});
 }
 

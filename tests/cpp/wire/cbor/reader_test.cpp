@@ -85,17 +85,17 @@ TEST(CborReader, Times) {
 }
 
 TEST(CborReader, SaysWhatIsWrongAndWhere) {
-  EXPECT_EQ(read(""), "byte 0: more is announced than there is");
-  EXPECT_EQ(read("18"), "byte 0: more is announced than there is");
-  EXPECT_EQ(read("1b01020304050607"), "byte 0: more is announced than there is");
-  EXPECT_EQ(read("820162c3"), "byte 2: more is announced than there is");
-  EXPECT_EQ(read("8201"), "byte 2: more is announced than there is");
-  EXPECT_EQ(read("a16161"), "byte 3: more is announced than there is");
-  EXPECT_EQ(read("c2"), "byte 0: more is announced than there is");
-  EXPECT_EQ(read("c24201"), "byte 1: more is announced than there is");
+  EXPECT_EQ(read(""), "byte 0: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("18"), "byte 0: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("1b01020304050607"), "byte 0: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("820162c3"), "byte 2: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("8201"), "byte 2: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("a16161"), "byte 3: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("c2"), "byte 0: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("c24201"), "byte 1: the declared length exceeds the remaining input");
   EXPECT_EQ(read("0000"), "byte 1: more bytes follow the value");
-  EXPECT_EQ(read("811c"), "byte 1: this first byte has no meaning in CBOR");
-  EXPECT_EQ(read("f818"), "byte 0: this first byte has no meaning in CBOR");
+  EXPECT_EQ(read("811c"), "byte 1: reserved initial byte");
+  EXPECT_EQ(read("f818"), "byte 0: reserved initial byte");
   EXPECT_EQ(read("9fff"), "byte 0: indefinite lengths are not accepted");
   EXPECT_EQ(read("5f4101ff"), "byte 0: indefinite lengths are not accepted");
   EXPECT_EQ(read("ff"), "byte 0: indefinite lengths are not accepted");
@@ -147,9 +147,9 @@ TEST(CborReader, CountsAreNotBelievedTwice) {
   EXPECT_EQ(reader.document(), nullptr);
   EXPECT_EQ(reader.finding().flaw, Flaw::truncated);
   EXPECT_LE(values.announced(), bytes.size());
-  EXPECT_EQ(read("9bffffffffffffffff00"), "byte 0: more is announced than there is");
-  EXPECT_EQ(read("bb800000000000000000"), "byte 0: more is announced than there is");
-  EXPECT_EQ(read("5bffffffffffffffff00"), "byte 0: more is announced than there is");
+  EXPECT_EQ(read("9bffffffffffffffff00"), "byte 0: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("bb800000000000000000"), "byte 0: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("5bffffffffffffffff00"), "byte 0: the declared length exceeds the remaining input");
 }
 
 }  // namespace

@@ -14,7 +14,7 @@ namespace peercore::wire::cbor {
 namespace {
 
 std::string written(double value) {
-  char bytes[kLongestHead];
+  char bytes[kMaxHeadBytes];
   return to_hex({bytes, put_real(bytes, value)});
 }
 
@@ -48,7 +48,7 @@ TEST(CborReal, OneNan) {
 TEST(CborReal, EveryHalfThereAndBack) {
   for (unsigned bits = 0; bits <= 0xFFFF; ++bits) {
     const double value = half_value(static_cast<std::uint16_t>(bits));
-    char bytes[kLongestHead];
+    char bytes[kMaxHeadBytes];
     const std::string found = to_hex({bytes, put_real(bytes, value)});
     char expected[3] = {first_byte(Major::simple, kTwoBytesFollow)};
     put_number<2>(expected + 1, std::isnan(value) ? 0x7E00U : bits);
@@ -60,7 +60,7 @@ TEST(CborReal, EveryHalfThereAndBack) {
 TEST(CborReal, SinglesOfAllSizes) {
   for (std::uint64_t bits = 1; bits < 0x7F80'0000U; bits += 0x1'2345U) {
     const auto single = std::bit_cast<float>(static_cast<std::uint32_t>(bits));
-    char bytes[kLongestHead];
+    char bytes[kMaxHeadBytes];
     const std::string found(bytes, put_real(bytes, single));
     if (found.size() == 3) {
       ASSERT_EQ(half_value(static_cast<std::uint16_t>(get_number<2>(found.data() + 1))), double{single});

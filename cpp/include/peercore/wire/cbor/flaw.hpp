@@ -6,7 +6,7 @@
 
 namespace peercore::wire::cbor {
 
-/// What keeps bytes from being an object.
+/// Why bytes cannot be decoded.
 enum class Flaw : std::uint8_t {
   none,            ///< no flaw of the bytes: what makes the objects has failed, and knows why
   truncated,       ///< they end too early, or a length claims more than there is
@@ -22,7 +22,7 @@ enum class Flaw : std::uint8_t {
   unknown_simple,  ///< a simple value other than false, true and null
   unknown_tag,     ///< a tag that means nothing here
   wrong_content,   ///< a tag before an item that it does not belong to
-  wrong_time,      ///< a date and time that there is not, or outside the years 1 to 9999
+  wrong_time,      ///< an invalid date and time, or outside the years 1 to 9999
 };
 
 /// The first flaw found, and where.

@@ -20,7 +20,7 @@ enum class Major : std::uint8_t {
   simple,    ///< false, true, null, or a floating-point number
 };
 
-inline constexpr std::size_t kLongestHead = 9;
+inline constexpr std::size_t kMaxHeadBytes = 9;
 
 /// Values of the low five bits of the first byte.
 inline constexpr std::uint8_t kOneByteFollows = 24;
@@ -44,7 +44,7 @@ inline constexpr std::uint64_t kSet = 258;
   return static_cast<char>(static_cast<unsigned>(major) << 5U | low);
 }
 
-/// Writes at most `kLongestHead` bytes; returns where they end.
+/// Writes at most `kMaxHeadBytes` bytes; returns where they end.
 inline char* put_head(char* at, Major major, std::uint64_t number) noexcept {
   if (number < kOneByteFollows) {
     *at = first_byte(major, static_cast<std::uint8_t>(number));

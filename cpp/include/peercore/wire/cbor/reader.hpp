@@ -21,10 +21,10 @@ namespace peercore::wire::cbor {
 /// keys may have any order. Lengths and counts are compared with what is there before anything is made, all counts
 /// together too, so no input makes `Values` take more memory than a fixed multiple of its size.
 ///
-/// `Values::Value` is a handle, false when nothing could be made (`Values::flaw()` then says why). Who gets a handle
-/// owns it; `drop` gives it back. `set_item`, `put` and `add` take over what they are given, also when they fail.
-/// `finish_list` and `finish` take a filled container and give it back; `finish` gives nothing, and the container is
-/// gone, when it holds fewer than were put in. What is made with `hashable` must be able to be a key. One use, one
+/// `Values::Value` is a handle, false when nothing could be made (`Values::flaw()` then says why). The receiver of a
+/// handle owns it; `drop` gives it back. `set_item`, `put` and `add` take over what they are given, also when they
+/// fail. `finish_list` and `finish` take a filled container and give it back; `finish` gives nothing, and the container
+/// is gone, when it holds fewer than were put in. What is made with `hashable` must be able to be a key. One use, one
 /// thread; the bytes stay where they are.
 template <class Values>
 class Reader {

@@ -18,7 +18,7 @@ namespace peercore::wire::json {
 
 [[nodiscard]] constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
 
-/// The first byte that is no white space, or `end`.
+/// The first byte that is not white space, or `end`.
 [[nodiscard]] inline const char* skip_space(const char* at, const char* end) noexcept {
   while (at != end && (*at == ' ' || *at == '\n' || *at == '\r' || *at == '\t')) {
     ++at;
@@ -84,8 +84,8 @@ enum class NumberKind {
 struct Number {
   NumberKind kind = NumberKind::none;
   std::int64_t integer = 0;
-  double real = 0;  ///< correctly rounded, as Python's float() of the same text
-  const char* end = nullptr;
+  double real = 0;            ///< correctly rounded, as Python's float() of the same text
+  const char* end = nullptr;  ///< null only if the text is not a number
 };
 
 namespace detail {
@@ -93,12 +93,12 @@ namespace detail {
 // Powers of ten that a double holds exactly.
 inline constexpr double kExactPowers[] = {1e0,  1e1,  1e2,  1e3,  1e4,  1e5,  1e6,  1e7,  1e8,  1e9,  1e10, 1e11,
                                           1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20, 1e21, 1e22};
-inline constexpr std::int64_t kMostExactPower = 22;
-inline constexpr std::uint64_t kMostExactInteger = std::uint64_t{1} << 53U;
+inline constexpr std::int64_t kMaxExactPower = 22;
+inline constexpr std::uint64_t kMaxExactInteger = std::uint64_t{1} << 53U;
 // As many decimal digits always fit into 64 bits.
 inline constexpr std::ptrdiff_t kSafeDigits = 19;
 // No exponent of more digits is read here; its value is only asked for when it is small.
-inline constexpr std::ptrdiff_t kMostExponentDigits = 9;
+inline constexpr std::ptrdiff_t kMaxExponentDigits = 9;
 
 inline const char* take_digits(const char* at, const char* end, std::uint64_t& value) noexcept {
   for (; at != end && is_digit(*at); ++at) {
@@ -143,8 +143,8 @@ inline Number any_real(const char* at, const char* end) noexcept {
   const auto [stop, error] = std::from_chars(at, end, number.real);
   if (error == std::errc{} && stop == end) {
     number.kind = NumberKind::real;
-    number.end = end;
   }
+  number.end = end;
   return number;
 }
 
@@ -163,7 +163,7 @@ inline Number any_real(const char* at, const char* end) noexcept {
   }
   if (at == end || (*at != '.' && *at != 'e' && *at != 'E')) {
     if (digits > kSafeDigits || mantissa > std::uint64_t{std::numeric_limits<std::int64_t>::max()}) {
-      return {};
+      return {NumberKind::none, 0, 0, at};
     }
     const auto magnitude = static_cast<std::int64_t>(mantissa);
     return {NumberKind::integer, negative ? -magnitude : magnitude, 0, at};
@@ -184,15 +184,15 @@ inline Number any_real(const char* at, const char* end) noexcept {
     at += down || (at != end && *at == '+') ? 1 : 0;
     std::uint64_t power = 0;
     const char* const stop = take_digits(at, end, power);
-    if (stop == at || stop - at > kMostExponentDigits) {
-      return {};
+    if (stop == at || stop - at > kMaxExponentDigits) {
+      return {NumberKind::none, 0, 0, stop == at ? nullptr : stop};
     }
     at = stop;
     exponent += down ? -static_cast<std::int64_t>(power) : static_cast<std::int64_t>(power);
   }
   // Both factors are exact, so one rounding: Clinger's fast path. (Not where doubles are computed with more digits.)
-  if (FLT_EVAL_METHOD == 0 && digits <= kSafeDigits && mantissa <= kMostExactInteger && exponent >= -kMostExactPower &&
-      exponent <= kMostExactPower) {
+  if (FLT_EVAL_METHOD == 0 && digits <= kSafeDigits && mantissa <= kMaxExactInteger && exponent >= -kMaxExactPower &&
+      exponent <= kMaxExactPower) {
     const auto exact = static_cast<double>(mantissa);
     const double real = exponent < 0 ? exact / kExactPowers[-exponent] : exact * kExactPowers[exponent];
     return {NumberKind::real, 0, negative ? -real : real, at};

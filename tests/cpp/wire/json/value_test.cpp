@@ -1,11 +1,11 @@
-#include "peercore/queue/json_text.hpp"
+#include "peercore/wire/json/value.hpp"
 
 #include <string>
 #include <string_view>
 
 #include "gtest/gtest.h"
 
-namespace peercore::queue {
+namespace peercore::wire::json {
 namespace {
 
 using namespace std::string_literals;
@@ -223,4 +223,4 @@ TEST(EqualJsonText, WhatIsNotJsonEqualsOnlyItself) {
 }
 
 }  // namespace
-}  // namespace peercore::queue
+}  // namespace peercore::wire::json
