@@ -1,4 +1,4 @@
-"""General contract G3-G7 and G10: native classes behave as plain Python ones, on the baseline and on ours."""
+"""Native classes behave as plain Python ones, on the baseline and on ours."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ def working_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture(params=IMPLEMENTATIONS)
+# The baseline only shows that the tests describe plain Python correctly.
+@pytest.fixture(
+    params=[pytest.param(each, marks=pytest.mark.slow) if each == "baseline" else each for each in IMPLEMENTATIONS]
+)
 def implementation(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -63,7 +66,7 @@ def run(result: Any) -> Any:
     return asyncio.run(wait()) if inspect.isawaitable(result) else result
 
 
-# -- G3
+# -- coroutine functions
 
 
 @per_method("entry")
@@ -103,7 +106,7 @@ def test_mocks_made_from_the_class(entry: tuple[Service, Class], implementation:
             run(getattr(strict, method.name)(*range(9)))
 
 
-# -- G4
+# -- signatures
 
 
 @per_method("entry")
@@ -167,7 +170,7 @@ def test_help(entry: tuple[Service, Class], implementation: str) -> None:
             assert re.search(rf"\b{method.name}\([\s|]*self\b", text)  # newer Pythons wrap long signatures
 
 
-# -- G5
+# -- subclasses and patches
 
 
 @per_method("entry")
@@ -321,7 +324,7 @@ def test_diamonds_and_mixins(entry: tuple[Service, Class], implementation: str) 
     assert type("Slotted", (base,), {"__slots__": ("own",)})(*class_.arguments)
 
 
-# -- G6
+# -- dataclasses
 
 
 @per_dataclass("entry")
@@ -394,7 +397,7 @@ def stand_in(monkeypatch: pytest.MonkeyPatch, spelling: str, module: ModuleType)
     monkeypatch.setitem(sys.modules, spelling, module)
 
 
-# -- G7
+# -- object protocols
 
 
 @per_class("entry")
@@ -413,7 +416,7 @@ def test_dataclasses_are_truthy(entry: tuple[Service, Dataclass], implementation
     assert dataclass.make_plain(service.module(implementation))
 
 
-# -- G10
+# -- repr
 
 
 @per_class("entry")

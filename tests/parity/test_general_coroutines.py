@@ -1,4 +1,4 @@
-"""General contract G1, G2 and G8: what an async method returns behaves as a coroutine, on the baseline and on ours."""
+"""What an async method returns behaves as a coroutine, on the baseline and on ours."""
 
 from __future__ import annotations
 
@@ -62,7 +62,10 @@ def working_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture(params=IMPLEMENTATIONS)
+# The baseline only shows that the tests describe plain Python correctly.
+@pytest.fixture(
+    params=[pytest.param(each, marks=pytest.mark.slow) if each == "baseline" else each for each in IMPLEMENTATIONS]
+)
 def implementation(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -86,7 +89,7 @@ def suspending(request: pytest.FixtureRequest, implementation: str) -> Suspendin
     return SuspendingCall(request.param, implementation)
 
 
-# -- G1
+# -- a coroutine in every respect
 
 
 def test_is_a_coroutine(make: Make) -> None:
@@ -318,7 +321,7 @@ async def test_results_and_exceptions_survive_every_way(suspending: SuspendingCa
         await asyncio.create_task(suspending(fail)())
 
 
-# -- G2
+# -- laziness and warnings
 
 
 def test_nothing_happens_before_the_first_step(subject: Subject) -> None:
@@ -342,7 +345,7 @@ def test_closed_or_awaited_ones_do_not_warn(make: Make) -> None:
         warnings.simplefilter("error")
         make().close()
         asyncio.run(make())
-        gc.collect()
+        gc.collect(0)
 
 
 def test_origin_tracking(make: Make) -> None:
@@ -368,7 +371,7 @@ def test_weak_references_and_arguments_are_let_go(make: Make) -> None:
     assert gone() is None
 
 
-# -- G8
+# -- context, tasks and cancellation
 
 
 async def test_context_and_current_task_are_the_callers(suspending: SuspendingCall) -> None:

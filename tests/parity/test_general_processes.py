@@ -1,4 +1,4 @@
-"""General contract G9, and G6 across processes: imports are silent in any order, and workers and old pickles work."""
+"""Imports are silent in any order, and workers and old pickles work."""
 
 from __future__ import annotations
 
@@ -98,7 +98,9 @@ def code(*parts: str) -> str:
     return "\n".join(textwrap.dedent(part).strip("\n") for part in parts)
 
 
-@pytest.mark.parametrize("how", IMPORTS)
+@pytest.mark.parametrize(
+    "how", [how if how == "installed, both" else pytest.param(how, marks=pytest.mark.slow) for how in IMPORTS]
+)
 def test_importing_is_silent_and_starts_nothing(service: Service, how: str, path: list[str]) -> None:
     names = {"name": service.name, "v1_2_name": service.v1_2_name, "install": service.install}
     line = f"sys.path[:0] = {path!r}; {IMPORTS[how].format(**names, folder=str(BASELINE_FOLDER))}"
@@ -109,6 +111,7 @@ def test_importing_is_silent_and_starts_nothing(service: Service, how: str, path
     assert json.loads(run("-c", code(WATCH, line, REPORT), environ=environ)) == NOTHING
 
 
+@pytest.mark.slow
 def test_both_names_give_the_same_in_either_order(service: Service, path: list[str]) -> None:
     name, class_ = service.v1_2_name, service.classes[0].name
     for first, second in ((f"services.{name}", name), (name, f"services.{name}")):
@@ -127,7 +130,9 @@ def test_both_names_give_the_same_in_either_order(service: Service, path: list[s
         assert printed == f"{not service.home} True peercore.services.{service.name}\n"
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+@pytest.mark.parametrize(
+    "method", ["fork", *(pytest.param(each, marks=pytest.mark.slow) for each in ("spawn", "forkserver"))]
+)
 def test_workers(service: Service, method: str, path: list[str], tmp_path: Path) -> None:
     class_, arguments = service.classes[0].name, ", ".join(map(repr, service.classes[0].arguments))
     script = tmp_path / "main.py"

@@ -1,4 +1,4 @@
-"""The native persistent queue writes v1.2's file: the same test on both (contract A4, A5, errors)."""
+"""The native persistent queue writes v1.2's file: the same test on both."""
 
 from __future__ import annotations
 

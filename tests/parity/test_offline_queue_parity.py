@@ -1,4 +1,4 @@
-"""The native persistent queue answers as v1.2 does: the same test on the baseline and on ours (contract A1-A3, part C).
+"""The native persistent queue behaves as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in offline_queue_differences.py and nowhere else.
 """
@@ -55,7 +55,7 @@ def positional(function: Any) -> list[Any]:
     ]
 
 
-# -- A1
+# -- types
 
 
 def test_enums(offline_queue: Side) -> None:
@@ -94,7 +94,7 @@ def test_dataclasses(offline_queue: Side) -> None:
     assert message.__match_args__ == tuple(MESSAGE_FIELDS)
 
 
-# -- A2
+# -- methods
 
 
 def test_constructor(offline_queue: Side) -> None:
@@ -296,7 +296,7 @@ async def test_close_leaves_the_queue_usable(offline_queue: Side) -> None:
     assert ids(await queue.mark_peer_online("bob")) == [first, second]
 
 
-# -- A3
+# -- retries
 
 
 async def test_unknown_ids(offline_queue: Side) -> None:
@@ -377,7 +377,7 @@ async def test_delivered_from_pending_and_failed(offline_queue: Side) -> None:
     assert offline_queue.rows("status, delivered_at") == [("delivered", "2027-01-15 08:00:00.250000+00:00")] * 2
 
 
-# -- part C
+# -- call sequences
 
 
 async def test_callers_of_the_test_helper(offline_queue: Side) -> None:

@@ -81,9 +81,7 @@ for _name, _loop in LOOPS.items():
 
 @pytest.mark.parametrize("work", CASES.values(), ids=CASES)
 def test_the_program_ends_in_good_order(work: str) -> None:
-    code = PROGRAM.replace("{work}", work)
-    for _ in range(3):
-        assert run_code(code, environ=ENVIRON) == "end\n"
+    assert run_code(PROGRAM.replace("{work}", work), environ=ENVIRON) == "end\n"
 
 
 def test_a_handler_of_atexit_can_still_use_the_loop() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import json
 import logging
 import re
@@ -21,7 +22,7 @@ DOCUMENT = (Path(__file__).parents[3] / "docs/operations.md").read_text()
 LEVELS = {"debug", "info", "warning", "error", "exception", "log"}
 
 
-def logged_fields() -> Iterator[tuple[str, str]]:
+def find_logged_fields() -> Iterator[tuple[str, str]]:
     """Yield where a log call is and a field that it gives."""
     package = Path(peercore.__file__).parent
     for path in package.rglob("*.py"):
@@ -34,6 +35,11 @@ def logged_fields() -> Iterator[tuple[str, str]]:
                     for key in argument.value.keys:
                         assert isinstance(key, ast.Constant), f"{path}:{call.lineno}"
                         yield f"{path.relative_to(package)}:{call.lineno}", key.value
+
+
+@functools.cache
+def logged_fields() -> list[tuple[str, str]]:
+    return list(find_logged_fields())
 
 
 def test_the_document_lists_every_field() -> None:

@@ -1,6 +1,6 @@
 """peercore._core.NativeCoroutine and NativeMethod in themselves: what the services' async methods are made of.
 
-That they behave as coroutines and coroutine functions everywhere is tested with the general contract in tests/parity.
+That they behave as coroutines and coroutine functions everywhere is tested in tests/parity.
 """
 
 import asyncio

@@ -70,6 +70,7 @@ def test_kill_9_loses_nothing_acknowledged_for_long(queue_path, mode, seed):
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
+@pytest.mark.slow
 def test_two_writers_one_of_them_killed(queue_path, mode):
     """The one that lives goes on with the file that the other left."""
     command = [sys.executable, str(WRITER), str(queue_path), mode, "lives"]

@@ -1,4 +1,4 @@
-"""The queue's compatibility decisions, each with its default and the other side (contract, part E)."""
+"""The queue's compatibility decisions, each with its default and the other side."""
 
 import asyncio
 import inspect

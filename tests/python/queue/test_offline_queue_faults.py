@@ -1,4 +1,4 @@
-"""Faults of v1.2's persistent queue that are gone (contract, persistent_offline_queue, part D, P1-P30)."""
+"""Faults of v1.2's persistent queue that are gone."""
 
 import asyncio
 import contextlib

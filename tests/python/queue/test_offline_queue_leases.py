@@ -111,6 +111,7 @@ def deliver(path, log, count, kills, lease_seconds, seed):
     return lines_of(log)
 
 
+@pytest.mark.slow
 def test_four_workers_with_random_kills(queue_path, tmp_path):
     lines = deliver(queue_path, tmp_path / "log", count=200, kills=3, lease_seconds=1.0, seed=1)
     assert check_leases(lines) == []

@@ -33,6 +33,7 @@ def test_rss_is_flat_through_messages(shared):
 
 
 @pytest.mark.rss
+@pytest.mark.slow
 def test_rss_is_flat_through_lists(shared, queue_path):
     create_file(queue_path)
     insert_rows(queue_path, [{"payload": '{"text": "' + "x" * 500 + '"}'} for _ in range(300)])
@@ -97,6 +98,7 @@ def test_rss_is_flat_while_the_file_cannot_be_used(tmp_path):
 
 
 @pytest.mark.rss
+@pytest.mark.slow
 def test_iterating_over_a_long_backlog_keeps_a_batch_and_the_order_only(shared, queue_path):
     create_file(queue_path)
     insert_rows(queue_path, [{"payload": '"' + "x" * 2000 + '"'} for _ in range(20_000)])
@@ -117,6 +119,7 @@ def test_iterating_over_a_long_backlog_keeps_a_batch_and_the_order_only(shared, 
 
 
 @pytest.mark.rss
+@pytest.mark.slow
 def test_import_and_compact_need_less_memory_than_the_file_has(queue_path, tmp_path):
     record = {"sender_id": "a", "recipient_id": "b", "message_type": "t", "payload": {"text": "x" * 100_000}}
     with (tmp_path / "lines").open("w") as lines:

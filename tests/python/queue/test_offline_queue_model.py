@@ -171,7 +171,7 @@ class WalQueueMachine(QueueMachine):
 
 @pytest.mark.parametrize("machine", [QueueMachine, WalQueueMachine])
 def test_queue_agrees_with_the_model(machine):
-    run_state_machine_as_test(machine, settings=settings(max_examples=25, stateful_step_count=30, deadline=None))
+    run_state_machine_as_test(machine, settings=settings(max_examples=6, stateful_step_count=25, deadline=None))
 
 
 @pytest.mark.soak

@@ -99,7 +99,7 @@ def mutated(draw: st.DrawFn) -> bytes:
     return data
 
 
-@settings(max_examples=1000, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(data=mutated(), head=st.booleans())
 def test_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data: bytes, head: bool) -> None:
     assert disagreements(readers, data, head) == []

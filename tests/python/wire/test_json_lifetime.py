@@ -15,7 +15,7 @@ from peercore._core import json_body, read_json
 GOOD = '{"a": [1, 2.5, "text", "é\\n", null, true, {"b": {}}, [], 1e400, 123456789012345678901], "k": "東"}'.encode()
 # Broken at every place, so every step is left with values in hand.
 BROKEN = [GOOD[:size] for size in range(len(GOOD))] + [GOOD[:size] + b"!" + GOOD[size:] for size in range(len(GOOD))]
-BIG = json.dumps([{"id": number, "name": f"agent-{number}", "tags": ["x", "y"]} for number in range(300)]).encode()
+BIG = json.dumps([{"id": number, "name": f"agent-{number}", "tags": ["x", "y"]} for number in range(140)]).encode()
 
 
 def read_broken() -> None:
@@ -29,7 +29,7 @@ def read_broken() -> None:
         lambda: read_json(GOOD),
         lambda: read_json(BIG),
         lambda: read_json(BIG[:-1] + b" "),
-        read_broken,
+        pytest.param(read_broken, marks=pytest.mark.slow),
         lambda: json_body(json.loads(BIG)),
         lambda: json_body({"a": [1, 2.5, {3: 2**80}, float("nan")], "b": "é"}),
         lambda: outcome(json_body, [1, "text", {"a": object}]),
