@@ -1,20 +1,43 @@
 #include "base/coroutine.hpp"
 
+#include <frameobject.h>
 #include <structmember.h>
 
+#include <array>
 #include <cstddef>
 #include <utility>
 
-#include "base/coroutine_object.hpp"
+#include "base/native_method.hpp"
 
 namespace peercore::bindings {
 namespace {
 
+enum class State : unsigned char { created, running, suspended, done };
+
+struct Coroutine {
+  PyObject_HEAD
+  NativeMethod* method;
+  std::array<PyObject*, kMaxArguments> arguments;
+  PyObject* inner;  // the Python coroutine that does the work after Step::delegate
+  PyObject* origin;
+  PyObject* weak_references;
+  Coroutine* next_free;
+  std::size_t given;  // later `arguments` are null, except for the operation's state in the last
+  State state;
+  bool resumes;    // the operation goes on when `inner` has ended
+  bool pooled;     // only its method has to be released before reuse
+  bool tracked;    // by the garbage collector: only once suspended
+  bool finalised;  // CPython runs a finaliser once per allocation, even if the object is recycled
+};
+
+[[nodiscard]] inline Coroutine* as_coroutine(PyObject* object) noexcept { return reinterpret_cast<Coroutine*>(object); }
+[[nodiscard]] inline PyObject* function_of(const Coroutine* self) noexcept { return self->method->function; }
+
 PyTypeObject* type_ = nullptr;
 
 // Objects are kept for reuse, except those whose finaliser ran: CPython runs it once per allocation, so a recycled one
-// would lose its "never awaited" warning. The pool is those that are free and those in use to which nothing unusual has
-// happened, so the usual call need not count.
+// would lose its "never awaited" warning. The pool counts free objects and those in use on the fast path, so the usual
+// call does not update the count.
 constexpr int kPoolSize = 64;
 Coroutine* first_free_ = nullptr;
 int pool_size_ = 0;
@@ -39,6 +62,192 @@ void leave_pool(Coroutine* self) noexcept { pool_size_ -= std::exchange(self->po
     Py_CLEAR(self->arguments.back());
   }
 }
+
+// ---- results and errors
+
+void raise_stop_iteration(PyObject* value) {
+  // As an instance: PyErr_SetObject would unpack a tuple result into the exception's arguments.
+  const Ref stop = Ref::steal(PyObject_CallOneArg(PyExc_StopIteration, value));
+  if (stop) {
+    PyErr_SetObject(PyExc_StopIteration, stop.get());
+  }
+}
+
+// How a `throw` that yielded nothing ended: with a result, which is in the StopIteration that is set, or an error.
+PySendResult fetch_result(PyObject** result) {
+  if (PyErr_ExceptionMatches(PyExc_StopIteration) == 0) {
+    return PYGEN_ERROR;
+  }
+  const Ref stop = fetch_exception();
+  *result = Py_XNewRef(reinterpret_cast<PyStopIterationObject*>(stop.get())->value);
+  return PYGEN_RETURN;
+}
+
+// Makes the StopIteration that is set the cause of a RuntimeError, as CPython does when one leaves a coroutine.
+void wrap_stop_iteration() {
+  const Ref stop = fetch_exception();
+  Ref error = Ref::steal(PyObject_CallFunction(PyExc_RuntimeError, "s", "coroutine raised StopIteration"));
+  if (error) {
+    PyException_SetCause(error.get(), Py_NewRef(stop.get()));
+    PyException_SetContext(error.get(), Py_NewRef(stop.get()));
+    PyErr_Restore(Py_NewRef(PyExc_RuntimeError), error.release(), nullptr);
+  }
+}
+
+// Raises what `throw(type[, value[, traceback]])` names.
+void raise_thrown(PyObject* const* args, Py_ssize_t count) {
+  PyObject* type = args[0];
+  PyObject* value = count > 1 && args[1] != Py_None ? args[1] : nullptr;
+  PyObject* traceback = count > 2 && args[2] != Py_None ? args[2] : nullptr;
+  if (traceback != nullptr && !PyTraceBack_Check(traceback)) {
+    PyErr_SetString(PyExc_TypeError, "throw() third argument must be a traceback object");
+    return;
+  }
+  if (PyExceptionInstance_Check(type)) {
+    if (value != nullptr) {
+      PyErr_SetString(PyExc_TypeError, "instance exception may not have a separate value");
+      return;
+    }
+    value = type;
+    type = PyExceptionInstance_Class(type);
+    if (traceback == nullptr) {
+      const Ref own = Ref::steal(PyException_GetTraceback(value));
+      PyErr_Restore(Py_NewRef(type), Py_NewRef(value), own ? Py_NewRef(own.get()) : nullptr);
+      return;
+    }
+  } else if (!PyExceptionClass_Check(type)) {
+    PyErr_Format(PyExc_TypeError, "exceptions must be classes or instances deriving from BaseException, not %s",
+                 Py_TYPE(type)->tp_name);
+    return;
+  }
+  PyErr_Restore(Py_NewRef(type), Py_XNewRef(value), Py_XNewRef(traceback));
+}
+
+// ---- introspection: Tasks, debuggers and inspect see what a Python coroutine shows
+
+// A frame of the coroutine function, for tracebacks and `cr_frame`. New reference, or null with a Python error set.
+PyFrameObject* new_frame(const Coroutine* self) {
+  return PyFrame_New(PyThreadState_Get(), reinterpret_cast<PyCodeObject*>(PyFunction_GetCode(function_of(self))),
+                     PyFunction_GetGlobals(function_of(self)), nullptr);
+}
+
+PyObject* function_attribute(PyObject* object, void* name) {
+  return PyObject_GetAttrString(function_of(as_coroutine(object)), static_cast<const char*>(name));
+}
+
+PyObject* get_running(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(as_coroutine(object)->state == State::running);
+}
+
+PyObject* get_suspended(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(as_coroutine(object)->state == State::suspended);
+}
+
+PyObject* get_state(PyObject* object, void* /*unused*/) {
+  static constexpr std::array kNames{"CORO_CREATED", "CORO_RUNNING", "CORO_SUSPENDED", "CORO_CLOSED"};
+  return PyUnicode_FromString(kNames.at(static_cast<std::size_t>(as_coroutine(object)->state)));
+}
+
+// Whether a Python coroutine does the rest of the work, and so has the frame to show.
+bool delegates(const Coroutine* self) noexcept {
+  return self->inner != nullptr && !self->resumes && PyCoro_CheckExact(self->inner);
+}
+
+PyObject* get_awaited(PyObject* object, void* /*unused*/) {
+  const Coroutine* self = as_coroutine(object);
+  if (self->inner == nullptr) {
+    return Py_NewRef(Py_None);
+  }
+  return delegates(self) ? PyObject_GetAttrString(self->inner, "cr_await") : Py_NewRef(self->inner);
+}
+
+PyObject* get_origin(PyObject* object, void* /*unused*/) {
+  PyObject* origin = as_coroutine(object)->origin;
+  return Py_NewRef(origin != nullptr ? origin : Py_None);
+}
+
+PyObject* get_frame(PyObject* object, void* /*unused*/) {
+  const Coroutine* self = as_coroutine(object);
+  if (delegates(self)) {
+    return PyObject_GetAttrString(self->inner, "cr_frame");
+  }
+  if (self->state == State::done) {
+    return Py_NewRef(Py_None);
+  }
+  PyFrameObject* frame = new_frame(self);
+#if PY_VERSION_HEX < 0x030B0000
+  if (frame != nullptr) {
+    Py_CLEAR(frame->f_back);                                  // it would be the caller's frame
+    frame->f_lasti = self->state == State::created ? -1 : 0;  // how inspect tells created from suspended
+  }
+#endif
+  return reinterpret_cast<PyObject*>(frame);
+}
+
+// inspect.iscoroutine, and so every framework that uses it, asks isinstance(x, types.CoroutineType).
+PyObject* get_class(PyObject* /*object*/, void* /*unused*/) {
+  return Py_NewRef(reinterpret_cast<PyObject*>(&PyCoro_Type));
+}
+
+char kName[] = "__name__";
+char kQualname[] = "__qualname__";
+char kCode[] = "__code__";
+
+// Adds the coroutine function's frame to the traceback of an error that native code raised. StopIteration would be
+// mistaken for a result, so it is wrapped.
+[[gnu::cold]] [[gnu::noinline]] void add_frame(const Coroutine* self) {
+  PyFrameObject* frame = nullptr;
+  {
+    const SavedError saved;
+    frame = new_frame(self);
+  }
+  if (frame != nullptr) {
+    PyTraceBack_Here(frame);
+    Py_DECREF(frame);
+  }
+  if (PyErr_ExceptionMatches(PyExc_StopIteration) != 0) {
+    wrap_stop_iteration();
+  }
+}
+
+// sys.set_coroutine_origin_tracking_depth (asyncio's debug mode): frames as (file, line, function).
+[[gnu::cold]] [[gnu::noinline]] PyObject* collect_origin(int depth) {
+  const Ref frames = Ref::steal(PyList_New(0));
+  PyFrameObject* frame = PyEval_GetFrame();
+  Py_XINCREF(frame);
+  for (int i = 0; frames && frame != nullptr && i < depth; ++i) {
+    PyCodeObject* code = PyFrame_GetCode(frame);
+    const Ref entry =
+        Ref::steal(Py_BuildValue("(OiO)", code->co_filename, PyFrame_GetLineNumber(frame), code->co_name));
+    Py_DECREF(code);
+    if (!entry || PyList_Append(frames.get(), entry.get()) < 0) {
+      break;
+    }
+    PyFrameObject* back = PyFrame_GetBack(frame);
+    Py_SETREF(frame, back);
+  }
+  Py_XDECREF(frame);
+  PyErr_Clear();
+  return frames ? PyList_AsTuple(frames.get()) : nullptr;
+}
+
+PyObject* coroutine_repr(PyObject* object) {
+  const Ref name = Ref::steal(function_attribute(object, const_cast<char*>("__qualname__")));
+  return name ? PyUnicode_FromFormat("<coroutine object %S at %p>", name.get(), object) : nullptr;
+}
+
+PyGetSetDef coroutine_getters[] = {
+    {"__name__", function_attribute, nullptr, "Name of the coroutine function.", kName},
+    {"__qualname__", function_attribute, nullptr, "Qualified name of the coroutine function.", kQualname},
+    {"cr_code", function_attribute, nullptr, "Code object of the coroutine function.", kCode},
+    {"cr_running", get_running, nullptr, "True while a step is being taken.", nullptr},
+    {"cr_suspended", get_suspended, nullptr, "True while waiting for an awaited object.", nullptr},
+    {"cr_state", get_state, nullptr, "What inspect.getcoroutinestate returns.", nullptr},
+    {"cr_await", get_awaited, nullptr, "The object being awaited, or None.", nullptr},
+    {"cr_origin", get_origin, nullptr, "Where it was created, when origin tracking is on, or None.", nullptr},
+    {"cr_frame", get_frame, nullptr, "A frame of the coroutine function, or None once finished.", nullptr},
+    {"__class__", get_class, nullptr, "types.CoroutineType, for inspect.iscoroutine.", nullptr},
+    {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
 // ---- stepping
 
@@ -76,8 +285,8 @@ PySendResult send_to(PyObject* inner, PyObject* value, PyObject** result) {
   return outcome;
 }
 
-// What was awaited has ended, with `*result` or the error that is set. The operation goes on, perhaps with something
-// else to await.
+// The awaited object has finished, with `*result` or the error that is set. The operation continues and may await
+// another.
 PySendResult resume(Coroutine* self, PySendResult outcome, PyObject** result) {
   while (outcome != PYGEN_NEXT) {
     const Ref value = Ref::steal(std::exchange(*result, nullptr));
@@ -102,7 +311,8 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
 }
 
 // The operation's first step has not given the result.
-[[gnu::noinline]] [[gnu::flatten]] PySendResult go_on(Coroutine* self, Step step, PyObject** result) {
+[[gnu::noinline]] [[gnu::flatten]] PySendResult continue_after_first_step(Coroutine* self, Step step,
+                                                                          PyObject** result) {
   const NativeMethod& method = *self->method;
   if (step == Step::raised) [[unlikely]] {
     add_frame(self);
@@ -126,7 +336,7 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   return self->inner != nullptr ? step_inner(self, Py_None, result) : finish(self, PYGEN_ERROR);
 }
 
-// Any step but a proper first one.
+// Any step but a valid first one.
 [[gnu::noinline]] PySendResult send_later(Coroutine* self, PyObject* value, PyObject** result) {
   switch (self->state) {
     case State::created:
@@ -141,7 +351,7 @@ PySendResult step_inner(Coroutine* self, PyObject* value, PyObject** result) {
   return fail(PyExc_RuntimeError, "cannot reuse already awaited coroutine");
 }
 
-// What is rare has functions of its own, so that this one has few registers to save.
+// Rare cases are in separate functions, so that this one has few registers to save.
 PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result) {
   Coroutine* self = as_coroutine(object);
   *result = nullptr;
@@ -150,7 +360,7 @@ PySendResult coroutine_send(PyObject* object, PyObject* value, PyObject** result
   }
   self->state = State::running;
   if (const Step step = self->method->operation->run(self->arguments.data(), result); step != Step::returned) {
-    return go_on(self, step, result);
+    return continue_after_first_step(self, step, result);
   }
   drop_arguments(self);  // a finished Task keeps this object, which the garbage collector does not know
   self->state = State::done;
@@ -165,11 +375,7 @@ PyObject* coroutine_next(PyObject* object) {
       Py_DECREF(result);
       return nullptr;  // tp_iternext's own way to end with None
     }
-    if (raise_kept_stop_iteration(result)) [[likely]] {
-      return nullptr;
-    }
-    raise_stop_iteration(result);
-    Py_CLEAR(result);
+    raise_bare_stop_iteration(std::exchange(result, nullptr));
   }
   return result;
 }
@@ -240,13 +446,11 @@ PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count
 // Lets the operation release what it holds, as the `finally` of a coroutine that is closed would. Keeps an error that
 // is set.
 void abandon(Coroutine* self) {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;
   PyErr_SetNone(PyExc_GeneratorExit);
   PyObject* result = nullptr;
   static_cast<void>(resume(self, PYGEN_ERROR, &result));
   Py_XDECREF(result);
-  PyErr_Restore(type, value, traceback);
 }
 
 PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
@@ -301,14 +505,12 @@ void coroutine_finalize(PyObject* object) {
   if (!needs_finalizer(as_coroutine(object))) {
     return;
   }
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
+  const SavedError saved;
   if (as_coroutine(object)->state == State::suspended) {
     const Ref closed = Ref::steal(method_close(object, nullptr));
     if (!closed) {
       PyErr_WriteUnraisable(object);
     }
-    PyErr_Restore(type, value, traceback);
     return;
   }
   const Ref warnings = Ref::steal(PyImport_ImportModule("warnings"));
@@ -317,7 +519,6 @@ void coroutine_finalize(PyObject* object) {
   if (!warned) {
     PyErr_WriteUnraisable(object);
   }
-  PyErr_Restore(type, value, traceback);
 }
 
 int coroutine_traverse(PyObject* object, visitproc visit, void* arg) {
@@ -342,7 +543,7 @@ int coroutine_clear(PyObject* object) {
 
 void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_free_, self); }
 
-[[gnu::noinline]] void take_apart(PyObject* object) {
+[[gnu::noinline]] void dealloc_slow(PyObject* object) {
   Coroutine* self = as_coroutine(object);
   if (needs_finalizer(self)) [[unlikely]] {
     if (PyObject_CallFinalizerFromDealloc(object) < 0) {
@@ -357,7 +558,6 @@ void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_f
   if (self->weak_references != nullptr) {
     PyObject_ClearWeakRefs(object);
   }
-  empty_kept_stop_iteration();
   if (self->state != State::done) {
     drop_arguments(self);
   }
@@ -373,16 +573,15 @@ void recycle(Coroutine* self) noexcept { self->next_free = std::exchange(first_f
   }
 }
 
-// Most have ended in their first step, unseen by anybody, and hold nothing but their method.
+// Most finish in their first step and hold nothing but their method.
 void coroutine_dealloc(PyObject* object) {
   Coroutine* self = as_coroutine(object);
   if (self->state != State::done || !self->pooled || self->weak_references != nullptr) [[unlikely]] {
-    take_apart(object);
+    dealloc_slow(object);
     return;
   }
   const Ref method = Ref::steal(reinterpret_cast<PyObject*>(self->method));
   recycle(self);
-  empty_kept_stop_iteration();
 }
 
 PyMethodDef methods[] = {
@@ -448,7 +647,7 @@ template <bool Gaps>
   if (method.operation->expect != nullptr) [[unlikely]] {
     method.operation->expect(self->arguments.data());
   }
-  const int depth = PyThreadState_GET()->coroutine_origin_tracking_depth;
+  const int depth = origin_tracking_depth();
   return depth > 0 ? note_origin(self, depth) : reinterpret_cast<PyObject*>(self);
 }
 
@@ -472,10 +671,23 @@ PyObject* new_coroutine(NativeMethod& method, std::span<PyObject* const> argumen
   return fill<false>(reuse(), method, arguments);
 }
 
-int init_coroutine_type() {
-  if (!init_stop_iteration()) {
-    return -1;
+Ref awaited_iterator(PyObject* object) {
+  if (PyCoro_CheckExact(object) || Py_TYPE(object) == coroutine_type()) {
+    return Ref::share(object);
   }
+  const PyAsyncMethods* methods = Py_TYPE(object)->tp_as_async;
+  if (methods != nullptr && methods->am_await != nullptr) {
+    return Ref::steal(methods->am_await(object));
+  }
+  if (PyGen_CheckExact(object)) {  // of a function under types.coroutine
+    const Ref code = Ref::steal(PyObject_GetAttrString(object, "gi_code"));
+    const auto* flags = reinterpret_cast<PyCodeObject*>(code.get());
+    return flags != nullptr && (flags->co_flags & CO_ITERABLE_COROUTINE) != 0 ? Ref::share(object) : Ref();
+  }
+  return {};
+}
+
+int init_coroutine_type() {
   type_ = reinterpret_cast<PyTypeObject*>(PyType_FromSpec(&spec));
   return type_ != nullptr ? 0 : -1;
 }

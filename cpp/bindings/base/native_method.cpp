@@ -14,8 +14,7 @@ NativeMethod* as_method(PyObject* object) noexcept { return reinterpret_cast<Nat
 
 // ---- calling
 
-// Finds the parameter that a keyword names. Interned names compare by address; a caller that builds its own str does
-// not get lost, only slower.
+// Finds the parameter that a keyword names. Interned names compare by address; other strings are compared by value.
 int parameter_index(const NativeMethod& self, PyObject* keyword) {
   for (int i = 0; i < kMaxArguments - 1 && self.parameters[i] != nullptr; ++i) {
     if (self.parameters[i] == keyword) {
@@ -30,7 +29,7 @@ int parameter_index(const NativeMethod& self, PyObject* keyword) {
   return -1;
 }
 
-// What self nearly always is: of the service class itself, which derives from the native type directly.
+// The usual case: self is an instance of the service class itself, which derives from the native type directly.
 bool is_service(const NativeMethod& self, PyObject* object) noexcept {
   return Py_TYPE(object)->tp_base == self.self_type;
 }
@@ -81,7 +80,7 @@ bool place(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, Py
   return new_coroutine_with_gaps(*self, placed);
 }
 
-// Arguments that are given by position lie in their order already.
+// Positional arguments are already in order.
 [[gnu::flatten]] PyObject* call_async(PyObject* object, PyObject* const* args, std::size_t flags, PyObject* keywords) {
   NativeMethod& self = *as_method(object);
   const auto count = static_cast<std::size_t>(PyVectorcall_NARGS(flags));
@@ -206,7 +205,7 @@ PyGetSetDef getters[] = {{"__name__", forward, nullptr, nullptr, kName},
                          {"__qualname__", forward, nullptr, nullptr, kQualname},
                          {"__doc__", forward, nullptr, nullptr, kDoc},
                          {"__module__", forward, nullptr, nullptr, kModule},
-                         // Not left to getattro: the type gets a dict of that name as soon as somebody asks it for one.
+                         // Not left to getattro: the type gets a dict of that name on first access.
                          {"__annotations__", forward, set_annotations, nullptr, kAnnotations},
                          {"__class__", get_class, nullptr, "types.FunctionType, for inspect and mock.", nullptr},
                          {"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
