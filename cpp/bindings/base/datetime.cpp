@@ -39,7 +39,7 @@ TimeRefusal read_datetime(PyObject* datetime, ZonedTime& out) {
   out.offset_s = 0;
   microseconds offset{0};
   if (PyObject* const zone = PyDateTime_DATE_GET_TZINFO(datetime); zone != PyDateTime_TimeZone_UTC) {
-    // As the base class has it, whatever a derived one answers.
+    // Calls the base class's method, ignoring overrides.
     const Ref delta = Ref::steal(
         PyObject_CallMethod(reinterpret_cast<PyObject*>(PyDateTimeAPI->DateTimeType), "utcoffset", "O", datetime));
     if (!delta) {

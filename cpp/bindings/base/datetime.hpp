@@ -15,7 +15,7 @@ namespace peercore::bindings {
 
 enum class TimeRefusal {
   none,
-  no_zone,       ///< a naive one, which is no moment
+  no_zone,       ///< a naive datetime
   out_of_range,  ///< in UTC outside the years 1 to 9999
   raised,        ///< a Python error is set
 };

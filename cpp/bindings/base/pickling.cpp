@@ -1,12 +1,11 @@
-// What pickle says to objects of pybind11's classes.
+// Makes pickle reject instances of pybind11 classes.
 #include <string>
 
 #include "base/bindings.hpp"
 
 namespace peercore::bindings {
 
-// Without an answer of their own CPython's protocols 0 and 1 would make an object of pybind11's base class, which ends
-// the process; so every class that has none gets one.
+// Without `__reduce_ex__`, pickle protocols 0 and 1 would instantiate pybind11's base class, which aborts the process.
 void refuse_pickling(pybind11::module_& module) {
   const auto* const metaclass = pybind11::detail::get_internals().default_metaclass;
   for (const auto& item : module.attr("__dict__").cast<pybind11::dict>()) {

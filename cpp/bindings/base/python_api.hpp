@@ -67,7 +67,7 @@ class SavedError {
   return Ref::steal(value);
 }
 
-/// An attribute of a module, imported on first use and kept in `cache` for good. Borrowed; null with a Python error set.
+/// An attribute of a module, imported on first use and kept in `cache`. Borrowed; null with a Python error set.
 [[nodiscard]] inline PyObject* import_cached(PyObject*& cache, const char* module, const char* name) noexcept {
   if (cache == nullptr) {
     const Ref imported = Ref::steal(PyImport_ImportModule(module));

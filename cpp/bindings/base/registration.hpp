@@ -15,9 +15,8 @@ namespace peercore::bindings {
 [[nodiscard]] bool set_descriptors_aside(PyObject* module, const char* attribute, PyTypeObject* type,
                                          std::span<const char* const> fields);
 
-/// What is in the module by the interpreter's own interface: the types whose methods are called most, as one through
-/// pybind11 takes four times as long, and what needs no more. Files without pybind11 (bindings.hpp) compile in a
-/// fraction of the time. False with a Python error set, as all of these.
+/// Registers what uses the C API directly: types on hot paths (a call through pybind11 takes four times as long) and
+/// simple functions (files without pybind11 compile much faster). Like all below, false with a Python error set.
 [[nodiscard]] bool register_raw(PyObject* module);
 
 [[nodiscard]] bool register_agents(PyObject* module);

@@ -54,7 +54,7 @@ GroupCommit::Outcome GroupCommit::run(std::deque<JobPtr> batch,
   return outcome;
 }
 
-// False when the transaction was undone because a job failed half-way. The rest is taken all the same. `behind_waiters`:
+// False when the transaction was undone because a job failed half-way. The rest is still taken. `behind_waiters`:
 // blocking jobs queue behind those already waiting, so that they do not take the room made for those.
 bool GroupCommit::perform_all(std::deque<JobPtr> batch, Outcome& outcome, bool behind_waiters) {
   bool whole = true;
