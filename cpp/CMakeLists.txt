@@ -33,7 +33,7 @@ add_component(ratelimit)
 target_link_libraries(peercore_ratelimit PUBLIC peercore_base PRIVATE peercore_flags)
 
 add_component(queue)
-target_link_libraries(peercore_queue PUBLIC peercore_base PRIVATE peercore_flags)
+target_link_libraries(peercore_queue PUBLIC peercore_base peercore_wire PRIVATE peercore_flags)
 
 add_component(pool)
 target_link_libraries(peercore_pool PUBLIC peercore_base PRIVATE peercore_flags)

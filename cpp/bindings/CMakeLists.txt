@@ -13,7 +13,9 @@ target_link_libraries(_core PRIVATE peercore_ratelimit peercore_storage peercore
                       peercore_pool peercore_routing peercore_wire peercore_net peercore_node peercore_onion
                       peercore_flags)
 # Which function, and why: gil.cpp.
-target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)
+if(Python_VERSION VERSION_LESS 3.14)
+  target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)
+endif()
 # What nearly every source here includes is parsed once.
 target_precompile_headers(
   _core PRIVATE <Python.h> <algorithm> <array> <chrono> <functional> <memory> <optional> <span>

@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "byte_reader.hpp"
-#include "peercore/queue/json_text.hpp"
 #include "peercore/routing/wire_reader.hpp"
+#include "peercore/wire/json/value.hpp"
 
 namespace peercore::fuzz {
 namespace {
@@ -27,7 +27,7 @@ void check(std::string_view text) {
   if (!routing::read_wire(text, path, message)) {
     return;
   }
-  require(message.payload.size() >= 2 * queue::kMaxJsonDepth || queue::is_json(text), "what is read is JSON");
+  require(message.payload.size() >= 2 * wire::json::kMaxJsonDepth || wire::json::is_json(text), "what is read is JSON");
   const std::string once = written(std::move(message));
   routing::HopMessage again;
   require(routing::read_wire(once, path, again), "what is written can be read");

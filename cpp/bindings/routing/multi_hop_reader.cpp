@@ -7,8 +7,8 @@
 #include "base/dict_items.hpp"
 #include "peercore/base/iso_time.hpp"
 #include "peercore/base/prefetch.hpp"
-#include "peercore/queue/json_text.hpp"
 #include "peercore/routing/wire_reader.hpp"
+#include "peercore/wire/json/value.hpp"
 #include "routing/multi_hop.hpp"
 #include "wire/json_writer.hpp"
 
@@ -134,11 +134,11 @@ bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_by
 }
 
 bool can_be_read(std::string_view payload) {
-  if (queue::is_json(payload)) {
+  if (wire::json::is_json(payload)) {
     return true;
   }
   PyErr_Format(PyExc_ValueError, "payload is nested deeper than %zu, or has a number too long to read",
-               queue::kMaxJsonDepth);
+               wire::json::kMaxJsonDepth);
   return false;
 }
 

@@ -9,9 +9,9 @@
 #include <vector>
 
 #include "peercore/base/iso_time.hpp"
-#include "peercore/queue/json_text.hpp"
 #include "peercore/routing/forwarding.hpp"
 #include "peercore/wire/json/scan.hpp"
+#include "peercore/wire/json/value.hpp"
 
 namespace peercore::routing {
 namespace {
@@ -70,7 +70,7 @@ class Cursor {
       return false;
     }
     out = rest_.substr(0, rest_.size() - 1);
-    return queue::is_json(out);
+    return wire::json::is_json(out);
   }
 
  private:

@@ -68,24 +68,13 @@ class PersistentOfflineQueue(QueueInspection, QueueLeases):
         """
         if self._initialize_is_overridden():
             await self.initialize()
-        loop, inbox = self._enter()
-        future, ticket = self._opened().enqueue(
-            inbox,
-            loop,
-            message_id,
-            sender_id,
-            recipient_id,
-            message_type,
-            payload,
-            priority,
-            ttl_hours,
-            max_retries,
-            self._now(),
+        future, ticket = self._start_enqueue(
+            message_id, sender_id, recipient_id, message_type, payload, priority, ttl_hours, max_retries
         )
         try:
             stored: str = await future
         except asyncio.CancelledError:
-            if not self._take_back(inbox, ticket):
+            if not self._try_cancel(ticket):
                 self._notify(recipient_id, False)  # it may be stored
             raise
         self._initialized = True

@@ -13,9 +13,9 @@ from peercore.identity import Identity
 
 SEED, STATIC = bytes(range(32)), bytes(range(32, 64))
 ERRORS = _core.error_table()
-NO_LINK = ERRORS["no secure link to the peer"]
-WRONG_PEER = ERRORS["somebody else answered in the peer's place"]
-VIOLATION = ERRORS["the peer broke the protocol of the link"]
+NO_LINK = ERRORS["link handshake failed"]
+WRONG_PEER = ERRORS["peer identity mismatch"]
+VIOLATION = ERRORS["the peer violated the link protocol"]
 
 
 @pytest.fixture

@@ -25,7 +25,6 @@ ALLOWED = """
 peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
 peercore._core.RateLimiter.__init__
-peercore._core.CompletionInbox
 peercore._core.MessageFactory
 peercore._core.QueueEngine
 peercore._core.EntryBatch
