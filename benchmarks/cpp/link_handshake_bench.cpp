@@ -19,7 +19,7 @@ using Role = LinkHandshake::Role;
 LinkIdentity identity() { return LinkIdentity::create(KeyPair::generate().value(), 0).value(); }
 
 // Both sides of a handshake; false when it does not come to an end.
-bool shake_hands(LinkHandshake& initiator, LinkHandshake& responder) {
+bool continue_handshake(LinkHandshake& initiator, LinkHandshake& responder) {
   std::string first, second, third, nothing;
   return initiator.start(first) && responder.receive(first, second) && initiator.receive(second, third) &&
          responder.receive(third, nothing) && initiator.finished() && responder.finished();
@@ -35,7 +35,7 @@ void handshake(benchmark::State& state) {
   for ([[maybe_unused]] auto round : state) {
     LinkHandshake initiator(alice, verifier, {Role::initiator, "", {}});
     LinkHandshake responder(bob, verifier, {Role::responder, "", {}});
-    if (!shake_hands(initiator, responder)) {
+    if (!continue_handshake(initiator, responder)) {
       state.SkipWithError("the handshake failed");
       break;
     }

@@ -1,22 +1,22 @@
-"""Who a node is: an Ed25519 key pair, and the peer id that follows from its public half."""
+"""Node identity: an Ed25519 key pair and the peer id derived from its public key."""
 
 from __future__ import annotations
 
 import base64
-import contextlib
 import os
 import re
 import stat
 from typing import Any, NoReturn, TypeVar
 
 from peercore import _core
+from peercore.base.atomic_file import atomic_write
 
 SEED_BYTES = 32
 PUBLIC_KEY_BYTES = 32
 
 _PEM_BEGIN, _PEM_END = "-----BEGIN PRIVATE KEY-----", "-----END PRIVATE KEY-----"
 _PKCS8_HEAD = bytes.fromhex("302e020100300506032b657004220420")
-"""What stands before the seed in PKCS #8 (RFC 8410): version 0, Ed25519, 32 bytes."""
+"""The prefix of the seed in PKCS #8 (RFC 8410): version 0, Ed25519, 32 bytes."""
 _MAX_FILE_BYTES = 2**20
 _PEM_BLOCK = re.compile(f"{_PEM_BEGIN}([^-]*){_PEM_END}")
 _MAKE_ONE = "make an Ed25519 key with `openssl genpkey -algorithm ed25519 -out FILE`"
@@ -45,8 +45,8 @@ _Self = TypeVar("_Self", bound="Identity")
 class Identity:
     """An Ed25519 key pair and its peer id. Immutable and thread-safe.
 
-    Make one with `create`, `load` or `from_seed`. The private half is in no `repr`, log or pickle; the native object
-    that holds it wipes it when it goes. Two identities are equal when their public keys are.
+    Make one with `create`, `load` or `from_seed`. The private key never appears in a `repr`, log or pickle, and is
+    wiped on destruction. Two identities are equal when their public keys are.
     """
 
     __slots__ = ("_key", "_public_key", "_peer_id", "__weakref__")
@@ -59,8 +59,6 @@ class Identity:
         self._public_key = key.public_key
         self._peer_id = peer_id_of(self._public_key)
 
-    # -- making
-
     @classmethod
     def create(cls: type[_Self]) -> _Self:
         """Return a new identity from the operating system's random numbers. Raises RuntimeError without any."""
@@ -68,10 +66,18 @@ class Identity:
 
     @classmethod
     def from_seed(cls: type[_Self], seed: bytes | bytearray | memoryview) -> _Self:
-        """Return the identity of a private key: bytes-like, 32 bytes (the seed) or 64 (seed and public key).
+        """Return the identity for a raw private key.
 
-        What PyNaCl (`bytes(key)`) and `cryptography` (`private_bytes_raw()`) call the raw private key is the seed.
-        Raises ValueError for another length and for a public key that is not the seed's.
+        Parameters
+        ----------
+        seed
+            32 bytes, as PyNaCl's `bytes(key)` and `cryptography`'s `private_bytes_raw()` return; or 64, the seed and
+            the public key.
+
+        Raises
+        ------
+        ValueError
+            For another length, or a public key that does not match the seed.
         """
         raw = memoryview(seed).cast("B")
         if len(raw) not in (SEED_BYTES, SEED_BYTES + PUBLIC_KEY_BYTES):
@@ -83,22 +89,26 @@ class Identity:
 
     @classmethod
     def load(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
-        """Return the identity in a file: PEM, PKCS #8, as `save` and `openssl genpkey -algorithm ed25519` write it.
+        """Read a PKCS #8 key (PEM or DER), as `save` and `openssl genpkey -algorithm ed25519` write it.
 
-        Text and certificates around the key are ignored, and DER is read too.
+        Text and certificates around the key are ignored. No error shows any of the content.
 
-        Raises OSError when it cannot be read, PermissionError when others than the owner may read or write it,
-        ValueError with the cause when it holds no Ed25519 key. No error shows any of the content.
+        Raises
+        ------
+        OSError
+            If the file cannot be read; PermissionError if group or others have access to it.
+        ValueError
+            If it holds no Ed25519 key.
         """
         name = os.fspath(path)
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode):
-                raise ValueError(f"{name} is no regular file")
+                raise ValueError(f"{name} is not a regular file")
             if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
                 mode = stat.S_IMODE(status.st_mode)
-                raise PermissionError(f"{name} is open to others than its owner (mode {mode:04o}): chmod 600 {name}")
+                raise PermissionError(f"{name} is accessible to group or others (mode {mode:04o}): chmod 600 {name}")
             content = os.read(descriptor, _MAX_FILE_BYTES + 1)
         finally:
             os.close(descriptor)
@@ -107,36 +117,24 @@ class Identity:
         except ValueError as error:
             raise ValueError(f"{name} holds no Ed25519 private key that can be read: {error}") from None
 
-    # -- keeping
-
     def save(self, path: str | os.PathLike[str], *, overwrite: bool = False) -> None:
-        """Write the private key to a file that only the owner may read (mode 0600).
+        """Write the private key atomically, with mode 0600.
 
-        The file is there whole or not at all, also after a crash. Raises FileExistsError when there is one already and
-        `overwrite` is False, other OSErrors when it cannot be written.
+        Raises
+        ------
+        OSError
+            If the file cannot be written; FileExistsError if it exists and `overwrite` is False.
         """
         name = os.fspath(path)
-        folder = os.path.dirname(name) or os.curdir
-        part = os.path.join(folder, f".{os.path.basename(name)}.{os.urandom(8).hex()}.tmp")
         try:
-            _write_private(part, _pem_of(self.export_seed()))
-            if overwrite:
-                os.replace(part, name)
-            else:
-                os.link(part, name)  # the one way that fails when the name is taken
-        except OSError as error:  # it names the part
-            missing = isinstance(error, FileNotFoundError)
-            raise OSError(error.errno, error.strerror, folder if missing else name) from None
-        finally:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(part)
-        _sync_folder(folder)
+            with atomic_write(name, mode=0o600, overwrite=overwrite) as file:
+                file.write(_pem_of(self.export_seed()))
+        except FileNotFoundError as error:  # it is the folder that is missing
+            raise FileNotFoundError(error.errno, error.strerror, os.path.dirname(name) or os.curdir) from None
 
     def export_seed(self) -> bytes:
-        """Return the private key, 32 bytes. Python cannot wipe them: ask only for what has to leave this object."""
+        """Return the private key, 32 bytes. Python cannot wipe the copy, so export it only if you must."""
         return self._key.export_seed()
-
-    # -- using
 
     @property
     def public_key(self) -> bytes:
@@ -154,14 +152,12 @@ class Identity:
 
     @staticmethod
     def verify(public_key: bytes, message: bytes, signature: bytes) -> bool:
-        """Tell whether `signature` is that of `public_key`'s owner for `message`. All three bytes-like.
+        """Return whether `signature` is valid for `message` under `public_key`. All three are bytes-like.
 
-        False also for a key or signature of another length, and for the few keys with which one signature fits many
-        messages. Raises TypeError for what is not bytes-like. About 70 microseconds, without the GIL.
+        False also for a key or signature of another length, and for small-order keys, with which one signature fits
+        many messages. Raises TypeError for other types. About 70 microseconds, without the GIL.
         """
         return _core.verify_signature(public_key, message, signature)
-
-    # -- being an object
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} peer_id={self._peer_id}>"
@@ -218,20 +214,3 @@ def _seed_in(content: bytes) -> bytes:
         if bytes.fromhex(oid) in key[:24]:
             raise ValueError(f"it is an {algorithm} key; {_MAKE_ONE}")
     raise ValueError(f"the key is damaged or of another kind; {_MAKE_ONE}")
-
-
-def _write_private(name: str, content: bytes) -> None:
-    descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-    with open(descriptor, "wb") as file:
-        os.fchmod(descriptor, 0o600)  # whatever the umask took away
-        file.write(content)
-        file.flush()
-        os.fsync(descriptor)
-
-
-def _sync_folder(folder: str) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -15,14 +15,14 @@ using link::testing::RawPeer;
 using link::testing::TestNode;
 
 constexpr Seconds kNow{1000.0};
-constexpr std::size_t kMostMemory = std::size_t{8} << 20U;
+constexpr std::size_t kMaxMemory = std::size_t{8} << 20U;
 
 void check(TestNode& node, const link::Link& link, const Result<void>& taken) {
   require(taken.ok() == !link.error().has_value(), "the error is kept");
   require(taken.ok() || link.ended(), "an error ends the link");
   require(taken.ok() || taken.error().code == Errc::link_protocol || taken.error().code == Errc::link_lost,
           "an error is one of a link");
-  require(node.commons().memory_bytes() <= kMostMemory, "memory is bounded");
+  require(node.commons().memory_bytes() <= kMaxMemory, "memory is bounded");
 }
 
 }  // namespace
@@ -40,7 +40,7 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   RawPeer peer(peer_node, *link, kNow);
   ByteReader reader(data, size);
   if (reader.below(8) != 0) {
-    check(node, *link, peer.greet());
+    check(node, *link, peer.make_hello());
     require(!peer.read().empty(), "a greeting is answered");
   }
   while (!reader.done() && !link->ended()) {

@@ -90,7 +90,7 @@ TEST(LinkHostileSim, ANodeOutlivesPeersThatSayAnything) {
     const auto link = node.connect(crypto::LinkHandshake::Role::initiator, kNow);
     RawPeer peer(stranger, *link, kNow);
     if (seed % 10 != 0) {
-      ASSERT_TRUE(peer.greet(static_cast<std::uint8_t>(1 + seed % 100)).ok());
+      ASSERT_TRUE(peer.make_hello(static_cast<std::uint8_t>(1 + seed % 100)).ok());
       ASSERT_FALSE(peer.read().empty());
     }
     for (int i = 0; i < 1000 && !link->ended(); ++i, ++records) {

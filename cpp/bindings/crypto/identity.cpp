@@ -61,7 +61,7 @@ std::vector<bool> verify_batch(const std::vector<std::array<py::object, 3>>& cla
   return crypto::verify_batch(views);
 }
 
-// Without it CPython's protocols 0 and 1 would make an object of pybind11's base class, which ends the process.
+// Without it, pickle protocols 0 and 1 would instantiate pybind11's base class, which aborts the process.
 py::object keep_private(const KeyPair& /*pair*/, const py::object& /*protocol*/) {
   throw py::type_error("a SigningKey is not pickled: it would write the private key");
 }

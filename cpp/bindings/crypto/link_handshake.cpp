@@ -1,5 +1,5 @@
-// _core.LinkHandshake: the handshake of links and the two ciphers it ends with, for streams that are somebody else's,
-// and for other implementations to be tried against. Nodes use the core's directly.
+// _core.LinkHandshake: the link handshake and its ciphers, for foreign streams and for interoperability tests. Nodes
+// use the core's directly.
 
 #include "peercore/crypto/link_handshake.hpp"
 
@@ -19,13 +19,13 @@ using crypto::IdentityVerifier;
 using crypto::LinkIdentity;
 using crypto::LinkPeer;
 
-// One for the process: a peer that comes back is known. Kept for good, as the verifier of signatures is.
+// Process-wide and never destroyed, so a returning peer's signature is cached.
 IdentityVerifier& verifier() {
   static auto* const kept = new IdentityVerifier(value_or_raise(crypto::random_hash_key()));
   return *kept;
 }
 
-/// Keeps the GIL in every call, which is what makes it safe among threads.
+/// Thread-safe because every call holds the GIL.
 class LinkHandshake {
  public:
   LinkHandshake(const crypto::KeyPair& key, bool initiator, std::string peer_id, std::uint32_t features)

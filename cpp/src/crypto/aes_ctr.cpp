@@ -16,7 +16,7 @@ AesCtr::AesCtr() : context_(EVP_CIPHER_CTX_new()) {
   }
 }
 
-// Nothing here can fail but for memory: no input is refused.
+// These calls fail only when memory runs out.
 
 void AesCtr::set_key(const Secret& key) {
   static constexpr std::array<std::uint8_t, 16> kFirstCount{};

@@ -8,16 +8,16 @@
 #include <limits>
 #include <new>
 
-#include "crypto/errors_kept.hpp"
+#include "crypto/error_queue_guard.hpp"
 #include "peercore/crypto/bytes.hpp"
 
 namespace peercore::crypto {
 namespace {
 
 constexpr std::size_t kNonceBytes = 12;
-constexpr std::size_t kMostAtOnce = std::numeric_limits<int>::max();
+constexpr std::size_t kMaxAtOnce = std::numeric_limits<int>::max();
 
-// Looked up once, and kept for good, as SHA-256 is.
+// Fetched once and never freed, like SHA-256.
 const EVP_CIPHER* algorithm() noexcept {
   static const EVP_CIPHER* const found = [] {
     const EVP_CIPHER* fetched = EVP_CIPHER_fetch(nullptr, "AES-256-GCM", nullptr);
@@ -41,9 +41,8 @@ std::uint8_t* bytes_at(char* memory) noexcept { return reinterpret_cast<std::uin
 // `out` is null for associated data.
 bool take_in(EVP_CIPHER_CTX* context, std::string_view bytes, char* out) {
   int size = 0;
-  return bytes.empty() ||
-         (bytes.size() <= kMostAtOnce &&
-          EVP_CipherUpdate(context, bytes_at(out), &size, data_of(bytes), static_cast<int>(bytes.size())) == 1);
+  return bytes.empty() || (bytes.size() <= kMaxAtOnce && EVP_CipherUpdate(context, bytes_at(out), &size, data_of(bytes),
+                                                                          static_cast<int>(bytes.size())) == 1);
 }
 
 bool begin(EVP_CIPHER_CTX* context, std::uint64_t nonce, std::string_view associated) {
@@ -62,8 +61,8 @@ AesGcm::AesGcm() : context_(EVP_CIPHER_CTX_new()) {
 }
 
 Result<void> AesGcm::set_key(const Secret& key, Use use) {
-  const ErrorsKept errors;
-  // Named again, the cipher would be taken down and set up anew.
+  const ErrorQueueGuard errors;
+  // Passing the cipher again would rebuild the context.
   const EVP_CIPHER* const cipher = EVP_CIPHER_CTX_get0_cipher(context_.get()) == nullptr ? algorithm() : nullptr;
   if (EVP_CipherInit_ex(context_.get(), cipher, nullptr, key.bytes.data(), nullptr, use_number(use)) != 1) {
     return Error{Errc::crypto_failed, "OpenSSL does not encrypt with AES-256-GCM: its configuration may not allow it"};
@@ -71,7 +70,7 @@ Result<void> AesGcm::set_key(const Secret& key, Use use) {
   return {};
 }
 
-// Here and in `open` only a failure looks at the queue of errors: ErrorsKept would be paid for by every record.
+// Here and in `open`, only a failure touches the error queue: a guard would cost every record.
 Result<void> AesGcm::seal(std::uint64_t nonce, std::string_view associated, std::span<const std::string_view> plaintext,
                           char* out) {
   bool sealed = begin(context_.get(), nonce, associated);
@@ -83,7 +82,7 @@ Result<void> AesGcm::seal(std::uint64_t nonce, std::string_view associated, std:
   if (!sealed || EVP_CipherFinal_ex(context_.get(), bytes_at(out), &size) != 1 ||
       EVP_CIPHER_CTX_ctrl(context_.get(), EVP_CTRL_AEAD_GET_TAG, kTagBytes, out) != 1) {
     ERR_clear_error();
-    return Error{Errc::crypto_failed, "OpenSSL does not encrypt"};
+    return Error{Errc::crypto_failed, "OpenSSL failed to encrypt"};
   }
   return {};
 }
@@ -113,14 +112,14 @@ bool AesGcm::open(std::uint64_t nonce, std::string_view associated, std::string_
 }
 
 Result<void> AesGcm::rekey(Use use) {
-  // Noise takes the first 32 bytes of 32 sealed zeros. They are the cipher's key stream, which opening zeros gives too:
-  // so neither side has to keep the key beside the context.
-  const ErrorsKept errors;
+  // Noise takes the first 32 bytes of 32 encrypted zeros. That is the key stream, which decrypting zeros yields too, so
+  // neither side has to store the key.
+  const ErrorQueueGuard errors;
   static constexpr std::array<char, sizeof(Secret)> kZeros{};
   Secret next;
   if (!begin(context_.get(), std::numeric_limits<std::uint64_t>::max(), {}) ||
       !take_in(context_.get(), {kZeros.data(), kZeros.size()}, reinterpret_cast<char*>(next.bytes.data()))) {
-    return Error{Errc::crypto_failed, "OpenSSL makes no new key"};
+    return Error{Errc::crypto_failed, "OpenSSL failed to rekey"};
   }
   return set_key(next, use);
 }

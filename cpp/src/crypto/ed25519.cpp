@@ -10,7 +10,7 @@
 namespace peercore::crypto {
 namespace {
 
-/// What libsodium signs with: the seed and the public key. Wiped when it goes.
+/// libsodium's signing key: the seed and the public key.
 struct SecretKey {
   std::array<std::uint8_t, crypto_sign_ed25519_SECRETKEYBYTES> bytes{};
 
@@ -52,9 +52,9 @@ bool verify(const Claim& claim) noexcept {
 }
 
 std::vector<bool> verify_batch(std::span<const Claim> claims) {
-  std::vector<bool> answers(claims.size());
-  std::transform(claims.begin(), claims.end(), answers.begin(), verify);
-  return answers;
+  std::vector<bool> results(claims.size());
+  std::transform(claims.begin(), claims.end(), results.begin(), verify);
+  return results;
 }
 
 }  // namespace peercore::crypto

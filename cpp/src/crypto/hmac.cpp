@@ -26,7 +26,7 @@ Secret Hmac::digest(const Secret& key, std::string_view first, std::string_view 
   return result;
 }
 
-// The key, filled with zeros to a block of SHA-256 and mixed with `pad`, and the text after it.
+// Hashes the zero-padded key XOR `pad`, followed by the text.
 void Hmac::hash(const Secret& key, std::uint8_t pad, std::string_view first, std::string_view last, Secret& out) {
   std::array<std::uint8_t, 64> block{};
   std::copy(key.bytes.begin(), key.bytes.end(), block.begin());
@@ -41,7 +41,7 @@ void Hmac::hash(const Secret& key, std::uint8_t pad, std::string_view first, std
                       EVP_DigestFinal_ex(context, out.bytes.data(), nullptr) == 1;
   wipe(block.data(), block.size());
   if (!hashed) {
-    throw std::bad_alloc();  // nothing else can fail: no input is refused
+    throw std::bad_alloc();  // the only possible failure
   }
 }
 

@@ -9,14 +9,14 @@ namespace {
 
 constexpr std::size_t kKey = sizeof(DhPublicKey);
 constexpr std::size_t kSealedKey = kKey + AesGcm::kTagBytes;
-constexpr std::size_t kLeastIdentity = IdentityVerifier::kFixedBytes + AesGcm::kTagBytes;
+constexpr std::size_t kMinIdentityBytes = IdentityVerifier::kFixedBytes + AesGcm::kTagBytes;
 
 struct Bounds {
-  std::size_t least;
-  std::size_t most;
+  std::size_t min;
+  std::size_t max;
 };
 constexpr Bounds around_identity(std::size_t keys) noexcept {
-  return {keys + kLeastIdentity, keys + kLeastIdentity + IdentityVerifier::kMaxExtension};
+  return {keys + kMinIdentityBytes, keys + kMinIdentityBytes + IdentityVerifier::kMaxExtension};
 }
 // Sizes of the three messages.
 constexpr std::array<Bounds, 3> kBounds = {
@@ -77,10 +77,10 @@ Result<std::size_t> LinkHandshake::announced_bytes() const {
   const std::size_t size =
       std::size_t{static_cast<std::uint8_t>(partial_[0])} << 8U | static_cast<std::uint8_t>(partial_[1]);
   const Bounds bounds = kBounds.at(static_cast<std::size_t>(noise_.messages()));
-  if (size < bounds.least || size > bounds.most) {
-    return Error{Errc::link_handshake, "this is no handshake of a peercore link: a message of " + std::to_string(size) +
-                                           " bytes where one of " + std::to_string(bounds.least) + " to " +
-                                           std::to_string(bounds.most) + " belongs"};
+  if (size < bounds.min || size > bounds.max) {
+    return Error{Errc::link_handshake, "not a peercore handshake: got a message of " + std::to_string(size) +
+                                           " bytes, expected " + std::to_string(bounds.min) + " to " +
+                                           std::to_string(bounds.max)};
   }
   return size;
 }
@@ -115,10 +115,10 @@ Result<void> LinkHandshake::check_peer(std::string_view payload) {
   remote_ = identity.value();
   const std::string peer_id = peer_id_of(remote_.public_key);
   if (remote_.public_key == own_.public_key()) {
-    return Error{Errc::link_wrong_peer, peer_id + " answers: this node has reached itself"};
+    return Error{Errc::link_wrong_peer, peer_id + " responded: this node has reached itself"};
   }
   if (!wanted_.empty() && wanted_ != peer_id) {
-    return Error{Errc::link_wrong_peer, peer_id + " answers in the place of " + wanted_};
+    return Error{Errc::link_wrong_peer, peer_id + " responded (peer identity mismatch); expected " + wanted_};
   }
   return {};
 }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <limits>
 
+#include "peercore/base/big_endian.hpp"
 #include "peercore/base/hex.hpp"
 #include "peercore/crypto/bytes.hpp"
 #include "peercore/crypto/sha256.hpp"
@@ -10,7 +11,7 @@
 namespace peercore::crypto {
 namespace {
 
-// In front of what is signed, so that no signature of an identity for anything else is one for a static key.
+// Domain separation: no other signature by the identity is valid for a static key.
 constexpr std::string_view kPurpose = "peercore link static key v1";
 
 constexpr std::size_t kFeaturesAt = 1;
@@ -19,7 +20,7 @@ constexpr std::size_t kSignatureAt = kPublicKeyAt + sizeof(PublicKey);
 static_assert(kSignatureAt + sizeof(Signature) == IdentityVerifier::kFixedBytes);
 
 constexpr Seconds kNow{0.0};
-constexpr Seconds kForGood{std::numeric_limits<double>::infinity()};
+constexpr Seconds kForever{std::numeric_limits<double>::infinity()};
 
 std::string signed_text(const DhPublicKey& static_key) {
   std::string text(kPurpose);
@@ -35,17 +36,9 @@ std::uint32_t read_u32(std::string_view bytes) {
   return value;
 }
 
-void write_u32(std::uint32_t value, std::string& out) {
-  for (const unsigned shift : {24U, 16U, 8U, 0U}) {
-    out.push_back(static_cast<char>(value >> shift & 0xffU));
-  }
-}
-
 }  // namespace
 
 std::string peer_id_of(const PublicKey& public_key) { return to_hex(view_of(sha256(view_of(public_key)))); }
-
-// ---- LinkIdentity
 
 Result<LinkIdentity> LinkIdentity::create(const KeyPair& identity, std::uint32_t features) {
   Result<DhKeyPair> static_key = DhKeyPair::generate();
@@ -57,16 +50,14 @@ LinkIdentity::LinkIdentity(const KeyPair& identity, std::uint32_t features, DhKe
     : public_key_(identity.public_key()),
       features_(features),
       static_key_(std::move(static_key)),
-      payload_(1, static_cast<char>(kLinkVersion)) {
-  write_u32(features, payload_);
+      payload_(kPublicKeyAt, static_cast<char>(kLinkVersion)) {
+  put_number<kPublicKeyAt - kFeaturesAt>(&payload_[kFeaturesAt], features);
   payload_ += view_of(public_key_);
   payload_ += view_of(identity.sign(signed_text(static_key_.public_key())));
 }
 
-// ---- IdentityVerifier
-
 IdentityVerifier::IdentityVerifier(const HashKey& hash_key, std::size_t pairs_kept)
-    : known_(hash_key, {.max_entries = pairs_kept, .ttl = kForGood}) {}
+    : known_(hash_key, {.max_entries = pairs_kept, .ttl = kForever}) {}
 
 bool IdentityVerifier::is_signed(std::string_view public_key, std::string_view signature,
                                  const DhPublicKey& static_key) {
@@ -90,7 +81,8 @@ Result<RemoteIdentity> IdentityVerifier::check(std::string_view payload, const D
   identity.version = static_cast<std::uint8_t>(payload.front());
   if (identity.version < kOldestLinkVersion) {
     return Error{Errc::link_handshake, "the peer speaks version " + std::to_string(identity.version) +
-                                           " of the link, this node none before " + std::to_string(kOldestLinkVersion)};
+                                           " of the link protocol; the minimum is " +
+                                           std::to_string(kOldestLinkVersion)};
   }
   identity.features = read_u32(payload.substr(kFeaturesAt));
   const std::string_view public_key = payload.substr(kPublicKeyAt, sizeof(PublicKey));

@@ -12,7 +12,7 @@ Result<NoiseCipher> NoiseCipher::create(const Secret& key, AesGcm::Use use, std:
 
 Result<void> NoiseCipher::seal(std::span<const std::string_view> plaintext, char* out) {
   if (count_ == kLastCount) {
-    return Error{Errc::link_protocol, "no nonce is left: the link has to be made anew"};
+    return Error{Errc::link_protocol, "nonces exhausted: reconnect the link"};
   }
   Result<void> sealed = cipher_.seal(count_, {}, plaintext, out);
   count_ += sealed ? 1 : 0;
@@ -31,7 +31,7 @@ Result<void> NoiseCipher::seal(std::string_view plaintext, std::string& out) {
 
 Result<std::size_t> NoiseCipher::open(std::string_view sealed, std::span<char> head, char* out) {
   if (count_ == kLastCount) {
-    return Error{Errc::link_protocol, "no nonce is left: the link has to be made anew"};
+    return Error{Errc::link_protocol, "nonces exhausted: reconnect the link"};
   }
   if (!cipher_.open(count_, {}, sealed, head, out)) {
     return Error{Errc::link_protocol, "a record does not authenticate"};

@@ -62,7 +62,7 @@ Result<void> NoiseXX::read_message(std::string_view message, std::string& payloa
                           : Error{Errc::link_handshake, "a handshake message holds at most 65535 bytes"};
   step_ = read ? step_ + 1 : kFailed;
   if (!read) {
-    remote_static_.reset();  // it is the peer's only when the rest of its message authenticates too
+    remote_static_.reset();  // valid only if the whole message authenticates
   }
   return read;
 }

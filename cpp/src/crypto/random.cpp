@@ -5,14 +5,14 @@
 #include <algorithm>
 #include <array>
 
-#include "crypto/errors_kept.hpp"
+#include "crypto/error_queue_guard.hpp"
 
 namespace peercore::crypto {
 
 Result<void> draw_random(std::span<std::uint8_t> out) {
-  const ErrorsKept errors;
+  const ErrorQueueGuard errors;
   if (RAND_priv_bytes(out.data(), static_cast<int>(out.size())) != 1) {
-    return Error{Errc::crypto_failed, "OpenSSL has no random numbers"};
+    return Error{Errc::crypto_failed, "OpenSSL failed to generate random bytes"};
   }
   return {};
 }

@@ -11,7 +11,7 @@ namespace peercore::crypto {
 Digest sha256(std::string_view bytes) {
   Digest digest;
   if (EVP_Digest(bytes.data(), bytes.size(), digest.data(), nullptr, sha256_algorithm(), nullptr) != 1) {
-    throw std::bad_alloc();  // nothing else can fail: no input is refused
+    throw std::bad_alloc();  // the only possible failure
   }
   return digest;
 }

@@ -4,8 +4,8 @@
 
 namespace peercore::crypto {
 
-/// Looked up once: a look-up costs more than the digest of a short text. Kept for good, because OpenSSL may have
-/// cleaned up before static destructors run. Thread-safe.
+/// Fetched once, which costs more than a short digest, and never freed: OpenSSL may clean up before static destructors
+/// run.
 [[nodiscard]] inline const EVP_MD* sha256_algorithm() noexcept {
   static const EVP_MD* const found = [] {
     const EVP_MD* fetched = EVP_MD_fetch(nullptr, "SHA256", nullptr);

@@ -20,7 +20,7 @@ constexpr char kDelimiter = '|';
 constexpr std::size_t kHashDigits = 16;
 constexpr std::string_view kV2Name = "peercore-entry-v2\n";
 
-// ---- lengths in front
+// ---- Length-prefixed fields
 
 constexpr std::size_t kLengthBytes = 4;
 constexpr std::size_t kNumberBytes = 8;
@@ -52,7 +52,7 @@ char* put_v2_fields(char* at, const SignedEntry& entry) noexcept {
   return put_signed(put_signed(at, entry.hlc_ms), entry.hlc_counter);
 }
 
-// ---- bounds
+// ---- Size limits
 
 // Lengths and numbers that every entry has.
 constexpr std::size_t kFixedBytes = 9 * kLengthBytes + 3 * kNumberBytes;
@@ -134,9 +134,9 @@ Result<std::string> signed_message(const SignedEntry& entry, SignatureScheme sch
 
 std::string_view write_content(const SignedEntry& entry, std::string_view signature, SignatureScheme scheme,
                                std::string& room) {
-  const std::size_t most = 1 + kFixedBytes + bytes_in(entry) + kLengthBytes + signature.size();
-  if (room.size() < most) {
-    room.resize(most);
+  const std::size_t max = 1 + kFixedBytes + bytes_in(entry) + kLengthBytes + signature.size();
+  if (room.size() < max) {
+    room.resize(max);
   }
   char* at = room.data();
   *at++ = static_cast<char>(scheme);

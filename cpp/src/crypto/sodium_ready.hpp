@@ -4,10 +4,10 @@
 
 namespace peercore::crypto {
 
-/// Has libsodium look, once, which instructions the processor has: without it it takes the slowest way. Thread-safe.
+/// Runs libsodium's CPU detection once; without it the slowest code is used. Thread-safe.
 inline void prepare_sodium() noexcept {
   static const int done = sodium_init();
-  static_cast<void>(done);  // it fails only for its random numbers, which are not used
+  static_cast<void>(done);  // it fails only for its random generator, which is unused
 }
 
 }  // namespace peercore::crypto

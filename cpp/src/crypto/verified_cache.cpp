@@ -8,10 +8,10 @@ namespace peercore::crypto {
 namespace {
 
 constexpr std::size_t kInvalidShare = 8;
-constexpr std::size_t kLargestShare = 16;
+constexpr std::size_t kMaxEntryDivisor = 16;
 /// So that a sixteenth of it is a text that the table can hold.
-constexpr std::size_t kMostBytes = std::size_t{1} << 32U;
-static_assert(kMostBytes / kLargestShare <= TextPool::kMaxText);
+constexpr std::size_t kMaxCacheBytes = std::size_t{1} << 32U;
+static_assert(kMaxCacheBytes / kMaxEntryDivisor <= TextPool::kMaxText);
 /// A page of each size of text, which the table may hold half empty.
 constexpr std::size_t kPagesOfEachSize = std::size_t{256} << 10U;
 
@@ -23,7 +23,7 @@ bool VerifiedCache::Share::find(const KeyView& key, Seconds now, Seconds ttl) {
     return false;
   }
   const Seconds age = now - Seconds(table.value(slot).at_s);
-  if (!(age >= Seconds(0.0) && age < ttl)) {  // a clock that went back says nothing about an answer's age
+  if (!(age >= Seconds(0.0) && age < ttl)) {  // a negative age means that the clock went back
     table.erase(slot);
     return false;
   }
@@ -61,14 +61,14 @@ void VerifiedCache::Share::store(const KeyView& key, Seconds now) {
 }
 
 VerifiedCache::VerifiedCache(const HashKey& hash_key, const Config& config) : hash_key_(hash_key), ttl_(config.ttl) {
-  // The child has no thread but the one that forked: what another one held would stay locked, and changed by half.
+  // Without this a child could inherit a locked mutex and a half-updated table.
   [[maybe_unused]] static const int registered =
       pthread_atfork([]() PEERCORE_THREAD_ATTRIBUTE(acquire_capability(mutex_)) { mutex_.lock(); },
                      []() PEERCORE_THREAD_ATTRIBUTE(release_capability(mutex_)) { mutex_.unlock(); },
                      []() PEERCORE_THREAD_ATTRIBUTE(release_capability(mutex_)) { mutex_.unlock(); });
   const std::size_t max_entries = config.max_entries;
   const std::size_t invalid_entries = max_entries > 1 ? std::max<std::size_t>(max_entries / kInvalidShare, 1) : 0;
-  const std::size_t max_bytes = std::min(config.max_bytes, kMostBytes);
+  const std::size_t max_bytes = std::min(config.max_bytes, kMaxCacheBytes);
   invalid_.max_entries = invalid_entries;
   invalid_.max_bytes = max_bytes / kInvalidShare;
   valid_.max_entries = max_entries - invalid_entries;
@@ -85,7 +85,7 @@ std::optional<bool> VerifiedCache::find(const KeyView& key, Seconds now) {
 
 void VerifiedCache::store(const KeyView& key, bool valid, Seconds now) {
   const MutexLock lock(mutex_);
-  if (key.text.size() > (valid_.max_bytes + invalid_.max_bytes) / kLargestShare) {
+  if (key.text.size() > (valid_.max_bytes + invalid_.max_bytes) / kMaxEntryDivisor) {
     return;
   }
   (valid ? invalid_ : valid_).forget(key);

@@ -4,7 +4,7 @@
 
 #include <memory>
 
-#include "crypto/errors_kept.hpp"
+#include "crypto/error_queue_guard.hpp"
 #include "crypto/sodium_ready.hpp"
 #include "peercore/crypto/random.hpp"
 
@@ -15,9 +15,8 @@ using Number = std::unique_ptr<BIGNUM, decltype(&BN_free)>;
 
 Number new_number() { return {BN_new(), BN_free}; }
 
-// Ed25519 points become the X25519 keys of the same points: u = (1 + y) / (1 - y) modulo 2^255 - 19 (RFC 7748, section
-// 4.1). The fractions are brought to one denominator, since an inverse costs as much as a point. All of it is public,
-// so the time may depend on it. False without memory.
+// Converts Ed25519 points to X25519 keys: u = (1 + y) / (1 - y) modulo 2^255 - 19 (RFC 7748, section 4.1), with one
+// batched inversion. The inputs are public, so variable time is safe. False when memory runs out.
 bool to_montgomery(std::span<DhPublicKey> points) {
   constexpr int kBytes = sizeof(DhPublicKey);
   const std::unique_ptr<BN_CTX, decltype(&BN_CTX_free)> scratch(BN_CTX_new(), BN_CTX_free);
@@ -67,16 +66,16 @@ DhKeyPair::DhKeyPair(const Secret& secret) : secret_(secret) {
 // libsodium has tables for the base point on Ed25519, where a key takes half the time.
 Result<std::vector<DhKeyPair>> DhKeyPair::of_each(std::span<const Secret> secrets) {
   prepare_sodium();
-  const ErrorsKept errors;
+  const ErrorQueueGuard errors;
   std::vector<DhPublicKey> keys(secrets.size());
   bool fine = true;
   for (std::size_t i = 0; i < secrets.size(); ++i) {
     Secret scalar = secrets[i];
-    scalar.bytes.back() |= 0x40U;  // as both curves set it themselves, but zeros would be refused before that
+    scalar.bytes.back() |= 0x40U;  // clamping sets it anyway; zero would be rejected
     fine = fine && crypto_scalarmult_ed25519_base(keys[i].data(), scalar.bytes.data()) == 0;
   }
   if (!fine || !to_montgomery(keys)) {
-    return Error{Errc::crypto_failed, "no X25519 keys could be made"};
+    return Error{Errc::crypto_failed, "X25519 key generation failed"};
   }
   std::vector<DhKeyPair> pairs;
   pairs.reserve(secrets.size());

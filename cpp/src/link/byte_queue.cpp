@@ -32,7 +32,7 @@ Block* BlockPool::take() {
 }
 
 void BlockPool::give(Block* block) noexcept {
-  if (kept_ == kMostKept && !hoards_) {
+  if (kept_ == kMaxKept && !retains_) {
     --blocks_;
     delete block;
     return;
@@ -43,8 +43,8 @@ void BlockPool::give(Block* block) noexcept {
 }
 
 void BlockPool::trim() noexcept {
-  hoards_ = false;
-  for (; kept_ > kMostKept; --blocks_, --kept_) {
+  retains_ = false;
+  for (; kept_ > kMaxKept; --blocks_, --kept_) {
     delete static_cast<Block*>(std::exchange(free_, free_->next));
   }
 }
@@ -86,14 +86,14 @@ const Piece* ByteQueue::readable() noexcept {
   return reading_;
 }
 
-std::size_t ByteQueue::read(char* out, std::size_t most) noexcept {
+std::size_t ByteQueue::read(char* out, std::size_t max) noexcept {
   std::size_t done = 0;
-  while (done < most) {
+  while (done < max) {
     const Piece* const piece = readable();
     if (piece == nullptr) {
       break;
     }
-    const std::size_t part = std::min(most - done, piece->filled - read_);
+    const std::size_t part = std::min(max - done, piece->filled - read_);
     std::memcpy(out + done, piece->bytes + read_, part);
     read_ += part;
     done += part;
@@ -128,11 +128,11 @@ void ByteQueue::overwrite(std::size_t skip, std::string_view bytes) noexcept {
   }
 }
 
-std::size_t ByteQueue::peek(char* out, std::size_t most) const noexcept {
+std::size_t ByteQueue::peek(char* out, std::size_t max) const noexcept {
   std::size_t done = 0;
   std::size_t skip = dropped_;
-  for (const Piece* piece = first_; piece != nullptr && done < most; piece = piece->next, skip = 0) {
-    const std::size_t part = std::min(most - done, piece->filled - skip);
+  for (const Piece* piece = first_; piece != nullptr && done < max; piece = piece->next, skip = 0) {
+    const std::size_t part = std::min(max - done, piece->filled - skip);
     std::copy_n(piece->bytes + skip, part, out + done);
     done += part;
   }

@@ -14,11 +14,11 @@ SessionId read_id(Reader& reader) noexcept {
 
 }  // namespace
 
-char* write_greeting(const Greeting& greeting, char* out) noexcept {
-  out = std::copy(greeting.session.begin(), greeting.session.end(), out);
-  out = std::copy(greeting.known.begin(), greeting.known.end(), out);
-  out = put_varint(out, greeting.turn);
-  for (const Greeting::LaneState& lane : greeting.lanes) {
+char* write_hello(const Hello& hello, char* out) noexcept {
+  out = std::copy(hello.session.begin(), hello.session.end(), out);
+  out = std::copy(hello.known.begin(), hello.known.end(), out);
+  out = put_varint(out, hello.turn);
+  for (const Hello::LaneState& lane : hello.lanes) {
     for (const std::uint64_t number : {lane.first, lane.taken, lane.received, lane.window}) {
       out = put_varint(out, number);
     }
@@ -26,12 +26,12 @@ char* write_greeting(const Greeting& greeting, char* out) noexcept {
   return out;
 }
 
-bool read_greeting(std::string_view bytes, Greeting& out) noexcept {
+bool read_hello(std::string_view bytes, Hello& out) noexcept {
   Reader reader(bytes);
   out.session = read_id(reader);
   out.known = read_id(reader);
   out.turn = reader.varint();
-  for (Greeting::LaneState& lane : out.lanes) {
+  for (Hello::LaneState& lane : out.lanes) {
     for (std::uint64_t* number : {&lane.first, &lane.taken, &lane.received, &lane.window}) {
       *number = reader.varint();
     }

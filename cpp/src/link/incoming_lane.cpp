@@ -8,12 +8,12 @@
 namespace peercore::link {
 namespace {
 
-// Smaller messages are copied in less time than it takes to find a place for them.
-constexpr std::size_t kLanding = std::size_t{1} << 20U;
+// Copying a smaller message is faster than allocating a tail for it.
+constexpr std::size_t kMinTailBytes = std::size_t{1} << 20U;
 
 }  // namespace
 
-// The size is seven bits a byte, as all numbers, and has four bytes at most.
+// The size is a varint of at most four bytes.
 Violation IncomingLane::read_size(std::string_view& bytes) noexcept {
   while (!size_known_ && !bytes.empty()) {
     const auto next = static_cast<std::uint8_t>(bytes.front());
@@ -26,16 +26,16 @@ Violation IncomingLane::read_size(std::string_view& bytes) noexcept {
       return Violation::message_size;
     }
   }
-  const std::size_t most = takes_small_only(lane_) ? kSmallMessage : kMaxMessageBytes;
-  return size_known_ && size_ + size_bytes_ > most ? Violation::message_size : Violation::none;
+  const std::size_t max = takes_small_only(lane_) ? kSmallMessage : kMaxMessageBytes;
+  return size_known_ && size_ + size_bytes_ > max ? Violation::message_size : Violation::none;
 }
 
 Violation IncomingLane::next(std::string_view& bytes, Body& body) {
   body = {};
   if (!unfinished_) {
-    if (const Violation wrong = read_size(bytes); wrong != Violation::none) {
+    if (const Violation violation = read_size(bytes); violation != Violation::none) {
       forget_unfinished();
-      return wrong;
+      return violation;
     }
     if (!size_known_) {
       return Violation::none;
@@ -49,13 +49,13 @@ Violation IncomingLane::next(std::string_view& bytes, Body& body) {
       return Violation::none;
     }
   }
-  if (const Violation wrong = keep(bytes); wrong != Violation::none) {
-    return wrong;
+  if (const Violation violation = keep(bytes); violation != Violation::none) {
+    return violation;
   }
   if (have_ == size_) {
     body.kept = std::move(unfinished_);
-    body.bytes = {body.kept.get(), site_.at != nullptr ? site_.head : size_};
-    body.tail = {{site_.at, size_ - body.bytes.size()}, std::move(site_.owner)};
+    body.bytes = {body.kept.get(), tail_.at != nullptr ? tail_.head : size_};
+    body.tail = {{tail_.at, size_ - body.bytes.size()}, std::move(tail_.owner)};
     taken_ = received_;
     release();
   }
@@ -64,7 +64,7 @@ Violation IncomingLane::next(std::string_view& bytes, Body& body) {
 
 Violation IncomingLane::keep(std::string_view& bytes) {
   if (!unfinished_ && (takes_small_only(lane_) || !find_memory(bytes))) {
-    // More is not allowed before there is memory.
+    // No more credit is granted until memory is reserved.
     capacity_ = static_cast<std::uint32_t>(std::min<std::uint64_t>(size_, kAhead - size_bytes_));
     unfinished_ = allocate_memory(capacity_);
   }
@@ -82,20 +82,20 @@ Violation IncomingLane::keep(std::string_view& bytes) {
 }
 
 std::span<char> IncomingLane::room() const noexcept {
-  if (site_.at == nullptr) {
+  if (tail_.at == nullptr) {
     return {unfinished_.get() + have_, capacity_ - have_};
   }
-  return have_ >= site_.head ? std::span(site_.at + (have_ - site_.head), capacity_ - have_) : std::span<char>();
+  return have_ >= tail_.head ? std::span(tail_.at + (have_ - tail_.head), capacity_ - have_) : std::span<char>();
 }
 
 void IncomingLane::copy(std::string_view part) noexcept {
-  const std::size_t head = site_.at != nullptr ? site_.head - std::min<std::size_t>(site_.head, have_) : part.size();
+  const std::size_t head = tail_.at != nullptr ? tail_.head - std::min<std::size_t>(tail_.head, have_) : part.size();
   const std::string_view before = part.substr(0, head);
   if (!before.empty()) {
     std::memcpy(unfinished_.get() + have_, before.data(), before.size());
   }
   if (before.size() < part.size()) {
-    std::memcpy(site_.at + (have_ + before.size() - site_.head), part.data() + before.size(),
+    std::memcpy(tail_.at + (have_ + before.size() - tail_.head), part.data() + before.size(),
                 part.size() - before.size());
   }
 }
@@ -108,10 +108,10 @@ bool IncomingLane::find_memory(std::string_view beginning) {
     return false;
   }
   reserved_ = true;
-  if (landing_ != nullptr && !unfinished_ && size_ >= kLanding) {
-    site_ = landing_->site_for(beginning, size_);
+  if (tail_allocator_ != nullptr && !unfinished_ && size_ >= kMinTailBytes) {
+    tail_ = tail_allocator_->site_for(beginning, size_);
   }
-  Memory larger = allocate_memory(site_.at != nullptr ? site_.head : size_);
+  Memory larger = allocate_memory(tail_.at != nullptr ? tail_.head : size_);
   if (have_ > 0) {
     std::memcpy(larger.get(), unfinished_.get(), have_);
   }
@@ -125,7 +125,7 @@ void IncomingLane::release() noexcept {
     budget_->give(size_);
   }
   unfinished_.reset();
-  site_ = {};
+  tail_ = {};
   size_ = have_ = capacity_ = 0;
   size_bytes_ = 0;
   size_known_ = reserved_ = false;
@@ -155,15 +155,15 @@ std::uint64_t IncomingLane::allowance() {
 
 IncomingLane::Report IncomingLane::report() {
   const std::uint64_t allowed = std::max(allowed_, allowance());
-  const Report report{taken_ - told_, allowed - allowed_};
-  told_ = taken_;
+  const Report report{taken_ - reported_, allowed - allowed_};
+  reported_ = taken_;
   allowed_ = allowed;
   return report;
 }
 
 bool IncomingLane::is_urgent() {
   const std::uint64_t could = allowance();
-  return (could > allowed_ && 2 * (could - allowed_) >= could - received_) || taken_ - told_ >= window_ / 4;
+  return (could > allowed_ && 2 * (could - allowed_) >= could - received_) || taken_ - reported_ >= window_ / 4;
 }
 
 std::uint64_t IncomingLane::offer() noexcept {
@@ -176,14 +176,14 @@ std::uint64_t IncomingLane::offer() noexcept {
   } else {
     offered_ = kAhead - size_bytes_;
   }
-  told_ = taken_;
+  reported_ = taken_;
   allowed_ = received_ + offered_;
   return offered_;
 }
 
 Violation IncomingLane::resume(std::uint64_t first, bool same) noexcept {
-  if (first > kLastPosition) {
-    return Violation::greeting_broken;
+  if (first > kMaxPosition) {
+    return Violation::hello_invalid;
   }
   if (!same) {
     release();
@@ -191,7 +191,7 @@ Violation IncomingLane::resume(std::uint64_t first, bool same) noexcept {
   } else if (first > received_) {
     return Violation::gap;
   }
-  told_ = taken_;
+  reported_ = taken_;
   allowed_ = allowed_held_ = received_ + offered_;
   return Violation::none;
 }

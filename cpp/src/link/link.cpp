@@ -1,9 +1,41 @@
 #include "peercore/link/link.hpp"
 
 #include <algorithm>
+#include <array>
+#include <span>
 #include <utility>
 
 namespace peercore::link {
+namespace {
+
+constexpr std::uint8_t kLaneBits = 0x03;
+static_assert(kLanes == kLaneBits + 1);
+constexpr std::uint8_t kLastIgnorable = 0xBF;
+constexpr std::size_t kLongRecord = kMaxPlaintext / 2;
+// The frame kind and a two-byte size (128 bytes to 16 KB).
+constexpr std::size_t kLongFrameHead = 1 + 2;
+
+constexpr std::uint8_t number(FrameKind kind) noexcept { return static_cast<std::uint8_t>(kind); }
+
+Reason reason_of(std::uint8_t sent) noexcept {
+  return sent <= static_cast<std::uint8_t>(Reason::internal_error) ? static_cast<Reason>(sent) : Reason::leaving;
+}
+
+// A kind, and a size below 16 KB.
+constexpr std::ptrdiff_t kDataHead = 1 + 3;
+// Reserved at the end of a record for the leaving, drained, end and rekey frames.
+constexpr std::size_t kTrailerBytes = 8;
+// The first lane of each record, in weighted round robin: urgent before small before large, and none starves.
+constexpr std::array<std::size_t, 8> kFirstLane{3, 0, 3, 1, 3, 0, 3, 2};
+// How often a failed memory reservation is retried.
+constexpr Seconds kMemoryRetry{0.02};
+
+char* put_kind(char* at, FrameKind kind, std::size_t lane = 0) noexcept {
+  *at++ = static_cast<char>(static_cast<std::size_t>(kind) + lane);
+  return at;
+}
+
+}  // namespace
 std::string_view name_of(Reason reason) noexcept {
   switch (reason) {
     case Reason::leaving:
@@ -24,15 +56,15 @@ std::string_view name_of(Reason reason) noexcept {
   return "unknown";
 }
 
-Link::Link(Commons& commons, Observer& observer, Options options, Seconds now)
-    : commons_(commons),
+Link::Link(Context& context, Observer& observer, Options options, Seconds now)
+    : context_(context),
       observer_(observer),
       handshake_(std::make_unique<crypto::LinkHandshake>(
-          commons.identity_, commons.verifier_,
+          context.identity_, context.verifier_,
           crypto::LinkHandshake::Options{options.role, std::move(options.peer_id), std::nullopt})),
-      writer_(commons.buffers_),
-      liveness_(commons.settings().keep_alive, commons.settings().answer_within, now),
-      open_by_(now + commons.settings().handshake_timeout),
+      writer_(context.buffers_),
+      liveness_(context.settings().keep_alive, context.settings().answer_within, now),
+      open_by_(now + context.settings().handshake_timeout),
       used_at_(now),
       keyed_at_(now) {
   std::string first;
@@ -40,13 +72,13 @@ Link::Link(Commons& commons, Observer& observer, Options options, Seconds now)
     error_ = started.error();
     end(Reason::internal_error);
   } else if (!first.empty()) {
-    writer_.write_plainly(first);
+    writer_.write_unencrypted(first);
   }
 }
 
 Link::~Link() {
   end(Reason::lost);
-  commons_.unpacked_ -= unpacked_;
+  context_.unpacked_ -= unpacked_;
 }
 
 void Link::end(Reason reason) noexcept {
@@ -61,8 +93,8 @@ void Link::end(Reason reason) noexcept {
     session_->pause();
   }
   session_ = nullptr;
-  behind_ = false;  // the peer sends what was not taken again
-  later_ = {};
+  behind_ = false;  // the peer resends what was not taken
+  deferred_ = {};
 }
 
 void Link::fail(Reason reason, Errc code, const char* what) {
@@ -71,17 +103,17 @@ void Link::fail(Reason reason, Errc code, const char* what) {
 }
 
 void Link::fail(Violation violation) {
-  ++commons_.counters_.violations;
-  ++commons_.counters_.violations_by_kind[static_cast<std::size_t>(violation)];
+  ++context_.counters_.violations;
+  ++context_.counters_.violations_by_kind[static_cast<std::size_t>(violation)];
   Session* const session = session_;
   fail(Reason::protocol_error, Errc::link_protocol, text_of(violation));
   if (session != nullptr) {
-    session->forget_unfinished();  // nobody may ever finish it
+    session->forget_unfinished();  // it may never be completed
   }
 }
 
-// As soon as the peer knows who this is, it may end the link that the session went over in favour of this one. What had
-// not been acknowledged there can only be acknowledged here: so this one has to open before it ends.
+// Once the peer has authenticated this node, it may replace its old link with this one. Outstanding data can then only
+// be acknowledged here, so this link must open before it ends.
 void Link::leave(Reason reason, Seconds now) {
   const bool unknown = state_ == State::handshake && !handshake_->awaits_last();
   if (state_ == State::ended || unknown || reason != Reason::leaving) {
@@ -98,7 +130,7 @@ void Link::leave(Reason reason, Seconds now) {
 void Link::begin_leaving(Reason reason, Seconds now) noexcept {
   leaving_ = true;
   reason_ = reason;
-  leave_by_ = now + commons_.settings().leave_within;
+  leave_by_ = now + context_.settings().leave_within;
   open_by_ = std::min(open_by_, leave_by_);
   close_lanes();
 }
@@ -112,18 +144,18 @@ void Link::close_lanes() noexcept {
   }
 }
 
-// Each side says when the peer has taken everything of its own. When both have said so the link ends.
+// Each side sends `drained` when all of its data is acknowledged. The link ends when both have.
 void Link::settle() noexcept {
   if (state_ != State::open || !leaving_) {
     return;
   }
   report_now_ = true;
   const auto drained = [](const OutgoingLane& lane) { return lane.drained(); };
-  if (!told_drained_ && std::all_of(session_->outgoing_.begin(), session_->outgoing_.end(), drained)) {
-    told_drained_ = due_.drained = true;
+  if (!sent_drained_ && std::all_of(session_->outgoing_.begin(), session_->outgoing_.end(), drained)) {
+    sent_drained_ = due_.drained = true;
   }
-  // What has to be said first goes with the next record.
-  if (told_drained_ && peer_drained_ && !due_.drained && !due_.leaving) {
+  // Pending control frames go first.
+  if (sent_drained_ && peer_drained_ && !due_.drained && !due_.leaving) {
     end(reason_);
   }
 }
@@ -131,7 +163,7 @@ void Link::settle() noexcept {
 Seconds Link::next_time() const noexcept {
   switch (state_) {
     case State::handshake:
-    case State::greeting:
+    case State::hello:
       return open_by_;
     case State::ended:
       return Seconds::max();
@@ -142,7 +174,7 @@ Seconds Link::next_time() const noexcept {
   if (leaving_) {
     next = std::min(next, leave_by_);
   }
-  // While the connection takes nothing there is no use in having more to say.
+  // While output is blocked, producing more is pointless.
   if (writer_.unsent().empty()) {
     next = std::min({next, report_by_.value_or(next), memory_at_.value_or(next)});
   }
@@ -155,7 +187,7 @@ Result<void> Link::on_time(Seconds now) {
   }
   if (state_ != State::open) {
     if (now >= open_by_) {
-      ++commons_.counters_.handshakes_failed;
+      ++context_.counters_.handshakes_failed;
       fail(Reason::silent, Errc::link_handshake, "the peer did not finish the handshake in time");
     }
   } else if (leaving_ && now >= leave_by_) {
@@ -163,11 +195,480 @@ Result<void> Link::on_time(Seconds now) {
   } else {
     liveness_.on_time(now);
     if (liveness_.is_silent(now)) {
-      ++commons_.counters_.peers_silent;
-      fail(Reason::silent, Errc::link_lost, "the peer does not answer");
+      ++context_.counters_.peers_silent;
+      fail(Reason::silent, Errc::link_lost, "the peer did not respond to a keep-alive ping");
     }
   }
   return error_ ? Result<void>(*error_) : Result<void>();
+}
+
+// ---- Input
+
+Result<void> Link::receive(std::string_view bytes, Seconds now) {
+  if (state_ == State::ended) {
+    return {};
+  }
+  context_.counters_.validated += liveness_.is_probing() ? 1U : 0U;
+  liveness_.on_received(now);
+  context_.counters_.bytes_received += bytes.size();
+  if (state_ == State::handshake) {
+    continue_handshake(bytes);
+  }
+  if (behind_) {
+    if (const Violation violation = catch_up(now); violation != Violation::none) {
+      fail(violation);
+    }
+  }
+  while (!bytes.empty() && state_ != State::ended && state_ != State::handshake) {
+    RecordReader::Sealed sealed;
+    Violation violation = reader_.next(bytes, sealed);
+    if (violation == Violation::none && !sealed.bytes.empty()) {
+      violation = open_record(sealed.bytes, now);
+    }
+    if (violation != Violation::none) {
+      fail(violation);
+    }
+  }
+  settle();
+  return error_ ? Result<void>(*error_) : Result<void>();
+}
+
+void Link::continue_handshake(std::string_view& bytes) {
+  std::string response;
+  const Result<std::size_t> taken = handshake_->receive(bytes, response);
+  if (!taken) {
+    ++context_.counters_.handshakes_failed;
+    error_ = taken.error();
+    end(Reason::protocol_error);
+    return;
+  }
+  bytes.remove_prefix(taken.value());
+  if (!response.empty()) {
+    writer_.write_unencrypted(response);
+  }
+  if (handshake_->finished()) {
+    peer_ = handshake_->take_peer();
+    handshake_.reset();
+    on_peer_known();
+  }
+}
+
+// Simultaneous dials give two links. The node with the smaller key leads: it sends its hello first, and the link of its
+// latest hello carries the session.
+void Link::on_peer_known() {
+  state_ = State::hello;
+  leads_ = context_.identity_.public_key() < peer_->public_key;
+  session_ = observer_.on_peer(*this, *peer_);
+  if (session_ == nullptr) {
+    end(Reason::refused);
+  } else if (leads_) {
+    ++session_->turn_;
+    carry(*session_);
+    due_.hello = true;
+  }
+}
+
+void Link::carry(Session& session) {
+  Link* const other = std::exchange(session.link_, nullptr);
+  if (other != nullptr && other != this) {
+    session.pause();
+    other->end(Reason::replaced);
+    other->observer_.on_leaving(*other, Reason::replaced);
+  }
+  session.link_ = this;
+}
+
+Violation Link::open_record(std::string_view sealed, Seconds now) {
+  if (sealed.size() >= kLongRecord && state_ == State::open) {
+    for (std::size_t lane = 0; lane < kLanes; ++lane) {
+      if (const std::span<char> room = session_->incoming_[lane].room(); room.size() >= sealed.size()) {
+        return open_in_place(sealed, lane, room.data(), now);
+      }
+    }
+  }
+  const Result<std::size_t> size = peer_->receive.open(sealed, context_.opened_.data());
+  return size ? on_record({context_.opened_.data(), size.value()}, now) : Violation::record_forged;
+}
+
+// During a large message, a long record is nearly always one data frame of it. So it is decrypted straight into the
+// message's buffer, and copied back only if that guess was wrong.
+Violation Link::open_in_place(std::string_view sealed, std::size_t lane, char* place, Seconds now) {
+  char* const opened = context_.opened_.data();
+  const Result<std::size_t> size = peer_->receive.open(sealed, {opened, kLongFrameHead}, place);
+  if (!size) {
+    return Violation::record_forged;
+  }
+  const std::string_view rest(place, size.value() - kLongFrameHead);
+  Reader head({opened, kLongFrameHead});
+  if (head.byte() == number(FrameKind::data) + lane && head.varint() == rest.size() && !head.failed()) {
+    ++context_.counters_.records_received;
+    return on_data(lane, rest, now);
+  }
+  rest.copy(opened + kLongFrameHead, rest.size());
+  return on_record({opened, size.value()}, now);
+}
+
+Violation Link::on_record(std::string_view plaintext, Seconds now) {
+  ++context_.counters_.records_received;
+  Reader reader(plaintext);
+  while (!reader.empty() && state_ != State::ended) {
+    const std::uint8_t kind = reader.byte();
+    const bool early = state_ == State::hello && kind != number(FrameKind::hello) && kind != number(FrameKind::end);
+    const Violation violation = early ? Violation::frame_early : on_frame(kind, reader, now);
+    if (violation != Violation::none) {
+      return violation;
+    }
+    if (reader.failed()) {
+      return Violation::frame_cut;
+    }
+  }
+  return Violation::none;
+}
+
+Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
+  const std::size_t lane = kind & kLaneBits;
+  switch (static_cast<FrameKind>(kind >= number(FrameKind::data) ? kind & ~unsigned{kLaneBits} : kind)) {
+    case FrameKind::awaited:
+      report_now_ = true;
+      [[fallthrough]];
+    case FrameKind::data: {
+      const std::string_view bytes = reader.take(reader.varint());
+      return on_data(lane, bytes, now);
+    }
+    case FrameKind::report:
+      return on_report(lane, reader);
+    case FrameKind::hello: {
+      const std::string_view bytes = reader.take(reader.varint());
+      return reader.failed() ? Violation::frame_cut : on_hello(bytes, now);
+    }
+    case FrameKind::ping:
+      pong_ = reader.varint();
+      due_.pong = true;
+      return Violation::none;
+    case FrameKind::pong:
+      liveness_.on_pong(reader.varint(), now);
+      return Violation::none;
+    case FrameKind::rekey:
+      return reader.empty() && peer_->receive.rekey() ? Violation::none : Violation::rekey_misplaced;
+    case FrameKind::leaving: {
+      const Reason reason = reason_of(reader.byte());
+      if (!leaving_) {
+        begin_leaving(reason, now);
+        observer_.on_leaving(*this, reason);
+      }
+      return Violation::none;
+    }
+    case FrameKind::drained:
+      peer_drained_ = true;
+      return Violation::none;
+    case FrameKind::end:
+      on_end(reason_of(reader.byte()));
+      return Violation::none;
+    default:
+      if (kind < number(FrameKind::ignorable) || kind > kLastIgnorable) {
+        return Violation::frame_unknown;
+      }
+      static_cast<void>(reader.take(reader.varint()));
+      return Violation::none;
+  }
+}
+
+Violation Link::on_hello(std::string_view bytes, Seconds now) {
+  Hello hello;
+  if (state_ != State::hello) {
+    return Violation::frame_early;
+  }
+  if (!read_hello(bytes, hello)) {
+    return Violation::hello_invalid;
+  }
+  if (!leads_) {
+    if (!session_->is_newer(hello)) {
+      return Violation::none;  // the leader has moved to another link and will end this one
+    }
+    carry(*session_);
+    session_->turn_ = hello.turn;
+  }
+  std::array<std::uint64_t, kLanes> before;
+  for (std::size_t lane = 0; lane < kLanes; ++lane) {
+    before[lane] = session_->outgoing_[lane].acknowledged();
+  }
+  bool restarted = false;
+  if (const Violation violation = session_->resume(hello, restarted); violation != Violation::none) {
+    return violation;
+  }
+  state_ = State::open;
+  due_.hello = !leads_;
+  if (leaving_) {
+    due_.leaving = true;
+    close_lanes();
+  }
+  liveness_.on_received(now);
+  used_at_ = now;
+  ++context_.counters_.links_opened;
+  context_.counters_.restarts_seen += restarted ? 1U : 0U;
+  observer_.on_open(*this, restarted);
+  for (std::size_t lane = 0; lane < kLanes && session_ != nullptr; ++lane) {
+    if (session_->outgoing_[lane].acknowledged() != before[lane]) {
+      observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
+    }
+  }
+  return Violation::none;
+}
+
+Violation Link::on_data(std::size_t lane, std::string_view bytes, Seconds now) {
+  std::string& later = deferred_[lane];
+  if (const Violation violation = session_->incoming_[lane].check_credit(later.size() + bytes.size());
+      violation != Violation::none) {
+    return violation;
+  }
+  if (!later.empty()) {
+    later += bytes;
+    return Violation::none;
+  }
+  return take_messages(lane, bytes, now);
+}
+
+// Processes the input that the decompression limit deferred.
+Violation Link::catch_up(Seconds now) {
+  behind_ = false;
+  for (std::size_t lane = 0; lane < kLanes && session_ != nullptr; ++lane) {
+    if (const std::string bytes = std::exchange(deferred_[lane], {}); !bytes.empty()) {
+      if (const Violation violation = take_messages(lane, bytes, now); violation != Violation::none) {
+        return violation;
+      }
+    }
+  }
+  return Violation::none;
+}
+
+Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds now) {
+  IncomingLane& incoming = session_->incoming_[lane];
+  if (!report_by_) {
+    report_by_ = now + context_.settings().acknowledge_within;
+  }
+  used_at_ = now;
+  ReceivedMessage received;
+  received.message.urgent = static_cast<Lane>(lane) == Lane::urgent;
+  while (!bytes.empty()) {
+    if (context_.unpacked_ >= PayloadCodec::kMostUnpacked) {
+      deferred_[lane] = bytes;
+      behind_ = true;
+      break;
+    }
+    IncomingLane::Body body{incoming.take_whole(bytes), {}, {}};
+    Violation violation = body.bytes.data() != nullptr ? Violation::none : incoming.next(bytes, body);
+    if (violation == Violation::none && body.bytes.data() == nullptr) {
+      break;
+    }
+    if (violation == Violation::none) {
+      violation = read_message(body.bytes, received);
+    }
+    if (violation == Violation::none && received.unpacked_bytes) {
+      violation = context_.codec_.unpack(received.message.payload, *received.unpacked_bytes, received.message.payload);
+      unpacked_ += received.message.payload.size();
+      context_.unpacked_ += received.message.payload.size();
+    }
+    if (violation != Violation::none) {
+      return violation;
+    }
+    received.message.tail = body.tail.owner != nullptr ? &body.tail : nullptr;
+    ++context_.counters_.messages_received;
+    observer_.on_message(*this, received.message);
+    if (session_ == nullptr) {
+      break;  // the observer has ended the link
+    }
+  }
+  return Violation::none;
+}
+
+Violation Link::on_report(std::size_t lane, Reader& reader) {
+  OutgoingLane& outgoing = session_->outgoing_[lane];
+  const std::uint64_t taken = reader.varint();
+  const std::uint64_t allowed = reader.varint();
+  if (const Violation violation = outgoing.acknowledge(taken); violation != Violation::none) {
+    return violation;
+  }
+  if (const Violation violation = outgoing.allow(allowed); violation != Violation::none) {
+    return violation;
+  }
+  if (taken > 0) {
+    observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
+  }
+  return Violation::none;
+}
+
+void Link::on_end(Reason reason) {
+  end(reason);
+  due_.end = false;
+  if (reason != Reason::leaving && reason != Reason::replaced) {
+    error_ = Error{Errc::link_lost, "the peer ended the link: " + std::string(name_of(reason))};
+  }
+}
+
+// ---- Output
+
+std::string_view Link::output(Seconds now) {
+  context_.unpacked_ -= std::exchange(unpacked_, 0);
+  if (peer_ && writer_.unsent().empty()) {
+    while (write_record(now)) {
+    }
+  }
+  if (writer_.unsent().empty()) {
+    writer_.sent(0);
+  }
+  return writer_.unsent();
+}
+
+void Link::sent(std::size_t bytes) {
+  context_.counters_.bytes_sent += bytes;
+  writer_.sent(bytes);
+}
+
+std::optional<std::size_t> Link::output_into(std::span<char> room, Seconds now) {
+  if (room.size() < kMaxRecord || !writer_.unsent().empty()) {
+    return std::nullopt;
+  }
+  writer_.divert(room);
+  try {
+    static_cast<void>(output(now));
+  } catch (...) {  // `room` is valid only during the call, and lost records cannot be recreated
+    static_cast<void>(writer_.end_diversion());
+    fail(Reason::internal_error, Errc::link_lost, "out of memory while writing a record");
+    throw;
+  }
+  const std::size_t bytes = writer_.end_diversion();
+  context_.counters_.bytes_sent += bytes;
+  return bytes;
+}
+
+bool Link::write_record(Seconds now) {
+  if (state_ == State::ended && !due_.end) {
+    return false;
+  }
+  char* const begin = writer_.begin();
+  if (begin == nullptr) {
+    return false;
+  }
+  char* at = write_first(begin, now);
+  if (state_ == State::open) {
+    const auto ready = [](const OutgoingLane& lane) { return lane.ready() > 0; };
+    const bool data_goes = std::any_of(session_->outgoing_.begin(), session_->outgoing_.end(), ready);
+    at = write_reports(at, data_goes || at != begin, now);
+    if (data_goes) {
+      at = write_data(at, begin + kMaxPlaintext - kTrailerBytes, now);
+    }
+  }
+  at = write_last(at);
+  if (at == begin) {
+    return false;
+  }
+  const bool rekey = rekey_due(now);
+  if (rekey) {
+    at = put_kind(at, FrameKind::rekey);
+  }
+  const auto size = static_cast<std::size_t>(at - begin);
+  Result<void> done = writer_.seal(size, peer_->send);
+  if (done && rekey) {
+    done = peer_->send.rekey();
+    keyed_at_ = now;
+    keyed_records_ = keyed_bytes_ = 0;
+    ++context_.counters_.rekeys;
+  }
+  if (!done) {
+    error_ = done.error();
+    end(Reason::internal_error);
+    due_.end = false;
+    return false;
+  }
+  ++keyed_records_;
+  keyed_bytes_ += size;
+  ++context_.counters_.records_sent;
+  settle();
+  return true;
+}
+
+bool Link::rekey_due(Seconds now) const noexcept {
+  const Settings& settings = context_.settings();
+  return keyed_bytes_ >= settings.rekey_bytes || keyed_records_ >= settings.rekey_records ||
+         now >= keyed_at_ + settings.rekey_after;
+}
+
+char* Link::write_first(char* at, Seconds now) noexcept {
+  if (due_.hello) {
+    std::array<char, Hello::kMaxBytes> bytes;
+    const auto size = static_cast<std::size_t>(write_hello(session_->make_hello(), bytes.data()) - bytes.data());
+    at = put_varint(put_kind(at, FrameKind::hello), size);
+    at = std::copy_n(bytes.data(), size, at);
+    due_.hello = false;
+  }
+  if (due_.pong) {
+    at = put_varint(put_kind(at, FrameKind::pong), pong_);
+    due_.pong = false;
+  }
+  if (state_ == State::open && liveness_.ping_due()) {
+    at = put_varint(put_kind(at, FrameKind::ping), liveness_.ping(now));
+  }
+  return at;
+}
+
+// Acknowledgements are delayed briefly, to ride along with other frames.
+char* Link::write_reports(char* at, bool others_go, Seconds now) {
+  const bool all = others_go || report_now_ || (report_by_ && now >= *report_by_);
+  memory_at_.reset();
+  for (std::size_t lane = 0; lane < kLanes; ++lane) {
+    IncomingLane& incoming = session_->incoming_[lane];
+    if (incoming.is_urgent() || (all && incoming.has_unreported())) {
+      const IncomingLane::Report report = incoming.report();
+      at = put_varint(put_kind(at, FrameKind::report, lane), report.taken);
+      at = put_varint(at, report.allowed);
+    }
+    if (incoming.waits_for_memory()) {
+      memory_at_ = now + kMemoryRetry;
+    }
+  }
+  if (all) {
+    report_now_ = false;
+    report_by_.reset();
+  }
+  return at;
+}
+
+char* Link::write_data(char* at, const char* end, Seconds now) noexcept {
+  const std::size_t first = kFirstLane[keyed_records_ % kFirstLane.size()];
+  for (std::size_t turn = 0; turn < kLanes; ++turn) {
+    const std::size_t lane = (first + turn) % kLanes;
+    OutgoingLane& outgoing = session_->outgoing_[lane];
+    if (outgoing.ready() == 0 || end - at <= kDataHead) {
+      continue;
+    }
+    const std::size_t size = outgoing.portion(static_cast<std::size_t>(end - at - kDataHead));
+    char* const kind = at;
+    at = put_varint(at + 1, size);
+    const OutgoingLane::Taken taken = outgoing.take(at, size);
+    if (taken.bytes.data() != at) {
+      writer_.borrow(at, taken.bytes);
+    }
+    put_kind(kind, taken.awaited ? FrameKind::awaited : FrameKind::data, lane);
+    at += size;
+    used_at_ = now;
+  }
+  return at;
+}
+
+char* Link::write_last(char* at) noexcept {
+  if (due_.leaving) {
+    at = put_kind(at, FrameKind::leaving);
+    *at++ = static_cast<char>(reason_);
+  }
+  if (due_.drained) {
+    at = put_kind(at, FrameKind::drained);
+  }
+  if (due_.end) {
+    at = put_kind(at, FrameKind::end);
+    *at++ = static_cast<char>(reason_);
+  }
+  due_.leaving = due_.drained = due_.end = false;
+  return at;
 }
 
 }  // namespace peercore::link

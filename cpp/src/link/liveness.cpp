@@ -2,16 +2,16 @@
 
 namespace peercore::link {
 
-void Liveness::ask(Seconds now) noexcept {
+void Liveness::probe(Seconds now) noexcept {
   measure(now);
-  if (!asked_at_) {
-    asked_at_ = now;
+  if (!probed_at_) {
+    probed_at_ = now;
   }
 }
 
 void Liveness::on_time(Seconds now) noexcept {
-  if (!asked_at_ && now >= heard_at_ + keep_alive_) {
-    ask(now);
+  if (!probed_at_ && now >= received_at_ + keep_alive_) {
+    probe(now);
   }
 }
 

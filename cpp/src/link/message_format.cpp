@@ -33,7 +33,7 @@ std::optional<std::array<char, 3>> withdrawn_head(std::size_t body_bytes) noexce
     return std::nullopt;
   }
   if (body_bytes - head.size() > kMaxPayloadBytes) {
-    head.back() = static_cast<char>(kMaxTypeBytes);  // what a payload has no room for counts as the type
+    head.back() = static_cast<char>(kMaxTypeBytes);  // the excess over a payload counts as the type
   }
   return head;
 }

@@ -10,12 +10,12 @@
 namespace peercore::link {
 namespace {
 
-// Half of a record. What is more is encrypted where it lies, and no record has two of that size.
-constexpr std::size_t kMostCopied = std::size_t{8} << 10U;
-constexpr std::size_t kWorthAFrame = std::size_t{1} << 10U;
+// Half a record. Larger runs are encrypted in place, and a record has at most one.
+constexpr std::size_t kMaxCopied = std::size_t{8} << 10U;
+constexpr std::size_t kMinFrameBytes = std::size_t{1} << 10U;
 constexpr std::size_t kLargePayload = std::size_t{1} << 20U;
 
-// In one piece and in large pages: the pool's blocks would be touched for the first time, at four times the price.
+// One allocation in huge pages: faulting in fresh pool blocks costs four times as much.
 Tail copy(std::string_view payload) {
   Memory memory = allocate_memory(payload.size());
   std::memcpy(memory.get(), payload.data(), payload.size());
@@ -28,13 +28,13 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
   const std::string_view payload = head.message().payload;
   const Tail* const tail = head.message().tail;
   const std::size_t size = head.message_bytes();
-  if (size <= ByteQueue::kMostInPlace && tail == nullptr) {
+  if (size <= ByteQueue::kMaxInPlace && tail == nullptr) {
     char* const at = head.write(queue_.claim(size));
     if (!payload.empty()) {
       std::memcpy(at, payload.data(), payload.size());
     }
   } else {
-    const Tail copied = payload.size() >= kLargePayload ? copy(payload) : Tail{};  // first: memory may run out
+    const Tail copied = payload.size() >= kLargePayload ? copy(payload) : Tail{};  // first, as it may throw
     std::array<char, kMaxHeadBytes> bytes;
     queue_.append({bytes.data(), static_cast<std::size_t>(head.write(bytes.data()) - bytes.data())});
     if (copied.owner != nullptr) {
@@ -54,21 +54,21 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
   return end_;
 }
 
-// It cannot be taken out: both sides count the lane's bytes. One that was sent is noted too, since the next link may
-// find that the peer has not received it.
+// It cannot be removed, since both sides count the lane's bytes. A sent message is recorded too: the next link may have
+// to resend it.
 void OutgoingLane::withdraw(const Place& place) {
   if (const auto head = place.end > acknowledged() ? withdrawn_head(place.body_bytes) : std::nullopt) {
     withdrawn_.emplace(place.end - place.body_bytes, *head);
   }
 }
 
-// Where more frames follow anyway, one ends with its block: then all that follow are encrypted where they lie.
-std::size_t OutgoingLane::portion(std::size_t most) noexcept {
-  if (ready() <= most) {
+// If more frames follow anyway, end this one with its block, so that the following ones are encrypted in place.
+std::size_t OutgoingLane::portion(std::size_t max) noexcept {
+  if (ready() <= max) {
     return ready();
   }
   const std::size_t contiguous = queue_.contiguous();
-  return contiguous >= kWorthAFrame ? std::min(contiguous, most) : most;
+  return contiguous >= kMinFrameBytes ? std::min(contiguous, max) : max;
 }
 
 OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {
@@ -78,7 +78,7 @@ OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {
     queue_.overwrite(static_cast<std::size_t>(next->first - before), {next->second.data(), next->second.size()});
   }
   Taken taken;
-  if (size > kMostCopied) {
+  if (size > kMaxCopied) {
     taken.bytes = queue_.read_in_place(size);
   }
   if (taken.bytes.empty()) {
@@ -90,19 +90,19 @@ OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {
 }
 
 Violation OutgoingLane::resume(std::uint64_t taken_by_peer, std::uint64_t at, std::uint64_t window) noexcept {
-  if (taken_by_peer < acknowledged() || at < taken_by_peer || at > furthest_ || window > kLastPosition) {
-    return Violation::greeting_broken;
+  if (taken_by_peer < acknowledged() || at < taken_by_peer || at > furthest_ || window > kMaxPosition) {
+    return Violation::hello_invalid;
   }
   queue_.rewind(static_cast<std::size_t>(at - acknowledged()));
   allowed_ = at + window;
-  last_ = kLastPosition;
+  last_ = kMaxPosition;
   return drop_messages(taken_by_peer - acknowledged());
 }
 
-// Were a part of a message dropped, the peer's next process could never make sense of the rest.
+// Only whole messages are dropped: a restarted peer could not parse a remainder.
 Violation OutgoingLane::drop_messages(std::uint64_t bytes) noexcept {
   while (bytes > 0) {
-    std::uint64_t size = queue_.before_mark();  // whole messages, without a look at any
+    std::uint64_t size = queue_.before_mark();  // fast path: whole messages, unparsed
     if (size == 0 || size > bytes) {
       std::array<char, kMaxSizeBytes> start;
       Reader reader({start.data(), queue_.peek(start.data(), start.size())});
@@ -127,7 +127,7 @@ Violation OutgoingLane::acknowledge(std::uint64_t bytes) noexcept {
 }
 
 Violation OutgoingLane::allow(std::uint64_t bytes) noexcept {
-  if (bytes > kLastPosition || allowed_ + bytes > 2 * kLastPosition) {
+  if (bytes > kMaxPosition || allowed_ + bytes > 2 * kMaxPosition) {
     return Violation::credit_overflow;
   }
   allowed_ += bytes;

@@ -9,17 +9,16 @@
 namespace peercore::link {
 namespace {
 
-// Faster than a gigabit network, and most of what the higher ones save.
+// Faster than a gigabit network, with most of the higher levels' gain.
 constexpr int kLevel = 1;
 
 bool is_bomb(std::size_t packed, std::uint64_t unpacked) noexcept {
   return unpacked > PayloadCodec::kMostUnpacked ||
          (unpacked > PayloadCodec::kFreeBytes &&
-          (unpacked - PayloadCodec::kFreeBytes) / PayloadCodec::kMostRatio > packed);
+          (unpacked - PayloadCodec::kFreeBytes) / PayloadCodec::kMaxRatio > packed);
 }
 
-// Whether the payload looks encrypted or compressed already: then nearly all values of a byte are in use. zstd needs
-// 10 us to find that out for 4 KB, this 0.1.
+// Detects encrypted or compressed data by its number of distinct bytes: 0.1 us for 4 KB, where zstd needs 10.
 bool looks_random(std::string_view payload) noexcept {
   constexpr std::size_t kSample = 128;
   constexpr std::uint64_t kMany = 140;  // of 256 random bytes 162 differ, of text 60
@@ -68,10 +67,10 @@ std::optional<std::string_view> PayloadCodec::pack(std::string_view payload) {
       return std::nullopt;
     }
     ZSTD_CCtx_setParameter(packing_.get(), ZSTD_c_compressionLevel, kLevel);
-    // The message says it already.
+    // The message header has the size.
     ZSTD_CCtx_setParameter(packing_.get(), ZSTD_c_contentSizeFlag, 0);
   }
-  // With less room than that zstd gives up by itself.
+  // zstd fails when the output exceeds this.
   const std::size_t worthwhile = payload.size() - payload.size() / 8;
   const std::size_t size =
       ZSTD_compress2(packing_.get(), room(packed_, worthwhile), worthwhile, payload.data(), payload.size());
@@ -90,7 +89,7 @@ Violation PayloadCodec::unpack(std::string_view packed, std::uint64_t unpacked_b
   }
   const auto expected = static_cast<std::size_t>(unpacked_bytes);
   char* const out = room(unpacked_, expected);
-  // Decoding in one go needs no window, whatever the frame asks for.
+  // Single-pass decoding allocates no window, whatever the frame declares.
   const std::size_t size =
       unpacking_ ? ZSTD_decompressDCtx(unpacking_.get(), out, expected, packed.data(), packed.size()) : expected + 1;
   payload = {out, expected};

@@ -10,7 +10,7 @@
 namespace peercore::link {
 namespace {
 
-// Each byte is read once, whatever a compiler would like: a process that shares the memory may change it at any time.
+// volatile reads each byte exactly once: a process that shares the memory may change it at any time.
 std::size_t size_at(const volatile char* bytes) noexcept {
   return std::size_t{static_cast<std::uint8_t>(bytes[0])} * 256U + static_cast<std::uint8_t>(bytes[1]);
 }
@@ -33,7 +33,7 @@ OutputBuffers::Buffer OutputBuffers::take() {
 }
 
 void OutputBuffers::give(Buffer buffer) {
-  if (free_.size() < kMostKept) {
+  if (free_.size() < kMaxKept) {
     free_.push_back(std::move(buffer));
   } else {
     --buffers_;
@@ -49,7 +49,7 @@ void RecordWriter::release() {
   sent_ = end_ = 0;
 }
 
-void RecordWriter::write_plainly(std::string_view bytes) {
+void RecordWriter::write_unencrypted(std::string_view bytes) {
   if (char* const out = begin(); out != nullptr) {
     std::memcpy(out - kRecordSizeBytes, bytes.data(), bytes.size());
     end_ += bytes.size();
@@ -103,7 +103,7 @@ void RecordWriter::sent(std::size_t bytes) {
 
 Violation RecordReader::next(std::string_view& bytes, Sealed& sealed) {
   sealed.bytes = {};
-  // Up to here the record is to be completed: its size first, then the rest.
+  // Extends `partial_` to `size` bytes, if there are enough.
   const auto fill = [&](std::size_t size) {
     const std::size_t part = std::min(size - std::min(size, partial_.size()), bytes.size());
     partial_.append(bytes.substr(0, part));

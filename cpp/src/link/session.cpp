@@ -17,15 +17,16 @@ Lane lane_for(std::size_t message_bytes, bool urgent) noexcept {
 
 }  // namespace
 
-Session::Session(Commons& commons, const SessionId& id)
-    : commons_(commons),
+Session::Session(Context& context, const SessionId& id)
+    : context_(context),
       id_(id),
-      outgoing_{OutgoingLane(commons.blocks_), OutgoingLane(commons.blocks_), OutgoingLane(commons.blocks_),
-                OutgoingLane(commons.blocks_)},
-      incoming_{IncomingLane(Lane::small, commons.settings().window_bytes, commons.unfinished_),
-                IncomingLane(Lane::large, commons.settings().window_bytes, commons.unfinished_, commons.landing_),
-                IncomingLane(Lane::huge, commons.settings().window_bytes, commons.unfinished_, commons.landing_),
-                IncomingLane(Lane::urgent, commons.settings().window_bytes, commons.unfinished_)} {}
+      outgoing_{OutgoingLane(context.blocks_), OutgoingLane(context.blocks_), OutgoingLane(context.blocks_),
+                OutgoingLane(context.blocks_)},
+      incoming_{
+          IncomingLane(Lane::small, context.settings().window_bytes, context.unfinished_),
+          IncomingLane(Lane::large, context.settings().window_bytes, context.unfinished_, context.tail_allocator_),
+          IncomingLane(Lane::huge, context.settings().window_bytes, context.unfinished_, context.tail_allocator_),
+          IncomingLane(Lane::urgent, context.settings().window_bytes, context.unfinished_)} {}
 
 void Session::renew(const SessionId& id) noexcept {
   id_ = id;
@@ -36,19 +37,21 @@ void Session::renew(const SessionId& id) noexcept {
 
 Result<Place> Session::send(const Message& message, const SendOptions& options) {
   if (message.type.size() > kMaxTypeBytes) {
-    return Error{Errc::invalid_argument, "the type of a message is longer than 255 bytes"};
+    return Error{Errc::invalid_argument,
+                 "the message type has " + std::to_string(message.type.size()) + " bytes; the maximum is 255"};
   }
   const std::size_t payload_bytes = message.payload_bytes();
   if (payload_bytes > kMaxPayloadBytes) {
-    return Error{Errc::link_too_large, "a message of more than 64 MB: send it in parts"};
+    return Error{Errc::link_too_large, "the payload has " + std::to_string(payload_bytes) +
+                                           " bytes; the maximum is 64 MB, so send it in parts"};
   }
-  const bool urgent = payload_bytes <= kMostUrgent && (message.urgent || is_held_up(message, payload_bytes));
+  const bool urgent = payload_bytes <= kMaxUrgent && (message.urgent || needs_urgent_lane(message, payload_bytes));
   if (!can_take(payload_bytes, urgent)) {
     return Errc::link_queue_full;
   }
-  const std::size_t compress_from = commons_.settings().compress_from;
+  const std::size_t compress_from = context_.settings().compress_from;
   if (compress_from != 0 && payload_bytes >= compress_from && !message.encrypted && message.tail == nullptr) {
-    if (const auto packed = commons_.codec_.pack(message.payload)) {
+    if (const auto packed = context_.codec_.pack(message.payload)) {
       Message smaller = message;
       smaller.payload = *packed;
       return enqueue(MessageHead(smaller, payload_bytes), urgent, options);
@@ -62,7 +65,7 @@ Result<Place> Session::enqueue(const MessageHead& head, bool urgent, const SendO
   if (takes_small_only(lane) && head.message_bytes() > kSmallMessage) {
     return Error{Errc::invalid_argument, "the lane for small messages takes 64 KB at most"};
   }
-  ++commons_.counters_.messages_sent;
+  ++context_.counters_.messages_sent;
   return Place{lane, outgoing_[static_cast<std::size_t>(lane)].push(head, options.awaited), head.body_bytes(), id_};
 }
 
@@ -77,27 +80,27 @@ bool Session::has_left(const Place& place) const noexcept {
   return place.session == id_ && place.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
 }
 
-// The peer may accept only urgent messages until its handlers have this answer: then it goes in the urgent lane.
-bool Session::is_held_up(const Message& message, std::size_t payload_bytes) const noexcept {
-  const bool answers = message.kind == MessageKind::reply || message.kind == MessageKind::failure;
-  return answers && link_ != nullptr && !outgoing_[static_cast<std::size_t>(Lane::small)].allows(payload_bytes);
+// Under backpressure the peer may accept only urgent messages until its handlers get this response.
+bool Session::needs_urgent_lane(const Message& message, std::size_t payload_bytes) const noexcept {
+  const bool is_response = message.kind == MessageKind::reply || message.kind == MessageKind::failure;
+  return is_response && link_ != nullptr && !outgoing_[static_cast<std::size_t>(Lane::small)].allows(payload_bytes);
 }
 
 bool Session::can_take(std::size_t payload_bytes, bool urgent) const noexcept {
   const std::size_t ahead = outgoing_[static_cast<std::size_t>(Lane::urgent)].waiting();
   const std::size_t waiting = urgent ? ahead : waiting_bytes() - ahead;
-  return waiting == 0 || waiting + payload_bytes <= commons_.settings().max_queue_bytes;
+  return waiting == 0 || waiting + payload_bytes <= context_.settings().max_queue_bytes;
 }
 
 std::size_t Session::waiting_bytes() const noexcept {
   return outgoing_[0].waiting() + outgoing_[1].waiting() + outgoing_[2].waiting() + outgoing_[3].waiting();
 }
 
-bool Session::is_better_sent_later() const noexcept {
-  constexpr std::size_t kWorthARecord = std::size_t{8} << 10U;
+bool Session::should_coalesce() const noexcept {
+  constexpr std::size_t kMinRecordBytes = std::size_t{8} << 10U;
   const std::size_t unsent =
       outgoing_[0].unsent() + outgoing_[1].unsent() + outgoing_[2].unsent() + outgoing_[3].unsent();
-  return unsent < kWorthARecord && waiting_bytes() > unsent;
+  return unsent < kMinRecordBytes && waiting_bytes() > unsent;
 }
 
 Place Session::acknowledged(Lane lane) const noexcept {
@@ -119,39 +122,37 @@ void Session::forget_unfinished() noexcept {
   }
 }
 
-Greeting Session::greet() noexcept {
-  Greeting greeting;
-  greeting.session = id_;
-  greeting.known = peer_;
-  greeting.turn = turn_;
+Hello Session::make_hello() noexcept {
+  Hello hello;
+  hello.session = id_;
+  hello.known = peer_;
+  hello.turn = turn_;
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     IncomingLane& incoming = incoming_[lane];
-    greeting.lanes[lane] = {outgoing_[lane].acknowledged(), incoming.taken(), incoming.received(), incoming.offer()};
+    hello.lanes[lane] = {outgoing_[lane].acknowledged(), incoming.taken(), incoming.received(), incoming.offer()};
   }
-  return greeting;
+  return hello;
 }
 
-bool Session::is_newer(const Greeting& greeting) const noexcept {
-  return greeting.session != peer_ || greeting.turn > turn_;
-}
+bool Session::is_newer(const Hello& hello) const noexcept { return hello.session != peer_ || hello.turn > turn_; }
 
-Violation Session::resume(const Greeting& greeting, bool& restarted) noexcept {
-  const bool same = greeting.session == peer_;
-  const bool known = greeting.known == id_;
+Violation Session::resume(const Hello& hello, bool& restarted) noexcept {
+  const bool same = hello.session == peer_;
+  const bool known = hello.known == id_;
   restarted = !same && peer_ != SessionId{};
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
-    const Greeting::LaneState& theirs = greeting.lanes[lane];
+    const Hello::LaneState& theirs = hello.lanes[lane];
     OutgoingLane& outgoing = outgoing_[lane];
     const std::uint64_t taken = known ? theirs.taken : outgoing.acknowledged();
     const std::uint64_t received = known ? theirs.received : taken;
-    if (const Violation wrong = outgoing.resume(taken, received, theirs.window); wrong != Violation::none) {
-      return wrong;
+    if (const Violation violation = outgoing.resume(taken, received, theirs.window); violation != Violation::none) {
+      return violation;
     }
-    if (const Violation wrong = incoming_[lane].resume(theirs.first, same); wrong != Violation::none) {
-      return wrong;
+    if (const Violation violation = incoming_[lane].resume(theirs.first, same); violation != Violation::none) {
+      return violation;
     }
   }
-  peer_ = greeting.session;
+  peer_ = hello.session;
   return Violation::none;
 }
 

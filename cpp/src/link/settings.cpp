@@ -9,18 +9,18 @@
 namespace peercore::link {
 
 Result<void> Settings::validate() const {
-  const auto wrong = [](const char* what) { return Error{Errc::invalid_config, what}; };
+  const auto invalid = [](const char* what) { return Error{Errc::invalid_config, what}; };
   if (max_queue_bytes < kSmallMessage) {
-    return wrong("max_queue_bytes must have room for a message of 64 KB");
+    return invalid("max_queue_bytes must be at least 64 KB");
   }
   if (max_unfinished_bytes < kMaxMessageBytes) {
-    return wrong("max_unfinished_bytes must have room for a message of 64 MB and its head");
+    return invalid("max_unfinished_bytes must be at least 64 MB plus a message header");
   }
   if (window_bytes < kSmallMessage || window_bytes > (std::size_t{1} << 30U)) {
-    return wrong("window_bytes must be from 64 KB to 1 GB");
+    return invalid("window_bytes must be from 64 KB to 1 GB");
   }
   if (rekey_bytes == 0 || rekey_records == 0) {
-    return wrong("rekey_bytes and rekey_records must be at least 1");
+    return invalid("rekey_bytes and rekey_records must be at least 1");
   }
   const std::pair<const char*, Seconds> times[] = {{"acknowledge_within", acknowledge_within},
                                                    {"handshake_timeout", handshake_timeout},
@@ -30,7 +30,7 @@ Result<void> Settings::validate() const {
                                                    {"rekey_after", rekey_after}};
   for (const auto& [name, time] : times) {
     if (!std::isfinite(time.count()) || time <= Seconds{0}) {
-      return Error{Errc::invalid_config, std::string(name) + " must be a positive time"};
+      return Error{Errc::invalid_config, std::string(name) + " must be a finite number of seconds above 0"};
     }
   }
   return {};

@@ -5,43 +5,43 @@ namespace peercore::link {
 const char* text_of(Violation violation) noexcept {
   switch (violation) {
     case Violation::none:
-      return "nothing wrong";
+      return "no violation";
     case Violation::record_size:
-      return "a record of a size that is not allowed";
+      return "invalid record size";
     case Violation::record_forged:
-      return "a record that does not decrypt";
+      return "record failed authentication";
     case Violation::frame_unknown:
-      return "a frame of an unknown kind";
+      return "unknown frame type";
     case Violation::frame_cut:
-      return "a frame that does not fit into its record";
+      return "truncated frame";
     case Violation::frame_early:
-      return "a frame that may not come at this point";
+      return "unexpected frame before or after the session hello";
     case Violation::rekey_misplaced:
-      return "a change of key that does not end its record";
-    case Violation::greeting_broken:
-      return "a greeting that makes no sense";
+      return "rekey frame is not last in its record";
+    case Violation::hello_invalid:
+      return "invalid session hello";
     case Violation::gap:
-      return "a part of the messages is missing";
+      return "gap in the message stream";
     case Violation::beyond_credit:
-      return "more bytes than were allowed";
+      return "flow-control window exceeded";
     case Violation::acknowledged_unsent:
-      return "an acknowledgement of what was never sent";
+      return "acknowledgement of unsent data";
     case Violation::acknowledged_part:
-      return "an acknowledgement of a part of a message";
+      return "acknowledgement ends inside a message";
     case Violation::credit_overflow:
-      return "an allowance beyond all numbers";
+      return "flow-control credit overflow";
     case Violation::message_size:
-      return "a message that is too large for its lane";
+      return "message too large for its lane";
     case Violation::message_broken:
-      return "a message whose head does not parse";
+      return "invalid message header";
     case Violation::payload_broken:
-      return "a compressed payload that does not decode";
+      return "invalid compressed payload";
     case Violation::payload_bomb:
-      return "a compressed payload that is too large when decoded";
+      return "compressed payload exceeds the decompression limit";
     case Violation::payload_unreadable:
-      return "a message whose type or payload does not decode";
+      return "message type or payload cannot be decoded";
   }
-  return "an unknown violation";
+  return "unknown violation";
 }
 
 }  // namespace peercore::link

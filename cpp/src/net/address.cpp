@@ -19,7 +19,7 @@ Address wrap(const Sockaddr& from, std::size_t size) noexcept {
   return Address::copy_of(reinterpret_cast<const sockaddr*>(&from), static_cast<socklen_t>(size));
 }
 
-// The storage holds a Sockaddr; copied out, since it may not be looked at as another type.
+// Copied out, to respect strict aliasing.
 template <class Sockaddr>
 Sockaddr unwrap(const Address& address) noexcept {
   Sockaddr out{};
@@ -95,7 +95,7 @@ Result<Address> Address::unix_socket(std::string_view path) {
   }
   const bool abstract = path.front() == '\0';
   if (!abstract && path.find('\0') != std::string_view::npos) {
-    return Error{Errc::invalid_argument, "the path of a Unix socket has a zero byte in it"};
+    return Error{Errc::invalid_argument, "the path of a Unix socket contains a zero byte"};
   }
   std::memcpy(static_cast<char*>(local.sun_path), path.data(), path.size());
   // An abstract name ends where the length says, a path with a zero byte.

@@ -32,7 +32,7 @@ class Dial::Attempt final : private Poller::Handler {
 
   enum class State : unsigned char { connected, in_progress, failed };
 
-  /// Opens a socket and begins to connect it. Failed: `reason` says why.
+  /// Opens a socket and starts connecting.
   State begin(const Address& address) {
     SystemCalls& calls = dial_.loop_.calls();
     is_tcp_ = address.family() != AF_UNIX;
@@ -47,7 +47,7 @@ class Dial::Attempt final : private Poller::Handler {
     if (calls.connect(socket_.get(), address.get(), address.size) == 0) {
       return check_ends();
     }
-    // Interrupted, it goes on all the same (POSIX).
+    // An interrupted connect continues asynchronously (POSIX).
     if (errno != EINPROGRESS && errno != EINTR) {
       return fail(errno);
     }
@@ -56,7 +56,7 @@ class Dial::Attempt final : private Poller::Handler {
     return waits_ ? State::in_progress : fail(added.error().message());
   }
 
-  /// What has become of it, once the socket is writable.
+  /// Call when the socket is writable.
   State outcome() {
     stop_waiting();
     const int error = dial_.loop_.calls().socket_error(socket_.get());
@@ -71,9 +71,9 @@ class Dial::Attempt final : private Poller::Handler {
     if (is_tcp_ && dial_.loop_.calls().is_connected_to_itself(socket_.get()) == 1) {
       return fail(ECONNREFUSED);
     }
-    // Anybody may take a name, while a port is taken by whom it is known to belong to.
+    // Any user can bind an abstract name, so check its owner.
     if (is_shortcut_ && dial_.loop_.calls().is_same_user(socket_.get()) != 1) {
-      return fail("somebody else's");
+      return fail("owned by another user");
     }
     return State::connected;
   }
@@ -90,7 +90,7 @@ class Dial::Attempt final : private Poller::Handler {
       dial_.loop_.poller().remove(socket_.get(), *this);
     }
   }
-  // The dial may destroy this attempt: nothing may follow.
+  // This may destroy the attempt.
   void on_ready(std::uint32_t /*events*/) override { dial_.attempt_ready(index_); }
 
   Dial& dial_;
@@ -116,14 +116,14 @@ void Dial::start(Seconds deadline) {
   if (loop_.forked()) {
     finish(Errc::forked);
   } else if (deadline <= loop_.now()) {
-    finish(Error{Errc::connect_timeout, "no time is left to connect to " + target_.text()});
+    finish(Error{Errc::connect_timeout, "the deadline passed before connecting to " + target_.text()});
   } else {
     find_addresses();
   }
   starting_ = false;
 }
 
-// ---- addresses
+// ---- Addresses
 
 void Dial::find_addresses() {
   if (!target_.unix_path.empty()) {
@@ -132,8 +132,8 @@ void Dial::find_addresses() {
   } else if (const auto known = resolver_.known(target_.host, target_.port)) {
     race_for(*known);
   } else {
-    question_ = resolver_.ask(target_.host, target_.port, loop_.inbox(),
-                              [this](const Result<Resolver::Addresses>& found) { race_for(found); });
+    query_ = resolver_.ask(target_.host, target_.port, loop_.inbox(),
+                           [this](const Result<Resolver::Addresses>& found) { race_for(found); });
   }
 }
 
@@ -153,7 +153,7 @@ void Dial::race_for(const Result<Resolver::Addresses>& found) {
   follow(race_->begin(loop_.now()));
 }
 
-// ---- the race
+// ---- Happy Eyeballs
 
 void Dial::follow(const ConnectRace::Step& step) {
   if (step.failed) {
@@ -194,7 +194,7 @@ void Dial::attempt_ready(std::size_t index) {
 }
 
 void Dial::attempt_failed(std::size_t index, const std::string& reason) {
-  if (!is_shortcut(addresses_[index])) {  // nobody asked for it
+  if (!is_shortcut(addresses_[index])) {  // an internal detail
     reasons_ += (reasons_.empty() ? "" : "; ") + addresses_[index].text() + ": " + reason;
   }
   attempts_[index].reset();
@@ -265,7 +265,7 @@ void Dial::leave_poller() noexcept {
   }
 }
 
-// ---- the end
+// ---- Completion
 
 Error Dial::failed(const std::string& reasons) const {
   return {Errc::connect_failed, "cannot connect to " + target_.text() + " (" + reasons + ")"};
@@ -276,7 +276,7 @@ Error Dial::timeout() const {
   if (handshaking_ != nullptr) {
     stage = "during the TLS handshake";
   } else if (race_) {
-    stage = "no answer from";
+    stage = "no response from";
     for (std::size_t i = 0; i < addresses_.size(); ++i) {
       stage += race_->is_running(i) ? " " + addresses_[i].text() : "";
     }
@@ -296,7 +296,7 @@ void Dial::on_timer(Timer /*timer*/, std::uint64_t tag) {
   }
 }
 
-// Everything is let go before `done` is called, which may destroy this.
+// Releases everything before calling `done`, which may destroy this.
 void Dial::finish(Result<std::unique_ptr<Stream>> result) {
   give_up();
   if (starting_) {
@@ -311,7 +311,7 @@ void Dial::finish(Result<std::unique_ptr<Stream>> result) {
 void Dial::give_up() noexcept {
   loop_.cancel(deadline_);
   loop_.cancel(next_start_);
-  question_ = {};
+  query_ = {};
   leave_poller();
   handshaking_.reset();
   attempts_.clear();

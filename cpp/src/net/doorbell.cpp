@@ -13,7 +13,7 @@ Result<std::unique_ptr<Doorbell>> Doorbell::create(Poller& poller, SystemCalls& 
     return Error{Errc::connect_failed, "no eventfd: " + describe_errno(errno)};
   }
   std::unique_ptr<Doorbell> made(new Doorbell(poller, std::move(event)));
-  // Edge-triggered: each ring is told once, and the counter need not be read.
+  // Edge-triggered, so the counter need not be read.
   if (auto added = poller.add(made->fd(), EPOLLIN | EPOLLET, *made); !added) {
     return added.error();
   }
@@ -29,48 +29,48 @@ void Doorbell::remove(const SharedChannel& channel) noexcept {
   std::erase_if(channels_, [&](const Entry& entry) { return entry.channel == &channel; });
 }
 
-bool Doorbell::tells(const Entry& entry) const noexcept {
+bool Doorbell::is_ready(const Entry& entry) const noexcept {
   const std::optional<std::uint32_t> wanted = poller_.wanted(entry.socket);
-  return wanted && entry.channel->has_news((*wanted & EPOLLIN) != 0);
+  return wanted && entry.channel->is_ready((*wanted & EPOLLIN) != 0);
 }
 
-bool Doorbell::has_news() const noexcept {
-  return std::any_of(channels_.begin(), channels_.end(), [this](const Entry& entry) { return tells(entry); });
+bool Doorbell::is_ready() const noexcept {
+  return std::any_of(channels_.begin(), channels_.end(), [this](const Entry& entry) { return is_ready(entry); });
 }
 
-bool Doorbell::take_flood() noexcept {
-  bool flood = false;
+bool Doorbell::take_burst() noexcept {
+  bool burst = false;
   for (const Entry& entry : channels_) {
-    flood = entry.channel->take_flood() || flood;
+    burst = entry.channel->take_burst() || burst;
   }
-  return flood;
+  return burst;
 }
 
 std::size_t Doorbell::dispatch() {
-  std::array<Entry, kMostChannels> news;  // NOLINT(*-member-init): as many as `count` says
+  std::array<Entry, kMaxChannels> ready;  // NOLINT(*-member-init): as many as `count` says
   std::size_t count = 0;
   for (const Entry& entry : channels_) {
-    if (tells(entry)) {
-      entry.channel->wait_no_more();
-      news.at(count++) = entry;
+    if (is_ready(entry)) {
+      entry.channel->cancel_wait();
+      ready.at(count++) = entry;
     }
   }
   for (std::size_t i = 0; i < count; ++i) {
-    // A handler may end any of them.
-    if (std::find(channels_.begin(), channels_.end(), news.at(i)) != channels_.end()) {
-      poller_.tell(news.at(i).socket, EPOLLIN);
+    // A handler may remove any channel.
+    if (std::find(channels_.begin(), channels_.end(), ready.at(i)) != channels_.end()) {
+      poller_.inject(ready.at(i).socket, EPOLLIN);
     }
   }
   return count;
 }
 
 bool Doorbell::rest() noexcept {
-  bool news = false;
+  bool ready = false;
   for (const Entry& entry : channels_) {
     const std::optional<std::uint32_t> wanted = poller_.wanted(entry.socket);
-    news = (wanted && !entry.channel->wait((*wanted & EPOLLIN) != 0)) || news;
+    ready = (wanted && !entry.channel->wait((*wanted & EPOLLIN) != 0)) || ready;
   }
-  return !news;
+  return !ready;
 }
 
 }  // namespace peercore::net

@@ -9,8 +9,7 @@
 namespace peercore::net {
 
 ForkGuard::ForkGuard() noexcept : generation_(forks_seen_.load(std::memory_order_relaxed)) {
-  // At first use, not at load time: importing the module leaves no trace. A failure leaves forks unnoticed; it needs
-  // memory to have run out.
+  // Registered on first use, so that importing the module has no side effect. It fails only when memory runs out.
   [[maybe_unused]] static const int registered =
       pthread_atfork(nullptr, nullptr, [] { forks_seen_.fetch_add(1, std::memory_order_relaxed); });
 }

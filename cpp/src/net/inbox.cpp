@@ -27,7 +27,7 @@ void Inbox::signal() noexcept {
 }
 
 bool Inbox::post(Item item) {
-  // Asked before the lock: a lock that another thread held while the process forked stays taken in the child.
+  // Checked before locking: a lock held by another thread during the fork stays held in the child.
   if (guard_.forked()) {
     return false;
   }
@@ -58,7 +58,7 @@ void Inbox::on_ready(std::uint32_t /*events*/) {
     const MutexLock lock(mutex_);
     std::uint64_t count = 0;
     static_cast<void>(::read(event_.get(), &count, sizeof count));
-    left = std::min(items_.size(), kMostItems);
+    left = std::min(items_.size(), kMaxItems);
   }
   Item item;
   for (; left > 0 && take(item); --left) {

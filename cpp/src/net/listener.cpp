@@ -85,7 +85,7 @@ Result<void> Listener::begin(const Address& at) {
     return failed(at);
   }
   const bool tcp = at.family() != AF_UNIX;
-  // Without it a node could not come back to its port while connections of its last life are in TIME_WAIT.
+  // SO_REUSEADDR lets a restarted node bind its port while old connections are in TIME_WAIT.
   if ((tcp && calls.setsockopt(socket_.get(), SOL_SOCKET, SO_REUSEADDR, 1) != 0) || !bind(at)) {
     return failed(at);
   }
@@ -109,7 +109,7 @@ bool Listener::bind(const Address& at) {
          calls.bind(socket_.get(), at.get(), at.size) == 0;
 }
 
-// A process that was killed leaves the file of its socket. Whether somebody listens there only connecting can tell.
+// A killed process leaves its socket file behind. Only connecting shows whether it is stale.
 bool Listener::is_abandoned(const Address& at) const {
   struct stat status {};
   const std::string path = file_of(at);
@@ -129,18 +129,18 @@ Listener::FileIdentity Listener::identify(const std::string& path) noexcept {
 
 void Listener::on_ready(std::uint32_t /*events*/) {
   const std::weak_ptr<bool> alive = alive_;
-  for (int taken = 0; taken < kMostAtOnce && !alive.expired() && take_one(); ++taken) {
+  for (int taken = 0; taken < kMaxAtOnce && !alive.expired() && take_one(); ++taken) {
   }
 }
 
-// False when there is none, or none can be taken now.
+// False when nothing can be accepted now.
 bool Listener::take_one() {
   Address from;
   socklen_t size = sizeof from.storage;
   FileDescriptor socket(loop_.calls().accept(socket_.get(), reinterpret_cast<sockaddr*>(&from.storage), &size));
   if (!socket.is_open()) {
     if (errno == ECONNABORTED || errno == EINTR) {
-      return true;  // that one has gone again
+      return true;  // that client has gone
     }
     if (errno != EAGAIN && errno != EWOULDBLOCK) {
       pause();
@@ -167,7 +167,7 @@ bool Listener::take_one() {
   return true;
 }
 
-// The socket stays readable as long as somebody waits: not being told of it is what keeps the loop from spinning.
+// The socket stays readable while clients wait, so stop watching it, or the loop would spin.
 void Listener::pause() {
   ++pauses_;
   static_cast<void>(loop_.poller().modify(socket_.get(), 0, *this));

@@ -11,9 +11,9 @@
 namespace peercore::net {
 namespace {
 
-constexpr const char* kBroken = "the other side has broken the memory that it shares";
+constexpr const char* kBroken = "the peer corrupted the shared memory";
 
-// Whether ringing it does not wait for the process that it comes from, as long as that leaves it so.
+// Whether the peer's descriptor is non-blocking, at least for now.
 bool never_blocks(const FileDescriptor& bell) noexcept {
   const int flags = ::fcntl(bell.get(), F_GETFL);
   return flags >= 0 && (static_cast<unsigned>(flags) & O_NONBLOCK) != 0;
@@ -32,7 +32,7 @@ Stream::Io LocalStream::fail(const char* what) {
   return {Io::Kind::failed, 0};
 }
 
-// ---- reading
+// ---- Reading
 
 Stream::Io LocalStream::read(char* into, std::size_t size) {
   const Lent lent = lend(into, size);
@@ -44,15 +44,15 @@ Stream::Io LocalStream::read(char* into, std::size_t size) {
 }
 
 Stream::Lent LocalStream::lend(char* room, std::size_t size) {
-  give_back();  // what the last caller did not come to
+  give_back();  // in case the last caller did not
   while (!reads_memory_) {
-    std::vector<FileDescriptor> came;
-    Io io = socket_.read(room, size, came);
-    if (came.empty()) {
+    std::vector<FileDescriptor> descriptors_received;
+    Io io = socket_.read(room, size, descriptors_received);
+    if (descriptors_received.empty()) {
       return {io, room};
     }
-    if (!take(std::move(came))) {
-      return {fail("the other side sent descriptors that are of no use")};
+    if (!take(std::move(descriptors_received))) {
+      return {fail("the peer sent unexpected file descriptors")};
     }
     if (--io.bytes > 0) {
       return {io, room};
@@ -63,8 +63,8 @@ Stream::Lent LocalStream::lend(char* room, std::size_t size) {
 
 void LocalStream::give_back() noexcept {
   const std::size_t bytes = std::exchange(lent_, 0);
-  if (bytes > 0 && !guard_.forked() && channel_->take_out(bytes)) {
-    Doorbell::ring(their_bell_.get());
+  if (bytes > 0 && !guard_.forked() && channel_->consume(bytes)) {
+    Doorbell::ring(peer_bell_.get());
   }
 }
 
@@ -85,44 +85,45 @@ Stream::Lent LocalStream::lend_memory(std::size_t size) {
     char byte = 0;
     const Io io = socket_.read(&byte, 1);
     if (io.kind != Io::Kind::closed) {
-      return {io.kind == Io::Kind::done ? fail("the other side writes where it was to write no more") : io};
+      return {io.kind == Io::Kind::done ? fail("the peer wrote to the socket after switching to shared memory") : io};
     }
-    ended = true;  // what it wrote before that may have come since
+    ended = true;  // read again: data may have arrived before the close
   }
 }
 
-bool LocalStream::take(std::vector<FileDescriptor> came) {
-  const bool rings = never_blocks(came.back());
-  // An offer of which this process had no room for all is refused as any other.
-  if (role_ == Role::accepted && channel_ == nullptr && (came.size() == 2 || !came.back().is_open())) {
+bool LocalStream::take(std::vector<FileDescriptor> descriptors_received) {
+  const bool rings = never_blocks(descriptors_received.back());
+  // An offer with truncated descriptors is declined like any other.
+  if (role_ == Role::accepted && channel_ == nullptr &&
+      (descriptors_received.size() == 2 || !descriptors_received.back().is_open())) {
     Doorbell* const bell = rings ? loop_.doorbell() : nullptr;
     if (bell != nullptr && !bell->is_full() && loop_.calls().is_same_user(fd()) == 1) {
-      channel_ = SharedChannel::open(came.front());
+      channel_ = SharedChannel::open(descriptors_received.front());
     }
     if (channel_ != nullptr) {
       bell->add(*channel_, fd());
-      their_bell_ = std::move(came.back());
+      peer_bell_ = std::move(descriptors_received.back());
     }
     return true;
   }
-  if (came.size() != 1 || channel_ == nullptr) {
+  if (descriptors_received.size() != 1 || channel_ == nullptr) {
     return false;
   }
   reads_memory_ = true;
-  if (!their_bell_.is_open() && rings) {
-    their_bell_ = std::move(came.front());
+  if (!peer_bell_.is_open() && rings) {
+    peer_bell_ = std::move(descriptors_received.front());
   }
-  return their_bell_.is_open();
+  return peer_bell_.is_open();
 }
 
 Stream::Io LocalStream::peek() {
   return reads_memory_ && channel_->readable() ? Io{Io::Kind::done, 1} : socket_.peek();
 }
 
-// ---- writing
+// ---- Writing
 
 Stream::Io LocalStream::write(std::string_view head, std::string_view body) {
-  if (!writes_memory_ && their_bell_.is_open()) {
+  if (!writes_memory_ && peer_bell_.is_open()) {
     const std::array<int, 1> bell{loop_.doorbell()->fd()};
     if (const Io io = socket_.send_descriptors(bell); io.kind != Io::Kind::done) {
       return io;
@@ -149,29 +150,29 @@ Stream::Io LocalStream::write_memory(std::string_view head, std::string_view bod
     bytes += written->bytes;
     wake = wake || written->wake;
     if (written->bytes < part.size()) {
-      loop_.wait_anew();
+      loop_.update_wait();
       break;
     }
   }
   if (wake) {
-    Doorbell::ring(their_bell_.get());
+    Doorbell::ring(peer_bell_.get());
   }
   if (bytes > 0 || (head.empty() && body.empty())) {
     return {Io::Kind::done, bytes};
   }
-  // Nobody will make room in the memory when the other side has gone. Sending nothing tells, without a byte on its way.
+  // A dead peer never frees space. An empty send detects that.
   const bool gone = loop_.calls().send(fd(), "", 0, MSG_NOSIGNAL) < 0 && errno == EPIPE;
-  return gone ? fail("the other side has gone") : Io{Io::Kind::would_block, 0};
+  return gone ? fail("the peer closed the connection") : Io{Io::Kind::would_block, 0};
 }
 
-// Of broken memory the `write` tells that follows when there is no room.
+// Corruption gives no room; the `write` that follows reports it.
 std::span<char> LocalStream::room() noexcept {
   return writes_memory_ && !guard_.forked() ? channel_->room().value_or(std::span<char>()) : std::span<char>();
 }
 
 void LocalStream::commit(std::size_t bytes) noexcept {
-  if (channel_->put_in(bytes)) {
-    Doorbell::ring(their_bell_.get());
+  if (channel_->publish(bytes)) {
+    Doorbell::ring(peer_bell_.get());
   }
 }
 
@@ -191,12 +192,12 @@ void LocalStream::offer_when_busy() {
     channel_ = std::move(channel);
     bell->add(*channel_, fd());
   } else if (sent == Io::Kind::would_block) {
-    writes_ = 1;  // another try later: a link whose socket is full gains most
+    writes_ = 1;  // retry later: a link with a full socket gains most
   }
 }
 
-// Of room in the memory the doorbell tells. While there is some, the socket does, which has nothing to send and is
-// writable: who wrote enough for one turn is called in the next.
+// The doorbell reports new space. While there is space, the idle socket's writability stands in for it, so that a
+// writer that yielded is called again.
 std::uint32_t LocalStream::wanted_events(bool reading, bool writing) const noexcept {
   return socket_.wanted_events(reading, writing && (!writes_memory_ || channel_->writable()));
 }

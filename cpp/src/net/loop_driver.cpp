@@ -9,7 +9,7 @@
 namespace peercore::net {
 namespace {
 
-// Rounded up, so that it never fires early. {0, 0} would disarm, and a time before the epoch is refused.
+// Rounded up, so that it never fires early. {0, 0} would disarm, and a negative time is invalid.
 timespec to_timespec(Seconds when) noexcept {
   const double seconds = std::clamp(when.count(), 0.0, 1e12);
   const double whole = std::floor(seconds);
@@ -54,16 +54,13 @@ LoopDriver::~LoopDriver() {
   }
 }
 
-Timer LoopDriver::schedule(Seconds when, TimerHeap::Handler& handler, std::uint64_t tag) {
-  const Timer timer = timers_.schedule(when, handler, tag);
+void LoopDriver::on_scheduled() {
   if (!in_turn_) {
     arm();
   }
-  return timer;
 }
 
-// Timeouts are mostly cancelled and set anew further away. The timerfd is moved only when something is due before it
-// fires; a wake-up for nothing sets it to what is next.
+// Most timeouts are cancelled and moved later, so the timerfd is only ever moved earlier. A spurious wake-up rearms it.
 void LoopDriver::arm() {
   const std::optional<Seconds> next = timers_.next();
   if (!next || (armed_for_ && *armed_for_ <= *next) || guard_.forked()) {
@@ -72,7 +69,7 @@ void LoopDriver::arm() {
   if (calls_.timerfd_settime(timer_.get(), to_timespec(*next)) == 0) {
     armed_for_ = next;
   } else {
-    inbox_->post([] {});  // another turn, and with it another try: a lost timer may be all that somebody waits for
+    inbox_->post([] {});  // retry in the next turn, or the timer might never fire
   }
 }
 
@@ -82,37 +79,37 @@ void LoopDriver::on_ready(std::uint32_t /*events*/) {
   armed_for_.reset();
 }
 
-std::size_t LoopDriver::turn(std::size_t most) {
+std::size_t LoopDriver::turn(std::size_t max) {
   if (guard_.forked()) {
     return 0;
   }
   in_turn_ = true;
   std::size_t done = doorbell_ != nullptr ? doorbell_->dispatch() : 0;
-  polled_ = most != kMemoryOnly;
+  polled_ = max != kMemoryOnly;
   if (polled_) {
-    const std::size_t events = poller_->dispatch(most);
+    const std::size_t events = poller_->dispatch(max);
     done += events;
-    if (is_round_over(events, most) && timers_.next()) {
-      done += timers_.run_due(now(), most);
+    if (is_poll_round_done(events, max) && timers_.next()) {
+      done += timers_.run_due(now(), max);
     }
   }
   in_turn_ = false;
   arm();
-  wait_anew();
+  update_wait();
   return done;
 }
 
 bool LoopDriver::look_out() noexcept {
-  constexpr int kMostLooks = 8;
-  constexpr Seconds kLongest{10e-6};  // another thread may keep the core for long
+  constexpr int kMaxPolls = 8;
+  constexpr Seconds kMaxSpin{10e-6};  // another thread may keep the core for long
   if (!polled_) {
     return false;
   }
   const bool shares = doorbell_ != nullptr && !guard_.forked();
-  const Seconds end = now() + kLongest;
-  for (int looks = shares ? kMostLooks : 1; looks > 0; --looks) {
+  const Seconds end = now() + kMaxSpin;
+  for (int looks = shares ? kMaxPolls : 1; looks > 0; --looks) {
     ::sched_yield();
-    if (shares && doorbell_->has_news()) {
+    if (shares && doorbell_->is_ready()) {
       return true;
     }
     if (now() > end) {
@@ -122,32 +119,32 @@ bool LoopDriver::look_out() noexcept {
   return false;
 }
 
-// After a long pause there is more to see than one turn takes in. What came in time, such as an answer, is dealt with
-// before the timer that would take it for late.
-bool LoopDriver::is_round_over(std::size_t events, std::size_t most) noexcept {
+// After a long stall more is ready than one turn handles. Drain it before timers, so that a response that came in time
+// does not time out.
+bool LoopDriver::is_poll_round_done(std::size_t events, std::size_t max) noexcept {
   seen_ += events;
-  if (events == std::min(most, Poller::kMostEvents) && seen_ < poller_->size()) {
+  if (events == std::min(max, Poller::kMostEvents) && seen_ < poller_->size()) {
     return false;
   }
   seen_ = 0;
   return true;
 }
 
-void LoopDriver::wait_anew() noexcept {
+void LoopDriver::update_wait() noexcept {
   if (doorbell_ != nullptr && awake_ == 0 && !in_turn_ && !guard_.forked() && !doorbell_->rest()) {
     Doorbell::ring(doorbell_->fd());
   }
 }
 
-// Of a large transfer the next piece comes in less time than it takes to sleep and to be woken up.
+// In a large transfer the next piece arrives sooner than a sleep and wake-up would take.
 bool LoopDriver::rest() noexcept {
-  constexpr Seconds kLookOut{50e-6};
+  constexpr Seconds kBurstSpin{50e-6};
   if (doorbell_ == nullptr || guard_.forked()) {
     return true;
   }
-  if (doorbell_->take_flood()) {
-    for (const Seconds end = now() + kLookOut; now() < end; ::sched_yield()) {
-      if (doorbell_->has_news()) {
+  if (doorbell_->take_burst()) {
+    for (const Seconds end = now() + kBurstSpin; now() < end; ::sched_yield()) {
+      if (doorbell_->is_ready()) {
         return false;
       }
     }

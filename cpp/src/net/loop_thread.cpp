@@ -28,7 +28,7 @@ Result<std::unique_ptr<LoopThread>> LoopThread::start() {
 
 LoopThread::~LoopThread() {
   if (guard_.forked()) {
-    // The thread of the parent cannot be joined here, and its loop is as the fork found it.
+    // The thread cannot be joined in the child, and its loop may be inconsistent.
     leave_to_parent(std::make_shared<std::thread>(std::move(thread_)));
     leave_to_parent(std::move(loop_));
     return;

@@ -8,12 +8,12 @@
 namespace peercore::net {
 namespace {
 
-// A const_cast for C: sendmsg reads from what it calls non-const.
+// sendmsg only reads from the non-const iovec.
 iovec part(std::string_view bytes) noexcept { return {const_cast<char*>(bytes.data()), bytes.size()}; }
 
-// Room for what goes with a message besides its bytes.
+// The buffer for ancillary data.
 struct alignas(cmsghdr) Control {
-  std::array<char, CMSG_SPACE(PlainStream::kMostDescriptors * sizeof(int))> bytes;
+  std::array<char, CMSG_SPACE(PlainStream::kMaxDescriptors * sizeof(int))> bytes;
 };
 
 }  // namespace
@@ -90,7 +90,7 @@ Stream::Io PlainStream::send_descriptors(std::span<const int> descriptors) {
   return calls_.sendmsg(socket_.get(), message, MSG_NOSIGNAL) == 1 ? Io{Io::Kind::done, 1} : failed_io("sending");
 }
 
-Stream::Io PlainStream::read(char* into, std::size_t size, std::vector<FileDescriptor>& came) {
+Stream::Io PlainStream::read(char* into, std::size_t size, std::vector<FileDescriptor>& descriptors_received) {
   if (!is_usable()) {
     return {Io::Kind::failed, 0};
   }
@@ -110,12 +110,12 @@ Stream::Io PlainStream::read(char* into, std::size_t size, std::vector<FileDescr
       for (std::size_t at = CMSG_LEN(0); at + sizeof(int) <= header->cmsg_len; at += sizeof(int)) {
         int descriptor = -1;
         std::memcpy(&descriptor, reinterpret_cast<const char*>(header) + at, sizeof descriptor);
-        came.emplace_back(descriptor);
+        descriptors_received.emplace_back(descriptor);
       }
     }
   }
   if ((message.msg_flags & MSG_CTRUNC) != 0) {
-    came.emplace_back();
+    descriptors_received.emplace_back();
   }
   return {Io::Kind::done, static_cast<std::size_t>(got)};
 }

@@ -66,7 +66,7 @@ Result<void> Poller::modify(int fd, std::uint32_t events, Handler& handler) {
   }
   Entry* const entry = find(fd, handler);
   if (entry == nullptr) {
-    return Error{Errc::invalid_argument, "this descriptor is not waited for by this handler"};
+    return Error{Errc::invalid_argument, "this descriptor is not registered with this handler"};
   }
   if (entry->events == events) {
     return {};
@@ -99,19 +99,19 @@ std::optional<std::uint32_t> Poller::wanted(int fd) const noexcept {
   return known ? std::optional(entries_[index].events) : std::nullopt;
 }
 
-void Poller::tell(int fd, std::uint32_t events) {
+void Poller::inject(int fd, std::uint32_t events) {
   if (!guard_.forked() && wanted(fd)) {
     entries_[static_cast<std::size_t>(fd)].handler->on_ready(events);
   }
 }
 
-std::size_t Poller::dispatch(std::size_t most) {
+std::size_t Poller::dispatch(std::size_t max) {
   if (guard_.forked()) {
     return 0;
   }
   // On the stack: a handler may run code that dispatches again.
   std::array<epoll_event, kMostEvents> events;
-  const int asked = static_cast<int>(std::min(most, kMostEvents));
+  const int asked = static_cast<int>(std::min(max, kMostEvents));
   const int found = asked > 0 ? calls_.epoll_poll(epoll_.get(), events.data(), asked) : 0;
   for (int i = 0; i < found; ++i) {
     const epoll_event& event = events[static_cast<std::size_t>(i)];

@@ -27,14 +27,14 @@ std::string lower(const std::string& host) {
 // The port is at the same place in both families.
 static_assert(offsetof(sockaddr_in, sin_port) == offsetof(sockaddr_in6, sin6_port));
 
-Result<Addresses> with_port(Result<Addresses> answer, std::uint16_t port) {
-  if (answer) {
+Result<Addresses> with_port(Result<Addresses> result, std::uint16_t port) {
+  if (result) {
     const in_port_t number = htons(port);
-    for (Address& address : answer.value()) {
+    for (Address& address : result.value()) {
       std::memcpy(reinterpret_cast<char*>(&address.storage) + offsetof(sockaddr_in, sin_port), &number, sizeof number);
     }
   }
-  return answer;
+  return result;
 }
 
 Error not_found(const std::string& host, const std::string& reason) {
@@ -43,20 +43,20 @@ Error not_found(const std::string& host, const std::string& reason) {
 
 }  // namespace
 
-/// What an answer is given to. `answer` belongs to the loop's thread; the resolver's threads only pass the pointer on.
-struct Resolver::Question::State {
-  Answer answer;
+/// `result` belongs to the loop thread; the resolver's threads only pass the pointer on.
+struct Resolver::Query::State {
+  Callback result;
 };
 
-/// Shared with the threads that look names up: such a call may outlive the resolver.
+/// Shared with the lookup threads, which may outlive the resolver.
 struct Resolver::Core {
   struct Waiter {
     std::uint16_t port;
     std::shared_ptr<Inbox> inbox;
-    std::shared_ptr<Question::State> state;
+    std::shared_ptr<Query::State> state;
   };
   struct Known {
-    Result<Addresses> answer;
+    Result<Addresses> result;
     Seconds until;
   };
 
@@ -72,11 +72,11 @@ struct Resolver::Core {
       : threads(std::move(threads_)), clock(clock_), config(config_), lookup(std::move(lookup_)) {}
 
   std::optional<Result<Addresses>> find(const std::string& name) PEERCORE_EXCLUDES(mutex);
-  void keep(const std::string& name, const Result<Addresses>& answer) PEERCORE_REQUIRES(mutex);
+  void keep(const std::string& name, const Result<Addresses>& result) PEERCORE_REQUIRES(mutex);
   void make_room() PEERCORE_REQUIRES(mutex);
   bool wait(const std::string& name, Waiter waiter, const std::shared_ptr<Core>& self) PEERCORE_EXCLUDES(mutex);
   void look_up(const std::string& name) PEERCORE_EXCLUDES(mutex);
-  static void give(const Waiter& waiter, const Result<Addresses>& answer);
+  static void give(const Waiter& waiter, const Result<Addresses>& result);
 };
 
 std::optional<Result<Addresses>> Resolver::Core::find(const std::string& name) {
@@ -86,7 +86,7 @@ std::optional<Result<Addresses>> Resolver::Core::find(const std::string& name) {
   if (found == names.end() || found->second.until <= now) {
     return std::nullopt;
   }
-  return found->second.answer;
+  return found->second.result;
 }
 
 void Resolver::Core::make_room() {
@@ -97,18 +97,18 @@ void Resolver::Core::make_room() {
   }
 }
 
-void Resolver::Core::keep(const std::string& name, const Result<Addresses>& answer) {
-  const Seconds ttl = answer ? config.ttl : config.negative_ttl;
-  if (ttl.count() <= 0 || config.most_names == 0) {
+void Resolver::Core::keep(const std::string& name, const Result<Addresses>& result) {
+  const Seconds ttl = result ? config.ttl : config.negative_ttl;
+  if (ttl.count() <= 0 || config.max_names == 0) {
     return;
   }
-  if (names.size() >= config.most_names && names.find(name) == names.end()) {
+  if (names.size() >= config.max_names && names.find(name) == names.end()) {
     make_room();
   }
-  names.insert_or_assign(name, Known{answer, clock.monotonic() + ttl});
+  names.insert_or_assign(name, Known{result, clock.monotonic() + ttl});
 }
 
-// False: nobody will look it up.
+// False if no lookup could be started.
 bool Resolver::Core::wait(const std::string& name, Waiter waiter, const std::shared_ptr<Core>& self) {
   const MutexLock lock(mutex);
   const auto found = waiting.find(name);
@@ -116,58 +116,58 @@ bool Resolver::Core::wait(const std::string& name, Waiter waiter, const std::sha
     found->second.push_back(std::move(waiter));
     return true;
   }
-  if (waiting.size() >= config.most_names || !threads->block([self, name] { self->look_up(name); })) {
+  if (waiting.size() >= config.max_names || !threads->block([self, name] { self->look_up(name); })) {
     return false;
   }
   waiting[name].push_back(std::move(waiter));
   return true;
 }
 
-void Resolver::Core::give(const Waiter& waiter, const Result<Addresses>& answer) {
-  waiter.inbox->post([state = waiter.state, answer = with_port(answer, waiter.port)] {
-    if (state->answer) {
-      const Answer call = std::exchange(state->answer, nullptr);
-      call(answer);
+void Resolver::Core::give(const Waiter& waiter, const Result<Addresses>& result) {
+  waiter.inbox->post([state = waiter.state, result = with_port(result, waiter.port)] {
+    if (state->result) {
+      const Callback call = std::exchange(state->result, nullptr);
+      call(result);
     }
   });
 }
 
 void Resolver::Core::look_up(const std::string& name) {
-  Result<Addresses> answer = lookup(name);
-  if (answer) {
-    Addresses& addresses = answer.value();
+  Result<Addresses> result = lookup(name);
+  if (result) {
+    Addresses& addresses = result.value();
     addresses = interleave_families(addresses);
-    addresses.resize(std::min(addresses.size(), config.most_addresses));
+    addresses.resize(std::min(addresses.size(), config.max_addresses));
   }
   std::vector<Waiter> waiters;
   {
     const MutexLock lock(mutex);
-    keep(name, answer);
+    keep(name, result);
     waiters = std::move(waiting[name]);
     waiting.erase(name);
   }
   for (const Waiter& waiter : waiters) {
-    give(waiter, answer);
+    give(waiter, result);
   }
 }
 
-// ---- Question
+// ---- Query
 
-Resolver::Question::Question(std::shared_ptr<State> state) noexcept : state_(std::move(state)) {}
+Resolver::Query::Query(std::shared_ptr<State> state) noexcept : state_(std::move(state)) {}
 
-Resolver::Question& Resolver::Question::operator=(Question&& other) noexcept {
+Resolver::Query& Resolver::Query::operator=(Query&& other) noexcept {
   if (this != &other) {
     if (state_ != nullptr) {
-      state_->answer = nullptr;
+      state_->result = nullptr;
     }
     state_ = std::move(other.state_);
   }
   return *this;
 }
 
-Resolver::Question::~Question() {
+Resolver::Query::~Query() {
   if (state_ != nullptr) {
-    state_->answer = nullptr;
+    state_->result = nullptr;
   }
 }
 
@@ -178,7 +178,7 @@ Resolver::Resolver(std::shared_ptr<IoThread> threads, const Clock& clock, Resolv
 
 Resolver::~Resolver() {
   if (guard_.forked()) {
-    // Its lock may be taken for ever, and its threads are not here.
+    // Its lock may be held forever in the child.
     leave_to_parent(std::move(core_));
   }
 }
@@ -189,11 +189,11 @@ std::shared_ptr<Resolver> Resolver::shared() {
     std::shared_ptr<Resolver> resolver PEERCORE_GUARDED_BY(mutex);
     SystemClock clock;
   };
-  // Never destroyed: the order at the end of the process is not ours.
+  // Never destroyed, because the destruction order at exit is unspecified.
   static Shared* const state = new Shared;
   const std::shared_ptr<IoThread> threads = IoThread::shared();
   const MutexLock lock(state->mutex);
-  // After a fork, and after IoThread::close_shared, there are other threads.
+  // A fork or IoThread::close_shared replaces the threads.
   if (state->resolver == nullptr || state->resolver->guard_.forked() || state->resolver->core_->threads != threads) {
     state->resolver = std::make_shared<Resolver>(threads, state->clock);
   }
@@ -214,16 +214,16 @@ std::optional<Result<Addresses>> Resolver::known(const std::string& host, std::u
   return std::nullopt;
 }
 
-Resolver::Question Resolver::ask(const std::string& host, std::uint16_t port, const std::shared_ptr<Inbox>& inbox,
-                                 Answer answer) {
-  auto state = std::make_shared<Question::State>(Question::State{std::move(answer)});
+Resolver::Query Resolver::ask(const std::string& host, std::uint16_t port, const std::shared_ptr<Inbox>& inbox,
+                              Callback result) {
+  auto state = std::make_shared<Query::State>(Query::State{std::move(result)});
   const Core::Waiter waiter{port, inbox, state};
   if (auto at_once = known(host, port)) {
     Core::give(waiter, *at_once);
   } else if (!core_->wait(lower(host), waiter, core_)) {
     Core::give(waiter, not_found(host, "no thread is free to look it up"));
   }
-  return Question(std::move(state));
+  return Query(std::move(state));
 }
 
 void Resolver::forget() {
@@ -235,7 +235,7 @@ void Resolver::forget() {
 
 Result<Addresses> Resolver::ask_system(const std::string& host) {
   if (host.find('\0') != std::string::npos) {
-    return not_found(host.substr(0, host.find('\0')), "a zero byte in it");
+    return not_found(host.substr(0, host.find('\0')), "it contains a zero byte");
   }
   addrinfo hints{};
   hints.ai_family = AF_UNSPEC;

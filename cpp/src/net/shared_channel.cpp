@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::uint32_t kForBytes = 1;
 constexpr std::uint32_t kForRoom = 2;
-constexpr std::size_t kFlood = std::size_t{32} << 10U;
+constexpr std::size_t kBurstBytes = std::size_t{32} << 10U;
 
 }  // namespace
 
@@ -57,9 +57,9 @@ std::optional<std::string_view> SharedChannel::read() const noexcept {
   return waiting <= kCapacity ? std::optional(std::string_view(incoming_ + read_ % kCapacity, waiting)) : std::nullopt;
 }
 
-bool SharedChannel::take_out(std::size_t bytes) noexcept {
+bool SharedChannel::consume(std::size_t bytes) noexcept {
   read_ += bytes;
-  flood_ = bytes >= kFlood;
+  burst_ = bytes >= kBurstBytes;
   ours_->read.store(read_, std::memory_order_release);
   return is_awaited(kForRoom);
 }
@@ -70,7 +70,7 @@ std::optional<std::span<char>> SharedChannel::room() const noexcept {
                               : std::nullopt;
 }
 
-bool SharedChannel::put_in(std::size_t bytes) noexcept {
+bool SharedChannel::publish(std::size_t bytes) noexcept {
   written_ += bytes;
   ours_->written.store(written_, std::memory_order_release);
   return is_awaited(kForBytes);
@@ -83,11 +83,11 @@ std::optional<SharedChannel::Written> SharedChannel::write(std::string_view byte
   }
   const std::size_t taken = bytes.copy(free->data(), free->size());
   blocked_ = taken < bytes.size();
-  return Written{taken, taken > 0 && put_in(taken)};
+  return Written{taken, taken > 0 && publish(taken)};
 }
 
-// Each side first says what it has done, or what it waits for, and then looks at what the other has said. With a full
-// fence between the two at least one of them finds out.
+// Each side publishes its position or wait flag, then reads the other's. With a full fence between, at least one sees
+// the other's write.
 bool SharedChannel::is_awaited(std::uint32_t what) noexcept {
   std::atomic_thread_fence(std::memory_order_seq_cst);
   return (theirs_->waits_for.load(std::memory_order_relaxed) & what) != 0 && theirs_->waits_for.exchange(0) != 0;
@@ -95,19 +95,18 @@ bool SharedChannel::is_awaited(std::uint32_t what) noexcept {
 
 bool SharedChannel::wait(bool reading) noexcept {
   const std::uint32_t what = (reading ? kForBytes : 0U) | (blocked_ ? kForRoom : 0U);
-  if (ours_->waits_for.load(std::memory_order_relaxed) !=
-      what) {  // the other side takes it back when it wakes this one
+  if (ours_->waits_for.load(std::memory_order_relaxed) != what) {  // the peer clears it when it wakes this side
     ours_->waits_for.store(what, std::memory_order_relaxed);
   }
   std::atomic_thread_fence(std::memory_order_seq_cst);
-  if (!has_news(reading)) {
+  if (!is_ready(reading)) {
     return true;
   }
-  wait_no_more();
+  cancel_wait();
   return false;
 }
 
-void SharedChannel::wait_no_more() noexcept {
+void SharedChannel::cancel_wait() noexcept {
   if (ours_->waits_for.load(std::memory_order_relaxed) != 0) {
     ours_->waits_for.store(0, std::memory_order_relaxed);
   }

@@ -66,7 +66,7 @@ class RealCalls final : public SystemCalls {
   int epoll_ctl(int epoll, int operation, int fd, epoll_event* event) override {
     return ::epoll_ctl(epoll, operation, fd, event);
   }
-  int epoll_poll(int epoll, epoll_event* events, int most) override { return ::epoll_wait(epoll, events, most, 0); }
+  int epoll_poll(int epoll, epoll_event* events, int max) override { return ::epoll_wait(epoll, events, max, 0); }
 
   int eventfd() override { return ::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK); }
   int shared_memory(std::size_t size) override {
@@ -90,12 +90,12 @@ SystemCalls& SystemCalls::real() noexcept {
 }
 
 void tune_tcp(SystemCalls& calls, int fd) {
-  constexpr int kRtoMaxMs = 44;             // TCP_RTO_MAX_MS, which the headers of older systems lack
-  constexpr int kGivenUpAfterMs = 924'600;  // what Linux takes for its 15 attempts without the line above
+  constexpr int kRtoMaxMs = 44;            // TCP_RTO_MAX_MS, which the headers of older systems lack
+  constexpr int kUserTimeoutMs = 924'600;  // Linux's default timeout, 15 retries without the cap above
   static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, 1));
   static_cast<void>(calls.setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, 1));
   static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, kRtoMaxMs, 1000));
-  static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, kGivenUpAfterMs));
+  static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, kUserTimeoutMs));
 }
 
 std::string describe_errno(int number) { return std::system_category().message(number); }

@@ -60,8 +60,8 @@ void TimerHeap::sift_down(std::size_t position, const Item& item) noexcept {
   place(position, item);
 }
 
-// The last item takes the place of the one that goes, and moves to where it belongs.
-void TimerHeap::take_out(std::size_t position) noexcept {
+// Moves the last item into the gap and restores the heap order.
+void TimerHeap::remove_at(std::size_t position) noexcept {
   const Item last = heap_.back();
   heap_.pop_back();
   if (position == heap_.size()) {
@@ -93,7 +93,7 @@ bool TimerHeap::cancel(Timer timer) noexcept {
   if (!is_scheduled(timer)) {
     return false;
   }
-  take_out(slots_[timer.slot].position);
+  remove_at(slots_[timer.slot].position);
   free_slot(timer.slot);
   return true;
 }
@@ -102,13 +102,13 @@ std::optional<Seconds> TimerHeap::next() const noexcept {
   return heap_.empty() ? std::nullopt : std::optional(heap_.front().when);
 }
 
-std::size_t TimerHeap::run_due(Seconds now, std::size_t most) {
-  std::size_t left = std::min(most, heap_.size());
+std::size_t TimerHeap::run_due(Seconds now, std::size_t max) {
+  std::size_t left = std::min(max, heap_.size());
   std::size_t called = 0;
   for (; left > 0 && !heap_.empty() && heap_.front().when <= now; --left) {
     const std::uint32_t slot = heap_.front().slot;
     const Slot due = slots_[slot];
-    take_out(0);
+    remove_at(0);
     free_slot(slot);
     ++called;
     due.handler->on_timer({slot, due.generation}, due.tag);

@@ -22,7 +22,7 @@ struct FreeStore {
 };
 using Store = std::unique_ptr<X509_STORE, FreeStore>;
 
-bool openssl_knows_where() {
+bool has_default_paths() {
   return std::getenv(X509_get_default_cert_file_env()) != nullptr ||
          std::getenv(X509_get_default_cert_dir_env()) != nullptr || ::access(X509_get_default_cert_file(), R_OK) == 0 ||
          ::access(X509_get_default_cert_dir(), R_OK) == 0;
@@ -33,7 +33,7 @@ Store load() {
   if (store == nullptr) {
     return store;
   }
-  if (openssl_knows_where()) {
+  if (has_default_paths()) {
     X509_STORE_set_default_paths(store.get());
   } else {
     for (const char* bundle : kBundles) {
@@ -42,7 +42,7 @@ Store load() {
       }
     }
   }
-  ERR_clear_error();  // a place without certificates is no error: then every authority is unknown
+  ERR_clear_error();  // an empty store is no error: every CA is then unknown
   return store;
 }
 

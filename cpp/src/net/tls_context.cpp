@@ -79,7 +79,7 @@ Result<void> use_identity(SSL_CTX* context, const std::string& certificate, cons
   return {};
 }
 
-// Signed by its own key, which nobody else ever has.
+// An ephemeral self-signed certificate.
 Result<void> use_own_certificate(SSL_CTX* context) {
   constexpr long kSerial = 1;
   constexpr long kYears = 10L * 365 * 24 * 3600;
@@ -155,7 +155,7 @@ Result<std::shared_ptr<TlsContext>> TlsContext::client(const TlsOptions& options
   }
   TlsContext& context = *made.value();
   SSL_CTX* const native = context.native();
-  // Judging is on_certificate's, whatever the options: it refuses what is not to be trusted, or nothing.
+  // Always set: on_certificate decides according to the options.
   SSL_CTX_set_verify(native, SSL_VERIFY_PEER, nullptr);
   SSL_CTX_set_session_cache_mode(native, SSL_SESS_CACHE_CLIENT | SSL_SESS_CACHE_NO_INTERNAL);
   SSL_CTX_sess_set_new_cb(native, on_session);
@@ -203,7 +203,7 @@ Result<std::shared_ptr<TlsContext>> TlsContext::server(const TlsServerOptions& o
   return made;
 }
 
-// ---- sessions
+// ---- Sessions
 
 TlsContext::PeerSessions* TlsContext::find_peer(const std::string& peer) {
   const auto found =

@@ -74,10 +74,10 @@ struct TlsMemory {
 
 namespace {
 
-/// How the other side is called where nobody gave it a name.
-constexpr const char* kNobody = "the other side";
-/// OpenSSL's buffers are as long as the longest record that it may write. Thousands of full ones that begin at once
-/// would leave as many holes in the heap; and a session ticket has one made that stays until something is written.
+/// For error messages.
+constexpr const char* kUnnamedPeer = "the other side";
+/// OpenSSL sizes its buffers by the maximum record. Thousands of full-size ones would fragment the heap, and a session
+/// ticket allocates one that stays until the next write.
 constexpr std::size_t kShortRecord = 2048;
 
 bool is_address(const std::string& name) { return Address::numeric(name, 0).has_value(); }
@@ -94,7 +94,7 @@ TlsEngine::TlsEngine(std::shared_ptr<TlsContext> context, ssl_st* connection, st
 
 TlsEngine::~TlsEngine() {
   if (established_ && !failed_) {
-    // Else OpenSSL forbids to resume the session, as TLS 1.0 had it for connections that end without a farewell.
+    // Otherwise OpenSSL will not resume a session that closed without close_notify.
     SSL_set_shutdown(connection_.get(), SSL_SENT_SHUTDOWN | SSL_RECEIVED_SHUTDOWN);
   }
 }
@@ -151,7 +151,7 @@ Result<std::unique_ptr<TlsEngine>> TlsEngine::client(std::shared_ptr<TlsContext>
     TlsEngine& engine = *made.value();
     if (!engine.expect_name()) {
       ERR_clear_error();
-      return Error{Errc::tls_failed, "'" + server_name + "' is no name that a certificate can be for"};
+      return Error{Errc::tls_failed, "'" + server_name + "' is not a valid TLS server name"};
     }
     SSL_set_connect_state(engine.connection_.get());
     engine.context_->offer_session(engine.peer_, engine.connection_.get());
@@ -167,7 +167,7 @@ Result<std::unique_ptr<TlsEngine>> TlsEngine::server(std::shared_ptr<TlsContext>
   return made;
 }
 
-// ---- ciphertext
+// ---- Ciphertext
 
 std::string_view TlsEngine::unread() const noexcept {
   return kept_taken_ < kept_.size() ? std::string_view(kept_).substr(kept_taken_) : window_;
@@ -192,7 +192,7 @@ void TlsEngine::settle() {
   }
 }
 
-// ---- operations
+// ---- Operations
 
 TlsEngine::Outcome TlsEngine::fail(Error error) {
   if (!failed_) {
@@ -204,7 +204,7 @@ TlsEngine::Outcome TlsEngine::fail(Error error) {
 }
 
 Error TlsEngine::tls_error() const {
-  const std::string who = "TLS with " + (server_name_.empty() ? kNobody : server_name_) + ": ";
+  const std::string who = "TLS with " + (server_name_.empty() ? kUnnamedPeer : server_name_) + ": ";
   const unsigned long number = ERR_peek_error();
   if (number == 0) {
     return {Errc::tls_failed, who + "the handshake failed"};
@@ -240,7 +240,7 @@ TlsEngine::Outcome TlsEngine::outcome_of(int result, std::size_t bytes) {
     closed_ = true;
     return {Step::closed, 0};
   }
-  // The judgement on a certificate has been written down already, and is what a person wants to read.
+  // Prefer the certificate error, if one was recorded.
   return fail(error_.detail.empty() ? tls_error() : std::move(error_));
 }
 
@@ -310,7 +310,7 @@ TlsEngine::Outcome TlsEngine::write(std::string_view plaintext) {
   return result > 0 ? Outcome{Step::done, put} : fail(tls_error());
 }
 
-void TlsEngine::say_farewell() noexcept {
+void TlsEngine::send_close_notify() noexcept {
   if (!failed_ && established_ && output_ != nullptr) {
     ERR_clear_error();
     SSL_shutdown(connection_.get());
@@ -318,10 +318,10 @@ void TlsEngine::say_farewell() noexcept {
   }
 }
 
-// ---- what became of it
+// ---- State
 
 bool TlsEngine::has_buffered() const noexcept {
-  // The end counts: a server that has sent close_notify may wait for ours, and the poller would say nothing.
+  // A received close_notify counts: the server may wait for ours, and the poller would not report it.
   return SSL_pending(connection_.get()) > 0 || !unread().empty() || closed_;
 }
 bool TlsEngine::resumed() const noexcept { return SSL_session_reused(connection_.get()) == 1; }
@@ -352,7 +352,7 @@ void TlsEngine::on_session(ssl_session_st* session) noexcept {
 
 bool TlsEngine::on_certificate(x509_store_ctx_st* store) noexcept {
   try {
-    auto refused = judge_chain(store, context_->options(), server_name_.empty() ? kNobody : server_name_);
+    auto refused = verify_chain(store, context_->options(), server_name_.empty() ? kUnnamedPeer : server_name_);
     if (!refused) {
       return true;
     }

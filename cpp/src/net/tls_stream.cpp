@@ -6,8 +6,8 @@
 namespace peercore::net {
 namespace {
 
-/// What one `write` encrypts at most: bounds what may have to be kept when the socket takes nothing.
-constexpr std::size_t kMostPerWrite = 64UL * 1024;
+/// Bounds what must be buffered when the socket is full.
+constexpr std::size_t kMaxPerWrite = 64UL * 1024;
 /// A head and a body of together at most this are one record (RFC 8446 section 5.1: 2^14 bytes).
 constexpr std::size_t kRecord = 16UL * 1024;
 
@@ -21,12 +21,12 @@ Stream::Io TlsStream::fail(const Error& error) {
 void TlsStream::begin() noexcept {
   input_is_empty_ = false;
   buffers_.output.clear();
-  // What waits already goes first: more is put behind it.
+  // New output goes behind any unsent bytes.
   engine_->write_to(unsent_.empty() ? buffers_.output : unsent_);
 }
 
-// Sends as much as the socket takes and cuts it off `bytes`. After a failure nothing is sent any more: there would be a
-// hole in the stream. Reading goes on, since what the other side said before may tell why.
+// Sends what the socket takes and removes it from `bytes`. After a failure nothing more is sent, which would leave a
+// gap, but reading continues, since the peer's alert may explain it.
 Stream::Io TlsStream::send_from(std::string_view& bytes) {
   while (!bytes.empty() && !send_error_) {
     const Io io = plain_.write(bytes);
@@ -65,7 +65,7 @@ void TlsStream::send_output() {
 
 Stream::Io TlsStream::flush() { return send_or_keep(unsent_); }
 
-// Does what the engine can, gives it what the socket has when it wants more, and sends what it has to say.
+// Runs the operation, feeding the engine from the socket and sending its output.
 template <class Operation>
 Stream::Io TlsStream::run(Operation operation) {
   begin();
@@ -112,7 +112,7 @@ Stream::Io TlsStream::read(char* into, std::size_t size) {
 
 Stream::Io TlsStream::peek() {
   return run([&] {
-    input_is_empty_ = false;  // behind a ticket there may be the end
+    input_is_empty_ = false;  // the close may follow a ticket
     return engine_->peek();
   });
 }
@@ -132,8 +132,8 @@ Stream::Io TlsStream::write(std::string_view head, std::string_view body) {
       return io;
     }
   }
-  head = head.substr(0, kMostPerWrite);
-  body = body.substr(0, kMostPerWrite - head.size());
+  head = head.substr(0, kMaxPerWrite);
+  body = body.substr(0, kMaxPerWrite - head.size());
   begin();
   const bool encrypted = encrypt(head, body);
   send_output();
@@ -149,7 +149,7 @@ std::uint32_t TlsStream::wanted_events(bool reading, bool writing) const noexcep
 
 void TlsStream::shutdown() noexcept {
   begin();
-  engine_->say_farewell();
+  engine_->send_close_notify();
   send_output();
   plain_.shutdown();
 }

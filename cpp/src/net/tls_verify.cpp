@@ -28,7 +28,7 @@ std::string date_of(const ASN1_TIME* time) {
   return {text.data(), size};
 }
 
-// A certificate's texts are the peer's: shown without what could spoil a log, and not at length.
+// Certificate text is untrusted: truncate it and replace control characters.
 std::string printable(const unsigned char* bytes, int size) {
   std::string text(reinterpret_cast<const char*>(bytes), static_cast<std::size_t>(std::clamp(size, 0, 100)));
   std::replace_if(
@@ -141,7 +141,7 @@ std::optional<CertificateDigest> public_key_digest(std::string_view der) {
   return certificate == nullptr ? std::nullopt : public_key_digest(certificate.get());
 }
 
-std::optional<Error> judge_chain(X509_STORE_CTX* store, const TlsOptions& options, const std::string& name) {
+std::optional<Error> verify_chain(X509_STORE_CTX* store, const TlsOptions& options, const std::string& name) {
   X509* const leaf = X509_STORE_CTX_get0_cert(store);
   if (leaf == nullptr) {
     return refused(name, "there is none");

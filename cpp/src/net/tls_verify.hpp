@@ -9,11 +9,10 @@
 
 namespace peercore::net {
 
-/// The judgement on a peer's chain, during the handshake. `name`: what the certificate has to be for, as a person reads
-/// it. Nothing when it is to be trusted, else Errc::tls_certificate with the reason; the alert that the other side gets
-/// is set in `store`.
-[[nodiscard]] std::optional<Error> judge_chain(X509_STORE_CTX* store, const TlsOptions& options,
-                                               const std::string& name);
+/// Verifies the peer's chain for `name` during the handshake. Returns nullopt if it is trusted, else
+/// Errc::tls_certificate with the reason, and sets the alert in `store`.
+[[nodiscard]] std::optional<Error> verify_chain(X509_STORE_CTX* store, const TlsOptions& options,
+                                                const std::string& name);
 
 /// SHA-256 of a certificate in DER; of its SubjectPublicKeyInfo.
 [[nodiscard]] std::optional<CertificateDigest> certificate_digest(X509* certificate);

@@ -12,10 +12,10 @@ Result<void> Config::validate() const {
                                                               {"max_idle", max_idle},
                                                               {"give_up_after", give_up_after},
                                                               {"first_redial", first_redial},
-                                                              {"longest_redial", longest_redial}}};
+                                                              {"max_redial", max_redial}}};
   for (const auto& [name, value] : times) {
     if (!(value > Seconds{0}) || !std::isfinite(value.count())) {
-      return Error{Errc::invalid_config, std::string(name) + " must be a time above zero"};
+      return Error{Errc::invalid_config, std::string(name) + " must be a finite number of seconds above 0"};
     }
   }
   const std::array<std::pair<const char*, std::size_t>, 5> counts{

@@ -8,24 +8,19 @@
 
 namespace peercore::node {
 
-using Kind = net::Stream::Io::Kind;
+using Kind = net::ByteStream::Io::Kind;
 
-Connection::Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net::Stream> stream,
+Connection::Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net::ByteStream> stream,
                        link::Link::Options options)
     : shared_(shared),
       number_(number),
       stream_(std::move(stream)),
-      link_(shared.commons, *this, std::move(options), shared.loop.now()) {
-  if (auto added = shared.loop.poller().add(stream_->fd(), EPOLLIN, *this); !added) {
-    gone_ = true;
-    reason_ = added.error().message();
-  }
-}
+      link_(shared.context, *this, std::move(options), shared.scheduler.now()) {}
 
 Connection::~Connection() {
-  note_use(false);
-  shared_.loop.cancel(timer_);
-  shared_.loop.poller().remove(stream_->fd(), *this);
+  count_use(false);
+  shared_.scheduler.cancel(timer_);
+  stream_->unwatch();
 }
 
 void Connection::flush() {
@@ -35,55 +30,54 @@ void Connection::flush() {
   settle();
 }
 
-bool Connection::put_off() {
-  if (!link_.open() || leaving_ || blocked_ || !link_.session()->is_better_sent_later()) {
+bool Connection::defer_flush() {
+  if (!link_.open() || leaving_ || blocked_ || !link_.session()->should_coalesce()) {
     return false;
   }
-  wake_by(shared_.loop.now() + kLongestDelay);
+  wake_by(shared_.scheduler.now() + kMaxFlushDelay);
   return true;
 }
 
-void Connection::on_ready(std::uint32_t /*events*/) {
+void Connection::on_ready(bool /*hung_up*/) {
   read();
   flush();
 }
 
 void Connection::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
-  const Seconds now = shared_.loop.now();
+  const Seconds now = shared_.scheduler.now();
   timer_at_ = Seconds::max();
   if (stream_->has_buffered() || link_.is_behind()) {
     read();
   }
-  if (now >= cut_at_) {
-    gone_ = true;
+  if (now >= close_at_) {
+    stream_ended_ = true;
   } else if (idles() && now >= link_.used_at() + shared_.config.max_idle) {
     ++shared_.counters.evicted;
     leave(link::Reason::leaving);
     shared_.owner.on_leaving(*this, link::Reason::leaving);
   } else {
-    static_cast<void>(link_.on_time(now));  // its error stays with the link
+    static_cast<void>(link_.on_time(now));  // the link keeps its error
   }
   flush();
 }
 
-// After the link's end what still comes is read and forgotten: closing a socket with unread bytes in it would make the
-// system throw away the last words on their way out.
+// Input after the link's end is read and discarded: closing a socket with unread bytes would drop our last frames.
 void Connection::read() {
   if (link_.is_behind()) {
-    static_cast<void>(link_.receive({}, shared_.loop.now()));
+    static_cast<void>(link_.receive({}, shared_.scheduler.now()));
   }
-  for (int reads = 0; reads < kMostReads && !gone_ && !link_.is_behind(); ++reads) {
+  for (int reads = 0; reads < kMaxReads && !stream_ended_ && !link_.is_behind(); ++reads) {
     const auto [io, bytes] = stream_->lend(shared_.received.data(), shared_.received.size());
     if (io.kind == Kind::would_block) {
       return;
     }
     if (io.kind != Kind::done) {
-      gone_ = true;
-      reason_ = io.kind == Kind::failed ? stream_->error().message() : "the other side closed the connection";
+      stream_ended_ = true;
+      reason_ = io.kind == Kind::failed ? stream_->error().message() : "the peer closed the connection";
       return;
     }
-    // An error ends the link, and stays with it.
-    static_cast<void>(link_.receive({bytes, io.bytes}, shared_.loop.now()));
+    // An error ends the link, which keeps it.
+    static_cast<void>(link_.receive({bytes, io.bytes}, shared_.scheduler.now()));
     stream_->give_back();
     if (io.bytes < shared_.received.size() && !stream_->has_buffered()) {
       return;
@@ -93,25 +87,25 @@ void Connection::read() {
 
 void Connection::write() {
   blocked_ = false;
-  for (int writes = 0; !gone_ && !blocked_; ++writes) {
-    if (const std::optional<std::size_t> bytes = writes < kMostWrites ? write_in_place() : std::nullopt) {
+  for (int writes = 0; !stream_ended_ && !blocked_; ++writes) {
+    if (const std::optional<std::size_t> bytes = writes < kMaxWrites ? write_in_place() : std::nullopt) {
       if (*bytes == 0) {
         return;
       }
       continue;
     }
-    const std::string_view output = link_.output(shared_.loop.now());
+    const std::string_view output = link_.output(shared_.scheduler.now());
     if (output.empty()) {
       blocked_ = stream_->has_unsent() && stream_->flush().kind == Kind::would_block;
       return;
     }
-    if (writes == kMostWrites) {
-      blocked_ = true;  // it is not: this makes the poller call again in the next turn, after the others
+    if (writes == kMaxWrites) {
+      blocked_ = true;  // yield to other connections until the next loop iteration
       return;
     }
-    const net::Stream::Io io = stream_->write(output);
+    const net::ByteStream::Io io = stream_->write(output);
     if (io.kind == Kind::failed) {
-      gone_ = true;
+      stream_ended_ = true;
       reason_ = stream_->error().message();
       return;
     }
@@ -120,32 +114,34 @@ void Connection::write() {
   }
 }
 
-// How many bytes were written; nothing if they have to go the usual way.
+// Returns the bytes written, or nullopt if the stream has no zero-copy space.
 std::optional<std::size_t> Connection::write_in_place() {
-  constexpr std::size_t kAtOnce = 3 * link::kMaxRecord;  // the other side decrypts these while the next are encrypted
+  constexpr std::size_t kAtOnce = 3 * link::kMaxRecord;  // the peer decrypts these while we encrypt more
   const std::span<char> room = stream_->room();
   const std::optional<std::size_t> bytes =
-      link_.output_into(room.first(std::min(room.size(), kAtOnce)), shared_.loop.now());
+      link_.output_into(room.first(std::min(room.size(), kAtOnce)), shared_.scheduler.now());
   if (bytes && *bytes > 0) {
     stream_->commit(*bytes);
   }
   return bytes;
 }
 
-// Waits for whatever comes next. The last thing that any entry does: the owner may destroy this.
+// Updates the watch and the timer. Must be the last step of any entry point, since the owner may destroy this.
 void Connection::settle() {
-  note_use(has_work());
-  if (link_.ended() && cut_at_ == Seconds::max()) {
-    cut_at_ = shared_.loop.now() + kLastWords;
+  count_use(has_work());
+  if (link_.ended() && close_at_ == Seconds::max()) {
+    close_at_ = shared_.scheduler.now() + kCloseTimeout;
   }
-  if (link_.ended() && !blocked_ && !awaits_handlers() && !gone_ && !std::exchange(said_all_, true)) {
+  if (link_.ended() && !blocked_ && !awaits_handlers() && !stream_ended_ && !std::exchange(shut_down_, true)) {
     stream_->shutdown();
   }
-  if (!gone_) {
-    const auto events = stream_->wanted_events(true, blocked_);
-    gone_ = !shared_.loop.poller().modify(stream_->fd(), events, *this);
+  if (!stream_ended_) {
+    if (const auto watched = stream_->watch(*this, true, blocked_); !watched) {
+      stream_ended_ = true;
+      reason_ = watched.error().message();
+    }
   }
-  if (gone_) {
+  if (stream_ended_) {
     if (!awaits_handlers()) {
       shared_.owner.on_closed(*this);
     }
@@ -154,21 +150,21 @@ void Connection::settle() {
   wake_by(next_time());
 }
 
-// A timer that comes too early finds nothing to do and is set anew: cheaper than moving it with every message.
+// An early timer does nothing and is rescheduled, which is cheaper than moving it for every message.
 void Connection::wake_by(Seconds time) {
   if (time < timer_at_) {
-    shared_.loop.cancel(timer_);
-    timer_ = shared_.loop.schedule(time, *this);
+    shared_.scheduler.cancel(timer_);
+    timer_ = shared_.scheduler.schedule(time, *this);
     timer_at_ = time;
   }
 }
 
 void Connection::leave(link::Reason reason) {
   leaving_ = true;
-  link_.leave(reason, shared_.loop.now());
+  link_.leave(reason, shared_.scheduler.now());
 }
 
-void Connection::note_use(bool in_use) noexcept {
+void Connection::count_use(bool in_use) noexcept {
   if (std::exchange(in_use_, in_use) == in_use) {
     return;
   }
@@ -182,18 +178,18 @@ void Connection::note_use(bool in_use) noexcept {
 }
 
 bool Connection::has_work() const noexcept {
-  return link_.open() && (peer->requests + peer->owed > 0 || link_.session()->waiting_bytes() > 0);
+  return link_.open() && (peer->requests + peer->unanswered > 0 || link_.session()->waiting_bytes() > 0);
 }
 
 Seconds Connection::next_time() const noexcept {
   if (link_.is_behind()) {
-    return awaits_handlers() ? Seconds::max() : shared_.loop.now();  // the next `flush` comes here again
+    return awaits_handlers() ? Seconds::max() : shared_.scheduler.now();  // the next `flush` comes here again
   }
   if (stream_->has_buffered()) {
-    return Seconds{0};  // the poller knows nothing of what TLS has read already
+    return Seconds{0};  // buffered bytes do not make the stream ready
   }
   if (link_.ended()) {
-    return cut_at_;
+    return close_at_;
   }
   return idles() ? std::min(link_.next_time(), link_.used_at() + shared_.config.max_idle) : link_.next_time();
 }
@@ -203,10 +199,10 @@ Error Connection::error() const {
     return *link_.error();
   }
   if (refusal.empty() && !relay.empty()) {
-    return {Errc::link_handshake, "the relay at " + relay + " does not know the peer, or does not reach it"};
+    return {Errc::link_handshake, "the relay at " + relay + " does not know the peer, or cannot reach it"};
   }
   const std::string& known = refusal.empty() ? reason_ : refusal;
-  return {Errc::link_handshake, known.empty() ? "the link ended before it was open" : known};
+  return {Errc::link_handshake, known.empty() ? "the connection closed during the handshake" : known};
 }
 
 link::Session* Connection::on_peer(link::Link& /*link*/, const crypto::LinkPeer& remote) {

@@ -13,7 +13,7 @@ constexpr std::string_view kUnix = "unix://";
 constexpr std::string_view kRelay = "relay://";
 
 Error refuse(std::string_view text, std::string_view reason) {
-  return {Errc::invalid_argument, "\"" + std::string(text) + "\" is no address of a node: " + std::string(reason)};
+  return {Errc::invalid_argument, "\"" + std::string(text) + "\" is not a node address: " + std::string(reason)};
 }
 
 }  // namespace
@@ -21,20 +21,20 @@ Error refuse(std::string_view text, std::string_view reason) {
 Result<Endpoint> Endpoint::parse(std::string_view text) {
   const std::string scheme = wire::http::scheme_of(text) + "://";
   if (scheme != kTcp && scheme != kTls && scheme != kUnix && scheme != kRelay) {
-    return refuse(text, "it begins with tcp://, tls://, unix:// or relay://");
+    return refuse(text, "expected the scheme tcp://, tls://, unix:// or relay://");
   }
   const std::string_view rest = text.substr(scheme.size());
   const bool relay = scheme == kRelay;
   if (scheme == kUnix || (relay && rest.starts_with('/'))) {
     if (!rest.starts_with('/')) {
-      return refuse(text, "the path of a Unix socket begins with a slash (unix:///run/node.sock)");
+      return refuse(text, "the path of a Unix socket must be absolute (unix:///run/node.sock)");
     }
     return Endpoint{{}, 0, std::string(rest), false, relay};
   }
   std::string_view path;
   const auto url = wire::http::parse_any_url(text, path);
   if (!url || !url.value().has_port || !url.value().userinfo.empty() || !path.empty()) {
-    return refuse(text, "it has a host (an IPv6 address in brackets) and a port from 0 to 65535, and nothing else");
+    return refuse(text, "expected only a host (an IPv6 address in brackets) and a port from 0 to 65535");
   }
   return Endpoint{url.value().host, url.value().port, {}, scheme == kTls, relay};
 }
@@ -56,20 +56,9 @@ std::string Endpoint::text() const {
   return std::string(relay ? kRelay : (tls ? kTls : kTcp)) + wire::http::host_text(host) + ":" + std::to_string(port);
 }
 
-net::DialTarget Endpoint::target() const {
-  // One for all nodes of the process. Without memory for it the other side finds no TLS, and says so.
-  static const auto any_server = [] {
-    net::TlsOptions options;
-    options.verify = false;
-    options.alpn.clear();
-    return net::TlsContext::client(options);
-  }();
-  return {host, port, path, tls && any_server ? any_server.value() : nullptr, {}, !tls};
-}
-
 Result<net::Address> Endpoint::address() const {
   if (relay) {
-    return refuse(text(), "it leads to one by a relay, which has to be told where the node listens");
+    return refuse(text(), "cannot listen on a relay; listen locally and give the relay that address");
   }
   if (!path.empty()) {
     return net::Address::unix_socket(path);

@@ -1,29 +1,32 @@
 #include "peercore/node/node.hpp"
-#include "peercore/crypto/random.hpp"
 
 #include <algorithm>
-#include <cstring>
-#include <iterator>
 #include <utility>
 
+#include "peercore/base/backoff.hpp"
+#include "peercore/crypto/random.hpp"
 #include "peercore/node/peer_id.hpp"
 
 namespace peercore::node {
 namespace {
 
-// For how long the memory of a burst of messages is kept for the next one.
+// How long the memory of a burst of messages is retained.
 constexpr Seconds kBurst{1.0};
 
-std::uint32_t seed_from(const crypto::HashKey& key) noexcept {
-  std::uint32_t seed = 0;
-  std::memcpy(&seed, &key, sizeof seed);
-  return seed;
+std::uint64_t tag_of(const Peer& peer) noexcept { return reinterpret_cast<std::uintptr_t>(&peer); }
+Peer& peer_of(std::uint64_t tag) noexcept {
+  // NOLINTNEXTLINE(performance-no-int-to-ptr): it was one
+  return *reinterpret_cast<Peer*>(static_cast<std::uintptr_t>(tag));
+}
+
+std::string with_last_error(std::string_view text, const Peer& peer) {
+  return std::string(text) + (peer.last_error ? ": " + peer.last_error->message() : "");
 }
 
 }  // namespace
 
-Result<std::unique_ptr<Node>> Node::create(net::LoopDriver& loop, net::Dialer dialer, const crypto::KeyPair& identity,
-                                           const Config& config, Observer& observer) {
+Result<std::unique_ptr<Node>> Node::create(net::Scheduler& scheduler, std::unique_ptr<Transport> transport,
+                                           const crypto::KeyPair& identity, const Config& config, Observer& observer) {
   if (auto valid = config.validate(); !valid) {
     return valid.error();
   }
@@ -36,35 +39,34 @@ Result<std::unique_ptr<Node>> Node::create(net::LoopDriver& loop, net::Dialer di
   if (!key || !number) {
     return key ? number.error() : key.error();
   }
-  std::unique_ptr<Node> node(
-      new Node(loop, std::move(dialer), std::move(shown).value(), key.value(), config, observer));
-  // An answer to a node's earlier life must not be taken for one to a request of this life.
-  constexpr unsigned kBits = 40;
-  node->last_number_ = number.value().first >> (64 - kBits);
-  return node;
+  const std::uint64_t seed = config.seed.value_or(number.value().first);
+  return std::unique_ptr<Node>(
+      new Node(scheduler, std::move(transport), std::move(shown).value(), key.value(), seed, config, observer));
 }
 
-Node::Node(net::LoopDriver& loop, net::Dialer dialer, crypto::LinkIdentity identity, const crypto::HashKey& key,
-           const Config& config, Observer& observer)
+Node::Node(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, crypto::LinkIdentity identity,
+           const crypto::HashKey& key, std::uint64_t seed, const Config& config, Observer& observer)
     : observer_(observer),
       config_(config),
       identity_(std::move(identity)),
       verifier_(key),
-      commons_(identity_, verifier_, config_.link, &observer),
-      loop_(loop),
-      dialer_(std::move(dialer)),
+      context_(identity_, verifier_, config_.link, &observer),
+      scheduler_(scheduler),
+      transport_(std::move(transport)),
       id_(crypto::peer_id_of(identity_.public_key())),
-      shared_{loop, commons_, *this, config_, counters_},
+      shared_{scheduler, context_, *this, config_, counters_},
       handshakes_(config.max_handshakes, config.max_handshakes_per_source),
-      random_(seed_from(key)) {}
+      random_(static_cast<std::uint32_t>(seed)),
+      // 40 random bits, so that a response to a previous process never matches a request of this one.
+      last_number_(seed >> 24U) {}
 
 Node::~Node() {
-  loop_.cancel(trim_at_);
+  scheduler_.cancel(trim_at_);
   listeners_.clear();
   attempts_.clear();
   connections_.clear();
   for (const auto& [number, request] : requests_) {
-    loop_.cancel(request.deadline);
+    scheduler_.cancel(request.deadline);
   }
   for (const auto& [id, peer] : peers_) {
     stop_timers(*peer);
@@ -72,28 +74,13 @@ Node::~Node() {
 }
 
 Result<Endpoint> Node::listen(const Endpoint& at) {
-  const auto address = at.address();
-  if (!address) {
-    return address.error();
+  auto listening =
+      transport_->listen(at, [this](auto stream, const std::string& source) { accept(std::move(stream), source); });
+  if (!listening) {
+    return listening.error();
   }
-  std::shared_ptr<net::TlsContext> tls;
-  if (at.tls) {
-    auto made = net::TlsContext::server({config_.tls_certificate, {}, {}, {}});
-    if (!made) {
-      return made.error();
-    }
-    tls = std::move(made).value();
-  }
-  auto opened = net::Listener::open_with_shortcut(
-      loop_, address.value(),
-      [this](std::unique_ptr<net::Stream> stream, const net::Address& from) { accept(std::move(stream), from); }, tls,
-      config_.shared_memory);
-  if (!opened) {
-    return opened.error();
-  }
-  const Endpoint where = Endpoint::of(opened.value().front()->address(), at.tls);
-  std::move(opened.value().begin(), opened.value().end(), std::back_inserter(listeners_));
-  return where;
+  listeners_.push_back(std::move(listening.value().handle));
+  return listening.value().endpoint;
 }
 
 void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
@@ -120,28 +107,25 @@ void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
   if (Peer* const peer = find(peer_id)) {
     peer->dial = number;
   }
-  net::DialTarget target = to.target();
-  target.shortcut = target.shortcut && config_.shared_memory;
-  attempt.dial = dialer_.dial(
-      std::move(target), loop_.now() + config_.connect_timeout,
-      [this, number](Result<std::unique_ptr<net::Stream>> stream) { connected(number, std::move(stream)); });
+  attempt.dial = transport_->dial(to, peer_id, scheduler_.now() + config_.connect_timeout,
+                                  [this, number](auto stream) { connected(number, std::move(stream)); });
 }
 
 Result<Peer*> Node::add_peer(const std::string& peer_id, const Endpoint& endpoint) {
   if (auto valid = check_peer_id(peer_id); !valid) {
     return valid.error();
   }
-  auto known = remember(peer_id, true);
+  auto known = find_or_add(peer_id, true);
   if (!known) {
     return known;
   }
   Peer& peer = *known.value();
   const std::optional<Endpoint> before = std::exchange(peer.endpoint, endpoint);
   if (before != endpoint) {
-    leave_attempt(peer);
+    abandon_attempt(peer);
   }
   if (peer.connection != nullptr && before && before != endpoint) {
-    dial(endpoint, peer_id, nullptr);  // the link may lead to a dead machine, or to a process that is being replaced
+    dial(endpoint, peer_id, nullptr);  // the old link may lead to a dead or outgoing process
   } else if (peer.connection == nullptr && peer.needs_link()) {
     need_link(peer);
   }
@@ -154,17 +138,17 @@ Peer* Node::find(const std::string& peer_id) const noexcept {
 }
 
 Result<link::Place> Node::send(Peer& peer, const link::Message& message, Ticket ticket) {
-  const bool answers = message.kind == link::MessageKind::reply || message.kind == link::MessageKind::failure;
-  const bool refused = leaving_ && (!answers || peer.connection == nullptr);
-  // One result for every way out, so that it is made where the caller reads it.
+  const bool is_response = message.kind == link::MessageKind::reply || message.kind == link::MessageKind::failure;
+  const bool refused = leaving_ && (!is_response || peer.connection == nullptr);
+  // A single return value, for copy elision.
   Result<link::Place> place = refused ? Result<link::Place>(Error{Errc::link_lost, kStopped})
                                       : peer.session->send(message, {ticket != 0, std::nullopt});
-  if (commons_.blocks().overflows()) [[unlikely]] {
-    commons_.blocks().hoard();
-    trim_at_ = loop_.schedule(loop_.now() + kBurst, trim_);
+  if (context_.blocks().overflows()) [[unlikely]] {
+    context_.blocks().retain_free_blocks();
+    trim_at_ = scheduler_.schedule(scheduler_.now() + kBurst, trim_);
   }
-  if (answers) {
-    answered(peer, place);
+  if (is_response) {
+    on_response_sent(peer, place);
   }
   if (place && leaving_) {
     peer.connection->leave(link::Reason::leaving);  // it still goes over this link
@@ -181,7 +165,7 @@ Result<link::Place> Node::send(Peer& peer, const link::Message& message, Ticket 
 
 Result<std::uint64_t> Node::request(Peer& peer, link::Message message, Seconds within, Ticket ticket) {
   if (!(within > Seconds{0})) {
-    return Error{Errc::invalid_argument, "a request needs a time above zero to be answered in"};
+    return Error{Errc::invalid_argument, "the request timeout must be above 0 seconds"};
   }
   if (leaving_) {
     return Error{Errc::link_lost, kStopped};
@@ -193,9 +177,9 @@ Result<std::uint64_t> Node::request(Peer& peer, link::Message message, Seconds w
   if (!place) {
     return place.error();
   }
-  requests_[number] = {&peer, ticket, place.value(), loop_.schedule(loop_.now() + within, deadline_, number)};
+  requests_[number] = {&peer, ticket, place.value(), scheduler_.schedule(scheduler_.now() + within, deadline_, number)};
   ++peer.requests;
-  if (hold_ != Hold::nobody) {
+  if (hold_ != Hold::none) {
     update_hold(peer);
   }
   need_link(peer);
@@ -211,14 +195,14 @@ Ticket Node::forget(std::uint64_t request) {
   requests_.erase(found);
   --gone.peer->requests;
   gone.peer->session->withdraw(gone.place);
-  if (hold_ != Hold::nobody) {
+  if (hold_ != Hold::none) {
     update_hold(*gone.peer);
   }
-  loop_.cancel(gone.deadline);
+  scheduler_.cancel(gone.deadline);
   return gone.ticket;
 }
 
-// A connection may close meanwhile, and what that tells the owner may lead to more being sent.
+// A connection may close meanwhile, and its callbacks may send more.
 void Node::flush(bool acted) {
   std::vector<std::uint64_t> left;
   while (!unflushed_.empty()) {
@@ -233,7 +217,7 @@ void Node::flush(bool acted) {
         continue;
       }
       const Connection::Flush due = std::exchange(connection.flush_due, Connection::Flush::none);
-      if (due > Connection::Flush::soon || !connection.put_off()) {
+      if (due > Connection::Flush::soon || !connection.defer_flush()) {
         connection.flush();
       }
     }
@@ -243,7 +227,7 @@ void Node::flush(bool acted) {
 
 void Node::leave() {
   const Error stopped{Errc::link_lost, kStopped};
-  stop_trying(stopped);
+  stop_connecting(stopped);
   for (const auto& [number, connection] : connections_) {
     connection->leave(link::Reason::leaving);
     flush_later(*connection, Connection::Flush::soon);
@@ -257,12 +241,490 @@ void Node::leave() {
 }
 
 void Node::cut(const Error& error) {
-  stop_trying(error);
+  stop_connecting(error);
   while (!connections_.empty()) {
     on_closed(*connections_.begin()->second);
   }
   for (const auto& [id, peer] : peers_) {
     give_up(*peer, error);
+  }
+}
+
+// ---- Connection events
+
+void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source) {
+  ++counters_.accepted;
+  const std::uint64_t number = ++last_number_;
+  const auto too_many = handshakes_.begin(number, source);
+  if (too_many) {
+    ++counters_.handshakes_cut;
+    on_closed(*connections_.at(*too_many));
+  }
+  Connection& connection = begin(number, std::move(stream), {crypto::LinkHandshake::Role::responder, {}});
+  connection.source = source;
+  connection.flush();
+}
+
+void Node::stop_connecting(const Error& error) {
+  leaving_ = true;
+  listeners_.clear();
+  while (!attempts_.empty()) {
+    finish(attempts_.begin()->first, error);
+  }
+}
+
+void Node::connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStream>> stream) {
+  if (!stream) {
+    finish(number, stream.error());
+    return;
+  }
+  const Attempt& attempt = attempts_.at(number);
+  Connection& connection =
+      begin(number, std::move(stream).value(), {crypto::LinkHandshake::Role::initiator, attempt.peer_id});
+  connection.dialled = true;
+  connection.relay = attempt.endpoint.relay ? attempt.endpoint.text() : "";
+  connection.flush();
+}
+
+Connection& Node::begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options) {
+  return *(connections_[number] = std::make_unique<Connection>(shared_, number, std::move(stream), std::move(options)));
+}
+
+// Ends a dial attempt. Its waiters are called last.
+void Node::finish(std::uint64_t attempt, Result<Peer*> result) {
+  const auto found = attempts_.find(attempt);
+  if (found == attempts_.end()) {
+    return;
+  }
+  const Attempt ended = std::move(found->second);
+  attempts_.erase(found);
+  Peer* const peer = result ? result.value() : find(ended.peer_id);
+  if (peer != nullptr && peer->dial == attempt) {
+    peer->dial = 0;
+  }
+  if (!result) {
+    ++counters_.dials_failed;
+    if (peer != nullptr) {
+      peer->last_error = result.error();
+    }
+    if (peer != nullptr && peer->connection == nullptr && !leaving_) {
+      redial(*peer);
+    }
+  }
+  for (const Linked& linked : ended.linked) {
+    linked(result);
+  }
+}
+
+// Moves the waiters of a pending dial, which may take long to fail, to the next link.
+void Node::abandon_attempt(Peer& peer) {
+  if (const auto under_way = attempts_.find(std::exchange(peer.dial, 0)); under_way != attempts_.end()) {
+    for (Linked& linked : std::exchange(under_way->second.linked, {})) {
+      peer.linked.push_back(std::move(linked));
+    }
+    under_way->second.outdated = true;
+  }
+  scheduler_.cancel(peer.redial_at);
+  peer.redials = 0;
+  peer.last_error.reset();
+}
+
+link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& remote) {
+  const auto others = links_from_.find(connection.source);
+  if (others != links_from_.end() && others->second >= config_.max_links_per_source) {
+    connection.refusal = "too many links from that address (max_links_per_source is " +
+                         std::to_string(config_.max_links_per_source) + ")";
+  } else if (const auto peer = find_or_add(remote.peer_id, connection.dialled); !peer) {
+    connection.refusal = peer.error().message();
+  } else if (peer.value()->connections >= config_.max_connections_per_peer) {
+    connection.refusal = "too many links with the peer (max_connections_per_peer is " +
+                         std::to_string(config_.max_connections_per_peer) + ")";
+  } else {
+    connection.peer = peer.value();
+    ++connection.peer->connections;
+    if (!connection.source.empty()) {
+      ++links_from_[connection.source];
+    }
+    return connection.peer->session.get();
+  }
+  ++counters_.refused;
+  return nullptr;
+}
+
+void Node::on_open(Connection& connection, bool restarted) {
+  Peer& peer = *connection.peer;
+  ++counters_.opened;
+  handshakes_.end(connection.number());
+  peer.connection = &connection;
+  clear_full(peer);  // a held peer gets no credit on a new link, so two full nodes would deadlock
+  peer.redials = 0;
+  peer.last_error.reset();
+  scheduler_.cancel(peer.redial_at);
+  scheduler_.cancel(peer.give_up_at);
+  if (restarted) {
+    peer.unanswered = 0;
+    fail_requests(peer, {Errc::link_lost, "the peer restarted before it responded"}, true);
+  }
+  if (const auto found = attempts_.find(connection.number()); found != attempts_.end()) {
+    const bool moved = found->second.outdated && peer.endpoint && peer.endpoint != found->second.endpoint;
+    if (!moved) {
+      peer.endpoint = found->second.endpoint;
+    }
+    peer.wanted = true;
+    finish(connection.number(), &peer);
+    if (moved) {
+      dial(*peer.endpoint, peer.id, nullptr);
+    }
+  }
+  for (const Linked& linked : std::exchange(peer.linked, {})) {
+    linked(&peer);
+  }
+}
+
+void Node::on_message(Connection& connection, const link::Message& message) {
+  connection.ping_once();
+  if (config_.max_message_rate > 0) {
+    count_message(*connection.peer);
+  }
+  if (message.kind == link::MessageKind::one_way || message.kind == link::MessageKind::request) {
+    if (config_.acts_later) {
+      flush_later(connection, Connection::Flush::after_handlers);
+    }
+    connection.peer->unanswered += message.kind == link::MessageKind::request ? 1U : 0U;
+    observer_.on_message(*connection.peer, message);
+    return;
+  }
+  // Only the peer that got the request may respond.
+  const auto found = requests_.find(message.request_id);
+  if (found != requests_.end() && found->second.peer == connection.peer) {
+    observer_.on_answer(*connection.peer, forget(message.request_id), message);
+  }
+}
+
+void Node::on_acknowledged(Connection& connection, link::Place up_to) {
+  connection.ping_once();
+  Peer& peer = *connection.peer;
+  clear_full(peer);
+  peer.deliveries.acknowledge(up_to, [this](Ticket ticket) { observer_.on_delivered(ticket); });
+  observer_.on_room(peer);
+}
+
+void Node::on_leaving(Connection& connection, link::Reason reason) {
+  Peer* const peer = connection.peer;
+  if (peer != nullptr && peer->connection == &connection) {
+    peer->connection = nullptr;
+    if (reason != link::Reason::replaced) {
+      peer->leaving = &connection;
+      // A peer that leaves a busy link is probably restarting, so redial it; not so for an idle link.
+      on_disconnected(*peer, scheduler_.now() < connection.link().used_at() + config_.max_idle / 2);
+    }
+  }
+  flush_later(connection, Connection::Flush::soon);
+}
+
+void Node::flush_later(Connection& connection, Connection::Flush when) {
+  if (connection.flush_due == Connection::Flush::none) {
+    unflushed_.push_back(connection.number());
+  }
+  connection.flush_due = std::max(connection.flush_due, when);
+}
+
+void Node::on_closed(Connection& connection) {
+  const std::uint64_t number = connection.number();
+  const link::Reason reason = connection.link().reason();
+  const Error error = connection.error();
+  Peer* const peer = connection.peer;
+  const std::string peer_id = peer != nullptr ? peer->id : std::string();
+  const bool was_current = peer != nullptr && peer->connection == &connection;
+  if (peer != nullptr && peer->leaving == &connection) {
+    peer->leaving = nullptr;
+  }
+  if (const auto others = links_from_.find(connection.source);
+      peer != nullptr && others != links_from_.end() && --others->second == 0) {
+    links_from_.erase(others);
+  }
+  handshakes_.end(number);
+  connections_.erase(number);  // first, because its link refers to the peer's session
+  const bool graceful = reason == link::Reason::leaving || reason == link::Reason::replaced;
+  counters_.left += reason == link::Reason::leaving ? 1U : 0U;
+  counters_.lost += was_current && !graceful ? 1U : 0U;
+  if (peer != nullptr) {
+    --peer->connections;
+    peer->connection = was_current ? nullptr : peer->connection;
+    const bool alone = peer->connections == 0 && (leaving_ || !scheduler_.is_scheduled(peer->give_up_at));
+    if (was_current || alone) {
+      on_disconnected(*peer, !graceful);
+    }
+  }
+  const auto attempt = attempts_.find(number);
+  const bool other_link = peer != nullptr && (reason == link::Reason::replaced ||
+                                              (reason == link::Reason::refused && peer->connections > 0));
+  if (attempt != attempts_.end() && other_link) {
+    // After simultaneous dials, the nodes chose another link.
+    if (peer->connection == nullptr) {
+      for (Linked& linked : std::exchange(attempt->second.linked, {})) {
+        peer->linked.push_back(std::move(linked));
+      }
+    }
+    finish(number, peer);
+  } else {
+    finish(number, error);
+  }
+  // If every competing link has ended, dial again.
+  if (Peer* const left = find(peer_id); left != nullptr && left->connections == 0 && !leaving_) {
+    redial(*left);
+  }
+}
+
+// ---- Peers: backpressure, redialling, giving up
+
+Result<Peer*> Node::find_or_add(const std::string& peer_id, bool trusted) {
+  if (Peer* const known = find(peer_id)) {
+    return known;
+  }
+  if (peers_.size() >= config_.max_peers && !evict_peer() && !trusted) {
+    return Error{Errc::table_full, "too many peers (max_peers is " + std::to_string(config_.max_peers) + ")"};
+  }
+  const auto id = link::draw_session_id();
+  if (!id) {
+    return id.error();
+  }
+  auto peer = std::make_unique<Peer>(peer_id);
+  peer->session = std::make_unique<link::Session>(context_, id.value());
+  update_hold(*peer);
+  peer->seen_at = peer->counted_at = scheduler_.now();
+  peer->allowance = config_.max_message_rate;
+  return (peers_[peer_id] = std::move(peer)).get();
+}
+
+// Evicts the idle peer that has been absent longest. Peers with an address are kept.
+bool Node::evict_peer() {
+  auto oldest = peers_.end();
+  for (auto each = peers_.begin(); each != peers_.end(); ++each) {
+    const Peer& peer = *each->second;
+    const bool idle = peer.connections == 0 && !peer.endpoint && peer.dial == 0 && !peer.needs_link() &&
+                      peer.expected == 0 && !peer.in_hand;
+    if (idle && (oldest == peers_.end() || peer.seen_at < oldest->second->seen_at)) {
+      oldest = each;
+    }
+  }
+  if (oldest == peers_.end()) {
+    return false;
+  }
+  stop_timers(*oldest->second);
+  peers_.erase(oldest);
+  return true;
+}
+
+void Node::stop_timers(const Peer& peer) noexcept {
+  scheduler_.cancel(peer.redial_at);
+  scheduler_.cancel(peer.give_up_at);
+  scheduler_.cancel(peer.resume_at);
+}
+
+link::Hold Node::hold_for(const Peer& peer) const noexcept {
+  if (peer.full || scheduler_.is_scheduled(peer.resume_at)) {
+    return link::Hold::all;
+  }
+  const bool asked = peer.requests + peer.expected > 0;
+  switch (hold_) {
+    case Hold::none:
+      return link::Hold::none;
+    case Hold::not_awaited:
+      return asked ? link::Hold::none : link::Hold::all;
+    case Hold::all_but_responses:
+      return asked ? link::Hold::all_but_urgent : link::Hold::all;
+    case Hold::all:
+      break;
+  }
+  return link::Hold::all;
+}
+
+void Node::update_hold_and_flush(Peer& peer) noexcept {
+  update_hold(peer);
+  if (Connection* const over = peer.connection != nullptr ? peer.connection : peer.leaving) {
+    flush_later(*over, Connection::Flush::now);  // sends the peer its new credit
+  }
+}
+
+// A peer that does not read its responses is held until its queue has space.
+void Node::on_response_sent(Peer& peer, const Result<link::Place>& sent) noexcept {
+  peer.unanswered -= sent && peer.unanswered > 0 ? 1U : 0U;
+  if (!sent && sent.error().code == Errc::link_queue_full && !std::exchange(peer.full, true)) {
+    update_hold_and_flush(peer);
+  }
+}
+
+void Node::clear_full(Peer& peer) noexcept {
+  if (std::exchange(peer.full, false)) {
+    update_hold_and_flush(peer);
+  }
+}
+
+void Node::hold(Hold level) noexcept {
+  hold_ = level;
+  for (const auto& [id, peer] : peers_) {
+    update_hold_and_flush(*peer);
+  }
+}
+
+void Node::expect(Peer& peer, bool awaited) noexcept {
+  peer.expected = awaited ? peer.expected + 1 : peer.expected - 1;
+  if (hold_ != Hold::none) {
+    update_hold_and_flush(peer);
+  }
+}
+
+// A token bucket with a burst of one second. Received messages are always accepted, so the balance may go negative; the
+// peer is held until it recovers.
+void Node::count_message(Peer& peer) {
+  const double rate = config_.max_message_rate;
+  const Seconds now = scheduler_.now();
+  peer.allowance = std::min(rate, peer.allowance + rate * (now - peer.counted_at).count()) - 1;
+  peer.counted_at = now;
+  if (peer.allowance < 0 && !scheduler_.is_scheduled(peer.resume_at)) {
+    ++counters_.slowed;
+    peer.resume_at = scheduler_.schedule(now + Seconds{-peer.allowance / rate}, resume_, tag_of(peer));
+    update_hold(peer);
+  }
+}
+
+void Node::on_resume(std::uint64_t tag) {
+  Peer& peer = peer_of(tag);
+  const Seconds paid_at = peer.counted_at + Seconds{-peer.allowance / config_.max_message_rate};
+  if (paid_at > scheduler_.now()) {
+    peer.resume_at = scheduler_.schedule(paid_at, resume_, tag);
+    return;
+  }
+  update_hold_and_flush(peer);
+}
+
+// Schedules a flush, or a dial and the give-up timer.
+void Node::need_link(Peer& peer, Connection::Flush when) {
+  if (peer.connection != nullptr) {
+    flush_later(*peer.connection, when);
+    return;
+  }
+  if (!scheduler_.is_scheduled(peer.give_up_at)) {
+    peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
+  }
+  if (peer.endpoint && peer.dial == 0 && !scheduler_.is_scheduled(peer.redial_at)) {
+    dial(*peer.endpoint, peer.id, nullptr);
+  }
+}
+
+void Node::await_link(Peer& peer, Linked linked) {
+  if (peer.connection != nullptr) {
+    linked(&peer);
+    return;
+  }
+  need_link(peer);
+  if (const auto attempt = attempts_.find(peer.dial); attempt != attempts_.end()) {
+    attempt->second.linked.push_back(std::move(linked));
+  } else if (peer.connections > 0) {
+    peer.linked.push_back(std::move(linked));  // the peer has dialled this node
+  } else {
+    linked(Error{Errc::link_lost, "the peer is not connected"});
+  }
+}
+
+// Jitter keeps peers that were disconnected together from redialling together.
+void Node::redial(Peer& peer) {
+  if (!peer.endpoint || peer.dial != 0 || !(peer.wanted || peer.needs_link()) ||
+      !scheduler_.is_scheduled(peer.give_up_at) || scheduler_.is_scheduled(peer.redial_at)) {
+    return;
+  }
+  const double jitter = std::uniform_real_distribution(0.5, 1.0)(random_);
+  const Seconds delay = backoff_delay(peer.redials++, config_.first_redial, config_.max_redial);
+  peer.redial_at = scheduler_.schedule(scheduler_.now() + delay * jitter, redial_, tag_of(peer));
+}
+
+void Node::on_redial(std::uint64_t tag) {
+  Peer& peer = peer_of(tag);
+  if (peer.connection == nullptr && peer.dial == 0 && peer.endpoint) {
+    dial(*peer.endpoint, peer.id, nullptr);
+  }
+}
+
+void Node::on_disconnected(Peer& peer, bool lost) {
+  peer.seen_at = scheduler_.now();
+  if (leaving_) {
+    give_up(peer, {Errc::link_lost, kStopped});
+    return;
+  }
+  scheduler_.cancel(peer.give_up_at);
+  peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
+  if (lost || peer.needs_link()) {
+    redial(peer);
+  }
+}
+
+void Node::on_give_up(std::uint64_t tag) {
+  Peer& peer = peer_of(tag);
+  if (peer.needs_link()) {
+    ++counters_.gave_up;
+  }
+  const bool replaced = peer.last_error && peer.last_error->code == Errc::link_wrong_peer;
+  give_up(peer, replaced ? Error(*peer.last_error)
+                         : Error{Errc::link_lost, with_last_error("the peer could not be reached", peer)});
+}
+
+// Drops undelivered messages, so the peer sees this node as restarted. The receive positions are kept.
+void Node::give_up(Peer& peer, const Error& error) {
+  scheduler_.cancel(peer.redial_at);
+  scheduler_.cancel(peer.give_up_at);
+  peer.redials = 0;
+  if (peer.connections > 0) {
+    // Wait for the pending handshake.
+    if (!leaving_) {
+      peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.max_redial, give_up_, tag_of(peer));
+    }
+    return;
+  }
+  peer.unanswered = 0;
+  peer.full = false;
+  update_hold(peer);
+  peer.session->forget_unfinished();
+  if (peer.session->waiting_bytes() > 0) {
+    if (const auto id = link::draw_session_id()) {
+      peer.session->renew(id.value());
+    }
+  }
+  fail_requests(peer, error, false);
+  for (const Ticket ticket : peer.deliveries.take_all()) {
+    observer_.on_failed(ticket, error);
+  }
+  for (const Linked& linked : std::exchange(peer.linked, {})) {
+    linked(error);
+  }
+  observer_.on_room(peer);
+}
+
+void Node::on_deadline(std::uint64_t request) {
+  const Peer& peer = *requests_.at(request).peer;
+  const std::string why = peer.connection != nullptr ? "the peer did not respond in time"
+                                                     : with_last_error("the peer could not be reached in time", peer);
+  if (const Ticket ticket = forget(request); ticket != 0) {
+    observer_.on_failed(ticket, {Errc::request_timeout, why});
+  }
+}
+
+// `only_taken`: only acknowledged requests; the others are resent.
+void Node::fail_requests(const Peer& peer, const Error& error, bool only_taken) {
+  if (peer.requests == 0) {
+    return;
+  }
+  std::vector<std::uint64_t> gone;
+  for (const auto& [number, request] : requests_) {
+    if (request.peer == &peer &&
+        (!only_taken || request.place.end <= peer.session->acknowledged(request.place.lane).end)) {
+      gone.push_back(number);
+    }
+  }
+  for (const std::uint64_t number : gone) {
+    if (const Ticket ticket = forget(number); ticket != 0) {
+      observer_.on_failed(ticket, error);
+    }
   }
 }
 

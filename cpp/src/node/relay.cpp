@@ -1,9 +1,6 @@
 #include "peercore/node/relay.hpp"
 
-#include <sys/epoll.h>
-
 #include <algorithm>
-#include <iterator>
 #include <utility>
 
 #include "peercore/node/peer_id.hpp"
@@ -11,68 +8,64 @@
 namespace peercore::node {
 namespace {
 
-using Kind = net::Stream::Io::Kind;
+using Kind = net::ByteStream::Io::Kind;
 
-constexpr std::string_view kGreeting = "peercore relay 1 ";
-constexpr std::size_t kRequestBytes = kGreeting.size() + kPeerIdDigits + 1;
+constexpr std::string_view kRequestPrefix = "peercore relay 1 ";
+constexpr std::size_t kRequestBytes = kRequestPrefix.size() + kPeerIdDigits + 1;
 constexpr std::size_t kBufferBytes = std::size_t{64} << 10U;
-/// Reads in one turn of the loop at most: others want their turn too.
-constexpr int kMostReads = 8;
+/// Per loop iteration, for fairness.
+constexpr int kMaxReads = 8;
 
 }  // namespace
 
-std::string relay_request(std::string_view peer_id) {
-  std::string request(kGreeting);
-  request += peer_id;
-  request += '\n';
-  return request;
-}
+std::string relay_request(std::string_view peer_id) { return std::string(kRequestPrefix).append(peer_id) + '\n'; }
 
-/// Two connections, and what goes from one to the other. First there is only the caller's.
+/// A client's connection and, after its request, the one to the peer.
 class Relay::Passage final : private net::TimerHeap::Handler {
  public:
-  Passage(Relay& relay, std::uint64_t number, std::unique_ptr<net::Stream> caller) : relay_(relay), number_(number) {
+  Passage(Relay& relay, std::uint64_t number, std::unique_ptr<net::ByteStream> caller)
+      : relay_(relay), number_(number) {
     end_in(relay.config_.request_within);
     caller_.stream = std::move(caller);
   }
   Passage(const Passage&) = delete;
   Passage& operator=(const Passage&) = delete;
   ~Passage() {
-    relay_.loop_.cancel(timer_);
+    relay_.scheduler_.cancel(timer_);
     forget(caller_);
     forget(called_);
   }
 
-  /// False: it is over, destroy it. So for all that return bool here.
-  [[nodiscard]] bool begin() { return watch(caller_, EPOLLIN); }
+  /// Here and below, false means that the passage is over and must be destroyed.
+  [[nodiscard]] bool begin() { return watch(caller_, true, false); }
 
  private:
-  struct Side final : net::Poller::Handler {
+  struct Side final : net::ByteStream::Watcher {
     explicit Side(Passage& its) noexcept : passage(its) {}
-    void on_ready(std::uint32_t events) override { passage.on_ready(*this, events); }
+    void on_ready(bool hung_up) override { passage.on_ready(*this, hung_up); }
 
     Passage& passage;
-    std::unique_ptr<net::Stream> stream;
+    std::unique_ptr<net::ByteStream> stream;
     bool watched = false;
-    bool ended = false;    ///< nothing more comes from it
-    bool told = false;     ///< that nothing more comes from the other one
-    std::string unsent;    ///< what it has not taken yet of the other's
+    bool ended = false;    ///< its input has ended
+    bool told = false;     ///< it has been shut down
+    std::string unsent;    ///< the other side's bytes that it has not taken
     std::size_t sent = 0;  ///< of that
 
     [[nodiscard]] bool is_behind() const noexcept { return !unsent.empty() || stream->has_unsent(); }
   };
 
-  void on_ready(Side& side, std::uint32_t events) {
-    const bool goes_on = called_.stream == nullptr ? read_request() : carry_on(side, events);
+  void on_ready(Side& side, bool hung_up) {
+    const bool goes_on = called_.stream == nullptr ? read_request() : carry_on(side, hung_up);
     if (!goes_on) {
       relay_.end(number_);
     }
   }
 
-  // A timer that comes too early is set anew: cheaper than moving it with every byte.
+  // An early timer is rescheduled, which is cheaper than moving it for every read.
   void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {
-    if (relay_.loop_.now() < deadline_) {
-      timer_ = relay_.loop_.schedule(deadline_, *this);
+    if (relay_.scheduler_.now() < deadline_) {
+      timer_ = relay_.scheduler_.schedule(deadline_, *this);
       return;
     }
     relay_.counters_.refused += called_.stream == nullptr ? 1U : 0U;
@@ -80,16 +73,16 @@ class Relay::Passage final : private net::TimerHeap::Handler {
   }
 
   void end_in(Seconds time) {
-    deadline_ = relay_.loop_.now() + time;
-    timer_ = relay_.loop_.schedule(deadline_, *this);
+    deadline_ = relay_.scheduler_.now() + time;
+    timer_ = relay_.scheduler_.schedule(deadline_, *this);
   }
 
-  // ---- who is wanted
+  // ---- The request
 
-  // Not a byte more than the request: what follows is for the peer.
+  // Reads exactly the request: what follows is for the peer.
   [[nodiscard]] bool read_request() {
     char* const buffer = relay_.buffer_.data();
-    const net::Stream::Io io = caller_.stream->read(buffer, kRequestBytes - request_.size());
+    const net::ByteStream::Io io = caller_.stream->read(buffer, kRequestBytes - request_.size());
     if (io.kind == Kind::would_block) {
       return true;
     }
@@ -97,7 +90,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     if (io.kind == Kind::done && request_.size() < kRequestBytes) {
       return true;
     }
-    const std::string peer_id = request_.substr(std::min(kGreeting.size(), request_.size()), kPeerIdDigits);
+    const std::string peer_id = request_.substr(std::min(kRequestPrefix.size(), request_.size()), kPeerIdDigits);
     const auto found = relay_.peers_.find(peer_id);
     if (found == relay_.peers_.end() || request_ != relay_request(peer_id)) {
       ++relay_.counters_.refused;
@@ -105,11 +98,10 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     }
     relay_.waiting_.end(number_);
     forget(caller_);
-    const Endpoint& at = found->second;
-    const Seconds by = relay_.loop_.now() + relay_.config_.request_within;
-    relay_.loop_.cancel(timer_);  // the dial has its own
-    dial_ = relay_.dialer_.dial(at.target(), by, [this, relayed = at.relay](auto stream) {
-      if (!connected(std::move(stream), relayed)) {
+    const Seconds by = relay_.scheduler_.now() + relay_.config_.request_within;
+    relay_.scheduler_.cancel(timer_);  // the dial has its own
+    dial_ = relay_.transport_->dial(found->second, peer_id, by, [this](auto stream) {
+      if (!connected(std::move(stream))) {
         ++relay_.counters_.unreachable;
         relay_.end(number_);
       }
@@ -117,48 +109,42 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     return true;
   }
 
-  [[nodiscard]] bool connected(Result<std::unique_ptr<net::Stream>> stream, bool relayed) {
+  [[nodiscard]] bool connected(Result<std::unique_ptr<net::ByteStream>> stream) {
     if (!stream) {
       return false;
     }
     called_.stream = std::move(stream).value();
-    if (relayed) {
-      const net::Stream::Io io = called_.stream->write(request_);
-      if (io.kind != Kind::done || io.bytes != request_.size()) {
-        return false;
-      }
-    }
     ++relay_.counters_.opened;
     request_ = {};
     end_in(relay_.config_.max_idle);
     return settle();
   }
 
-  // ---- what they say
+  // ---- Forwarding
 
-  [[nodiscard]] bool carry_on(Side& side, std::uint32_t events) {
+  [[nodiscard]] bool carry_on(Side& side, bool hung_up) {
     Side& other = &side == &caller_ ? called_ : caller_;
-    deadline_ = relay_.loop_.now() + relay_.config_.max_idle;
+    deadline_ = relay_.scheduler_.now() + relay_.config_.max_idle;
     if (!catch_up(side) || !pass_on(side, other)) {
       return false;
     }
-    // What TLS has read already waited for this side to take more, and the poller knows nothing of it.
+    // Bytes buffered by TLS do not make the stream ready, so forward them now.
     if (other.stream->has_buffered() && !pass_on(other, side)) {
       return false;
     }
-    if ((events & (EPOLLHUP | EPOLLERR)) != 0 && (side.ended || other.is_behind())) {
-      forget(side);  // it would be reported again and again
+    if (hung_up && (side.ended || other.is_behind())) {
+      forget(side);  // or it would be reported forever
     }
     return settle();
   }
 
-  // Writes what waited for room.
+  // Writes the backlog.
   [[nodiscard]] bool catch_up(Side& side) {
     if (side.stream->has_unsent() && side.stream->flush().kind == Kind::failed) {
       return false;
     }
     if (!side.unsent.empty() && !side.stream->has_unsent()) {
-      const net::Stream::Io io = side.stream->write(std::string_view(side.unsent).substr(side.sent));
+      const net::ByteStream::Io io = side.stream->write(std::string_view(side.unsent).substr(side.sent));
       side.sent += io.kind == Kind::done ? io.bytes : 0;
       if (side.sent == side.unsent.size()) {
         side.unsent.clear();
@@ -172,8 +158,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
 
   [[nodiscard]] bool pass_on(Side& from, Side& to) {
     std::vector<char>& buffer = relay_.buffer_;
-    for (int reads = 0; !from.ended && !to.is_behind() && (reads < kMostReads || from.stream->has_buffered());
-         ++reads) {
+    for (int reads = 0; !from.ended && !to.is_behind() && (reads < kMaxReads || from.stream->has_buffered()); ++reads) {
       const auto [read, lent] = from.stream->lend(buffer.data(), buffer.size());
       if (read.kind == Kind::would_block) {
         break;
@@ -187,7 +172,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
       }
       const std::string_view bytes(lent, read.bytes);
       relay_.counters_.bytes += bytes.size();
-      const net::Stream::Io written = to.stream->write(bytes);
+      const net::ByteStream::Io written = to.stream->write(bytes);
       if (written.kind == Kind::failed) {
         return false;
       }
@@ -200,7 +185,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     return true;
   }
 
-  // Passes on that one has ended, and waits for what can go on.
+  // Propagates half-closes and updates the watches.
   [[nodiscard]] bool settle() {
     for (const auto& [from, to] : {std::pair(&caller_, &called_), std::pair(&called_, &caller_)}) {
       if (from->ended && !to->is_behind() && !std::exchange(to->told, true)) {
@@ -211,25 +196,20 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     return !over && wait(caller_, called_) && wait(called_, caller_);
   }
 
-  [[nodiscard]] bool wait(Side& side, const Side& other) {
+  [[nodiscard]] static bool wait(Side& side, const Side& other) {
     const bool reading = !side.ended && !other.is_behind();
     const bool writing = side.is_behind();
-    if (reading || writing) {
-      return watch(side, side.stream->wanted_events(reading, writing));
-    }
-    return !side.watched || watch(side, 0);
+    return (!reading && !writing && !side.watched) || watch(side, reading, writing);
   }
 
-  [[nodiscard]] bool watch(Side& side, std::uint32_t events) {
-    net::Poller& poller = relay_.loop_.poller();
-    const int fd = side.stream->fd();
-    const bool watched = std::exchange(side.watched, true);
-    return (watched ? poller.modify(fd, events, side) : poller.add(fd, events, side)).ok();
+  [[nodiscard]] static bool watch(Side& side, bool reading, bool writing) {
+    side.watched = true;
+    return side.stream->watch(side, reading, writing).ok();
   }
 
-  void forget(Side& side) noexcept {
+  static void forget(Side& side) noexcept {
     if (std::exchange(side.watched, false)) {
-      relay_.loop_.poller().remove(side.stream->fd(), side);
+      side.stream->unwatch();
     }
   }
 
@@ -238,14 +218,14 @@ class Relay::Passage final : private net::TimerHeap::Handler {
   Seconds deadline_{0};
   net::Timer timer_;
   std::string request_;
-  std::unique_ptr<net::Dial> dial_;
+  Transport::Handle dial_;
   Side caller_{*this};
   Side called_{*this};
 };
 
-Relay::Relay(net::LoopDriver& loop, net::Dialer dialer, const Config& config)
-    : loop_(loop),
-      dialer_(std::move(dialer)),
+Relay::Relay(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, const Config& config)
+    : scheduler_(scheduler),
+      transport_(std::move(transport)),
       config_(config),
       waiting_(config.max_waiting, config.max_waiting_per_source),
       buffer_(kBufferBytes) {}
@@ -259,19 +239,13 @@ Result<Endpoint> Relay::listen(const Endpoint& at) {
   if (at.tls || at.relay) {
     return Error{Errc::invalid_argument, "a relay listens on tcp:// or unix://, not on " + at.text()};
   }
-  const auto address = at.address();
-  if (!address) {
-    return address.error();
+  auto listening =
+      transport_->listen(at, [this](auto stream, const std::string& source) { accept(std::move(stream), source); });
+  if (!listening) {
+    return listening.error();
   }
-  auto opened = net::Listener::open_with_shortcut(
-      loop_, address.value(),
-      [this](std::unique_ptr<net::Stream> stream, const net::Address& from) { accept(std::move(stream), from); });
-  if (!opened) {
-    return opened.error();
-  }
-  const Endpoint where = Endpoint::of(opened.value().front()->address());
-  std::move(opened.value().begin(), opened.value().end(), std::back_inserter(listeners_));
-  return where;
+  listeners_.push_back(std::move(listening.value().handle));
+  return listening.value().endpoint;
 }
 
 Result<void> Relay::set_peer(const std::string& peer_id, const Endpoint& at) {
@@ -282,14 +256,14 @@ Result<void> Relay::set_peer(const std::string& peer_id, const Endpoint& at) {
   return {};
 }
 
-void Relay::accept(std::unique_ptr<net::Stream> stream, const net::Address& from) {
+void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source) {
   ++counters_.accepted;
   if (passages_.size() >= config_.max_passages) {
     ++counters_.refused;
     return;
   }
   const std::uint64_t number = ++last_number_;
-  if (const auto too_many = waiting_.begin(number, source_of(from))) {
+  if (const auto too_many = waiting_.begin(number, source)) {
     ++counters_.refused;
     end(*too_many);
   }

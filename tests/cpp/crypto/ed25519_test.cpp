@@ -67,7 +67,7 @@ TEST(Ed25519, gives_the_published_signatures) {
   }
 }
 
-TEST(Ed25519, the_contracts_vector) {
+TEST(Ed25519, the_v12_vector) {
   std::string seed;
   for (char byte = 0; byte < 32; ++byte) {
     seed.push_back(byte);

@@ -18,7 +18,7 @@ using Texts = std::vector<std::string_view>;
 const Texts kCapabilities = {"review", "code"};
 const std::vector<ClockCount> kClock = {{"node-a", 3}, {"node-b", 1}};
 
-// The contract's vector (section 5), with something in the fields that v1 leaves out.
+// v1.2's test vector, with something in the fields that v1 leaves out.
 SignedEntry entry() {
   SignedEntry made;
   made.entity_id = "agent-1";
@@ -75,7 +75,7 @@ TEST(CapabilitiesHash, is_that_of_the_sorted_json_list) {
   EXPECT_EQ(capabilities_hash(Texts{"\xc3\xa9", "z", "\xf0\x9f\x98\x80", "\xef\xbf\xbf", quoted}), "d6ea9f0e7343c79c");
 }
 
-TEST(SignedEntry, v1_is_the_contracts_payload_and_digest) {
+TEST(SignedEntry, v1_is_the_v12_payload_and_digest) {
   const std::string payload = v1_payload(entry()).value();
   EXPECT_EQ(payload, "agent-1|http://localhost:8001|bc299e41f3d732cd|1|2026-01-02T03:04:05.678900+00:00|node-a");
   EXPECT_EQ(to_hex(signed_message(entry(), SignatureScheme::v1).value()),

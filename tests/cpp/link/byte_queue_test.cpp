@@ -62,17 +62,17 @@ TEST(ByteQueueTest, HasNoMemoryWhileEmpty) {
     queue.append(std::string(50'000, 'x'));
     EXPECT_EQ(pool.memory_bytes(), held) << "blocks are used again";
   }
-  EXPECT_LE(pool.memory_bytes(), BlockPool::kMostKept * sizeof(Block));
+  EXPECT_LE(pool.memory_bytes(), BlockPool::kMaxKept * sizeof(Block));
 }
 
 TEST(ByteQueueTest, APoolKeepsOnlySoMuch) {
   BlockPool pool;
   {
     ByteQueue queue(pool);
-    queue.append(std::string((BlockPool::kMostKept + 50) * Block::kBytes, 'x'));
-    EXPECT_GT(pool.memory_bytes(), BlockPool::kMostKept * sizeof(Block));
+    queue.append(std::string((BlockPool::kMaxKept + 50) * Block::kBytes, 'x'));
+    EXPECT_GT(pool.memory_bytes(), BlockPool::kMaxKept * sizeof(Block));
   }
-  EXPECT_EQ(pool.memory_bytes(), BlockPool::kMostKept * sizeof(Block));
+  EXPECT_EQ(pool.memory_bytes(), BlockPool::kMaxKept * sizeof(Block));
 }
 
 TEST(ByteQueueTest, DoesWhatAStringDoes) {
@@ -86,9 +86,9 @@ TEST(ByteQueueTest, DoesWhatAStringDoes) {
     const std::string bytes(1 + below(below(10) == 0 ? 40'000 : 600), static_cast<char>('a' + i % 26));
     switch (below(6)) {
       case 0:
-        std::memcpy(queue.claim(std::min(bytes.size(), ByteQueue::kMostInPlace)), bytes.data(),
-                    std::min(bytes.size(), ByteQueue::kMostInPlace));
-        model += bytes.substr(0, ByteQueue::kMostInPlace);
+        std::memcpy(queue.claim(std::min(bytes.size(), ByteQueue::kMaxInPlace)), bytes.data(),
+                    std::min(bytes.size(), ByteQueue::kMaxInPlace));
+        model += bytes.substr(0, ByteQueue::kMaxInPlace);
         break;
       case 1:
         queue.append(bytes);
@@ -130,14 +130,14 @@ TEST(ByteQueueTest, DoesWhatAStringDoes) {
 TEST(BlockPool, HoardsUntilItIsTrimmed) {
   BlockPool pool;
   ByteQueue queue(pool);
-  queue.append(std::string((BlockPool::kMostKept + 50) * Block::kBytes, 'x'));
+  queue.append(std::string((BlockPool::kMaxKept + 50) * Block::kBytes, 'x'));
   ASSERT_TRUE(pool.overflows());
-  pool.hoard();
+  pool.retain_free_blocks();
   queue.drop_all();
   EXPECT_FALSE(pool.overflows());
-  EXPECT_EQ(pool.memory_bytes(), (BlockPool::kMostKept + 50) * sizeof(Block));
+  EXPECT_EQ(pool.memory_bytes(), (BlockPool::kMaxKept + 50) * sizeof(Block));
   pool.trim();
-  EXPECT_EQ(pool.memory_bytes(), BlockPool::kMostKept * sizeof(Block));
+  EXPECT_EQ(pool.memory_bytes(), BlockPool::kMaxKept * sizeof(Block));
 }
 
 TEST(ByteQueue, KnowsTheLastMarkOfItsFirstPiece) {

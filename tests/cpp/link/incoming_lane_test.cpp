@@ -62,15 +62,15 @@ TEST(IncomingLaneTest, ReportsWhatIsNew) {
   Budget budget(0);
   IncomingLane lane(Lane::small, kWindow, budget);
   open(lane);
-  EXPECT_FALSE(lane.has_news() || lane.is_urgent());
+  EXPECT_FALSE(lane.has_unreported() || lane.is_urgent());
   const std::string message = message_of(1000);
   feed(lane, message);
-  EXPECT_TRUE(lane.has_news());
+  EXPECT_TRUE(lane.has_unreported());
   EXPECT_FALSE(lane.is_urgent());
   const IncomingLane::Report report = lane.report();
   EXPECT_EQ(report.taken, message.size());
   EXPECT_EQ(report.allowed, message.size());
-  EXPECT_FALSE(lane.has_news());
+  EXPECT_FALSE(lane.has_unreported());
   for (std::size_t sent = 0; sent < kWindow / 4; sent += message.size()) {
     feed(lane, message);
   }
@@ -131,7 +131,7 @@ TEST(IncomingLaneTest, ALargeMessageWaitsForMemory) {
   Budget budget(1'000'000);
   IncomingLane lane(Lane::large, kWindow, budget);
   open(lane);
-  ASSERT_TRUE(budget.take(500'000)) << "somebody else's";
+  ASSERT_TRUE(budget.take(500'000)) << "owned by another user";
   const std::string message = message_of(600'000);
   const std::string_view rest = std::string_view(message).substr(IncomingLane::kAhead);
   feed(lane, std::string_view(message).substr(0, IncomingLane::kAhead));
@@ -172,7 +172,7 @@ TEST(IncomingLaneTest, ForAnotherSessionItBeginsAnew) {
   EXPECT_EQ(budget.used(), 0U);
   EXPECT_EQ(feed(lane, message_of(3)).size(), 1U);
   EXPECT_EQ(lane.resume(lane.received() + 1, true), Violation::gap);
-  EXPECT_EQ(lane.resume(kLastPosition + 1, false), Violation::greeting_broken);
+  EXPECT_EQ(lane.resume(kMaxPosition + 1, false), Violation::hello_invalid);
 }
 
 TEST(IncomingLaneTest, ForgetsAnUnfinishedMessage) {

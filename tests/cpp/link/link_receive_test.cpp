@@ -25,8 +25,8 @@ char kind(FrameKind kind, std::size_t lane = 0) { return static_cast<char>(stati
 
 class LinkReceiveTest : public ::testing::Test {
  protected:
-  void greet() {
-    ASSERT_TRUE(peer.greet().ok());
+  void make_hello() {
+    ASSERT_TRUE(peer.make_hello().ok());
     EXPECT_FALSE(peer.read().empty()) << "the node's greeting";
   }
 
@@ -37,7 +37,7 @@ class LinkReceiveTest : public ::testing::Test {
 };
 
 TEST_F(LinkReceiveTest, TakesManyFramesFromARecord) {
-  greet();
+  make_hello();
   const std::string message("\x05\x00\x01thi", 6);
   ASSERT_TRUE(peer.send(RawPeer::data_frame(message + message) + std::string("\x83\x04skip", 6) + "\x02\x07" +
                         RawPeer::data_frame(message, 2))
@@ -81,7 +81,7 @@ TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
     victim.session().hold(violation == Violation::beyond_credit ? Hold::all : Hold::none);
     const auto attacked = victim.connect(crypto::LinkHandshake::Role::initiator, kNow);
     RawPeer attacker(other, *attacked, kNow);
-    ASSERT_TRUE(attacker.greet().ok());
+    ASSERT_TRUE(attacker.make_hello().ok());
     attacker.read();
     const Result<void> taken = attacker.send(frames);
     ASSERT_FALSE(taken);
@@ -97,7 +97,7 @@ TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
 
 TEST(LinkUnpackingTest, WhatUnpacksToMuchWaitsForTheNextTurn) {
   constexpr std::uint64_t kMessages = 100;
-  constexpr std::uint64_t kMostAtOnce = PayloadCodec::kMostUnpacked / 60'000 + 1;
+  constexpr std::uint64_t kMaxAtOnce = PayloadCodec::kMostUnpacked / 60'000 + 1;
   TestPair pair;
   pair.run();
   for (std::uint64_t i = 0; i < kMessages; ++i) {
@@ -111,7 +111,7 @@ TEST(LinkUnpackingTest, WhatUnpacksToMuchWaitsForTheNextTurn) {
     EXPECT_EQ(pair.right.received, before) << "what has come was not acted upon yet";
     pair.move(*pair.right_link, *pair.left_link);
     ASSERT_TRUE(pair.right_link->receive({}, pair.now).ok());
-    EXPECT_LE(pair.right.received - before, kMostAtOnce);
+    EXPECT_LE(pair.right.received - before, kMaxAtOnce);
     ASSERT_GT(pair.right.received, before);
   }
   ASSERT_EQ(pair.right.received, kMessages);
@@ -129,26 +129,26 @@ TEST_F(LinkReceiveTest, NothingComesBeforeTheGreeting) {
 }
 
 TEST_F(LinkReceiveTest, AGreetingMustFitWhatIsKnown) {
-  const auto refuses = [&](const Greeting& greeting, Violation violation) {
+  const auto refuses = [&](const Hello& hello, Violation violation) {
     TestNode victim(1);
     const auto attacked = victim.connect(crypto::LinkHandshake::Role::initiator, kNow);
     RawPeer attacker(other, *attacked, kNow);
-    const Result<void> taken = attacker.send(RawPeer::greeting_frame(greeting));
+    const Result<void> taken = attacker.send(RawPeer::greeting_frame(hello));
     ASSERT_FALSE(taken);
     EXPECT_EQ(taken.error().detail, text_of(violation));
   };
-  Greeting greeting;
-  greeting.session[0] = 9;
-  greeting.lanes[1].first = ~std::uint64_t{0};
-  refuses(greeting, Violation::greeting_broken);
-  greeting.lanes[1].first = 0;
-  greeting.known[0] = 77;
-  greeting.lanes[0].window = ~std::uint64_t{0};
-  refuses(greeting, Violation::greeting_broken);
+  Hello hello;
+  hello.session[0] = 9;
+  hello.lanes[1].first = ~std::uint64_t{0};
+  refuses(hello, Violation::hello_invalid);
+  hello.lanes[1].first = 0;
+  hello.known[0] = 77;
+  hello.lanes[0].window = ~std::uint64_t{0};
+  refuses(hello, Violation::hello_invalid);
 }
 
 TEST_F(LinkReceiveTest, RecordsThatWereAlteredRepeatedOrMovedEndTheLink) {
-  greet();
+  make_hello();
   std::string first;
   std::string second;
   ASSERT_TRUE(peer.sending().seal("\x02\x01", first).ok());
@@ -159,13 +159,13 @@ TEST_F(LinkReceiveTest, RecordsThatWereAlteredRepeatedOrMovedEndTheLink) {
 }
 
 TEST_F(LinkReceiveTest, FollowsAChangeOfKey) {
-  greet();
+  make_hello();
   ASSERT_TRUE(peer.send(std::string{kind(FrameKind::rekey)}).ok());
   EXPECT_FALSE(peer.send("\x02\x01").ok()) << "still the old key";
 }
 
 TEST_F(LinkReceiveTest, SaysWhyThePeerEnded) {
-  greet();
+  make_hello();
   const Result<void> taken = peer.send(std::string{kind(FrameKind::end), static_cast<char>(Reason::internal_error)});
   ASSERT_FALSE(taken);
   EXPECT_EQ(taken.error().code, Errc::link_lost);
@@ -180,7 +180,7 @@ class LargeMessageTest : public LinkReceiveTest {
   static constexpr std::size_t kLong = 10'000;
 
   void SetUp() override {
-    greet();
+    make_hello();
     for (std::size_t i = 0; payload.size() < 6 * kLong; ++i) {
       payload += std::to_string(i);
     }

@@ -213,7 +213,7 @@ TEST(LinkTest, GivesUpASilentPeer) {
   pair.now = quiet;
   EXPECT_TRUE(pair.left_link->on_time(quiet).ok());
   pair.run();
-  EXPECT_EQ(pair.left_link->heard_at(), quiet) << "the pong";
+  EXPECT_EQ(pair.left_link->received_at(), quiet) << "the pong";
   EXPECT_EQ(pair.left_link->round_trip(), Seconds{0});
   pair.now = quiet + Settings{}.keep_alive;
   EXPECT_TRUE(pair.left_link->on_time(pair.now).ok());

@@ -21,18 +21,18 @@ TEST(LivenessTest, AsksAfterASilence) {
 
 TEST(LivenessTest, AnythingIsASignOfLife) {
   Liveness liveness(Seconds{30}, Seconds{10}, kStart);
-  liveness.ask(Seconds{101});
+  liveness.probe(Seconds{101});
   EXPECT_EQ(liveness.ping(Seconds{101}), 1U);
   EXPECT_FALSE(liveness.ping_due());
-  liveness.heard(Seconds{105});
+  liveness.on_received(Seconds{105});
   EXPECT_FALSE(liveness.is_silent(Seconds{120}));
   EXPECT_EQ(liveness.next_time(), Seconds{135});
 }
 
 TEST(LivenessTest, AskingAgainGrantsNoMoreTime) {
   Liveness liveness(Seconds{30}, Seconds{10}, kStart);
-  liveness.ask(Seconds{101});
-  liveness.ask(Seconds{109});
+  liveness.probe(Seconds{101});
+  liveness.probe(Seconds{109});
   EXPECT_TRUE(liveness.is_silent(Seconds{111}));
 }
 
@@ -51,14 +51,14 @@ TEST(LivenessTest, MeasuresTheLastPing) {
 
 TEST(LivenessTest, MeasuresAPeerThatIsNeverSilent) {
   Liveness liveness(Seconds{30}, Seconds{10}, kStart);
-  liveness.heard(Seconds{129});
+  liveness.on_received(Seconds{129});
   EXPECT_FALSE(liveness.ping_due());
-  liveness.heard(Seconds{130});
+  liveness.on_received(Seconds{130});
   EXPECT_TRUE(liveness.ping_due());
   EXPECT_FALSE(liveness.is_silent(Seconds{145})) << "it does not have to answer";
   EXPECT_EQ(liveness.next_time(), Seconds{160});
   EXPECT_EQ(liveness.ping(Seconds{131}), 1U);
-  liveness.heard(Seconds{159});
+  liveness.on_received(Seconds{159});
   EXPECT_FALSE(liveness.ping_due());
 }
 

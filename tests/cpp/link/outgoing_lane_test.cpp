@@ -67,7 +67,7 @@ TEST_F(OutgoingLaneTest, ForANewPeerItBeginsWithWhatNobodyAcknowledged) {
 TEST_F(OutgoingLaneTest, RefusesWhatCannotBe) {
   const std::uint64_t first = push("one");
   push("two");
-  EXPECT_EQ(lane.resume(0, 1, 1000), Violation::greeting_broken) << "nothing was sent yet";
+  EXPECT_EQ(lane.resume(0, 1, 1000), Violation::hello_invalid) << "nothing was sent yet";
   ASSERT_EQ(lane.resume(0, 0, 1000), Violation::none);
   take(first + 1);
   EXPECT_EQ(lane.acknowledge(first + 2), Violation::acknowledged_unsent);
@@ -76,14 +76,14 @@ TEST_F(OutgoingLaneTest, RefusesWhatCannotBe) {
   EXPECT_EQ(lane.acknowledged(), 0U);
   EXPECT_EQ(lane.acknowledge(first + 1), Violation::acknowledged_part);
   EXPECT_EQ(lane.acknowledged(), first) << "the whole one counts";
-  EXPECT_EQ(lane.resume(first - 1, first, 1000), Violation::greeting_broken) << "less than it had taken";
-  EXPECT_EQ(lane.resume(first + 1, first, 1000), Violation::greeting_broken) << "more taken than received";
-  EXPECT_EQ(lane.resume(first, first, std::numeric_limits<std::uint64_t>::max()), Violation::greeting_broken);
+  EXPECT_EQ(lane.resume(first - 1, first, 1000), Violation::hello_invalid) << "less than it had taken";
+  EXPECT_EQ(lane.resume(first + 1, first, 1000), Violation::hello_invalid) << "more taken than received";
+  EXPECT_EQ(lane.resume(first, first, std::numeric_limits<std::uint64_t>::max()), Violation::hello_invalid);
   EXPECT_EQ(lane.resume(first + 1, first + 1, 1), Violation::acknowledged_part);
   ASSERT_EQ(lane.resume(first, first, 1), Violation::none);
   EXPECT_EQ(lane.allow(std::numeric_limits<std::uint64_t>::max()), Violation::credit_overflow);
-  EXPECT_EQ(lane.allow(kLastPosition), Violation::none);
-  EXPECT_EQ(lane.allow(kLastPosition), Violation::credit_overflow);
+  EXPECT_EQ(lane.allow(kMaxPosition), Violation::none);
+  EXPECT_EQ(lane.allow(kMaxPosition), Violation::credit_overflow);
 }
 
 TEST_F(OutgoingLaneTest, SaysWhenAnAwaitedMessageEnds) {

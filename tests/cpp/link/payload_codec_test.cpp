@@ -51,7 +51,7 @@ TEST(PayloadCodecTest, RefusesBombsBeforeDecoding) {
   PayloadCodec codec;
   std::string_view payload;
   EXPECT_EQ(codec.unpack(std::string(100'000, 'x'), PayloadCodec::kMostUnpacked + 1, payload), Violation::payload_bomb);
-  EXPECT_EQ(codec.unpack("x", PayloadCodec::kFreeBytes + 2 * PayloadCodec::kMostRatio, payload),
+  EXPECT_EQ(codec.unpack("x", PayloadCodec::kFreeBytes + 2 * PayloadCodec::kMaxRatio, payload),
             Violation::payload_bomb);
   EXPECT_EQ(codec.unpack("x", ~std::uint64_t{0}, payload), Violation::payload_bomb);
 }

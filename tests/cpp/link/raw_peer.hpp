@@ -63,19 +63,19 @@ class RawPeer {
   }
 
   /// Greets as a session that knows nothing, and allows everything.
-  Result<void> greet(std::uint8_t session = 9) {
-    Greeting greeting;
-    greeting.session[0] = session;
-    greeting.turn = 1;
-    for (Greeting::LaneState& lane : greeting.lanes) {
+  Result<void> make_hello(std::uint8_t session = 9) {
+    Hello hello;
+    hello.session[0] = session;
+    hello.turn = 1;
+    for (Hello::LaneState& lane : hello.lanes) {
       lane.window = 1U << 30U;
     }
-    return send(greeting_frame(greeting));
+    return send(greeting_frame(hello));
   }
-  static std::string greeting_frame(const Greeting& greeting) {
-    std::string bytes(Greeting::kMaxBytes, '\0');
-    bytes.resize(static_cast<std::size_t>(write_greeting(greeting, bytes.data()) - bytes.data()));
-    return std::string{static_cast<char>(FrameKind::greeting), static_cast<char>(bytes.size())} + bytes;
+  static std::string greeting_frame(const Hello& hello) {
+    std::string bytes(Hello::kMaxBytes, '\0');
+    bytes.resize(static_cast<std::size_t>(write_hello(hello, bytes.data()) - bytes.data()));
+    return std::string{static_cast<char>(FrameKind::hello), static_cast<char>(bytes.size())} + bytes;
   }
   static std::string number(std::uint64_t value) {
     std::string bytes(kMaxVarint, '\0');

@@ -119,7 +119,7 @@ TEST_F(RecordTest, ABufferHoldsFourLargeRecordsAndGoesBack) {
   writer.sent(3 * kMaxRecord);
   EXPECT_TRUE(writer.unsent().empty());
   RecordWriter other(buffers);
-  other.write_plainly("handshake");
+  other.write_unencrypted("handshake");
   EXPECT_EQ(other.unsent(), "handshake");
   EXPECT_EQ(buffers.memory_bytes(), OutputBuffers::kBytes) << "the same one again";
 }

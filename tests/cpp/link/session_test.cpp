@@ -95,14 +95,14 @@ TEST(SessionTest, KnowsWhenALittleMoreCanWait) {
   TestPair pair(small_queue());
   pair.run();
   Session& session = pair.left.session();
-  EXPECT_FALSE(session.is_better_sent_later());
+  EXPECT_FALSE(session.should_coalesce());
   ASSERT_TRUE(session.send(one_way("t", "first")));
-  EXPECT_FALSE(session.is_better_sent_later()) << "nothing is under way that could take it along";
+  EXPECT_FALSE(session.should_coalesce()) << "nothing is under way that could take it along";
   pair.left_link->sent(pair.left_link->output(pair.now).size());
   ASSERT_TRUE(session.send(one_way("t", "second")));
-  EXPECT_TRUE(session.is_better_sent_later());
+  EXPECT_TRUE(session.should_coalesce());
   ASSERT_TRUE(session.send(one_way("t", std::string(8192, 'x'))));
-  EXPECT_FALSE(session.is_better_sent_later()) << "enough for a record of its own";
+  EXPECT_FALSE(session.should_coalesce()) << "enough for a record of its own";
 }
 
 TEST(SessionTest, UrgentMessagesFindRoomWhereOthersDoNot) {
@@ -122,7 +122,7 @@ TEST(SessionTest, UrgentMessagesFindRoomWhereOthersDoNot) {
 
 TEST(SessionTest, ALargeMessageIsNotUrgent) {
   TestPair pair;
-  const std::string payload(kMostUrgent + 1, 'x');
+  const std::string payload(kMaxUrgent + 1, 'x');
   EXPECT_NE(pair.left.session().send({MessageKind::one_way, 0, "t", payload, true}).value().lane, Lane::urgent);
 }
 

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "peercore/crypto/ed25519.hpp"
-#include "peercore/link/commons.hpp"
+#include "peercore/link/context.hpp"
 #include "peercore/link/link.hpp"
 #include "peercore/link/session.hpp"
 
@@ -31,7 +31,7 @@ struct Kept {
 class TestNode final : public Link::Observer {
  public:
   explicit TestNode(std::uint8_t seed, const Settings& settings = {})
-      : identity_(make_identity(seed)), verifier_({seed, 1}), commons_(identity_, verifier_, settings) {
+      : identity_(make_identity(seed)), verifier_({seed, 1}), context_(identity_, verifier_, settings) {
     restart();
   }
 
@@ -42,7 +42,7 @@ class TestNode final : public Link::Observer {
     id[1] = ++lives_;
     begin_session(id);
   }
-  void begin_session(const SessionId& id) { session_ = std::make_unique<Session>(commons_, id); }
+  void begin_session(const SessionId& id) { session_ = std::make_unique<Session>(context_, id); }
 
   /// Goes on with a new session, and hands out the old one.
   [[nodiscard]] std::unique_ptr<Session> replace_session() {
@@ -52,7 +52,7 @@ class TestNode final : public Link::Observer {
   }
 
   [[nodiscard]] std::unique_ptr<Link> connect(crypto::LinkHandshake::Role role, Seconds now) {
-    return std::make_unique<Link>(commons_, *this, Link::Options{role, {}}, now);
+    return std::make_unique<Link>(context_, *this, Link::Options{role, {}}, now);
   }
 
   Session* on_peer(Link& /*link*/, const crypto::LinkPeer& peer) override {
@@ -75,7 +75,7 @@ class TestNode final : public Link::Observer {
   void on_leaving(Link& /*link*/, Reason reason) override { leaving.push_back(reason); }
 
   [[nodiscard]] Session& session() noexcept { return *session_; }
-  [[nodiscard]] Commons& commons() noexcept { return commons_; }
+  [[nodiscard]] Context& commons() noexcept { return context_; }
   [[nodiscard]] const crypto::LinkIdentity& identity() const noexcept { return identity_; }
   [[nodiscard]] crypto::IdentityVerifier& verifier() noexcept { return verifier_; }
 
@@ -100,7 +100,7 @@ class TestNode final : public Link::Observer {
 
   crypto::LinkIdentity identity_;
   crypto::IdentityVerifier verifier_;
-  Commons commons_;
+  Context context_;
   std::unique_ptr<Session> session_;
   std::uint8_t lives_ = 0;
 };

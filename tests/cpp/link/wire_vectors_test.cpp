@@ -116,7 +116,7 @@ TEST_F(WireVectorsTest, TheOtherNodeSaysWhatTheFileSays) {
 TEST_F(WireVectorsTest, ACompressedPayloadIsRead) {
   const auto link = a.connect(crypto::LinkHandshake::Role::initiator, kNow);
   RawPeer peer(b, *link, kNow);
-  ASSERT_TRUE(peer.greet().ok());
+  ASSERT_TRUE(peer.make_hello().ok());
   ASSERT_TRUE(peer.send(RawPeer::data_frame(blocks[2].at(0).second)).ok());
   ASSERT_EQ(a.messages.size(), 1U);
   EXPECT_EQ(a.messages[0].payload, blocks[2].at(1).second);

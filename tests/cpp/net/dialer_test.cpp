@@ -207,7 +207,8 @@ TEST_F(DialerTest, TheDeadlineTellsHowFarItCame) {
   const std::string text = std::to_string(silent.listener.port());
   const Error error = failure(to("127.0.0.1", silent.listener.port()), Seconds{0.02});
   EXPECT_EQ(error.code, Errc::connect_timeout);
-  EXPECT_EQ(error.detail, "connecting to 127.0.0.1:" + text + " took too long (no answer from 127.0.0.1:" + text + ")");
+  EXPECT_EQ(error.detail,
+            "connecting to 127.0.0.1:" + text + " took too long (no response from 127.0.0.1:" + text + ")");
   expect_nothing_left();
 }
 

@@ -35,7 +35,7 @@ class DoorbellTest : public ::testing::Test {
     Reader reader;
 
     [[nodiscard]] int fd() const { return sockets.ours.get(); }
-    void read() const { static_cast<void>(ours->take_out(ours->read().value().size())); }
+    void read() const { static_cast<void>(ours->consume(ours->read().value().size())); }
   };
 
   std::unique_ptr<Poller> poller_ = std::move(Poller::create()).value();

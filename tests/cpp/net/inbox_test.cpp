@@ -58,14 +58,14 @@ TEST_F(InboxTest, WhatAnItemPostsRunsInTheNextTurn) {
 
 TEST_F(InboxTest, ATurnIsBounded) {
   std::size_t ran = 0;
-  for (std::size_t i = 0; i < Inbox::kMostItems + 1; ++i) {
+  for (std::size_t i = 0; i < Inbox::kMaxItems + 1; ++i) {
     inbox_->post([&] { ++ran; });
   }
   poller_->dispatch(10);
-  EXPECT_EQ(ran, Inbox::kMostItems);
+  EXPECT_EQ(ran, Inbox::kMaxItems);
   EXPECT_TRUE(waiting());
   poller_->dispatch(10);
-  EXPECT_EQ(ran, Inbox::kMostItems + 1);
+  EXPECT_EQ(ran, Inbox::kMaxItems + 1);
 }
 
 TEST_F(InboxTest, ClosedItTakesAndRunsNothing) {

@@ -8,7 +8,6 @@
 #include <csignal>
 #include <future>
 #include <memory>
-#include <set>
 #include <thread>
 #include <vector>
 
@@ -33,33 +32,11 @@ std::size_t thread_count() {
   return count;
 }
 
-TEST(IoThread, WorkRunsInOrderOnOneThread) {
-  IoThread io;
-  std::vector<int> order;
-  std::set<std::thread::id> threads;
-  std::promise<void> done;
-  for (int i = 0; i < 100; ++i) {
-    EXPECT_TRUE(io.post([&, i] {
-      order.push_back(i);
-      threads.insert(std::this_thread::get_id());
-      if (i == 99) {
-        done.set_value();
-      }
-    }));
-  }
-  done.get_future().wait();
-  EXPECT_EQ(threads.size(), 1U);
-  EXPECT_FALSE(threads.contains(std::this_thread::get_id()));
-  for (int i = 0; i < 100; ++i) {
-    EXPECT_EQ(order[static_cast<std::size_t>(i)], i);
-  }
-}
-
 // A sanitizer starts a thread of its own with the first one: then that is there before anything is counted.
 struct WithThreads {
   WithThreads() {
     std::promise<void> there;
-    io.post([&] { there.set_value(); });
+    io.block([&] { there.set_value(); });
     there.get_future().wait();
   }
   IoThread io;
@@ -72,13 +49,13 @@ TEST(IoThread, NoThreadIsStartedBeforeTheFirstWork) {
   IoThread io;
   EXPECT_EQ(thread_count(), before);
   std::promise<void> ran;
-  io.post([&] { ran.set_value(); });
+  io.block([&] { ran.set_value(); });
   ran.get_future().wait();
   EXPECT_EQ(thread_count(), before + 1);
   io.close();
 }
 
-TEST(IoThread, BlockingCallsDoNotHoldUpEachOtherNorTheIoThread) {
+TEST(IoThread, BlockingCallsDoNotHoldUpEachOther) {
   IoThread io;
   std::promise<void> gate;
   const std::shared_future<void> opened = gate.get_future().share();
@@ -92,9 +69,6 @@ TEST(IoThread, BlockingCallsDoNotHoldUpEachOtherNorTheIoThread) {
   for (auto& promise : begun) {
     promise.get_future().wait();
   }
-  std::promise<void> posted;
-  io.post([&] { posted.set_value(); });
-  posted.get_future().wait();
   std::promise<void> queued;  // all threads are taken: it has its turn later
   io.block([&] { queued.set_value(); });
   gate.set_value();
@@ -116,11 +90,9 @@ TEST(IoThread, AThreadIsUsedAgain) {
 
 TEST(IoThread, ClosedItTakesNothing) {
   IoThread io;
-  io.post([] {});
   io.block([] {});
   io.close();
   io.close();
-  EXPECT_FALSE(io.post([] {}));
   EXPECT_FALSE(io.block([] {}));
 }
 
@@ -148,21 +120,10 @@ TEST(IoThread, WhatHasNotBegunIsDestroyedWithoutHavingRun) {
   EXPECT_EQ(*held, 0);
 }
 
-TEST(IoThread, ItsOwnWorkMayHoldTheLastReference) {
-  auto io = std::make_shared<IoThread>();
-  std::promise<void> go;
-  std::promise<void> gone;
-  IoThread* const raw = io.get();
-  std::shared_ptr<void> notice(nullptr, [&gone](void*) { gone.set_value(); });
-  raw->post([io = std::move(io), notice = std::move(notice), opened = go.get_future().share()] { opened.wait(); });
-  go.set_value();
-  gone.get_future().wait();
-}
-
 TEST(IoThread, SignalsDoNotReachIt) {
   IoThread io;
   std::promise<bool> blocked;
-  io.post([&] {
+  io.block([&] {
     sigset_t mask;
     pthread_sigmask(SIG_SETMASK, nullptr, &mask);
     blocked.set_value(sigismember(&mask, SIGINT) == 1);
@@ -174,10 +135,10 @@ TEST(IoThread, TheSharedOneIsMadeAnewAfterItWasClosed) {
   const auto first = IoThread::shared();
   EXPECT_EQ(IoThread::shared(), first);
   IoThread::close_shared();
-  EXPECT_FALSE(first->post([] {}));
+  EXPECT_FALSE(first->block([] {}));
   const auto second = IoThread::shared();
   EXPECT_NE(second, first);
-  EXPECT_TRUE(second->post([] {}));
+  EXPECT_TRUE(second->block([] {}));
   IoThread::close_shared();
   IoThread::close_shared();
 }
@@ -185,13 +146,13 @@ TEST(IoThread, TheSharedOneIsMadeAnewAfterItWasClosed) {
 TEST(IoThread, AChildMakesItsOwn) {
   auto ours = IoThread::shared();
   std::promise<void> running;
-  ours->post([&] { running.set_value(); });
+  ours->block([&] { running.set_value(); });
   running.get_future().wait();
   const pid_t child = ::fork();
   if (child == 0) {
-    const bool refused = !ours->post([] {}) && !ours->block([] {}) && IoThread::shared() != ours;
+    const bool refused = !ours->block([] {}) && IoThread::shared() != ours;
     std::promise<void> ran;
-    const bool taken = IoThread::shared()->post([&] { ran.set_value(); });
+    const bool taken = IoThread::shared()->block([&] { ran.set_value(); });
     ran.get_future().wait();
     ours->close();
     IoThread::close_shared();
@@ -201,7 +162,7 @@ TEST(IoThread, AChildMakesItsOwn) {
   int status = -1;
   ASSERT_EQ(::waitpid(child, &status, 0), child);
   EXPECT_EQ(status, 0);
-  EXPECT_TRUE(ours->post([] {}));
+  EXPECT_TRUE(ours->block([] {}));
   IoThread::close_shared();
 }
 

@@ -120,11 +120,11 @@ TEST_F(ListenerTest, TakesTlsConnectionsWithACertificateOfItsOwn) {
 TEST_F(ListenerTest, MoreConnectionsThanOneTurnTakes) {
   const auto listener = listen();
   std::vector<FileDescriptor> far;
-  for (int i = 0; i < Tested::kMostAtOnce + 10; ++i) {
+  for (int i = 0; i < Tested::kMaxAtOnce + 10; ++i) {
     far.push_back(connect(listener->address()));
   }
   loop_.driver->turn();
-  EXPECT_EQ(streams_.size(), static_cast<std::size_t>(Tested::kMostAtOnce));
+  EXPECT_EQ(streams_.size(), static_cast<std::size_t>(Tested::kMaxAtOnce));
   wait_for(far.size());
 }
 

@@ -22,7 +22,7 @@ using ::testing::HasSubstr;
 
 // A lookup that a test holds up and counts. Names that begin with "no" are not found.
 struct FakeSystem {
-  explicit FakeSystem(std::promise<void>& gone_) : gone(gone_) {}
+  explicit FakeSystem(std::promise<void>& stream_ended_) : gone(stream_ended_) {}
   FakeSystem(const FakeSystem&) = delete;
   FakeSystem& operator=(const FakeSystem&) = delete;
   ~FakeSystem() { gone.set_value(); }
@@ -77,7 +77,7 @@ class ResolverTest : public ::testing::Test {
     }
     return text;
   }
-  Resolver::Question ask(const std::string& host, std::uint16_t port = 80) {
+  Resolver::Query ask(const std::string& host, std::uint16_t port = 80) {
     return resolver_->ask(host, port, loop_.driver->inbox(),
                           [this](const Result<Resolver::Addresses>& answer) { answers_.push_back(shown(answer)); });
   }
@@ -124,7 +124,7 @@ TEST_F(ResolverTest, FailuresAreKeptForAMoment) {
 
 TEST_F(ResolverTest, OneLookupServesAllWhoAskMeanwhile) {
   make();
-  std::vector<Resolver::Question> questions;
+  std::vector<Resolver::Query> questions;
   for (std::uint16_t port = 1; port <= 10; ++port) {
     questions.push_back(ask(port % 2 == 0 ? "peer.test" : "Peer.Test", port));
   }
@@ -145,7 +145,7 @@ TEST_F(ResolverTest, AQuestionTakenBackIsNotAnswered) {
   open();
   wait_for_answers(2);
   EXPECT_THAT(answers_, ElementsAre(HasSubstr("[::1]:1 "), HasSubstr("[::1]:4 ")));
-  const Resolver::Question moved = std::move(kept);
+  const Resolver::Query moved = std::move(kept);
 }
 
 TEST_F(ResolverTest, AQuestionMayBeTakenBackAfterItsLookupEnded) {
@@ -163,8 +163,8 @@ TEST_F(ResolverTest, AQuestionMayBeTakenBackAfterItsLookupEnded) {
 }
 
 TEST_F(ResolverTest, WhatIsKeptIsBounded) {
-  config_.most_names = 2;
-  config_.most_addresses = 1;
+  config_.max_names = 2;
+  config_.max_addresses = 1;
   make();
   open();
   for (const char* host : {"a.test", "b.test", "c.test"}) {
@@ -180,7 +180,7 @@ TEST_F(ResolverTest, WhatIsKeptIsBounded) {
 }
 
 TEST_F(ResolverTest, LookupsAtATimeAreBounded) {
-  config_.most_names = 1;
+  config_.max_names = 1;
   make();
   const auto first = ask("a.test");
   const auto second = ask("b.test");

@@ -25,7 +25,7 @@ class SharedChannelTest : public ::testing::Test {
     const auto found = side.read();
     EXPECT_TRUE(found.has_value());
     std::string bytes(found.value_or("").substr(0, size));
-    static_cast<void>(side.take_out(bytes.size()));
+    static_cast<void>(side.consume(bytes.size()));
     return bytes;
   }
 };
@@ -79,30 +79,30 @@ TEST_F(SharedChannelTest, WhoWaitsForBytesIsWokenOnce) {
   EXPECT_FALSE(ours_->write("b")->wake);
   EXPECT_EQ(read(*theirs_), "ab");
   EXPECT_TRUE(theirs_->wait(true));
-  theirs_->wait_no_more();
+  theirs_->cancel_wait();
   EXPECT_FALSE(ours_->write("c")->wake);
 }
 
 TEST_F(SharedChannelTest, WhoDoesNotReadHasNoNewsOfBytes) {
   EXPECT_TRUE(theirs_->wait(false));
   EXPECT_FALSE(ours_->write("a")->wake);
-  EXPECT_FALSE(theirs_->has_news(false));
-  EXPECT_TRUE(theirs_->has_news(true));
+  EXPECT_FALSE(theirs_->is_ready(false));
+  EXPECT_TRUE(theirs_->is_ready(true));
 }
 
 TEST_F(SharedChannelTest, WhoWaitsForRoomIsWoken) {
   const std::string all(SharedChannel::kCapacity, 'x');
   EXPECT_EQ(ours_->write(all)->bytes, all.size());
   EXPECT_TRUE(ours_->wait(true));
-  EXPECT_FALSE(theirs_->take_out(1)) << "it has nothing more to write";
+  EXPECT_FALSE(theirs_->consume(1)) << "it has nothing more to write";
   EXPECT_EQ(ours_->write("yz")->bytes, 1U);
   EXPECT_TRUE(ours_->wait(true));
-  EXPECT_FALSE(ours_->has_news(true));
-  EXPECT_TRUE(theirs_->take_out(1));
-  EXPECT_TRUE(ours_->has_news(true));
+  EXPECT_FALSE(ours_->is_ready(true));
+  EXPECT_TRUE(theirs_->consume(1));
+  EXPECT_TRUE(ours_->is_ready(true));
   EXPECT_FALSE(ours_->wait(true));
   EXPECT_EQ(ours_->write("z")->bytes, 1U);
-  EXPECT_FALSE(ours_->has_news(true));
+  EXPECT_FALSE(ours_->is_ready(true));
 }
 
 TEST_F(SharedChannelTest, OpensOnlyWhatCreateMade) {
@@ -128,7 +128,7 @@ TEST_F(SharedChannelTest, AnOtherSideThatLiesIsFoundOut) {
       static_cast<std::uint64_t*>(::mmap(nullptr, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, memory_.get(), 0));
   ASSERT_NE(words, MAP_FAILED);
   words[0] = SharedChannel::kCapacity + 1;
-  EXPECT_TRUE(theirs_->has_news(true));
+  EXPECT_TRUE(theirs_->is_ready(true));
   EXPECT_FALSE(theirs_->read().has_value());
   words[1] = 1;  // more than the other has written
   EXPECT_FALSE(theirs_->write("x").has_value());
@@ -156,7 +156,7 @@ TEST_F(SharedChannelTest, CarriesAStreamBetweenThreads) {
       wrong += bytes[i] != byte_at(got + i) ? 1U : 0U;
     }
     got += bytes.size();
-    static_cast<void>(theirs_->take_out(bytes.size()));
+    static_cast<void>(theirs_->consume(bytes.size()));
   }
   writer.join();
   EXPECT_EQ(wrong, 0U);

@@ -71,7 +71,7 @@ class TlsEngineTest : public ::testing::Test {
   }
   Side server() const { return Side(TlsEngine::server(server_context_)); }
 
-  static void shake_hands(Side& a, Side& b, std::size_t most = std::string::npos) {
+  static void continue_handshake(Side& a, Side& b, std::size_t most = std::string::npos) {
     for (int flight = 0; flight < 10; ++flight) {
       a.handshake_with(b.output, most);
       b.handshake_with(a.output, most);
@@ -83,7 +83,7 @@ class TlsEngineTest : public ::testing::Test {
     server_context_ = server_context(identity);
     Side here = client(name);
     Side there = server();
-    shake_hands(here, there);
+    continue_handshake(here, there);
     if (here.step == Step::done) {
       return "";
     }
@@ -98,7 +98,7 @@ TEST_F(TlsEngineTest, HandshakeWithBytesInPiecesOfAnySize) {
        {std::size_t{1}, std::size_t{2}, std::size_t{7}, std::size_t{1000}, std::string::npos}) {
     Side here = client();
     Side there = server();
-    shake_hands(here, there, most);
+    continue_handshake(here, there, most);
     EXPECT_EQ(here.step, Step::done) << most;
     EXPECT_EQ(there.step, Step::done) << most;
     EXPECT_EQ(here.engine->version(), "TLSv1.3");
@@ -111,7 +111,7 @@ TEST_F(TlsEngineTest, HandshakeWithBytesInPiecesOfAnySize) {
 TEST_F(TlsEngineTest, BytesGoBothWays) {
   Side here = client();
   Side there = server();
-  shake_hands(here, there);
+  continue_handshake(here, there);
   const std::string request(50'000, 'q');
   EXPECT_EQ(here.engine->write(request).bytes, request.size());
   EXPECT_EQ(here.output.find("qqqq"), std::string::npos);
@@ -127,7 +127,7 @@ TEST_F(TlsEngineTest, LargeWritesGoInFullRecords) {
   constexpr std::size_t kOverhead = 22;  // of a record in TLS 1.3
   Side here = client();
   Side there = server();
-  shake_hands(here, there);
+  continue_handshake(here, there);
   const std::string body(2048 + 10 * 16'384, 'x');
   ASSERT_EQ(here.engine->write(body).step, Step::done);
   EXPECT_EQ(here.output.size(), body.size() + 11 * kOverhead);
@@ -136,7 +136,7 @@ TEST_F(TlsEngineTest, LargeWritesGoInFullRecords) {
 TEST_F(TlsEngineTest, WhatIsNotTakenIsKept) {
   Side here = client();
   Side there = server();
-  shake_hands(here, there);
+  continue_handshake(here, there);
   static_cast<void>(here.engine->write("one"));
   static_cast<void>(here.engine->write("two"));
   {
@@ -157,9 +157,9 @@ TEST_F(TlsEngineTest, ItEndsWithOrWithoutCloseNotify) {
   for (const bool polite : {true, false}) {
     Side here = client();
     Side there = server();
-    shake_hands(here, there);
+    continue_handshake(here, there);
     if (polite) {
-      there.engine->say_farewell();
+      there.engine->send_close_notify();
     }
     here.engine->feed(there.output);
     here.engine->feed_end();
@@ -192,7 +192,7 @@ TEST_F(TlsEngineTest, WhatIsNotTlsIsAFailure) {
 TEST_F(TlsEngineTest, ADamagedRecordIsAFailure) {
   Side here = client();
   Side there = server();
-  shake_hands(here, there);
+  continue_handshake(here, there);
   here.read_from(there);
   static_cast<void>(there.engine->write("answer"));
   there.output.back() = static_cast<char>(there.output.back() ^ 1);
@@ -201,14 +201,14 @@ TEST_F(TlsEngineTest, ADamagedRecordIsAFailure) {
   EXPECT_EQ(here.engine->error().code, Errc::tls_failed);
   EXPECT_EQ(here.engine->write("x").step, Step::failed);
   EXPECT_EQ(here.engine->peek().step, Step::failed);
-  here.engine->say_farewell();
+  here.engine->send_close_notify();
 }
 
 TEST_F(TlsEngineTest, SessionsAreResumed) {
   for (int round = 0; round < 3; ++round) {
     Side here = client();
     Side there = server();
-    shake_hands(here, there);
+    continue_handshake(here, there);
     EXPECT_EQ(here.engine->resumed(), round > 0) << client_context_->session_count();
     EXPECT_EQ(there.engine->resumed(), round > 0);
     here.read_from(there);  // tickets come after the handshake
@@ -219,7 +219,7 @@ TEST_F(TlsEngineTest, SessionsAreResumed) {
 TEST_F(TlsEngineTest, ATicketIsUsedOnce) {
   Side first = client();
   Side there = server();
-  shake_hands(first, there);
+  continue_handshake(first, there);
   first.read_from(there);
   const std::size_t tickets = client_context_->session_count();
   for (std::size_t left = tickets; left > 0; --left) {
@@ -232,7 +232,7 @@ TEST_F(TlsEngineTest, ATicketIsUsedOnce) {
 TEST_F(TlsEngineTest, SessionsOfOnePeerAreNotOfferedToAnother) {
   Side first = client();
   Side there = server();
-  shake_hands(first, there);
+  continue_handshake(first, there);
   first.read_from(there);
   const std::size_t tickets = client_context_->session_count();
   const Side other(TlsEngine::client(client_context_, "peer.test", "other.test:443"));
@@ -309,7 +309,7 @@ TEST_F(TlsEngineTest, ClientsMayHaveToShowACertificate) {
   server_context_ = server_context(identity_, authority_.path());
   Side without = client();
   Side there = server();
-  shake_hands(without, there);
+  continue_handshake(without, there);
   EXPECT_EQ(there.step, Step::failed);
   without.read_from(there);
   EXPECT_EQ(without.step, Step::failed);
@@ -321,7 +321,7 @@ TEST_F(TlsEngineTest, ClientsMayHaveToShowACertificate) {
   client_context_ = TlsContext::client(options_).value();
   Side with = client();
   Side again = server();
-  shake_hands(with, again);
+  continue_handshake(with, again);
   EXPECT_EQ(again.step, Step::done);
   EXPECT_EQ(again.engine->peer_fingerprint(), own.fingerprint);
 }

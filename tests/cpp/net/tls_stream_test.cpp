@@ -49,7 +49,7 @@ class TlsStreamTest : public ::testing::Test {
                                           TlsEngine::server(server_context_).value(), buffers_);
   }
   // What the client's handshake came to. A server that failed closes.
-  Kind shake_hands() {
+  Kind continue_handshake() {
     Stream::Io here{};
     Stream::Io there{};
     for (int i = 0; i < 100'000; ++i) {
@@ -73,7 +73,7 @@ class TlsStreamTest : public ::testing::Test {
   const TlsEngine& client_engine() const { return dynamic_cast<const TlsEngine&>(client_->engine()); }
   void connect_and_shake_hands() {
     connect();
-    ASSERT_EQ(shake_hands(), Kind::done);
+    ASSERT_EQ(continue_handshake(), Kind::done);
     EXPECT_EQ(client_engine().version(), "TLSv1.3");
   }
   static std::string read(Stream& stream, std::size_t size = 1 << 20) {
@@ -263,7 +263,7 @@ TEST_F(TlsStreamTest, TheNthSystemCallFails) {
       calls_.fail_at = n;
       calls_.fail_with = number;
       const bool temporary = number == EINTR || number == EAGAIN;
-      Kind kind = shake_hands();
+      Kind kind = continue_handshake();
       if (kind == Kind::done) {
         kind = client_->write("question").kind;
       }

@@ -28,7 +28,7 @@ class TlsVerifyTest : public ::testing::Test {
   }
   std::optional<Error> judge(const TestAuthority& authority, const TlsOptions& options) {
     X509_STORE_CTX_init(context_, store_, authority.certificate(), nullptr);
-    return judge_chain(context_, options, "somebody");
+    return verify_chain(context_, options, "somebody");
   }
 };
 

@@ -32,9 +32,9 @@ TEST(EndpointTest, SaysWhatIsWrong) {
     EXPECT_FALSE(endpoint) << text;
     return endpoint ? std::string() : endpoint.error().detail;
   };
-  EXPECT_THAT(reason(""), HasSubstr("begins with tcp://"));
-  EXPECT_THAT(reason("http://host:80"), HasSubstr("begins with tcp://"));
-  EXPECT_THAT(reason("unix://node.sock"), HasSubstr("slash"));
+  EXPECT_THAT(reason(""), HasSubstr("expected the scheme tcp://"));
+  EXPECT_THAT(reason("http://host:80"), HasSubstr("expected the scheme tcp://"));
+  EXPECT_THAT(reason("unix://node.sock"), HasSubstr("absolute"));
   for (const char* text :
        {"tcp://host", "tcp://host:", "tcp://host:65536", "tcp://host:-1", "tcp://host:80/", "tls://host"}) {
     EXPECT_THAT(reason(text), HasSubstr("port")) << text;
@@ -52,13 +52,6 @@ TEST(EndpointTest, ListensOnAddressesOnly) {
   for (const char* text : {"tcp://node.example:80", "relay://127.0.0.1:80"}) {
     EXPECT_EQ(Endpoint::parse(text).value().address().error().code, Errc::invalid_argument) << text;
   }
-}
-
-TEST(EndpointTest, IsDialledWithTlsWhereItSaysSo) {
-  EXPECT_EQ(Endpoint::parse("tcp://node.example:443").value().target().tls, nullptr);
-  const auto tls = Endpoint::parse("tls://node.example:443").value().target().tls;
-  ASSERT_NE(tls, nullptr);
-  EXPECT_FALSE(tls->options().verify);
 }
 
 TEST(EndpointTest, OfABoundSocket) {

@@ -7,8 +7,6 @@
 namespace peercore::node {
 namespace {
 
-std::string source(const char* host) { return source_of(*net::Address::numeric(host, 80)); }
-
 TEST(HandshakesTest, TheOldestGoesWhenThereAreTooMany) {
   Handshakes handshakes(2, 2);
   EXPECT_EQ(handshakes.begin(1, "a"), std::nullopt);
@@ -42,19 +40,11 @@ TEST(HandshakesTest, EndingTwiceOrNeverBegunChangesNothing) {
 }
 
 TEST(HandshakesTest, UnixSocketsShareTheLimitOfAll) {
-  const std::string local = source_of(net::Address::unix_socket("/run/x").value());
   Handshakes handshakes(3, 1);
-  EXPECT_EQ(handshakes.begin(1, local), std::nullopt);
-  EXPECT_EQ(handshakes.begin(2, local), std::nullopt);
-  EXPECT_EQ(handshakes.begin(3, local), std::nullopt);
-  EXPECT_EQ(handshakes.begin(4, local), 1U);
-}
-
-TEST(HandshakesTest, ASourceIsAnAddressOrAnIPv6Network) {
-  EXPECT_EQ(source("192.0.2.1"), source("192.0.2.1"));
-  EXPECT_NE(source("192.0.2.1"), source("192.0.2.2"));
-  EXPECT_EQ(source("2001:db8:0:1::1"), source("2001:db8:0:1::2"));
-  EXPECT_NE(source("2001:db8:0:1::1"), source("2001:db8:0:2::1"));
+  EXPECT_EQ(handshakes.begin(1, ""), std::nullopt);
+  EXPECT_EQ(handshakes.begin(2, ""), std::nullopt);
+  EXPECT_EQ(handshakes.begin(3, ""), std::nullopt);
+  EXPECT_EQ(handshakes.begin(4, ""), 1U);
 }
 
 }  // namespace

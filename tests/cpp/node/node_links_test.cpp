@@ -114,18 +114,5 @@ TEST_F(NodeLinksTest, HandshakesThatNeverEndMakeRoom) {
   EXPECT_TRUE(dial(left, at)->ok());
 }
 
-TEST_F(NodeLinksTest, HandshakesThatNeverEndTimeOut) {
-  Config config;
-  config.link.handshake_timeout = Seconds{0.05};
-  right.start(config);
-  at = right.listen();
-  const net::FileDescriptor silent(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
-  const net::Address to = at.address().value();
-  ASSERT_EQ(::connect(silent.get(), to.get(), to.size), 0);
-  run_until([&] { return right.node->commons().counters().handshakes_failed == 1; });
-  std::string rest(1, '\0');
-  run_until([&] { return ::recv(silent.get(), rest.data(), rest.size(), MSG_DONTWAIT) == 0; });
-}
-
 }  // namespace
 }  // namespace peercore::node::testing

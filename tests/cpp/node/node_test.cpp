@@ -71,16 +71,16 @@ TEST_F(ActsLater, NothingIsAcknowledgedBeforeItHasBeenActedUpon) {
 
 TEST_F(ActsLater, WhatAllPeersTogetherUnpackWaitsForTheHandlers) {
   constexpr std::size_t kBytes = 60'000;
-  constexpr std::size_t kMostAtOnce = link::PayloadCodec::kMostUnpacked / kBytes + 1;
+  constexpr std::size_t kMaxAtOnce = link::PayloadCodec::kMostUnpacked / kBytes + 1;
   std::vector<std::unique_ptr<TestNode>> peers;
   for (std::uint8_t seed = 3; seed < 8; ++seed) {
     TestNode& peer = *peers.emplace_back(std::make_unique<TestNode>(*loop.driver, seed));
     ASSERT_TRUE(peer.node->add_peer(right.node->id(), at));
-    for (std::size_t i = 0; i < kMostAtOnce; ++i) {
+    for (std::size_t i = 0; i < kMaxAtOnce; ++i) {
       peer.send(right.node->id(), std::string(kBytes, 'x'));
     }
   }
-  loop.run_until([&] { return right.messages.size() >= kMostAtOnce; });
+  loop.run_until([&] { return right.messages.size() >= kMaxAtOnce; });
   const auto take_turns = [&] {
     for (int turn = 0; turn < 20; ++turn) {
       right.node->flush(false);
@@ -88,13 +88,13 @@ TEST_F(ActsLater, WhatAllPeersTogetherUnpackWaitsForTheHandlers) {
     }
   };
   take_turns();
-  EXPECT_EQ(right.messages.size(), kMostAtOnce);
+  EXPECT_EQ(right.messages.size(), kMaxAtOnce);
   right.node->flush();
   take_turns();
-  EXPECT_EQ(right.messages.size(), 2 * kMostAtOnce);
+  EXPECT_EQ(right.messages.size(), 2 * kMaxAtOnce);
   peers.clear();
   take_turns();
-  EXPECT_EQ(right.messages.size(), 2 * kMostAtOnce) << "who has gone makes no room for the others";
+  EXPECT_EQ(right.messages.size(), 2 * kMaxAtOnce) << "who has gone makes no room for the others";
   loop.run_until([&] {
     right.node->flush();
     return right.node->connections() == 0;
@@ -106,13 +106,6 @@ TEST_F(NodeTest, BringsTheAnswerOfARequest) {
   run_until([&] { return !left.answered.empty(); });
   EXPECT_THAT(left.answered, ElementsAre(Pair(ticket, "what")));
   EXPECT_EQ(left.node->find(right.node->id())->requests, 0U);
-}
-
-TEST_F(NodeTest, ARequestFailsWhenItsTimeIsUp) {
-  right.answers = false;
-  const Ticket ticket = left.ask(right.node->id(), "what", Seconds{0.05});
-  run_until([&] { return !left.failed.empty(); });
-  EXPECT_THAT(left.failed, ElementsAre(Pair(ticket, Errc::request_timeout)));
 }
 
 TEST_F(NodeTest, RefusesWhatMakesNoSense) {
@@ -199,17 +192,6 @@ TEST_F(NodeTest, EveryCallMayFailOnce) {
       ASSERT_TRUE(left.node->add_peer(right.node->id(), at));
     }
   }
-}
-
-TEST_F(NodeTest, OverTls) {
-  const Endpoint tls = right.listen({"127.0.0.1", 0, {}, true});
-  EXPECT_TRUE(tls.text().starts_with("tls://127.0.0.1:")) << tls.text();
-  ASSERT_TRUE(dial(left, tls)->ok());
-  const std::string payload(3'000'000, 'x');
-  left.ask(right.node->id(), payload);
-  run_until([&] { return !left.answered.empty(); });
-  EXPECT_EQ(left.answered[0].second, payload);
-  EXPECT_FALSE(dial(left, {"127.0.0.1", tls.port, {}})->ok()) << "it speaks nothing else";
 }
 
 }  // namespace

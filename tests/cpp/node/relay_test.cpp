@@ -22,7 +22,7 @@ class RelayTest : public TwoNodes {
   RelayTest() { start({}); }
 
   void start(const Relay::Config& config) {
-    relay.emplace(*loop.driver, net::Dialer(*loop.driver, net::Resolver::shared()), config);
+    relay.emplace(*loop.driver, std::make_unique<SocketTransport>(*loop.driver), config);
     Endpoint listens = relay->listen({"127.0.0.1", 0, {}}).value();
     listens.relay = true;
     over = listens;
@@ -95,7 +95,7 @@ TEST_F(RelayTest, ASlowCallerGetsTheEndOfWhatCameOverTls) {
 }
 
 TEST_F(RelayTest, SeveralInARow) {
-  Relay second(*loop.driver, net::Dialer(*loop.driver, net::Resolver::shared()), {});
+  Relay second(*loop.driver, std::make_unique<SocketTransport>(*loop.driver), {});
   Endpoint next = second.listen({"127.0.0.1", 0, {}}).value();
   next.relay = true;
   ASSERT_TRUE(second.set_peer(right.node->id(), at));
@@ -121,7 +121,7 @@ TEST_F(RelayTest, ARestartedRelayIsFoundAgain) {
   relay.reset();
   left.ask(right.node->id(), "two");
   run_until([&] { return left.node->counters().dials_failed > 0; });
-  relay.emplace(*loop.driver, net::Dialer(*loop.driver, net::Resolver::shared()), Relay::Config{});
+  relay.emplace(*loop.driver, std::make_unique<SocketTransport>(*loop.driver), Relay::Config{});
   ASSERT_TRUE(relay->listen(where));
   ASSERT_TRUE(relay->set_peer(right.node->id(), at));
   run_until([&] { return left.answered.size() == 2; });

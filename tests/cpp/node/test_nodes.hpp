@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -12,26 +13,34 @@
 #include "net/failing_calls.hpp"
 #include "net/loop_runner.hpp"
 #include "peercore/crypto/ed25519.hpp"
-#include "peercore/net/resolver.hpp"
 #include "peercore/node/node.hpp"
+#include "peercore/node/socket_transport.hpp"
 
 namespace peercore::node::testing {
 
 /// A node that writes down what it is told, and answers each request with its payload.
-class TestNode final : public Node::Observer {
+class TestNode : public Node::Observer {
  public:
-  TestNode(net::LoopDriver& loop, std::uint8_t seed, const Config& config = {}) : loop_(loop), seed_(seed) {
+  using MakeTransport = std::function<std::unique_ptr<Transport>(Config&)>;
+
+  TestNode(net::Scheduler& scheduler, MakeTransport transport, std::uint8_t seed, const Config& config)
+      : scheduler_(scheduler), transport_(std::move(transport)), seed_(seed) {
     start(config);
   }
+  TestNode(net::LoopDriver& loop, std::uint8_t seed, const Config& config = {})
+      : TestNode(
+            loop, [&loop](Config& its) { return std::make_unique<SocketTransport>(loop, its); }, seed, config) {}
+  TestNode(const TestNode&) = delete;
+  TestNode& operator=(const TestNode&) = delete;
+  virtual ~TestNode() = default;
 
   /// Another life of the same node: what it knew is gone.
-  void start(const Config& config = {}) {
+  void start(Config config = {}) {
     node.reset();
     crypto::Seed seed;
     seed.bytes[0] = seed_;
-    node = std::move(
-               Node::create(loop_, net::Dialer(loop_, net::Resolver::shared()), crypto::KeyPair(seed), config, *this))
-               .value();
+    auto transport = transport_(config);
+    node = Node::create(scheduler_, std::move(transport), crypto::KeyPair(seed), config, *this).value();
   }
 
   Endpoint listen(const Endpoint& at = {"127.0.0.1", 0, {}}) {
@@ -78,7 +87,8 @@ class TestNode final : public Node::Observer {
   int rooms = 0;
 
  private:
-  net::LoopDriver& loop_;
+  net::Scheduler& scheduler_;
+  MakeTransport transport_;
   std::uint8_t seed_;
 };
 

@@ -1,4 +1,4 @@
-"""Identity: keys, signatures and the peer id. The vectors are those of RFC 8032 and of the contract."""
+"""Identity: keys, signatures and the peer id. The vectors are those of RFC 8032 and of v1.2."""
 
 from __future__ import annotations
 

@@ -133,9 +133,9 @@ def test_the_key_is_found_however_the_file_was_saved(tmp_path: Path, form: str) 
 
 def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", 0o600)
-    with pytest.raises(ValueError, match="no regular file"):
+    with pytest.raises(ValueError, match="not a regular file"):
         Identity.load(tmp_path / "pipe")
-    with pytest.raises(ValueError, match="no regular file"):
+    with pytest.raises(ValueError, match="not a regular file"):
         Identity.load(tmp_path)
     with pytest.raises(FileNotFoundError):
         Identity.load(tmp_path / "missing")

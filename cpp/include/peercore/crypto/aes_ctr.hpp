@@ -9,16 +9,14 @@
 
 namespace peercore::crypto {
 
-/// AES-256 in counter mode (NIST SP 800-38A), counting from zero: for keys that serve one text only.
-///
-/// Not thread-safe; holds one OpenSSL context.
+/// AES-256-CTR (NIST SP 800-38A) with the counter starting at zero: use each key for one message only. Not thread-safe.
 class AesCtr {
  public:
   AesCtr();
 
-  /// Begins a text.
+  /// Starts a new message.
   void set_key(const Secret& key);
-  /// Encrypts or decrypts the next bytes of the text, where they are.
+  /// Encrypts or decrypts the next bytes in place.
   void apply(char* text, std::size_t size);
 
  private:

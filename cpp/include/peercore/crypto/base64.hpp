@@ -12,9 +12,8 @@ namespace peercore::crypto {
 /// Standard base64 with padding (RFC 4648, section 4).
 [[nodiscard]] std::string base64_encode(std::string_view bytes);
 
-/// Reads `size` bytes from `text` to `out`. False unless `text` is the one text that `base64_encode` gives for that
-/// many bytes: no white space, no missing padding, no stray bits in the last character (RFC 4648, section 3.5). v1.2
-/// read leniently, so that one signature had many texts. When false, `out` holds anything.
+/// Decodes exactly `size` bytes. Accepts only the canonical encoding (RFC 4648, section 3.5), because v1.2's lenient
+/// decoding gave one signature many encodings. On failure `out` is unspecified.
 [[nodiscard]] bool base64_decode(std::string_view text, std::uint8_t* out, std::size_t size) noexcept;
 
 template <std::size_t Size>
@@ -22,7 +21,7 @@ template <std::size_t Size>
   return base64_decode(text, out.data(), Size);
 }
 
-/// The same for bytes of any number; nothing where the others say false.
+/// The same for any length; nullopt on failure.
 [[nodiscard]] std::optional<std::string> base64_decode(std::string_view text);
 
 }  // namespace peercore::crypto

@@ -7,7 +7,7 @@
 
 namespace peercore::crypto {
 
-/// Bytes are passed as std::string_view, whatever they mean; digests, keys and signatures have arrays of their size.
+/// Variable-length bytes are passed as std::string_view; digests, keys and signatures are fixed-size arrays.
 template <std::size_t Size>
 [[nodiscard]] std::string_view view_of(const std::array<std::uint8_t, Size>& bytes) noexcept {
   return {reinterpret_cast<const char*>(bytes.data()), Size};

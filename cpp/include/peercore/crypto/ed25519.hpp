@@ -17,8 +17,7 @@ using Signature = std::array<std::uint8_t, 64>;
 /// The 32 bytes that an Ed25519 key pair is made from.
 using Seed = Secret;
 
-/// An Ed25519 key pair (RFC 8032, pure Ed25519), by libsodium. Wiped when it goes. Thread-safe once made. Move-only, so
-/// that there is one place of the secret.
+/// An Ed25519 key pair (RFC 8032), by libsodium. Thread-safe. Move-only and wiped on destruction.
 class KeyPair {
  public:
   [[nodiscard]] static Result<KeyPair> generate();
@@ -30,9 +29,9 @@ class KeyPair {
   ~KeyPair() = default;
 
   [[nodiscard]] const PublicKey& public_key() const noexcept { return public_key_; }
-  /// The secret itself. Who asks for it looks after it.
+  /// The private key. The caller must protect any copy.
   [[nodiscard]] const Seed& seed() const noexcept { return seed_; }
-  /// The same message gives the same signature. About 20 us.
+  /// Deterministic. About 20 us.
   [[nodiscard]] Signature sign(std::string_view message) const;
 
  private:
@@ -40,17 +39,16 @@ class KeyPair {
   PublicKey public_key_{};
 };
 
-/// That `signature` is `public_key`'s for `message`. Views.
+/// A signature to verify.
 struct Claim {
   std::string_view public_key;
   std::string_view message;
   std::string_view signature;
 };
 
-/// Checks an Ed25519 signature; about 60 us. False as well for a key or a signature of another size, and for keys with
-/// which one signature is good for many messages: points whose order divides 8, and encodings that are not canonical.
+/// About 60 us. Also false for a key or signature of the wrong size, a small-order key or a non-canonical encoding.
 [[nodiscard]] bool verify(const Claim& claim) noexcept;
-/// One answer for each claim, in order. Does not stop at a wrong one: an attacker's must not hide an honest one.
+/// One result for each claim, in order. An invalid claim does not affect the others.
 [[nodiscard]] std::vector<bool> verify_batch(std::span<const Claim> claims);
 
 }  // namespace peercore::crypto

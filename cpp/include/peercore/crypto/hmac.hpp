@@ -10,14 +10,13 @@
 
 namespace peercore::crypto {
 
-/// HMAC-SHA-256 (RFC 2104) with keys of 32 bytes.
-///
-/// Not thread-safe; holds one OpenSSL context, because a new one costs as much as the digest of a short text.
+/// HMAC-SHA-256 (RFC 2104) with 32-byte keys. Not thread-safe: it reuses one OpenSSL context, which is costly to
+/// create.
 class Hmac {
  public:
   Hmac();
 
-  /// Of `first` and `last`, one after the other.
+  /// The MAC of `first` followed by `last`.
   [[nodiscard]] Secret digest(const Secret& key, std::string_view first, std::string_view last = {});
 
  private:

@@ -12,20 +12,19 @@
 
 namespace peercore::crypto {
 
-/// Who is at the other end, and the ciphers of both directions.
+/// The authenticated peer, and the ciphers of both directions.
 struct LinkPeer {
   PublicKey public_key{};
   std::string peer_id;         ///< SHA-256 of the public key, in hexadecimal digits
-  std::uint8_t version = 0;    ///< of records, frames and sessions: the newest that both sides speak
+  std::uint8_t version = 0;    ///< the highest protocol version that both sides support
   std::uint32_t features = 0;  ///< those that both sides have
   NoiseCipher send;
   NoiseCipher receive;
 };
 
-/// One side of the handshake that begins every link (docs/wire_format.md): bytes in, bytes out.
+/// One side of the link handshake (docs/wire_format.md), without I/O. Timeouts are the caller's.
 ///
-/// Not thread-safe. Holds about 3 KB, and never more than one message of the peer, whatever is sent. Time limits are
-/// the caller's. A handshake costs each side 250 us, and 150 more when the peer's identity is new.
+/// Not thread-safe. Uses about 3 KB and buffers at most one message. Costs 250 us, plus 150 for an unknown identity.
 class LinkHandshake {
  public:
   using Role = NoiseXX::Role;
@@ -33,28 +32,27 @@ class LinkHandshake {
 
   struct Options {
     Role role = Role::initiator;
-    /// The peer that is wanted; empty for any.
+    /// The expected peer; empty accepts any.
     std::string peer_id;
-    /// Drawn when it is needed; only tests give one.
+    /// For tests; otherwise generated.
     std::optional<DhKeyPair> ephemeral;
   };
 
   /// `own` and `verifier` outlive the handshake.
   LinkHandshake(const LinkIdentity& own, IdentityVerifier& verifier, Options options);
 
-  /// Appends what is to be sent before anything has come: the initiator's first message, or nothing. Call it once.
+  /// Appends the initiator's first message, or nothing for the responder. Call once.
   [[nodiscard]] Result<void> start(std::string& out);
 
-  /// Takes received bytes, in pieces of any size, and appends to `out` what is to be sent. Returns how many were taken:
-  /// all, until the handshake is finished; what remains are the peer's first records.
+  /// Consumes received bytes and appends the response to `out`. Returns the number consumed; any rest is the peer's
+  /// first records.
   ///
-  /// Errc::link_handshake when this is not a handshake of ours, Errc::link_wrong_peer when the peer is not the wanted
-  /// one, or is this node itself; that one's text begins with the id of who answers. Nothing was appended to `out`
-  /// then, and every further call gives the same error.
+  /// Errc::link_handshake for an invalid handshake. Errc::link_wrong_peer for an unexpected peer or this node itself;
+  /// its text begins with the id that responded. An error appends nothing and is permanent.
   [[nodiscard]] Result<std::size_t> receive(std::string_view bytes, std::string& out);
 
   [[nodiscard]] bool finished() const noexcept { return finished_; }
-  /// Only the initiator's last message is missing: for the initiator the handshake may be finished.
+  /// Only the initiator's last message is missing, so the initiator may already have finished.
   [[nodiscard]] bool awaits_last() const noexcept { return noise_.messages() == 2; }
   /// The outcome, once, when finished.
   [[nodiscard]] LinkPeer take_peer();
@@ -63,7 +61,7 @@ class LinkHandshake {
   static constexpr std::size_t kLengthBytes = 2;
 
   [[nodiscard]] Result<std::size_t> take_bytes(std::string_view bytes, std::string& out);
-  /// What `partial_` says as a length, if a message of that length can come now.
+  /// The length prefix in `partial_`, if it is valid for the next message.
   [[nodiscard]] Result<std::size_t> announced_bytes() const;
   [[nodiscard]] Result<void> on_message(std::string_view message, std::string& out);
   [[nodiscard]] Result<void> write(std::string_view payload, std::string& out);
@@ -75,7 +73,7 @@ class LinkHandshake {
   const Role role_;
   const std::string wanted_;
   NoiseXX noise_;
-  std::string partial_;  ///< what has come of the peer's length or message
+  std::string partial_;  ///< the incomplete length prefix or message
   std::size_t needed_ = kLengthBytes;
   RemoteIdentity remote_;
   std::optional<LinkPeer> peer_;

@@ -13,19 +13,17 @@
 
 namespace peercore::crypto {
 
-/// The newest version of records, frames and sessions that this library speaks, and the oldest. Each side names its
-/// newest one in its identity payload; both use the smaller of the two numbers.
+/// The highest and lowest supported link protocol versions. Both sides announce their highest and use the smaller.
 inline constexpr std::uint8_t kLinkVersion = 1;
 inline constexpr std::uint8_t kOldestLinkVersion = 1;
 
-/// SHA-256 of an Ed25519 public key, in hexadecimal digits: who a node is.
+/// SHA-256 of an Ed25519 public key, in hexadecimal.
 [[nodiscard]] std::string peer_id_of(const PublicKey& public_key);
 
-/// What a node shows of itself in every handshake: an X25519 static key, and its identity's signature for it.
-/// Thread-safe once made. The signature is made once, here; the identity itself is not needed afterwards.
+/// What a node presents in every handshake: an X25519 static key, signed once by its identity. Thread-safe.
 class LinkIdentity {
  public:
-  /// Draws a static key. `features` are bits whose meaning the link's frames define.
+  /// Generates the static key. The link protocol defines the `features` bits.
   [[nodiscard]] static Result<LinkIdentity> create(const KeyPair& identity, std::uint32_t features);
   /// With a given static key.
   LinkIdentity(const KeyPair& identity, std::uint32_t features, DhKeyPair static_key);
@@ -43,32 +41,30 @@ class LinkIdentity {
   std::string payload_;
 };
 
-/// What a peer's identity payload says, its signature checked.
+/// A peer's verified identity payload.
 struct RemoteIdentity {
   PublicKey public_key{};
-  std::uint8_t version = 0;    ///< the newest one that the peer speaks
-  std::uint32_t features = 0;  ///< all that the peer has
+  std::uint8_t version = 0;  ///< the peer's highest
+  std::uint32_t features = 0;
 };
 
-/// Reads identity payloads and checks them. Thread-safe; one for all handshakes of a node.
+/// Parses and verifies identity payloads. Thread-safe; one per node.
 ///
-/// A signature that was checked once is remembered with its keys, so that a peer that comes back costs 0.2 us instead
-/// of 60; at most `kPairsKept` of them, about 250 bytes each. The answer cannot change, so it does not age.
+/// Caches up to `kPairsKept` results (250 bytes each, no expiry), so a returning peer costs 0.2 us instead of 60.
 class IdentityVerifier {
  public:
   static constexpr std::size_t kFixedBytes = 1 + 4 + 32 + 64;
-  /// What later versions may add at the end of the payload, which this one does not read.
+  /// Trailing bytes that later versions may add, and this one ignores.
   static constexpr std::size_t kMaxExtension = 256;
   static constexpr std::size_t kPairsKept = 10'000;
 
-  /// `hash_key` is drawn for this object (`random_hash_key`).
+  /// `hash_key` must be fresh (`random_hash_key`).
   explicit IdentityVerifier(const HashKey& hash_key, std::size_t pairs_kept = kPairsKept);
 
-  /// `static_key` is the one with which the payload came. Errc::link_handshake for a payload of a wrong size, a version
-  /// that is no longer spoken and a signature that is not this identity's for this static key.
+  /// Errc::link_handshake for a wrong size, an unsupported version, or a signature that does not cover `static_key`.
   [[nodiscard]] Result<RemoteIdentity> check(std::string_view payload, const DhPublicKey& static_key);
 
-  /// Signatures remembered, wrong ones included.
+  /// Cached results, invalid ones included.
   [[nodiscard]] std::size_t pairs_known() const { return known_.size(); }
 
  private:

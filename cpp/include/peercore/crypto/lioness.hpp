@@ -9,11 +9,10 @@
 
 namespace peercore::crypto {
 
-/// LIONESS (Anderson and Biham, "Two Practical and Provably Secure Block Ciphers", 1996): the whole text is one block,
-/// so who changes a bit of the ciphertext changes all of the plaintext. Its stream cipher is AES-256-CTR here, its
-/// keyed hash HMAC-SHA-256.
+/// LIONESS (Anderson and Biham, "Two Practical and Provably Secure Block Ciphers", 1996) over AES-256-CTR and
+/// HMAC-SHA-256: a wide-block cipher, so changing one ciphertext bit changes all of the plaintext.
 ///
-/// Not thread-safe. A text has more than 32 bytes; it is encrypted where it is, without a tag. 2 KB take about 4 us.
+/// Not thread-safe. Works in place on more than 32 bytes, without a tag. 2 KB take about 4 us.
 class Lioness {
  public:
   static constexpr std::size_t kLeftBytes = sizeof(Secret);

@@ -13,11 +13,10 @@
 
 namespace peercore::crypto {
 
-/// The handshake Noise_XX_25519_AESGCM_SHA256 (Noise Protocol Framework, revision 34) of one side. Three messages:
-/// `-> e`, `<- e, ee, s, es`, `-> s, se`. Both sides learn the other's static key, and payloads travel along: in clear
-/// text in the first message, encrypted to whoever answers in the second, to the authenticated peer in the third.
+/// One side of Noise_XX_25519_AESGCM_SHA256 (revision 34): `-> e`, `<- e, ee, s, es`, `-> s, se`. The first payload is
+/// cleartext, the second is encrypted to an unauthenticated peer, the third to the authenticated one.
 ///
-/// Not thread-safe. After an error there is no going on: every further call fails.
+/// Not thread-safe. After an error every call fails.
 class NoiseXX {
  public:
   enum class Role : std::uint8_t { initiator, responder };
@@ -25,7 +24,7 @@ class NoiseXX {
   /// Of a whole message (section 3).
   static constexpr std::size_t kMaxMessage = 65535;
 
-  /// `static_key` outlives the handshake. `ephemeral` is drawn when it is needed; only tests give one.
+  /// `static_key` outlives the handshake. Only tests pass `ephemeral`.
   NoiseXX(Role role, const DhKeyPair& static_key, std::string_view prologue,
           std::optional<DhKeyPair> ephemeral = std::nullopt);
 
@@ -37,13 +36,12 @@ class NoiseXX {
 
   /// Appends the next message. Errc::invalid_argument when it is not this side's turn or the payload is too long.
   [[nodiscard]] Result<void> write_message(std::string_view payload, std::string& out);
-  /// Appends the payload of the peer's next message. Errc::link_handshake when it is not one that this peer could have
-  /// sent now.
+  /// Appends the payload of the peer's next message. Errc::link_handshake when the message is invalid.
   [[nodiscard]] Result<void> read_message(std::string_view message, std::string& payload);
 
-  /// Known once the message with it was read: the initiator has it after the second, the responder after the third.
+  /// Known to the initiator after the second message, to the responder after the third.
   [[nodiscard]] const std::optional<DhPublicKey>& remote_static_key() const noexcept { return remote_static_; }
-  /// Names this handshake and no other, when it is finished (section 11.2). Not secret.
+  /// Identifies the finished handshake (section 11.2). Not secret.
   [[nodiscard]] const Digest& handshake_hash() const noexcept { return symmetric_.hash(); }
 
   struct Transport {

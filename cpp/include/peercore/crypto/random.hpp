@@ -10,7 +10,7 @@ namespace peercore::crypto {
 
 /// Fills `out` from OpenSSL's generator for secrets. Errc::crypto_failed when it has no entropy. Thread-safe.
 [[nodiscard]] Result<void> draw_random(std::span<std::uint8_t> out);
-/// The same for the key of a table. Errors as above.
+/// A random key for a hash table. Errors as above.
 [[nodiscard]] Result<HashKey> random_hash_key();
 
 }  // namespace peercore::crypto

@@ -7,7 +7,7 @@
 
 namespace peercore::crypto {
 
-/// 32 secret bytes: a private key, a shared secret, a key of a cipher. Wiped when they go.
+/// 32 secret bytes, wiped on destruction.
 struct Secret {
   std::array<std::uint8_t, 32> bytes{};
 
@@ -17,10 +17,10 @@ struct Secret {
   ~Secret();
 };
 
-/// Overwrites memory in a way that no compiler leaves out.
+/// Zeroes memory in a way that the compiler cannot optimise out.
 void wipe(void* memory, std::size_t size) noexcept;
 
-/// Takes as long for texts that are nearly equal as for others. Of different sizes: false.
+/// Constant-time comparison; false for different sizes.
 [[nodiscard]] bool equal(std::string_view one, std::string_view other) noexcept;
 
 }  // namespace peercore::crypto

@@ -11,7 +11,7 @@
 
 namespace peercore::crypto {
 
-/// Which fields of a registry entry a signature covers, and how they become bytes (decision 0008).
+/// Which fields of a registry entry a signature covers, and how they are serialised.
 enum class SignatureScheme : std::uint8_t {
   v1,  ///< v1.2's: id, endpoint, capabilities, version, registered_at, node id, joined with '|'
   v2,  ///< every field but `last_heartbeat` and the signatures, each with its length
@@ -22,7 +22,7 @@ struct ClockCount {
   std::int64_t count = 0;
 };
 
-/// What a signature is about. Views of valid UTF-8; v1 reads only those of its fields.
+/// The signed fields, as views of valid UTF-8.
 struct SignedEntry {
   std::string_view entity_id;
   std::string_view endpoint;
@@ -39,25 +39,22 @@ struct SignedEntry {
   std::int64_t hlc_counter = 0;
 };
 
-/// First 16 hexadecimal digits of SHA-256 over the JSON text of the sorted list, ASCII-escaped (contract section 5).
+/// The first 16 hexadecimal digits of SHA-256 over the sorted list as ASCII-escaped JSON, as v1.2 computes it.
 [[nodiscard]] std::string capabilities_hash(std::span<const std::string_view> capabilities);
 
-/// Errc::invalid_argument when the fields are larger than `max_bytes` together. Ask this first.
+/// Errc::invalid_argument when the fields total more than `max_bytes`. Call this first.
 [[nodiscard]] Result<void> check_size(const SignedEntry& entry, std::size_t max_bytes = Limits{}.max_signed_bytes);
 
-/// v1's text. Errc::invalid_argument when an id or the endpoint contains '|': two different entries would share it
-/// (fault F26).
+/// Errc::invalid_argument when an id or the endpoint contains '
+/// ', since two entries could then share a payload.
 [[nodiscard]] Result<std::string> v1_payload(const SignedEntry& entry);
 
-/// v2's bytes.
 [[nodiscard]] std::string v2_payload(const SignedEntry& entry);
 
-/// What Ed25519 signs: the payload's digest, and in front of it for v2 a name, so that no v1 signature is one of v2.
-/// Errors as of `v1_payload`.
+/// What Ed25519 signs: the payload's digest, for v2 with a domain-separation prefix. Errors as `v1_payload`.
 [[nodiscard]] Result<std::string> signed_message(const SignedEntry& entry, SignatureScheme scheme);
 
-/// All that the answer to "is this signature valid" depends on, without ambiguity: the key of a cache. Written into
-/// `room`, which grows as needed; the answer is valid until that is changed.
+/// The cache key: an unambiguous encoding of all that verification depends on. The result points into `room`.
 [[nodiscard]] std::string_view write_content(const SignedEntry& entry, std::string_view signature,
                                              SignatureScheme scheme, std::string& room);
 

@@ -5,14 +5,13 @@
 
 namespace peercore::crypto {
 
-/// What makes a hash unpredictable to others. Draw one for each table (`random_hash_key`).
+/// Generate one for each table (`random_hash_key`).
 struct HashKey {
   std::uint64_t first = 0;
   std::uint64_t second = 0;
 };
 
-/// SipHash-1-3 (Aumasson and Bernstein, 2012; CPython's own choice for str): a keyed hash for tables whose keys come
-/// from the network, so that nobody can choose keys that collide. Not for authentication.
+/// SipHash-1-3 (Aumasson and Bernstein, 2012), against hash flooding by remote keys. Not for authentication.
 [[nodiscard]] std::uint64_t siphash13(const HashKey& key, std::string_view bytes) noexcept;
 
 /// The same with the rounds of SipHash-2-4, for which test vectors are published.

@@ -13,18 +13,15 @@
 
 namespace peercore::crypto {
 
-/// Remembers which contents have a valid signature and which do not. Thread-safe. Time is passed in and may be of any
-/// epoch.
+/// An LRU cache of signature verification results. Thread-safe and fork-safe. Time is passed in, with any epoch.
 ///
-/// The key is the whole content, compared byte by byte: all that was signed, the signature and the public key (v1.2
-/// used an id, a version and 16 characters, so that an altered entry passed; fault F24). The hash is keyed. Answers are
-/// kept for `ttl`, counted from the check, not from their last use. Invalid ones have an eighth of the room to
-/// themselves, so that a flood of forgeries does not push out the valid ones. A forked child can use what it inherits,
-/// whatever other threads were doing.
+/// The key is the whole signed content with signature and public key (v1.2 keyed on a prefix, so an altered entry
+/// passed). Results expire `ttl` after verification. Invalid results are confined to an eighth of the capacity, so
+/// forgeries cannot evict valid ones.
 class VerifiedCache {
  public:
   struct Config {
-    /// Answers kept, of each kind together; v1.2's number. 0: none.
+    /// Valid and invalid results together; v1.2's default. 0 disables the cache.
     std::size_t max_entries = 10'000;
     /// Bytes of content kept.
     std::size_t max_bytes = Limits{}.max_verified_bytes;
@@ -34,21 +31,20 @@ class VerifiedCache {
 
   VerifiedCache(const HashKey& hash_key, const Config& config);
 
-  /// The content with its hash, which is worth keeping with it: a content is looked up and then stored.
+  /// Hashes once for a `find` and the following `store`.
   [[nodiscard]] KeyView key_of(std::string_view content) const noexcept {
     return {content, siphash13(hash_key_, content)};
   }
 
-  /// The answer for a content if it is known and younger than `ttl`. `key` is what `key_of` gave.
+  /// The cached result, if it is younger than `ttl`.
   [[nodiscard]] std::optional<bool> find(const KeyView& key, Seconds now);
-  /// Keeps an answer; the ones not used for longest make room. A content of a sixteenth of all room or more is not
-  /// kept.
+  /// Content larger than a sixteenth of the capacity is not cached.
   void store(const KeyView& key, bool valid, Seconds now);
 
   [[nodiscard]] std::optional<bool> find(std::string_view content, Seconds now) { return find(key_of(content), now); }
   void store(std::string_view content, bool valid, Seconds now) { store(key_of(content), valid, now); }
 
-  /// Answers kept now, old ones included.
+  /// Expired results included.
   [[nodiscard]] std::size_t size() const;
   [[nodiscard]] std::size_t memory_bytes() const;
   void clear();
@@ -71,7 +67,7 @@ class VerifiedCache {
 
   const HashKey hash_key_;
   const Seconds ttl_;
-  /// Of all caches, so that a fork can wait for it. It is held for less than a microsecond.
+  /// Shared by all caches, so that one fork handler covers them. Held for under a microsecond.
   static inline Mutex mutex_;
   Share valid_ PEERCORE_GUARDED_BY(mutex_);
   Share invalid_ PEERCORE_GUARDED_BY(mutex_);

@@ -12,16 +12,14 @@ namespace peercore::crypto {
 
 using DhPublicKey = std::array<std::uint8_t, 32>;
 
-/// An X25519 key pair (RFC 7748), by libsodium. Wiped when it goes. Thread-safe once made. Move-only, so that there is
-/// one place of the secret.
+/// An X25519 key pair (RFC 7748), by libsodium. Thread-safe. Move-only and wiped on destruction.
 class DhKeyPair {
  public:
   /// About 35 us.
   [[nodiscard]] static Result<DhKeyPair> generate();
-  /// The pair of a private key; any 32 bytes are one.
+  /// Any 32 bytes are a valid private key.
   explicit DhKeyPair(const Secret& secret);
-  /// The pairs of a few private keys, in their order: four take about 30 us less than one by one.
-  /// Errc::crypto_failed.
+  /// Batch form; saves about 30 us for four keys. Errc::crypto_failed.
   [[nodiscard]] static Result<std::vector<DhKeyPair>> of_each(std::span<const Secret> secrets);
   DhKeyPair(const DhKeyPair&) = delete;
   DhKeyPair& operator=(const DhKeyPair&) = delete;
@@ -30,8 +28,7 @@ class DhKeyPair {
   ~DhKeyPair() = default;
 
   [[nodiscard]] const DhPublicKey& public_key() const noexcept { return public_key_; }
-  /// The secret that the owner of `other` finds too; about 40 us. Errc::link_handshake for a point of low order, with
-  /// which the secret is zero whatever this key is (RFC 7748, section 6.1).
+  /// The shared secret; about 40 us. Errc::link_handshake for a low-order point (RFC 7748, section 6.1).
   [[nodiscard]] Result<Secret> agree(const DhPublicKey& other) const;
 
  private:

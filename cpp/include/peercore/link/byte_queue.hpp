@@ -10,7 +10,7 @@
 
 namespace peercore::link {
 
-/// Bytes in a queue, wherever they lie.
+/// A contiguous run of bytes in a queue.
 struct Piece {
   Piece* next = nullptr;
   const char* bytes = nullptr;
@@ -19,7 +19,7 @@ struct Piece {
   bool pooled = false;
 };
 
-/// A piece with memory of its own. With malloc's head it fills 16 KB.
+/// A pooled piece. With malloc's header it fills 16 KB.
 struct Block : Piece {
   static constexpr std::size_t kBytes = (std::size_t{16} << 10U) - sizeof(Piece) - 16;
 
@@ -29,21 +29,21 @@ struct Block : Piece {
   }
   Block(const Block&) = delete;
   Block& operator=(const Block&) = delete;
-  /// Wipes it: messages wait here before they are encrypted.
+  /// Wipes the plaintext.
   ~Block();
 
   char room[kBytes];
 };
 
-/// A piece that somebody else keeps, as long as `owner` is there.
+/// A piece in external memory, which `owner` keeps alive.
 struct Borrowed : Piece {
   std::shared_ptr<const void> owner;
 };
 
-/// Blocks for all queues of a thread. Keeps some that are free, so that a busy node does not allocate.
+/// A free list of blocks for all queues of a thread, so that a busy node does not allocate.
 class BlockPool {
  public:
-  static constexpr std::size_t kMostKept = 256;  // 4 MB
+  static constexpr std::size_t kMaxKept = 256;  // 4 MB
 
   BlockPool() = default;
   BlockPool(const BlockPool&) = delete;
@@ -52,11 +52,11 @@ class BlockPool {
 
   [[nodiscard]] Block* take();
   void give(Block* block) noexcept;
-  /// From now until `trim` all free blocks are kept: a new one costs more than filling it.
-  void hoard() noexcept { hoards_ = true; }
+  /// Keeps all free blocks until `trim`: allocating a block costs more than filling it.
+  void retain_free_blocks() noexcept { retains_ = true; }
   void trim() noexcept;
-  /// Whether there are more blocks than it keeps by itself, and it does not hoard them.
-  [[nodiscard]] bool overflows() const noexcept { return blocks_ > kMostKept && !hoards_; }
+  /// Whether blocks would be freed on return, unless they are retained.
+  [[nodiscard]] bool overflows() const noexcept { return blocks_ > kMaxKept && !retains_; }
 
   /// Of all blocks, free or in use.
   [[nodiscard]] std::size_t memory_bytes() const noexcept { return blocks_ * sizeof(Block); }
@@ -65,10 +65,10 @@ class BlockPool {
   Piece* free_ = nullptr;
   std::size_t kept_ = 0;
   std::size_t blocks_ = 0;
-  bool hoards_ = false;
+  bool retains_ = false;
 };
 
-/// Bytes that are written once, read in order, read again if need be, and dropped at last. Has no memory while empty.
+/// A retransmission buffer: bytes are appended, read, possibly re-read, then dropped. Holds no memory while empty.
 class ByteQueue {
  public:
   explicit ByteQueue(BlockPool& pool) noexcept : pool_(&pool) {}
@@ -79,8 +79,8 @@ class ByteQueue {
   void drop_all() noexcept;
 
   /// Pieces up to this size can be written in place.
-  static constexpr std::size_t kMostInPlace = 2048;
-  /// Room at the end, in one piece, to be filled at once.
+  static constexpr std::size_t kMaxInPlace = 2048;
+  /// Reserves contiguous space at the end, which the caller fills immediately.
   [[nodiscard]] char* claim(std::size_t size) {
     if (room() < size) {
       add(pool_->take());
@@ -95,34 +95,33 @@ class ByteQueue {
   void append(std::string_view bytes);
   /// Puts the bytes into the queue without copying them.
   void append(std::string_view bytes, std::shared_ptr<const void> owner);
-  /// Marks the end of a queue that is not empty. Each piece remembers its last mark.
+  /// Marks the end of a non-empty queue. Each piece keeps its last mark.
   void mark() noexcept { last_->marked = last_->filled; }
   /// Bytes from the front to the last mark in the first piece; 0 when there is none.
   [[nodiscard]] std::size_t before_mark() const noexcept {
     return first_ != nullptr && first_->marked > dropped_ ? first_->marked - dropped_ : 0;
   }
 
-  /// Copies the next unread bytes, at most `most`; returns how many.
-  std::size_t read(char* out, std::size_t most) noexcept;
-  /// The next `size` unread bytes without a copy; they stay where they are until they are dropped. Empty, and nothing
-  /// is read, when they do not lie in one piece.
+  /// Copies the next unread bytes, at most `max`; returns how many.
+  std::size_t read(char* out, std::size_t max) noexcept;
+  /// Reads `size` bytes without copying; valid until dropped. Empty, with nothing read, if they are not contiguous.
   [[nodiscard]] std::string_view read_in_place(std::size_t size) noexcept;
   /// How many of the unread bytes lie in one piece.
   [[nodiscard]] std::size_t contiguous() noexcept;
-  /// Replaces unread bytes, from `skip` bytes after the next one on. Only those that the queue has copied.
+  /// Overwrites unread bytes, starting `skip` after the read position. Not for borrowed pieces.
   void overwrite(std::size_t skip, std::string_view bytes) noexcept;
   /// Copies bytes from the front, read or not; returns how many there were.
-  std::size_t peek(char* out, std::size_t most) const noexcept;
+  std::size_t peek(char* out, std::size_t max) const noexcept;
   /// Takes read bytes off the front.
   void drop(std::size_t size) noexcept;
-  /// Reads on `skip` bytes after the front, wherever it was.
+  /// Moves the read position to `skip` bytes after the front.
   void rewind(std::size_t skip) noexcept;
 
   [[nodiscard]] std::size_t size() const noexcept { return size_; }
   [[nodiscard]] std::size_t unread() const noexcept { return unread_; }
 
  private:
-  static constexpr std::size_t kAhead = 1024;  // the blocks of a long queue are in no cache
+  static constexpr std::size_t kAhead = 1024;  // prefetch distance: a long queue's blocks are not cached
 
   [[nodiscard]] std::size_t room() const noexcept {
     return last_ != nullptr && last_->pooled ? Block::kBytes - last_->filled : 0;

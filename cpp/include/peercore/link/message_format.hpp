@@ -12,18 +12,18 @@
 
 namespace peercore::link {
 
-/// Bytes before a payload, at most: size, kind, request id, type with its length, size before compression.
+/// The maximum header: size, kind, request id, type with its length, uncompressed size.
 inline constexpr std::size_t kMaxHeadBytes = 4 + 1 + kMaxVarint + 1 + kMaxTypeBytes + 4;
 inline constexpr std::size_t kMaxMessageBytes = kMaxHeadBytes + kMaxPayloadBytes;
 /// Enough for the size of any message.
 inline constexpr std::size_t kMaxSizeBytes = 4;
 static_assert(varint_bytes(kMaxMessageBytes) <= kMaxSizeBytes);
-static_assert(kMostUrgent + kMaxHeadBytes <= kSmallMessage);
+static_assert(kMaxUrgent + kMaxHeadBytes <= kSmallMessage);
 
-/// The head of one message in a lane. The payload follows it.
+/// The header of a message in a lane.
 class MessageHead {
  public:
-  /// `message.payload` is as it is sent. `unpacked_bytes`: its size before it was compressed, if it was.
+  /// `unpacked_bytes`: the original size, if `message.payload` is compressed.
   MessageHead(const Message& message, std::optional<std::size_t> unpacked_bytes) noexcept;
 
   [[nodiscard]] const Message& message() const noexcept { return message_; }
@@ -32,7 +32,7 @@ class MessageHead {
   [[nodiscard]] std::size_t message_bytes() const noexcept { return varint_bytes(body_) + body_; }
   /// Without the size in front.
   [[nodiscard]] std::size_t body_bytes() const noexcept { return body_; }
-  /// Writes `bytes()` bytes; returns the place after them.
+  /// Writes `bytes()` bytes; returns their end.
   char* write(char* out) const noexcept;
 
  private:
@@ -41,11 +41,11 @@ class MessageHead {
   std::size_t body_;
 };
 
-/// Written over the beginning of a body, this makes it the failure of request 0. No request has that id, so the
-/// receiver drops the message unread. Nothing for a body that would be no valid message then.
+/// Overwriting a body's start with this turns it into a failure for request 0, which the receiver drops. nullopt if the
+/// result would be invalid.
 [[nodiscard]] std::optional<std::array<char, 3>> withdrawn_head(std::size_t body_bytes) noexcept;
 
-/// A message as it came: `payload` is still compressed if `unpacked_bytes` is there.
+/// `payload` is still compressed if `unpacked_bytes` is set.
 struct ReceivedMessage {
   Message message;
   std::optional<std::size_t> unpacked_bytes;

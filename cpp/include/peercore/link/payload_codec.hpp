@@ -14,25 +14,24 @@ struct ZSTD_DCtx_s;
 
 namespace peercore::link {
 
-/// Compresses payloads one by one, each as a zstd frame (RFC 8878). One for all links of a thread: setting up zstd
-/// costs more than a small payload, and its working memory is about 1 MB. Not thread-safe.
+/// Compresses each payload as one zstd frame (RFC 8878). Shared by a thread's links, because zstd's state is about 1 MB
+/// and slow to set up. Not thread-safe.
 class PayloadCodec {
  public:
-  /// Larger payloads are sent as they are: compressing one would stop everything else for more than a few milliseconds.
-  /// No payload may decode to more, so neither can the peer's.
+  /// The limit in both directions: a larger payload would block the loop for more than a few milliseconds.
   static constexpr std::size_t kMostUnpacked = std::size_t{1} << 20U;
-  /// What a payload may decode to: so much in any case, and beyond it so many times its size. JSON reaches 10 to 50.
+  /// The decompression limit is `kFreeBytes` plus `kMaxRatio` times the compressed size. JSON reaches 10 to 50.
   static constexpr std::size_t kFreeBytes = std::size_t{64} << 10U;
-  static constexpr std::size_t kMostRatio = 256;
+  static constexpr std::size_t kMaxRatio = 256;
 
   PayloadCodec();
   ~PayloadCodec();
   PayloadCodec(const PayloadCodec&) = delete;
   PayloadCodec& operator=(const PayloadCodec&) = delete;
 
-  /// The compressed payload, valid until the next call; nothing when that does not save an eighth. About 3 us per KB.
+  /// Valid until the next call; nullopt unless it saves an eighth. About 3 us per KB.
   [[nodiscard]] std::optional<std::string_view> pack(std::string_view payload);
-  /// Gives the payload, valid until the next call, if it decodes to exactly `unpacked_bytes`.
+  /// `payload` is valid until the next call. It must decode to exactly `unpacked_bytes`.
   [[nodiscard]] Violation unpack(std::string_view packed, std::uint64_t unpacked_bytes, std::string_view& payload);
 
  private:

@@ -14,19 +14,18 @@
 
 namespace peercore::link {
 
-/// A record is its size in two bytes, the highest first, and as many encrypted ones.
+/// A record is a big-endian 16-bit size and that many encrypted bytes.
 inline constexpr std::size_t kRecordSizeBytes = 2;
 /// Plaintext of one record. Four times as much would be no faster.
 inline constexpr std::size_t kMaxPlaintext = std::size_t{16} << 10U;
 inline constexpr std::size_t kMaxRecord = kRecordSizeBytes + kMaxPlaintext + crypto::NoiseCipher::kTagBytes;
 
-/// Memory for what is about to be written to a connection. A link has one only while the connection takes less than
-/// there is to say.
+/// A pool of output buffers. A link holds one only while it has unsent output.
 class OutputBuffers {
  public:
   static constexpr std::size_t kBytes = 4 * kMaxRecord;
-  static constexpr std::size_t kMostKept = 16;
-  /// Wipes the place of the first record, where those that are diverted leave their plaintext.
+  static constexpr std::size_t kMaxKept = 16;
+  /// Wipes the first record's space, where diverted records leave their plaintext.
   struct Free {
     void operator()(char* buffer) const noexcept;
   };
@@ -41,7 +40,7 @@ class OutputBuffers {
   std::size_t buffers_ = 0;
 };
 
-/// Puts encrypted records, and before them the handshake, into one piece of memory. Not thread-safe.
+/// Buffers outgoing handshake messages and encrypted records. Not thread-safe.
 class RecordWriter {
  public:
   explicit RecordWriter(OutputBuffers& buffers) noexcept : buffers_(&buffers) {}
@@ -49,24 +48,23 @@ class RecordWriter {
   RecordWriter& operator=(const RecordWriter&) = delete;
   ~RecordWriter();
 
-  /// As it is; at most `kMaxRecord` bytes, and only while there are no records.
-  void write_plainly(std::string_view bytes);
+  /// At most `kMaxRecord` bytes, and only before the first record.
+  void write_unencrypted(std::string_view bytes);
 
   /// Where up to `kMaxPlaintext` bytes can be written; null when the buffer is full.
   [[nodiscard]] char* begin();
-  /// Has `bytes` stand at `at`, in the record that is written just now, without copying them: `seal` reads them where
-  /// they lie. Once a record.
+  /// Makes `seal` read `bytes` in place of the record's bytes at `at`, to save a copy. Once per record.
   void borrow(const char* at, std::string_view bytes) noexcept {
     borrowed_at_ = at;
     borrowed_ = bytes;
   }
-  /// Encrypts the bytes written there. Without this they are forgotten.
+  /// Encrypts and commits the record.
   [[nodiscard]] Result<void> seal(std::size_t size, crypto::NoiseCipher& cipher);
 
-  /// Until `end_diversion`, records are put into `room` and not into the buffer; `begin` is null when the next one
-  /// might not fit. No plaintext is ever there. Only while nothing is unsent.
+  /// Until `end_diversion`, records go to `room`, which never sees plaintext. `begin` is null when the next record
+  /// might not fit. Requires that nothing is unsent.
   void divert(std::span<char> room) noexcept { room_ = room; }
-  /// How many bytes of the room are records now.
+  /// Returns the bytes written to `room`.
   [[nodiscard]] std::size_t end_diversion();
 
   [[nodiscard]] std::string_view unsent() const noexcept { return {buffer_.get() + sent_, end_ - sent_}; }
@@ -79,22 +77,21 @@ class RecordWriter {
   OutputBuffers::Buffer buffer_;
   std::size_t sent_ = 0;
   std::size_t end_ = 0;
-  std::span<char> room_;  ///< what is left of it; null: there is no diversion
+  std::span<char> room_;  ///< the remaining space; null unless diverting
   std::size_t diverted_ = 0;
   const char* borrowed_at_ = nullptr;
   std::string_view borrowed_;
 };
 
-/// Cuts what comes into records. Not thread-safe. Holds the beginning of one record at most.
+/// Splits the input into records. Not thread-safe. Buffers at most one partial record.
 class RecordReader {
  public:
-  /// A record as it came, without its size: at least a tag, and at most `kMaxPlaintext` bytes before that.
+  /// A record without its size prefix: up to `kMaxPlaintext` bytes and a tag.
   struct Sealed {
     std::string_view bytes;
-    std::string kept;  ///< their memory, if they came in pieces
+    std::string kept;  ///< owns `bytes` if they were reassembled
   };
-  /// Takes bytes off the front until a record is complete. Without one all bytes were taken and `sealed.bytes` is
-  /// empty. Otherwise its bytes are part of the given ones or kept by `sealed`.
+  /// Consumes bytes until a record is complete; `sealed.bytes` is empty if none is. It points into `bytes` or `kept`.
   [[nodiscard]] Violation next(std::string_view& bytes, Sealed& sealed);
 
  private:

@@ -6,7 +6,7 @@
 
 namespace peercore::link {
 
-/// Numbers on the wire: seven bits a byte, the lowest first, the top bit set in all bytes but the last.
+/// The maximum size of an unsigned LEB128 number.
 inline constexpr std::size_t kMaxVarint = 10;
 
 [[nodiscard]] constexpr std::size_t varint_bytes(std::uint64_t value) noexcept {
@@ -17,7 +17,7 @@ inline constexpr std::size_t kMaxVarint = 10;
   return bytes;
 }
 
-/// Writes the number and returns the place after it.
+/// Returns the end of what it wrote.
 inline char* put_varint(char* out, std::uint64_t value) noexcept {
   for (; value >= 0x80U; value >>= 7U) {
     *out++ = static_cast<char>((value & 0x7FU) | 0x80U);
@@ -26,8 +26,7 @@ inline char* put_varint(char* out, std::uint64_t value) noexcept {
   return out;
 }
 
-/// Takes numbers and bytes from the front of a view. Whatever does not fit makes `failed` true for good and gives zero,
-/// so that it is enough to look once, at the end.
+/// Reads from the front of a view. A failed read returns zero and sets `failed` permanently, so check once, at the end.
 class Reader {
  public:
   explicit Reader(std::string_view bytes) noexcept : rest_(bytes) {}

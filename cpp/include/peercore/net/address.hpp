@@ -12,24 +12,22 @@
 
 namespace peercore::net {
 
-/// Where a socket connects to: IPv4, IPv6 or Unix. Value type.
+/// An IPv4, IPv6 or Unix socket address.
 struct Address {
   sockaddr_storage storage{};
   socklen_t size = 0;
 
-  /// An IPv4 or IPv6 address as text, without brackets, IPv6 with a scope or without ("fe80::1%eth0"); nothing when
-  /// `host` is a name.
+  /// Parses an IP address (IPv6 without brackets, optionally scoped: "fe80::1%eth0"); nullopt for a host name.
   [[nodiscard]] static std::optional<Address> numeric(std::string_view host, std::uint16_t port);
   /// A path in the file system, or an abstract name that begins with a zero byte. Errc::invalid_argument: empty or
   /// longer than the system allows (107 bytes).
   [[nodiscard]] static Result<Address> unix_socket(std::string_view path);
-  /// A copy of what the system gave. `length` must be at most the size of sockaddr_storage.
+  /// `length` must be at most the size of sockaddr_storage.
   [[nodiscard]] static Address copy_of(const sockaddr* from, socklen_t length) noexcept;
 
   [[nodiscard]] int family() const noexcept { return storage.ss_family; }
   [[nodiscard]] const sockaddr* get() const noexcept { return reinterpret_cast<const sockaddr*>(&storage); }
-  /// The Unix socket that may stand beside a TCP address which only this machine reaches (127.0.0.0/8 and ::1): an
-  /// abstract name, which belongs to the same network namespace. Nothing for other addresses.
+  /// The abstract Unix socket that mirrors a loopback address (127.0.0.0/8 or ::1); nullopt for other addresses.
   [[nodiscard]] std::optional<Address> shortcut() const;
   /// "127.0.0.1:80", "[::1]:80", the path of a Unix socket ("@name" for an abstract one).
   [[nodiscard]] std::string text() const;
@@ -37,8 +35,7 @@ struct Address {
   friend bool operator==(const Address& a, const Address& b) noexcept;
 };
 
-/// The order in which to try them (RFC 8305 section 4): as given, but the families alternate, beginning with that of
-/// the first. What is given comes from getaddrinfo and is sorted by RFC 6724 already.
+/// Alternates the families, starting with the first address's and otherwise keeping the order (RFC 8305 section 4).
 [[nodiscard]] std::vector<Address> interleave_families(const std::vector<Address>& addresses);
 
 }  // namespace peercore::net

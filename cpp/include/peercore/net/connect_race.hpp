@@ -8,36 +8,30 @@
 
 namespace peercore::net {
 
-/// Decides which of a host's addresses is tried when: Happy Eyeballs version 2 (RFC 8305 section 5). An address gets
-/// `attempt_delay` to answer before the next one is tried beside it; a failure starts the next one at once; the first
-/// connection wins.
-///
-/// Thread safety: none. Time: any monotonic clock, given as an argument. Knows neither sockets nor addresses: attempts
-/// are numbered in the order in which to try them.
-/// Difference from RFC 8305: getaddrinfo gives both families at once, so there is no "resolution delay".
+/// Happy Eyeballs version 2 (RFC 8305 section 5), without I/O. The next attempt starts after `attempt_delay`, or at
+/// once on a failure; the first connection wins. There is no resolution delay, since getaddrinfo returns both families
+/// at once. Not thread-safe.
 class ConnectRace {
  public:
   /// What RFC 8305 section 8 recommends.
   static constexpr Seconds kAttemptDelay{0.250};
 
-  /// What to do next.
   struct Step {
     std::optional<std::size_t> start;  ///< begin this attempt
-    bool failed = false;               ///< every attempt has failed: it is over
+    bool failed = false;               ///< every attempt has failed
   };
 
   explicit ConnectRace(std::size_t addresses, Seconds attempt_delay = kAttemptDelay)
       : attempts_(addresses, Attempt::waiting), attempt_delay_(attempt_delay) {}
 
   [[nodiscard]] Step begin(Seconds now);
-  /// An attempt that was begun has failed.
   [[nodiscard]] Step on_failed(std::size_t attempt, Seconds now);
-  /// An attempt that was begun has succeeded: the others are to be given up, and nothing starts any more.
+  /// The caller cancels the other attempts.
   void on_connected(std::size_t attempt);
-  /// The time that `next_start` gave has come. Before it nothing happens.
+  /// Does nothing before `next_start`.
   [[nodiscard]] Step on_time(Seconds now);
 
-  /// When `on_time` is to be called; nothing while no attempt waits for its turn.
+  /// When to call `on_time`; nullopt if no attempt is waiting.
   [[nodiscard]] std::optional<Seconds> next_start() const noexcept { return next_start_; }
   [[nodiscard]] bool is_running(std::size_t attempt) const noexcept {
     return attempt < attempts_.size() && attempts_[attempt] == Attempt::running;

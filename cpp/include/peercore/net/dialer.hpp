@@ -19,34 +19,32 @@
 
 namespace peercore::net {
 
-/// Whom to connect to, and how.
 struct DialTarget {
   std::string host;  ///< a name or an address, IPv6 without brackets
   std::uint16_t port = 0;
-  /// Connect to this Unix socket in place of host and port; the host still names the server for TLS.
+  /// Connect to this Unix socket instead; `host` still names the server for TLS.
   std::string unix_path;
   /// Plain when null.
   std::shared_ptr<TlsContext> tls;
-  /// What the certificate has to be for; empty: `host`.
+  /// The name to verify; empty: `host`.
   std::string server_name;
-  /// Where `Address::shortcut` leads to a listener of the same user it is taken in place of TCP, which is slower. Not
-  /// for TLS.
+  /// Prefer `Address::shortcut` if the same user listens there. Not for TLS.
   bool shortcut = false;
-  /// In place of `tls`: makes the TLS of each connection, for the name that the certificate has to be for.
+  /// Instead of `tls`: creates each connection's TLS codec.
   std::function<std::unique_ptr<TlsCodec>(std::string server_name, TlsBuffers& buffers)> tls_codec{};
 
   /// "host:port" or the path, as errors name it.
   [[nodiscard]] std::string text() const;
 };
 
-/// One connection on its way: name lookup, the race of addresses (RFC 8305), TLS handshake.
+/// A connection attempt: name lookup, Happy Eyeballs, TLS handshake. Loop thread only.
 ///
-/// Thread safety: none; its loop's thread. Ownership: destroying it gives everything up, and `done` is not called.
-/// `done` is called once, never before `Dialer::dial` returned, and may destroy the Dial.
+/// Destroying it cancels it. Otherwise `done` is called once, after `Dialer::dial` has returned, and may destroy the
+/// Dial.
 class Dial final : private TimerHeap::Handler, private Poller::Handler {
  public:
-  /// A stream ready for use, or Errc::host_not_found, connect_failed (with the reason of every address),
-  /// connect_timeout (with how far it came), tls_failed, tls_certificate, invalid_argument (Unix path).
+  /// The stream, or Errc::host_not_found, connect_failed (with each address's reason), connect_timeout (with the stage
+  /// reached), tls_failed, tls_certificate, invalid_argument (Unix path).
   using Done = std::function<void(Result<std::unique_ptr<Stream>>)>;
 
   Dial(const Dial&) = delete;
@@ -92,11 +90,11 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   DialTarget target_;
   Done done_;
   bool starting_ = false;
-  std::optional<Result<std::unique_ptr<Stream>>> early_;  ///< came about before `dial` returned
+  std::optional<Result<std::unique_ptr<Stream>>> early_;  ///< a result from before `dial` returned
   Timer deadline_;
   Timer next_start_;
   Timer delivery_;
-  Resolver::Question question_;
+  Resolver::Query query_;
   std::vector<Address> addresses_;
   std::optional<ConnectRace> race_;
   std::vector<std::unique_ptr<Attempt>> attempts_;
@@ -105,12 +103,12 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   std::unique_ptr<TlsStream> handshaking_;
 };
 
-/// Makes connections on one loop. Thread safety: none; the loop's thread. `loop` outlives it and its Dials.
+/// Opens connections. Loop thread only. `loop` outlives it and its Dials.
 class Dialer {
  public:
   Dialer(LoopDriver& loop, std::shared_ptr<Resolver> resolver) : loop_(loop), resolver_(std::move(resolver)) {}
 
-  /// Begins to connect, and gives up at `deadline` (the loop's clock).
+  /// `deadline` is on the loop's clock.
   [[nodiscard]] std::unique_ptr<Dial> dial(DialTarget target, Seconds deadline, Dial::Done done);
 
  private:

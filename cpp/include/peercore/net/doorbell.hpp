@@ -12,15 +12,14 @@
 
 namespace peercore::net {
 
-/// Tells a loop what other processes have written to memory that they share with it. They `ring` its eventfd, but only
-/// after `rest`: while the loop is at work it looks by itself, which costs neither side a system call.
+/// Wakes a loop for its shared-memory channels. Peers `ring` its eventfd only after `rest`; a busy loop polls the
+/// memory, which costs neither side a system call.
 ///
-/// Thread safety: `ring` from anywhere, the rest on the loop's thread. Ownership: `poller` outlives it; who adds a
-/// channel removes it.
+/// `ring` is thread-safe; the rest is for the loop thread. `poller` outlives it. Remove a channel before destroying it.
 class Doorbell final : private Poller::Handler {
  public:
-  /// Channels of one loop at most: each turn looks at all of them.
-  static constexpr std::size_t kMostChannels = 64;
+  /// A limit, because every loop iteration polls all channels.
+  static constexpr std::size_t kMaxChannels = 64;
 
   /// Errors as Poller::add's.
   [[nodiscard]] static Result<std::unique_ptr<Doorbell>> create(Poller& poller, SystemCalls& calls);
@@ -28,22 +27,21 @@ class Doorbell final : private Poller::Handler {
   Doorbell& operator=(const Doorbell&) = delete;
   ~Doorbell() { poller_.remove(event_.get(), *this); }
 
-  /// For the other processes, which `ring` it.
+  /// Passed to peer processes, which `ring` it.
   [[nodiscard]] int fd() const noexcept { return event_.get(); }
   static void ring(int bell) noexcept;
 
-  [[nodiscard]] bool is_full() const noexcept { return channels_.size() == kMostChannels; }
-  /// Has the poller's handler of `socket` called with EPOLLIN whenever `channel` has news; of bytes to read only while
-  /// it waits for EPOLLIN.
+  [[nodiscard]] bool is_full() const noexcept { return channels_.size() == kMaxChannels; }
+  /// Reports EPOLLIN to the handler of `socket` when `channel` is ready; for reading only while it watches EPOLLIN.
   void add(SharedChannel& channel, int socket) { channels_.push_back({&channel, socket}); }
   void remove(const SharedChannel& channel) noexcept;
 
-  /// Calls the handlers of the channels with news. Returns how many there were.
+  /// Calls the handlers of the ready channels; returns their number.
   std::size_t dispatch();
-  [[nodiscard]] bool has_news() const noexcept;
-  /// Whether one of the channels is in flood (`SharedChannel::take_flood`).
-  [[nodiscard]] bool take_flood() noexcept;
-  /// To be called before the loop waits: whoever has news for it rings from now on. False: there are some now.
+  [[nodiscard]] bool is_ready() const noexcept;
+  /// Whether any channel is in a burst (`SharedChannel::take_burst`).
+  [[nodiscard]] bool take_burst() noexcept;
+  /// Call before the loop sleeps: asks peers to ring. False if a channel is ready now.
   [[nodiscard]] bool rest() noexcept;
 
  private:
@@ -54,8 +52,8 @@ class Doorbell final : private Poller::Handler {
   };
 
   Doorbell(Poller& poller, FileDescriptor event) noexcept : poller_(poller), event_(std::move(event)) {}
-  [[nodiscard]] bool tells(const Entry& entry) const noexcept;
-  void on_ready(std::uint32_t /*events*/) override {}  // `dispatch` looks anyway
+  [[nodiscard]] bool is_ready(const Entry& entry) const noexcept;
+  void on_ready(std::uint32_t /*events*/) override {}  // `dispatch` polls anyway
 
   Poller& poller_;
   FileDescriptor event_;

@@ -6,8 +6,7 @@
 
 namespace peercore::net {
 
-/// Owns one file descriptor and closes it. Not thread-safe, as any value. In a forked child closing is harmless: the
-/// parent keeps its own.
+/// Owns one file descriptor. Closing it in a forked child does not affect the parent.
 class FileDescriptor {
  public:
   FileDescriptor() = default;
@@ -28,7 +27,7 @@ class FileDescriptor {
   [[nodiscard]] int release() noexcept { return std::exchange(fd_, -1); }
   void reset(int fd = -1) noexcept {
     if (fd_ >= 0) {
-      ::close(fd_);  // an error here says that the descriptor is gone, which is what was wanted
+      ::close(fd_);  // the descriptor is released even on an error
     }
     fd_ = fd;
   }

@@ -5,11 +5,8 @@
 
 namespace peercore::net {
 
-/// Remembers the process that something belongs to. After a fork the child must not touch what it shares with its
-/// parent: an epoll set (removing a descriptor there removes it for the parent), a connection (bytes sent on it mix
-/// with the parent's), a thread (it does not exist in the child).
-///
-/// Thread safety: all of it. A question costs one relaxed read, no system call: a pthread_atfork handler counts.
+/// Detects a fork. A child must not touch what it shares with its parent (an epoll set, a connection) or what it lacks
+/// (a thread). Thread-safe; a check is one relaxed load.
 class ForkGuard {
  public:
   ForkGuard() noexcept;
@@ -21,8 +18,7 @@ class ForkGuard {
   int generation_;
 };
 
-/// Keeps `part` for ever. For what a child inherits and cannot take down: a lock that a thread of the parent holds,
-/// a thread that does not exist here.
+/// Leaks `part`. For objects that a forked child cannot destroy, such as a held lock or a thread.
 void leave_to_parent(std::shared_ptr<void> part);
 
 }  // namespace peercore::net

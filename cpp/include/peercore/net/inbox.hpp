@@ -14,13 +14,10 @@
 
 namespace peercore::net {
 
-/// How other threads reach a loop's thread: what they `post` runs there. One eventfd in the loop's poller, signalled
-/// when the first item comes into an empty inbox; the others cost a lock and no system call.
+/// Runs work from other threads on the loop thread. Its eventfd is signalled only when the inbox becomes non-empty.
 ///
-/// Thread safety: `post` from any thread; the rest on the loop's thread. Lock order: the inbox's own lock is the last
-/// to be taken, and no item runs under it.
-/// Ownership: shared, since a thread may post when the loop has gone: then `post` answers false and the item is
-/// destroyed on the posting thread.
+/// `post` is thread-safe; the rest is for the loop thread. Its lock is taken last, and no item runs under it. Shared,
+/// because a thread may post after the loop is gone; the item is then destroyed on that thread.
 class Inbox final : private Poller::Handler {
  public:
   using Item = std::function<void()>;
@@ -31,14 +28,13 @@ class Inbox final : private Poller::Handler {
   Inbox& operator=(const Inbox&) = delete;
   ~Inbox() = default;
 
-  /// Has `item` run on the loop's thread, after those posted before. An item must not throw. False: it never will, the
-  /// inbox is closed or belongs to the parent process.
+  /// Items run in order and must not throw. False if the inbox is closed or belongs to the parent process.
   bool post(Item item) PEERCORE_EXCLUDES(mutex_);
-  /// Takes it out of the poller and destroys what has not run. Nothing runs afterwards.
+  /// Unregisters it and destroys the pending items.
   void close() PEERCORE_EXCLUDES(mutex_);
 
-  /// Items that run in one turn of the loop at most; the rest in the next.
-  static constexpr std::size_t kMostItems = 256;
+  /// Per loop iteration.
+  static constexpr std::size_t kMaxItems = 256;
 
  private:
   Inbox(Poller& poller, FileDescriptor event) noexcept : poller_(&poller), event_(std::move(event)) {}

@@ -8,22 +8,20 @@
 
 namespace peercore::net {
 
-/// The thread driver: one thread that runs an asio io_context, and beside it a few threads for calls that block, such
-/// as the system's name lookup. None of them knows Python or ever takes the GIL; signals do not reach them.
+/// A small thread pool for blocking calls, such as name lookups. Its threads start on demand, block all signals and
+/// never take the GIL.
 ///
-/// Thread safety: any thread. Ownership: shared. No thread is started before the first work; without work none wakes
-/// up. `close` or the destructor ends them.
-/// Fork: in a child the threads do not exist; `post` and `block` answer false there. `shared` makes a new one.
+/// Thread-safe. In a forked child `block` returns false, and `shared` creates a new pool.
 class IoThread {
  public:
   using Work = std::function<void()>;
 
-  /// Threads for blocking calls at most: a name server that does not answer holds up one of them for half a minute.
+  /// An unresponsive name server occupies a thread for half a minute.
   static constexpr std::size_t kBlockingThreads = 4;
 
-  /// The one of this process, made at first use.
+  /// The process-wide pool, created on first use.
   [[nodiscard]] static std::shared_ptr<IoThread> shared();
-  /// Closes that one, if there is one; the next `shared` makes another. For the end of the interpreter.
+  /// Closes that pool at interpreter exit. The next `shared` creates another.
   static void close_shared();
 
   IoThread();
@@ -31,14 +29,10 @@ class IoThread {
   IoThread& operator=(const IoThread&) = delete;
   ~IoThread();
 
-  /// Has `work` run on the I/O thread, in the order of calls. It must not block and not throw. False: it never will,
-  /// since this is closed, forked, or the system has no thread left.
-  bool post(Work work);
-  /// Has `work`, which may block, run on another thread. It must not throw. False as for `post`.
+  /// Runs `work`, which must not throw, on a pool thread. False if closed, forked or no thread can be started.
   bool block(Work work);
 
-  /// Ends the threads and waits for them, but not for a blocking call that has begun: it ends when it ends, and what it
-  /// holds has to allow for that. What has not begun is destroyed without having run.
+  /// Discards queued work and waits for idle threads. A running call is not awaited, so it must own what it uses.
   void close();
 
   [[nodiscard]] bool forked() const noexcept { return guard_.forked(); }

@@ -18,29 +18,26 @@
 
 namespace peercore::net {
 
-/// A socket that takes connections, TCP or Unix, on one loop.
+/// A listening TCP or Unix socket. Loop thread only; `loop` outlives it.
 ///
-/// Thread safety: none; the loop's thread. Ownership: `loop` outlives it. Its end closes the socket, removes the file
-/// of a Unix socket if that is still its own, and leaves the accepted streams alone.
-/// Out of descriptors or memory it takes nothing for `kPause`, which costs no turns of the loop: who connects meanwhile
-/// waits in the system's queue.
-/// Fork: a child takes no connections, and leaves the file to its parent.
+/// Destroying it removes a Unix socket's file if that is still its own, and leaves accepted streams open. When
+/// descriptors or memory run out it pauses for `kPause`, and clients wait in the backlog. A forked child accepts
+/// nothing and leaves the file alone.
 class Listener final : private Poller::Handler, private TimerHeap::Handler {
  public:
-  /// Called for each connection; Unix sockets have no address to be `from`. May destroy the Listener.
+  /// Called for each connection; `from` is empty for Unix sockets. May destroy the Listener.
   using Accepted = std::function<void(std::unique_ptr<Stream> stream, const Address& from)>;
 
-  /// Connections taken in one turn of the loop at most; the rest in the next.
-  static constexpr int kMostAtOnce = 64;
+  /// Accepts per loop iteration.
+  static constexpr int kMaxAtOnce = 64;
   static constexpr Seconds kPause{0.1};
 
-  /// Port 0 is one of the system's choice. The file of a Unix socket on which nobody listens any more is replaced.
-  /// `tls`: a server's; the handshake of an accepted TlsStream is still to come. Plain when null.
-  /// Errors: Errc::connect_failed with the system's reason; Errc::forked.
+  /// Port 0 picks a free port. A stale Unix socket file is replaced. With `tls`, accepted streams have their handshake
+  /// still to do. Errc::connect_failed with the system's reason; Errc::forked.
   [[nodiscard]] static Result<std::unique_ptr<Listener>> open(LoopDriver& loop, const Address& at, Accepted accepted,
                                                               std::shared_ptr<TlsContext> tls = nullptr);
-  /// The same, and without TLS a second one at the `Address::shortcut` of where it listens, if that has one which is
-  /// free and `wanted`. `from` is the first one's address for the connections of the second.
+  /// Also listens at the `Address::shortcut`, if `wanted`, free and without TLS. Its connections report the first
+  /// listener's address as `from`.
   [[nodiscard]] static Result<std::vector<std::unique_ptr<Listener>>> open_with_shortcut(
       LoopDriver& loop, const Address& at, Accepted accepted, std::shared_ptr<TlsContext> tls = nullptr,
       bool wanted = true);
@@ -50,11 +47,9 @@ class Listener final : private Poller::Handler, private TimerHeap::Handler {
 
   /// Where it listens, with the port that the system chose.
   [[nodiscard]] const Address& address() const noexcept { return address_; }
-  /// How often it had to pause.
   [[nodiscard]] std::uint64_t pauses() const noexcept { return pauses_; }
 
  private:
-  /// Which file a path names.
   struct FileIdentity {
     dev_t device = 0;
     ino_t number = 0;

@@ -18,20 +18,20 @@
 
 namespace peercore::net {
 
-/// A Unix socket between two LocalStreams whose bytes go through shared memory as soon as they are many: a message
-/// there and its answer then take a third of the time. The socket stays, to tell when the other process ends.
+/// A Unix socket stream that switches to shared memory when it is busy, which cuts a round trip to a third. The socket
+/// stays open to detect the peer's exit.
 ///
-/// How they change over: the side that connected sends a byte along with two descriptors, the memory and its doorbell.
-/// The other answers with a byte and its own doorbell, the first with one more, and what either writes after that byte
-/// is in the memory. A side that has no memory to spare, or many such streams, does not answer: the socket it is, then.
+/// The switch: the connecting side sends a byte with two descriptors, the memory and its doorbell. The acceptor
+/// responds with a byte and its doorbell, and the first side with one more byte. What either writes after its last byte
+/// goes through memory. An acceptor without resources does not respond, and the socket remains in use.
 ///
-/// Thread safety: none; the loop's thread. Ownership: `loop` outlives it.
+/// Loop thread only; `loop` outlives it.
 class LocalStream final : public Stream {
  public:
-  /// Which side it is. Only the one that connected offers memory, or both might at once.
+  /// Only the connecting side offers memory, so offers cannot cross.
   enum class Role : std::uint8_t { connected, accepted };
 
-  /// Writes in a row, none of them `kPause` after the one before, that make it worth while: an idle link has no memory.
+  /// It switches after this many writes less than `kPause` apart, so an idle link maps no memory.
   static constexpr int kBusyWrites = 32;
   static constexpr Seconds kPause{0.1};
 
@@ -54,15 +54,14 @@ class LocalStream final : public Stream {
   [[nodiscard]] int fd() const noexcept override { return socket_.fd(); }
   [[nodiscard]] const Error& error() const noexcept override { return broken_ ? *broken_ : socket_.error(); }
 
-  /// Whether what this side writes goes through memory.
   [[nodiscard]] bool writes_memory() const noexcept { return writes_memory_; }
 
  private:
   [[nodiscard]] Io fail(const char* what);
   [[nodiscard]] Lent lend_memory(std::size_t size);
   [[nodiscard]] Io write_memory(std::string_view head, std::string_view body);
-  /// What a byte that came with these means. False when it means nothing.
-  [[nodiscard]] bool take(std::vector<FileDescriptor> came);
+  /// Handles received descriptors. False if they are unexpected.
+  [[nodiscard]] bool take(std::vector<FileDescriptor> descriptors_received);
   void offer_when_busy();
 
   LoopDriver& loop_;
@@ -70,7 +69,7 @@ class LocalStream final : public Stream {
   const Role role_;
   ForkGuard guard_;
   std::unique_ptr<SharedChannel> channel_;
-  FileDescriptor their_bell_;
+  FileDescriptor peer_bell_;
   bool reads_memory_ = false;
   bool writes_memory_ = false;
   std::size_t lent_ = 0;  ///< bytes of the memory

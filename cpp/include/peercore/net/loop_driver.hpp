@@ -12,24 +12,21 @@
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/net/inbox.hpp"
 #include "peercore/net/poller.hpp"
+#include "peercore/net/scheduler.hpp"
 #include "peercore/net/system_calls.hpp"
-#include "peercore/net/timer_heap.hpp"
 #include "peercore/net/tls_buffers.hpp"
 
 namespace peercore::net {
 
-/// What one event loop has of the runtime: its sockets, its timers, and the inbox through which other threads reach it.
-/// The loop watches `fd()` alone (`add_reader`) and calls `turn` when it is readable; sockets, inbox and the one timer
-/// of the system (a timerfd) are all in that set.
+/// One event loop's sockets, timers and inbox, behind a single descriptor. The loop watches `fd()` (`add_reader`) and
+/// calls `turn` when it is readable.
 ///
-/// Thread safety: none but what `inbox()` says for itself; everything happens on the loop's thread.
-/// Ownership: whoever has something in the poller or a timer scheduled takes it out before the driver goes.
-/// Time: the clock's monotonic seconds. A timer never fires early, and late by what the loop is late.
-/// Idle: with nothing to do there is no wake-up. A timer that was cancelled may cause one, once.
-/// Fork: in a child `turn` does nothing; make a new driver there.
-class LoopDriver final : private Poller::Handler {
+/// Loop thread only, except for `inbox()`. Remove descriptors and cancel timers before destroying it. A timer never
+/// fires early. An idle loop does not wake up, except once for a cancelled timer. In a forked child `turn` does
+/// nothing.
+class LoopDriver final : public Scheduler, private Poller::Handler {
  public:
-  /// Errc::connect_failed with the system's reason when there is no descriptor left. `clock` and `calls` outlive it.
+  /// Errc::connect_failed when descriptors run out. `clock` and `calls` outlive it.
   [[nodiscard]] static Result<std::unique_ptr<LoopDriver>> create(const Clock& clock,
                                                                   SystemCalls& calls = SystemCalls::real());
   LoopDriver(const LoopDriver&) = delete;
@@ -38,32 +35,25 @@ class LoopDriver final : private Poller::Handler {
 
   [[nodiscard]] int fd() const noexcept { return poller_->fd(); }
   [[nodiscard]] bool forked() const noexcept { return guard_.forked(); }
-  [[nodiscard]] Seconds now() const noexcept { return clock_.monotonic(); }
   [[nodiscard]] SystemCalls& calls() noexcept { return calls_; }
   [[nodiscard]] Poller& poller() noexcept { return *poller_; }
   [[nodiscard]] const std::shared_ptr<Inbox>& inbox() const noexcept { return inbox_; }
   /// Working memory of all TLS streams on this loop.
   [[nodiscard]] TlsBuffers& tls_buffers() noexcept { return tls_buffers_; }
 
-  /// Null when there is no descriptor left for it.
+  /// Null when descriptors run out.
   [[nodiscard]] Doorbell* doorbell();
 
-  /// As TimerHeap's.
-  Timer schedule(Seconds when, TimerHeap::Handler& handler, std::uint64_t tag = 0);
-  bool cancel(Timer timer) noexcept { return timers_.cancel(timer); }
-  [[nodiscard]] const TimerHeap& timers() const noexcept { return timers_; }
-
-  /// Does what is ready: at most `most` events, and as many due timers once every descriptor that is ready has had its
-  /// turn. Does not wait. Returns how much that was. What is left keeps `fd()` readable.
-  std::size_t turn(std::size_t most = Poller::kMostEvents);
-  /// For `turn`: only what has come through shared memory, which takes no system call.
+  /// One non-blocking iteration: up to `max` events, then up to `max` due timers once all ready descriptors were
+  /// served. Returns how many it handled. Remaining work keeps `fd()` readable.
+  std::size_t turn(std::size_t max = Poller::kMostEvents);
+  /// For `turn`: poll shared memory only, without a system call.
   static constexpr std::size_t kMemoryOnly = 0;
-  /// The pause between two turns of somebody who does not sleep: lets other threads have the core, and watches shared
-  /// memory for some microseconds. True: something has come there, and the rest can wait for the turn after the next.
+  /// One step of busy polling: yields the core and polls shared memory for a few microseconds. True if that is ready,
+  /// so the next turn may be `kMemoryOnly`.
   [[nodiscard]] bool look_out() noexcept;
 
-  /// While it lives, turns follow each other and whoever shares memory with this loop need not wake it: so it is asked
-  /// for that once at the end, not after every turn.
+  /// Marks a run of consecutive turns. Peers are asked to ring the doorbell once at its end, not after every turn.
   class Awake {
    public:
     explicit Awake(LoopDriver& loop) noexcept : loop_(loop) { ++loop.awake_; }
@@ -71,35 +61,34 @@ class LoopDriver final : private Poller::Handler {
     Awake& operator=(const Awake&) = delete;
     ~Awake() {
       --loop_.awake_;
-      loop_.wait_anew();
+      loop_.update_wait();
     }
 
    private:
     LoopDriver& loop_;
   };
-  /// Before a wait while Awake. False: there is something to do now, and `fd()` would not tell.
+  /// Call before sleeping while Awake. False if there is work that `fd()` would not report.
   [[nodiscard]] bool rest() noexcept;
-  /// To be called when what is waited for in shared memory has changed. `fd()` tells of what is there already.
-  void wait_anew() noexcept;
+  /// Call when the conditions awaited in shared memory have changed. Makes `fd()` readable if they already hold.
+  void update_wait() noexcept;
 
  private:
-  LoopDriver(const Clock& clock, SystemCalls& calls) noexcept : clock_(clock), calls_(calls) {}
+  LoopDriver(const Clock& clock, SystemCalls& calls) noexcept : Scheduler(clock), calls_(calls) {}
   void on_ready(std::uint32_t events) override;
+  void on_scheduled() override;
   void arm();
-  [[nodiscard]] bool is_round_over(std::size_t events, std::size_t most) noexcept;
+  [[nodiscard]] bool is_poll_round_done(std::size_t events, std::size_t max) noexcept;
 
-  const Clock& clock_;
   SystemCalls& calls_;
   ForkGuard guard_;
   std::unique_ptr<Poller> poller_;
   FileDescriptor timer_;
   std::shared_ptr<Inbox> inbox_;
-  std::unique_ptr<Doorbell> doorbell_;  ///< as soon as it is needed
-  TimerHeap timers_;
+  std::unique_ptr<Doorbell> doorbell_;  ///< created on demand
   TlsBuffers tls_buffers_;
-  std::optional<Seconds> armed_for_;  ///< what the timerfd is set to; nothing when it is not
-  std::size_t seen_ = 0;              ///< events since timers had their turn
-  bool polled_ = true;                ///< the last turn has seen to descriptors and timers
+  std::optional<Seconds> armed_for_;  ///< the timerfd's deadline, if armed
+  std::size_t seen_ = 0;              ///< events since timers last ran
+  bool polled_ = true;                ///< the last turn polled descriptors and timers
   bool in_turn_ = false;
   int awake_ = 0;
 };

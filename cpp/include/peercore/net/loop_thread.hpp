@@ -11,21 +11,19 @@
 
 namespace peercore::net {
 
-/// A thread that keeps a loop of its own going and does nothing else. It knows no Python and never takes the GIL;
-/// signals do not reach it. Idle it sleeps.
+/// A thread that runs its own loop. It blocks all signals and never takes the GIL.
 ///
-/// Thread safety: `call` from any thread but this one, the rest on this one. Ownership: whoever has something on the
-/// loop takes it off by a last `call`. The destructor waits for the thread's end.
-/// Fork: the thread does not exist in a child; `call` answers false there.
+/// `call` is for other threads, the rest for this one. Clean up the loop with a last `call`; the destructor joins. In a
+/// forked child `call` returns false.
 class LoopThread {
  public:
-  /// Errc::connect_failed with the reason when the system gives no descriptor or no thread.
+  /// Errc::connect_failed when descriptors or threads run out.
   [[nodiscard]] static Result<std::unique_ptr<LoopThread>> start();
   LoopThread(const LoopThread&) = delete;
   LoopThread& operator=(const LoopThread&) = delete;
   ~LoopThread();
 
-  /// Has `work` run on the thread and waits until it has. It must not throw. False: it did not run.
+  /// Runs `work`, which must not throw, on the thread and waits for it. False if it did not run.
   bool call(const std::function<void()>& work);
   [[nodiscard]] LoopDriver& loop() noexcept { return *loop_; }
 

@@ -11,7 +11,7 @@
 
 namespace peercore::net {
 
-/// A connected socket as it is, TCP or Unix. Holds no buffer: some hundred bytes of ours for each connection.
+/// An unbuffered, connected TCP or Unix socket.
 class PlainStream final : public Stream {
  public:
   /// Takes a connected non-blocking socket.
@@ -27,12 +27,12 @@ class PlainStream final : public Stream {
 
   [[nodiscard]] SystemCalls& calls() noexcept { return calls_; }
 
-  /// Unix sockets: sends one byte, and duplicates of at most `kMostDescriptors` descriptors along with it.
+  /// Unix sockets: sends one byte, and duplicates of at most `kMaxDescriptors` descriptors along with it.
   [[nodiscard]] Io send_descriptors(std::span<const int> descriptors);
-  /// As `read`. When descriptors came along they are in `came`, and the last of the bytes is the one that brought them.
-  /// One that is not open stands at the end for all that this process had no room for.
-  [[nodiscard]] Io read(char* into, std::size_t size, std::vector<FileDescriptor>& came);
-  static constexpr std::size_t kMostDescriptors = 2;
+  /// As `read`, also receiving descriptors; the last byte read is the one that carried them. A closed descriptor at the
+  /// end marks truncation.
+  [[nodiscard]] Io read(char* into, std::size_t size, std::vector<FileDescriptor>& descriptors_received);
+  static constexpr std::size_t kMaxDescriptors = 2;
 
  private:
   [[nodiscard]] bool is_usable();

@@ -13,13 +13,10 @@
 
 namespace peercore::net {
 
-/// One epoll set: the sockets of one event loop, which watches the set's own descriptor through a single `add_reader`.
-/// Level-triggered: what a handler leaves unread is reported again.
+/// A level-triggered epoll set. Loop thread only. It owns no socket or handler: remove a descriptor before closing it.
 ///
-/// Thread safety: none; everything happens on the loop's thread. Ownership: the poller owns the set, never a socket or
-/// a handler; whoever adds a descriptor removes it before closing it.
-/// Fork: in a child `add` and `modify` answer Errc::forked, `remove` and `dispatch` do nothing, so the parent's set
-/// stays as it is.
+/// In a forked child `add` and `modify` return Errc::forked and the rest does nothing, so the parent's set is
+/// unchanged.
 class Poller {
  public:
   class Handler {
@@ -35,10 +32,10 @@ class Poller {
     ~Handler() = default;
   };
 
-  /// Events that one `dispatch` takes in at most, whatever it is asked for.
+  /// The maximum for one `dispatch`.
   static constexpr std::size_t kMostEvents = 256;
 
-  /// Errc::connect_failed with the system's reason when there is no descriptor left.
+  /// Errc::connect_failed when descriptors run out.
   [[nodiscard]] static Result<std::unique_ptr<Poller>> create(SystemCalls& calls = SystemCalls::real());
 
   /// Readable while a handler has something to do.
@@ -47,19 +44,17 @@ class Poller {
   /// Calls `handler` whenever one of `events` (EPOLLIN, EPOLLOUT, EPOLLRDHUP; 0 for errors and hang-ups only) is there.
   /// `fd` must not be in the set. Errors: Errc::connect_failed with the system's reason, Errc::forked.
   Result<void> add(int fd, std::uint32_t events, Handler& handler);
-  /// Changes what is waited for. Costs nothing when it is what was waited for already.
+  /// Changes the events. Free when they are unchanged.
   Result<void> modify(int fd, std::uint32_t events, Handler& handler);
-  /// No call for `fd` follows, not even for an event that was fetched already. Does nothing when `fd` is not in the set
-  /// with this handler.
+  /// No call follows, even for an event already fetched. Does nothing unless `fd` is registered with this handler.
   void remove(int fd, const Handler& handler) noexcept;
 
-  /// Calls the handlers of what is ready, without waiting, for at most `most` events; the rest keeps `fd()` readable.
-  /// Returns how many events there were.
-  std::size_t dispatch(std::size_t most);
+  /// Handles up to `max` ready events without blocking, and returns their number.
+  std::size_t dispatch(std::size_t max);
 
-  /// Calls the handler of `fd`, if it has one, as if the system had told of `events`.
-  void tell(int fd, std::uint32_t events);
-  /// What the handler of `fd` waits for; nothing when it has none.
+  /// Calls the handler of `fd`, if any, with synthetic `events`.
+  void inject(int fd, std::uint32_t events);
+  /// The events registered for `fd`, if any.
   [[nodiscard]] std::optional<std::uint32_t> wanted(int fd) const noexcept;
 
   /// Descriptors in the set.
@@ -69,7 +64,7 @@ class Poller {
   struct Entry {
     Handler* handler = nullptr;
     std::uint32_t events = 0;
-    /// Counts the handlers this descriptor number has had, so that an old event is not taken for the new one's.
+    /// Distinguishes reuses of the descriptor number, so that a stale event is ignored.
     std::uint32_t generation = 0;
   };
 
@@ -80,7 +75,7 @@ class Poller {
   SystemCalls& calls_;
   FileDescriptor epoll_;
   ForkGuard guard_;
-  std::vector<Entry> entries_;  ///< by descriptor number: these are small and used again
+  std::vector<Entry> entries_;  ///< indexed by descriptor
   std::size_t size_ = 0;
 };
 

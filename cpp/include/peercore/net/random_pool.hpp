@@ -9,8 +9,8 @@
 
 namespace peercore::net {
 
-/// Bytes of the system's random generator, a few hundred for each system call. For ids and masks; not for keys, as the
-/// bytes to come lie in memory. A forked child draws its own. Not thread-safe.
+/// Buffered system randomness for ids and masks. Not for keys, since future bytes are in memory. A forked child refills
+/// it. Not thread-safe.
 class RandomPool {
  public:
   /// Fills `out`. Throws std::exception when the system has no generator.
@@ -26,7 +26,7 @@ class RandomPool {
  private:
   void refill();
 
-  std::array<std::uint8_t, 256> pool_{};  // the most that one call is sure to give
+  std::array<std::uint8_t, 256> pool_{};  // the maximum that getrandom never truncates
   std::size_t at_ = pool_.size();
   ForkGuard guard_;
 };

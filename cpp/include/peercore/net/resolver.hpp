@@ -18,53 +18,49 @@
 namespace peercore::net {
 
 struct ResolverConfig {
-  /// How long an answer is used again. getaddrinfo tells no time to live; 30 s is what nginx uses for `valid=` at most
-  /// places and what lets a moved service be found soon.
+  /// The cache lifetime. getaddrinfo reports no TTL; 30 s lets a moved service be found soon.
   Seconds ttl{30.0};
-  /// The same for "there is no such host" and for failures: long enough for the callers of one moment to share it.
+  /// The same for failures: long enough for concurrent callers to share one.
   Seconds negative_ttl{1.0};
-  /// Names kept and names being looked up, each at most; of the former the one that ends first goes.
-  std::size_t most_names = 1024;
-  /// Addresses of one name that are tried at most; the others are not looked at.
-  std::size_t most_addresses = 32;
+  /// The limit on cached names, and again on pending lookups. The entry that expires first is evicted.
+  std::size_t max_names = 1024;
+  /// Further addresses of a name are ignored.
+  std::size_t max_addresses = 32;
 
   friend bool operator==(const ResolverConfig&, const ResolverConfig&) = default;
 };
 
-/// Finds the addresses of hosts without holding up a loop: the system's getaddrinfo (with /etc/hosts, nsswitch and the
-/// rest) on a thread of IoThread, answers kept for a while, one lookup for all who ask for a name at the same time.
+/// A caching, non-blocking resolver: getaddrinfo on an IoThread, one lookup for concurrent queries of a name. Addresses
+/// are in RFC 6724 order with the families interleaved.
 ///
-/// Thread safety: any thread; one resolver serves all loops. Lock order: its own lock, then IoThread's; never while an
-/// answer is given.
-/// Order of addresses: RFC 6724 by getaddrinfo, then the families alternate (RFC 8305 section 4).
-/// Fork: in a child every answer is Errc::forked. `shared` makes a new one.
+/// Thread-safe. Lock order: its own, then IoThread's; no callback runs under either. In a forked child it returns
+/// Errc::forked, and `shared` creates a new one.
 class Resolver {
  public:
   using Addresses = std::vector<Address>;
-  /// Called on the loop's thread, in a turn of its inbox. Must not throw.
-  using Answer = std::function<void(const Result<Addresses>&)>;
-  /// Looks one name up and may block. The ports of what it returns do not matter. The seam for tests.
+  /// Called on the loop thread. Must not throw.
+  using Callback = std::function<void(const Result<Addresses>&)>;
+  /// A blocking lookup; ports in the result are ignored. Tests replace it.
   using Lookup = std::function<Result<Addresses>(const std::string& host)>;
 
-  /// Somebody who waits for an answer. Destroying it, on its loop's thread, takes the question back: no answer follows.
-  /// It has to go before its loop's inbox is closed.
-  class Question {
+  /// A pending query. Destroying it on the loop thread cancels the callback; do so before the inbox is closed.
+  class Query {
    public:
-    Question() = default;
-    Question(Question&&) = default;
-    Question& operator=(Question&& other) noexcept;
-    Question(const Question&) = delete;
-    Question& operator=(const Question&) = delete;
-    ~Question();
+    Query() = default;
+    Query(Query&&) = default;
+    Query& operator=(Query&& other) noexcept;
+    Query(const Query&) = delete;
+    Query& operator=(const Query&) = delete;
+    ~Query();
 
    private:
     friend class Resolver;
     struct State;
-    explicit Question(std::shared_ptr<State> state) noexcept;
+    explicit Query(std::shared_ptr<State> state) noexcept;
     std::shared_ptr<State> state_;
   };
 
-  /// The one of this process, with the default configuration, made at first use.
+  /// The process-wide resolver, created on first use.
   [[nodiscard]] static std::shared_ptr<Resolver> shared();
 
   /// `clock` outlives the resolver and every lookup that has begun; it is read on other threads.
@@ -72,14 +68,12 @@ class Resolver {
            Lookup lookup = ask_system);
   ~Resolver();
 
-  /// What is known without a lookup: a numeric host, or a name that was looked up lately. Errors: Errc::host_not_found,
-  /// Errc::forked.
+  /// The result for a numeric or cached host. Errors: Errc::host_not_found, Errc::forked.
   [[nodiscard]] std::optional<Result<Addresses>> known(const std::string& host, std::uint16_t port);
-  /// Looks it up and gives the answer through `inbox`, never before this returns. Errc::host_not_found with the
-  /// system's reason.
-  [[nodiscard]] Question ask(const std::string& host, std::uint16_t port, const std::shared_ptr<Inbox>& inbox,
-                             Answer answer);
-  /// Forgets what is known.
+  /// Posts the result to `inbox`. Errc::host_not_found with the system's reason.
+  [[nodiscard]] Query ask(const std::string& host, std::uint16_t port, const std::shared_ptr<Inbox>& inbox,
+                          Callback callback);
+  /// Clears the cache.
   void forget();
 
   /// getaddrinfo for TCP. Blocks.

@@ -14,45 +14,42 @@
 
 namespace peercore::net {
 
-/// Memory that two processes share, with a queue of bytes for each direction. Neither makes a system call to use it;
-/// who has nothing to do says so with `wait`, and is to be woken up when `write` or `take_out` of the other tells.
+/// Two ring buffers in memory shared by two processes, one for each direction. An idle side calls `wait`; the other
+/// side's operations then report that it must be woken.
 ///
-/// What the other side can do wrong, or on purpose, ends in an answer of `std::nullopt`: this side's own positions are
-/// kept outside of the memory. Bytes that are looked at in place may change meanwhile.
-///
-/// Thread safety: each side belongs to one thread. Ownership: the memory goes when both sides have gone.
+/// The peer process is untrusted: this side's positions are kept outside the memory, corruption yields nullopt, and
+/// bytes read in place may change meanwhile. Each side belongs to one thread.
 class SharedChannel {
  public:
-  /// Bytes that wait in one direction at most.
+  /// Of each direction.
   static constexpr std::size_t kCapacity = std::size_t{128} << 10U;
 
   struct Written {
     std::size_t bytes = 0;
-    bool wake = false;  ///< the other side waits for bytes, and has to be woken up
+    bool wake = false;  ///< the peer must be woken
   };
 
-  /// Makes the memory, which `memory` then stands for; the other side opens that. Null when there is none to be had.
+  /// Creates the memory and sets `memory` to its descriptor, for the peer to `open`. Null on failure.
   [[nodiscard]] static std::unique_ptr<SharedChannel> create(SystemCalls& calls, FileDescriptor& memory);
-  /// Null unless `memory` comes from `create`: nobody can take it away while it is in use.
+  /// Null unless `memory` has the right size and is sealed against shrinking.
   [[nodiscard]] static std::unique_ptr<SharedChannel> open(const FileDescriptor& memory);
   SharedChannel(const SharedChannel&) = delete;
   SharedChannel& operator=(const SharedChannel&) = delete;
   ~SharedChannel();
 
-  /// What there is to read, in one piece. It stays until `take_out`.
+  /// The readable bytes, contiguous; valid until `consume`.
   [[nodiscard]] std::optional<std::string_view> read() const noexcept;
-  /// Gives up so many bytes of that. True: the other side waits for room, and has to be woken up.
-  [[nodiscard]] bool take_out(std::size_t bytes) noexcept;
-  /// Where the next bytes go, in one piece.
+  /// True if the peer waits for space and must be woken.
+  [[nodiscard]] bool consume(std::size_t bytes) noexcept;
+  /// The writable space, contiguous.
   [[nodiscard]] std::optional<std::span<char>> room() const noexcept;
-  /// Hands over so many bytes of that. True: the other side waits for bytes, and has to be woken up.
-  [[nodiscard]] bool put_in(std::size_t bytes) noexcept;
-  /// Puts in as much of `bytes` as there is room for.
+  /// Commits bytes written to `room`. True if the peer waits for data and must be woken.
+  [[nodiscard]] bool publish(std::size_t bytes) noexcept;
+  /// Copies as much as fits.
   [[nodiscard]] std::optional<Written> write(std::string_view bytes) noexcept;
 
-  /// Whether there is something to read, for who is `reading`, or room for what the last `write` did not get in. True
-  /// as well when the other side has broken its word: `read` and `write` tell.
-  [[nodiscard]] bool has_news(bool reading) const noexcept {
+  /// Whether there is data (if `reading`) or space after a short `write`. Also true on corruption.
+  [[nodiscard]] bool is_ready(bool reading) const noexcept {
     return (reading && readable()) || (blocked_ && writable());
   }
   [[nodiscard]] bool readable() const noexcept { return theirs_->written.load(std::memory_order_acquire) != read_; }
@@ -60,25 +57,23 @@ class SharedChannel {
     return written_ - theirs_->read.load(std::memory_order_acquire) != kCapacity;
   }
 
-  /// Whether more is likely to follow at once: true once after much was read, and while something waits for room.
-  [[nodiscard]] bool take_flood() noexcept { return std::exchange(flood_, false) || blocked_; }
+  /// Whether more is likely to follow at once: once after a large read, and while a write is blocked.
+  [[nodiscard]] bool take_burst() noexcept { return std::exchange(burst_, false) || blocked_; }
 
-  /// Asks to be woken up when there are news. False: there are now, and nobody will.
+  /// Asks to be woken when ready. False if it is ready now.
   [[nodiscard]] bool wait(bool reading) noexcept;
-  /// Takes that back.
-  void wait_no_more() noexcept;
+  void cancel_wait() noexcept;
 
  private:
-  /// What one side tells the other: how many bytes it has written and read since the beginning, and what it waits for.
-  /// On a line of its own: one look tells everything.
+  /// One side's positions and wait flags, on their own cache line.
   struct alignas(128) Side {
     std::atomic<std::uint64_t> written;
     std::atomic<std::uint64_t> read;
     std::atomic<std::uint32_t> waits_for;
   };
   static_assert(std::atomic<std::uint64_t>::is_always_lock_free && std::atomic<std::uint32_t>::is_always_lock_free);
-  /// The memory: both sides, up to a border of pages, then what each has written. This process has each queue twice,
-  /// one behind the other, so that whatever goes round its end is in one piece.
+  /// Layout: both Sides, padded to a page boundary, then the two rings. Each ring is mapped twice in a row, so that
+  /// data which wraps around is contiguous.
   static constexpr std::size_t kSidesBytes = std::size_t{64} << 10U;
   static constexpr std::size_t kBytes = kSidesBytes + 2 * kCapacity;
   static constexpr std::size_t kMappedBytes = kSidesBytes + 4 * kCapacity;
@@ -99,8 +94,8 @@ class SharedChannel {
   const char* incoming_;
   std::uint64_t written_ = 0;
   std::uint64_t read_ = 0;
-  bool flood_ = false;    ///< much was read
-  bool blocked_ = false;  ///< more was to be written than there was room for
+  bool burst_ = false;    ///< the last read was large
+  bool blocked_ = false;  ///< the last write was short
 };
 
 }  // namespace peercore::net

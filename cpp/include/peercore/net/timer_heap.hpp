@@ -9,8 +9,7 @@
 
 namespace peercore::net {
 
-/// Names one scheduled timer. One that ran or was cancelled names nothing any more, and never another timer (its
-/// generation has 32 bits). A default-constructed one names nothing.
+/// A timer handle. It is inert when default-constructed, fired or cancelled (the generation has 32 bits).
 struct Timer {
   std::uint32_t slot = 0;
   std::uint32_t generation = 0;
@@ -18,16 +17,14 @@ struct Timer {
   friend bool operator==(const Timer&, const Timer&) = default;
 };
 
-/// All timers of one event loop, in one heap behind one timer of the system.
-///
-/// Thread safety: none. Ownership: the owner of a handler cancels its timers before it goes. Time: any monotonic clock,
-/// the same one everywhere. Costs: `schedule` and `cancel` O(log n), in practice O(1) for the usual timeout that lies
-/// beyond the others and is cancelled before it comes up; no allocation once the heap has had its largest size.
+/// The timers of one event loop, on any monotonic clock. Not thread-safe. Cancel a handler's timers before destroying
+/// it.
+/// `schedule` and `cancel` are O(log n), O(1) for a typical timeout, and do not allocate in the steady state.
 class TimerHeap {
  public:
   class Handler {
    public:
-    /// The timer has been taken out already. Must not throw. May schedule and cancel, itself too.
+    /// The timer is already removed. Must not throw. May schedule and cancel timers.
     virtual void on_timer(Timer timer, std::uint64_t tag) = 0;
 
    protected:
@@ -37,18 +34,17 @@ class TimerHeap {
     ~Handler() = default;
   };
 
-  /// Has `handler.on_timer(timer, tag)` called once `when` has come. A time in the past is due at once.
+  /// Calls `handler.on_timer(timer, tag)` at `when`. A past time is due at once.
   Timer schedule(Seconds when, Handler& handler, std::uint64_t tag = 0);
-  /// True when the timer was there; it will not be called. Anything else changes nothing.
+  /// True if the timer was scheduled.
   bool cancel(Timer timer) noexcept;
   [[nodiscard]] bool is_scheduled(Timer timer) const noexcept;
 
   /// When the earliest timer is due.
   [[nodiscard]] std::optional<Seconds> next() const noexcept;
-  /// Calls what is due at `now`, earliest first, in the order of scheduling where times are equal; at most `most` of
-  /// them and no more than there were before, so that a handler that schedules anew does not keep it busy. Returns how
-  /// many it called.
-  std::size_t run_due(Seconds now, std::size_t most);
+  /// Fires due timers in order of time, then of scheduling, and returns their number. That is bounded by `max` and the
+  /// initial size, so a handler that reschedules itself cannot starve the loop.
+  std::size_t run_due(Seconds now, std::size_t max);
 
   [[nodiscard]] std::size_t size() const noexcept { return heap_.size(); }
   [[nodiscard]] std::size_t memory_bytes() const noexcept;
@@ -67,7 +63,7 @@ class TimerHeap {
     Handler* handler = nullptr;
     std::uint64_t tag = 0;
     std::uint32_t generation = 1;
-    std::uint32_t position = 0;  ///< in the heap; of a free slot the next free one
+    std::uint32_t position = 0;  ///< in the heap, or the next free slot
   };
 
   /// Children per node: a node and its children share two cache lines, and the heap is half as deep as a binary one.
@@ -78,7 +74,7 @@ class TimerHeap {
   void place(std::size_t position, const Item& item) noexcept;
   void sift_up(std::size_t position, const Item& item) noexcept;
   void sift_down(std::size_t position, const Item& item) noexcept;
-  void take_out(std::size_t position) noexcept;
+  void remove_at(std::size_t position) noexcept;
 
   static constexpr std::uint32_t kNone = ~std::uint32_t{0};
   std::vector<Item> heap_;

@@ -6,12 +6,12 @@
 
 namespace peercore::net {
 
-/// Working memory that all TLS streams of one loop share, so that an idle connection holds none. Empty between two
-/// operations. Not thread-safe. Nothing is allocated before the first TLS stream reads or writes.
+/// Scratch buffers shared by a loop's TLS streams, so that an idle connection holds none. Allocated on first use, and
+/// empty between operations. Not thread-safe.
 struct TlsBuffers {
   /// Four full records: what one `recv` takes at most.
   static constexpr std::size_t kInput = 64UL * 1024;
-  /// Beyond this the output buffer is given back after use.
+  /// A larger output buffer is freed after use.
   static constexpr std::size_t kOutputKept = 128UL * 1024;
 
   [[nodiscard]] char* input() {
@@ -23,8 +23,8 @@ struct TlsBuffers {
 
   std::string output;  ///< ciphertext on its way to the socket
   std::string joined;  ///< a head and a body on their way into one record
-  /// A codec is running Python code, in the middle of an operation. Other threads and finalizers run meanwhile, and
-  /// must leave this loop's connections alone.
+  /// A codec is running Python code inside an operation. Other threads and finalizers must not use this loop's
+  /// connections meanwhile.
   bool in_callback = false;
 
  private:

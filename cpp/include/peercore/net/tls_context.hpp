@@ -24,15 +24,13 @@ using CertificateDigest = std::array<std::uint8_t, 32>;  ///< SHA-256
 /// The digest of a certificate's SubjectPublicKeyInfo, as in `TlsOptions::spki_pins`. Nothing if `der` is none.
 [[nodiscard]] std::optional<CertificateDigest> public_key_digest(std::string_view der);
 
-/// How a client proves whom it talks to. All paths are of PEM files.
+/// A client's settings. All paths are PEM files.
 struct TlsOptions {
-  /// The certificate has to be valid now, for the name asked for, and issued by a known authority. Off, only
-  /// `spki_pins` and `fingerprint` are looked at.
+  /// Verify validity, name and issuer. If false, only `spki_pins` and `fingerprint` are checked.
   bool verify = true;
-  /// Known authorities; empty: the system's (SSL_CERT_FILE and SSL_CERT_DIR, else OpenSSL's own places, else those of
-  /// the usual distributions).
+  /// The trusted CAs; empty: the system's (SSL_CERT_FILE and SSL_CERT_DIR, OpenSSL's defaults, or the distribution's).
   std::string ca_file;
-  /// Who the client is: its certificate with the chain, and the key (empty: in the same file). No pass phrases.
+  /// The client certificate chain and its unencrypted key (empty: in the same file).
   std::string client_cert;
   std::string client_key;
   /// One certificate of the verified chain (RFC 7469 section 2.6), or with `verify` off the peer's own, has to have
@@ -46,23 +44,20 @@ struct TlsOptions {
   friend bool operator==(const TlsOptions&, const TlsOptions&) = default;
 };
 
-/// What a server shows. All paths are of PEM files.
+/// A server's settings. All paths are PEM files.
 struct TlsServerOptions {
-  std::string certificate;  ///< with its chain; empty: an ephemeral self-signed one, for clients that look at none
+  std::string certificate;  ///< with its chain; empty: an ephemeral self-signed certificate
   std::string key;          ///< empty: in the same file
-  /// Clients have to show a certificate of one of these authorities; empty: none is asked for.
+  /// Requires a client certificate from one of these CAs; empty: none is requested.
   std::string client_ca;
   std::vector<std::string> alpn = {"http/1.1"};
 };
 
-/// Settings of TLS (1.2 and 1.3), shared by the connections that use them, and the sessions that peers let a client
-/// resume. Made once: reading the authorities takes milliseconds.
-///
-/// Thread safety: any thread; settings never change, the sessions have their own lock, which is the last to be taken.
-/// Ownership: shared; every connection holds its context.
+/// TLS 1.2 and 1.3 settings and a client's session cache, shared by connections. Create it once: loading CAs takes
+/// milliseconds. Thread-safe; the cache's lock is taken last.
 class TlsContext {
  public:
-  /// Errc::invalid_config: a file that is not there, not PEM, or a key that does not belong to its certificate.
+  /// Errc::invalid_config: a missing or non-PEM file, or a key that does not match its certificate.
   [[nodiscard]] static Result<std::shared_ptr<TlsContext>> client(const TlsOptions& options = {});
   [[nodiscard]] static Result<std::shared_ptr<TlsContext>> server(const TlsServerOptions& options);
   TlsContext(const TlsContext&) = delete;
@@ -73,10 +68,10 @@ class TlsContext {
   [[nodiscard]] const TlsOptions& options() const noexcept { return options_; }
   [[nodiscard]] ssl_ctx_st* native() const noexcept { return context_.get(); }
 
-  /// Sessions that are kept at most: of one peer, and peers.
+  /// The session cache's limits.
   static constexpr std::size_t kSessionsPerPeer = 4;
   static constexpr std::size_t kSessionPeers = 1024;
-  /// Keeps a session (a reference to it) for later connections to `peer`; the oldest goes when there are too many.
+  /// Caches a reference to the session, evicting the oldest when full.
   void keep_session(const std::string& peer, ssl_session_st* session) PEERCORE_EXCLUDES(mutex_);
   /// Gives `connection` a session of `peer` to resume, if there is one. One of TLS 1.3 is used once (RFC 8446 C.4).
   void offer_session(const std::string& peer, ssl_st* connection) PEERCORE_EXCLUDES(mutex_);
@@ -103,7 +98,7 @@ class TlsContext {
   std::unique_ptr<ssl_ctx_st, FreeContext> context_;
   bool is_server_;
   TlsOptions options_;
-  std::string alpn_wire_;  ///< as the extension has it: each name after its length
+  std::string alpn_wire_;  ///< in wire format: length-prefixed names
   mutable Mutex mutex_;
   std::vector<PeerSessions> sessions_ PEERCORE_GUARDED_BY(mutex_);  ///< most recently used last
 };

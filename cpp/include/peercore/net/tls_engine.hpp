@@ -14,15 +14,12 @@ struct x509_store_ctx_st;
 
 namespace peercore::net {
 
-/// TLS by OpenSSL, on memory of ours in place of its own BIOs, which copy once more and keep their largest size for
-/// ever.
-///
-/// Thread safety: none; one engine is used by one thread at a time. Ownership: holds its context.
-/// OpenSSL's queue of errors, which Python's ssl module shares, is left empty.
+/// TLS by OpenSSL, with a custom BIO: its memory BIOs copy once more and never shrink. Not thread-safe. Leaves
+/// OpenSSL's error queue, which Python's ssl module shares, empty.
 class TlsEngine final : public TlsCodec {
  public:
-  /// `server_name`: what the certificate has to be for, a host name or an IP address; also sent as SNI when it is a
-  /// name. `peer`: whose sessions to resume; an endpoint that the settings were verified for, such as "name:port".
+  /// `server_name`: the host name (also sent as SNI) or IP address to verify. `peer`: the session cache key, such as
+  /// "name:port".
   [[nodiscard]] static Result<std::unique_ptr<TlsEngine>> client(std::shared_ptr<TlsContext> context,
                                                                  const std::string& server_name, std::string peer);
   [[nodiscard]] static Result<std::unique_ptr<TlsEngine>> server(std::shared_ptr<TlsContext> context);
@@ -36,7 +33,7 @@ class TlsEngine final : public TlsCodec {
   [[nodiscard]] Outcome read(char* into, std::size_t size) override;
   [[nodiscard]] Outcome peek() override;
   [[nodiscard]] Outcome write(std::string_view plaintext) override;
-  void say_farewell() noexcept override;
+  void send_close_notify() noexcept override;
   [[nodiscard]] bool has_buffered() const noexcept override;
 
   [[nodiscard]] bool resumed() const noexcept;
@@ -45,7 +42,7 @@ class TlsEngine final : public TlsCodec {
   [[nodiscard]] std::string protocol() const;
   [[nodiscard]] std::optional<CertificateDigest> peer_fingerprint() const;
 
-  /// For OpenSSL's callbacks: a session that may be resumed has come; the peer's chain is to be judged.
+  /// For OpenSSL's callbacks: a new resumable session; verification of the peer's chain.
   void on_session(ssl_session_st* session) noexcept;
   [[nodiscard]] bool on_certificate(x509_store_ctx_st* store) noexcept;
 
@@ -64,16 +61,16 @@ class TlsEngine final : public TlsCodec {
   [[nodiscard]] Error tls_error() const;
   [[nodiscard]] std::string_view unread() const noexcept;
 
-  friend struct TlsMemory;  // what OpenSSL's BIO does on this memory
+  friend struct TlsMemory;  // the custom BIO
 
   std::shared_ptr<TlsContext> context_;
   std::unique_ptr<ssl_st, FreeConnection> connection_;
   std::string server_name_;
   std::string peer_;
-  std::string_view window_;  ///< offered and not taken yet; memory of the caller
+  std::string_view window_;  ///< unconsumed input, in the caller's memory
   std::string kept_;         ///< what `settle` copied; before the window
   std::size_t kept_taken_ = 0;
-  bool short_records_ = true;  ///< until there is more to say at once than a short record holds
+  bool short_records_ = true;  ///< until a write exceeds a short record
 };
 
 }  // namespace peercore::net

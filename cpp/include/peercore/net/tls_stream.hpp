@@ -12,18 +12,15 @@
 
 namespace peercore::net {
 
-/// TLS over a connected socket, client or server. An idle one holds OpenSSL's state of the connection and no buffer:
-/// about 25 KB.
-///
-/// As Stream says, with this besides: `handshake` is called until it is done, before anything else, or else `read`,
-/// which then does that first. `buffers` is shared by the streams of one loop and outlives them.
+/// Client or server TLS over a connected socket; about 25 KB when idle. First call `handshake` until it is done, or
+/// `read`, which does so. `buffers` outlives the stream.
 class TlsStream final : public Stream {
  public:
   /// Takes a connected non-blocking socket.
   TlsStream(SystemCalls& calls, FileDescriptor socket, std::unique_ptr<TlsCodec> engine, TlsBuffers& buffers)
       : plain_(calls, std::move(socket)), engine_(std::move(engine)), buffers_(buffers) {}
 
-  /// Goes on with the handshake. done (0 bytes); would_block: wait for `wanted_events(true, false)`; failed with
+  /// Continues the handshake: done (0 bytes); would_block: wait for `wanted_events(true, false)`; or failed with
   /// Errc::tls_certificate or Errc::tls_failed.
   [[nodiscard]] Io handshake();
 
@@ -54,7 +51,7 @@ class TlsStream final : public Stream {
   std::unique_ptr<TlsCodec> engine_;
   TlsBuffers& buffers_;
   std::string unsent_;               ///< ciphertext that did not fit into the socket
-  bool input_is_empty_ = false;      ///< the socket gave less than it was asked for, in this operation
+  bool input_is_empty_ = false;      ///< a short read occurred in this operation
   std::optional<Error> send_error_;  ///< nothing is sent after it
   Error error_{};
 };

@@ -10,16 +10,15 @@
 
 namespace peercore::node {
 
-/// What the owner of a node knows a message by that it waits for; the node only gives it back.
+/// The owner's opaque token for an awaited message or request.
 using Ticket = std::uintptr_t;
 
-/// The messages to one peer whose acknowledgement somebody waits for. Not thread-safe. Both calls cost a few ns for
-/// each message; empty it holds no memory but its own.
+/// The messages to one peer whose acknowledgement is awaited. Not thread-safe.
 class Deliveries {
  public:
   void add(link::Place place, Ticket ticket) { of(place.lane).waiting.push_back({place.end, ticket}); }
 
-  /// Calls `done(ticket)` for every message up to there, in the order in which they were sent. `done` may add others.
+  /// Calls `done(ticket)` for each acknowledged message, in sending order. `done` may add more.
   template <class Done>
   void acknowledge(link::Place up_to, Done done) {
     Queue& queue = of(up_to.lane);
@@ -32,7 +31,7 @@ class Deliveries {
     }
   }
 
-  /// Everything that is left, which is then forgotten.
+  /// Removes and returns the remaining tickets.
   [[nodiscard]] std::vector<Ticket> take_all() {
     std::vector<Ticket> all;
     for (Queue& queue : queues_) {

@@ -20,11 +20,10 @@ namespace peercore::node {
 class Connection;
 class Peer;
 
-/// Told once whether a link to the peer came about.
+/// Called once with the outcome of linking to a peer.
 using Linked = std::function<void(Result<Peer*>)>;
 
-/// Another node, as long as this one remembers it: where it is, what waits for it, the link that there is. The node's
-/// own record; others read it. Not thread-safe.
+/// A node's record of a peer. Only the node modifies it. Not thread-safe.
 class Peer {
  public:
   explicit Peer(std::string peer_id) : id(std::move(peer_id)) {}
@@ -32,33 +31,33 @@ class Peer {
   Peer& operator=(const Peer&) = delete;
 
   const std::string id;
-  std::optional<Endpoint> endpoint;  ///< where to dial it; nothing for who has only come by itself
-  bool wanted = false;               ///< this node has dialled it, and does so again when the link is lost
+  std::optional<Endpoint> endpoint;  ///< unset for a peer that has only dialled in
+  bool wanted = false;               ///< dialled by this node, so redialled when lost
 
   std::unique_ptr<link::Session> session;
-  Connection* connection = nullptr;  ///< over which its session goes
-  Connection* leaving = nullptr;     ///< over which the last of it goes, when that takes no more
-  std::size_t connections = 0;       ///< with it, those that begin and end included
+  Connection* connection = nullptr;  ///< carries the session
+  Connection* leaving = nullptr;     ///< still draining the session
+  std::size_t connections = 0;       ///< including opening and closing ones
   Deliveries deliveries;
-  std::size_t requests = 0;  ///< without an answer
-  std::size_t owed = 0;      ///< its own requests without an answer
-  bool full = false;         ///< there was no room for an answer: it takes none
-  std::size_t expected = 0;  ///< answers that will come as messages of the peer (`Node::expect`)
+  std::size_t requests = 0;    ///< ours, outstanding
+  std::size_t unanswered = 0;  ///< the peer's, not yet responded to
+  bool full = false;           ///< a response did not fit into the send queue
+  std::size_t expected = 0;    ///< responses awaited through `Node::expect`
 
-  std::uint64_t dial = 0;  ///< under way; 0: none
-  unsigned redials = 0;    ///< since it was last there
+  std::uint64_t dial = 0;  ///< the pending attempt; 0: none
+  unsigned redials = 0;    ///< since the last link
   net::Timer redial_at;
   net::Timer give_up_at;
   Seconds seen_at{0};
-  std::optional<Error> trouble;  ///< why the last try to reach it failed; nothing since it was there
-  std::vector<Linked> linked;    ///< who waits for the next link
+  std::optional<Error> last_error;  ///< of the last dial; cleared by a link
+  std::vector<Linked> linked;       ///< waiters for the next link
 
-  double allowance = 0;   ///< messages that it may send now (`Config::max_message_rate`); below zero it has to wait
-  Seconds counted_at{0};  ///< when that was true
-  net::Timer resume_at;   ///< scheduled while it is made to wait
+  double allowance = 0;   ///< tokens for `Config::max_message_rate`; negative while throttled
+  Seconds counted_at{0};  ///< when `allowance` was updated
+  net::Timer resume_at;   ///< scheduled while throttled
 
-  bool in_hand = false;             ///< its owner goes on with it after a turn of the loop: it is not forgotten
-  std::shared_ptr<void> companion;  ///< what the node's owner keeps with it
+  bool in_hand = false;             ///< the owner keeps a reference: never evict
+  std::shared_ptr<void> companion;  ///< the owner's data
 
   [[nodiscard]] bool needs_link() const noexcept {
     return session->waiting_bytes() > 0 || requests > 0 || !linked.empty();

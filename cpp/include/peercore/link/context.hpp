@@ -15,17 +15,17 @@
 
 namespace peercore::link {
 
-/// Of the handshake's feature list, for `crypto::LinkIdentity::create`. Version 1 has no options yet.
+/// The handshake's feature bits. Version 1 defines none.
 inline constexpr std::uint32_t kFeatures = 0;
 
-/// What the links of a node have done, all together. Only grows.
+/// Totals over a node's links; monotonic.
 struct Counters {
   std::uint64_t links_opened = 0;
   std::uint64_t handshakes_failed = 0;
   std::uint64_t violations = 0;  ///< links ended because the peer broke the wire format
   std::array<std::uint64_t, kViolations> violations_by_kind{};
-  std::uint64_t validated = 0;     ///< times that a peer answered the ping after `Settings::keep_alive` of silence
-  std::uint64_t peers_silent = 0;  ///< and that it did not
+  std::uint64_t validated = 0;     ///< keep-alive pings that got a response
+  std::uint64_t peers_silent = 0;  ///< keep-alive pings that timed out
   std::uint64_t restarts_seen = 0;
   std::uint64_t messages_sent = 0;  ///< taken by `Session::send`
   std::uint64_t messages_received = 0;
@@ -36,23 +36,21 @@ struct Counters {
   std::uint64_t rekeys = 0;
 };
 
-/// What all links and sessions of one node share: who the node is, the settings, working memory. Because of that memory
-/// an idle link needs little, and a busy one does not allocate.
-///
-/// Not thread-safe: one for each thread that has links. Outlives them and the sessions.
-class Commons {
+/// What a node's links and sessions share: identity, settings and buffer pools, so that an idle link needs little
+/// memory and a busy one does not allocate. Not thread-safe. Outlives the links and sessions.
+class Context {
  public:
-  /// `identity`, `verifier` and `landing` outlive this. `settings` are valid ones.
-  Commons(const crypto::LinkIdentity& identity, crypto::IdentityVerifier& verifier, const Settings& settings,
-          Landing* landing = nullptr)
+  /// `identity`, `verifier` and `tail_allocator` outlive this. `settings` must be valid.
+  Context(const crypto::LinkIdentity& identity, crypto::IdentityVerifier& verifier, const Settings& settings,
+          Landing* tail_allocator = nullptr)
       : identity_(identity),
         verifier_(verifier),
         settings_(settings),
         unfinished_(settings.max_unfinished_bytes),
-        landing_(landing) {}
-  Commons(const Commons&) = delete;
-  Commons& operator=(const Commons&) = delete;
-  ~Commons() { crypto::wipe(opened_.data(), opened_.size()); }
+        tail_allocator_(tail_allocator) {}
+  Context(const Context&) = delete;
+  Context& operator=(const Context&) = delete;
+  ~Context() { crypto::wipe(opened_.data(), opened_.size()); }
 
   [[nodiscard]] const Settings& settings() const noexcept { return settings_; }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
@@ -74,9 +72,9 @@ class Commons {
   OutputBuffers buffers_;
   PayloadCodec codec_;
   Budget unfinished_;
-  std::size_t unpacked_ = 0;  ///< what the links have unpacked, each since its last output
-  Landing* const landing_;
-  std::array<char, kMaxPlaintext> opened_;  ///< the record that a link is reading just now
+  std::size_t unpacked_ = 0;  ///< bytes decompressed since each link's last output
+  Landing* const tail_allocator_;
+  std::array<char, kMaxPlaintext> opened_;  ///< the plaintext of the current record
 };
 
 }  // namespace peercore::link
