@@ -132,6 +132,16 @@ Result<Peer*> Node::add_peer(const std::string& peer_id, const Endpoint& endpoin
   return known;
 }
 
+void Node::remove_peer(Peer& peer) {
+  peer.endpoint.reset();
+  peer.wanted = false;
+  if (peer.connections == 0) {
+    const Error removed{Errc::link_lost, "the peer was removed"};
+    finish(peer.dial, removed);
+    give_up(peer, removed);
+  }
+}
+
 Peer* Node::find(const std::string& peer_id) const noexcept {
   const auto found = peers_.find(peer_id);
   return found != peers_.end() ? found->second.get() : nullptr;
@@ -362,9 +372,11 @@ void Node::on_open(Connection& connection, bool restarted) {
   scheduler_.cancel(peer.redial_at);
   scheduler_.cancel(peer.give_up_at);
   if (restarted) {
+    observer_.on_link(peer, false);
     peer.unanswered = 0;
     fail_requests(peer, {Errc::link_lost, "the peer restarted before it responded"}, true);
   }
+  observer_.on_link(peer, true);
   if (const auto found = attempts_.find(connection.number()); found != attempts_.end()) {
     const bool moved = found->second.outdated && peer.endpoint && peer.endpoint != found->second.endpoint;
     if (!moved) {
@@ -451,6 +463,9 @@ void Node::on_closed(Connection& connection) {
   if (peer != nullptr) {
     --peer->connections;
     peer->connection = was_current ? nullptr : peer->connection;
+    if (peer->connections == 0) {
+      observer_.on_link(*peer, false);
+    }
     const bool alone = peer->connections == 0 && (leaving_ || !scheduler_.is_scheduled(peer->give_up_at));
     if (was_current || alone) {
       on_disconnected(*peer, !graceful);

@@ -50,6 +50,8 @@ class Node final : private Connection::Owner {
     virtual void on_failed(Ticket ticket, const Error& error) = 0;
     /// The peer's send queue has shrunk.
     virtual void on_room(Peer& peer) = 0;
+    /// A link has opened, or the peer's last connection has closed or it has restarted. May repeat the last value.
+    virtual void on_link(Peer& /*peer*/, bool /*up*/) {}
 
    protected:
     Observer() = default;
@@ -81,6 +83,8 @@ class Node final : private Connection::Owner {
   [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, const Endpoint& endpoint);
   /// Calls `linked` when there is a link or one attempt has failed, possibly at once. Queued messages wait for retries.
   void await_link(Peer& peer, Linked linked);
+  /// Forgets the peer's address. An open link stays; without one, what waits for the peer fails with Errc::link_lost.
+  void remove_peer(Peer& peer);
   /// Null for an unknown peer.
   [[nodiscard]] Peer* find(const std::string& peer_id) const noexcept;
   [[nodiscard]] const std::unordered_map<std::string, std::unique_ptr<Peer>>& peers() const noexcept { return peers_; }
