@@ -313,7 +313,7 @@ void register_node(py::module_& module) {
       .def(
           "hold",
           [](NodeHost& self, std::uint8_t who) {
-            constexpr auto kLast = static_cast<std::uint8_t>(node::Node::Hold::everybody);
+            constexpr auto kLast = static_cast<std::uint8_t>(node::Node::Hold::all);
             node_of(self).hold(static_cast<node::Node::Hold>(std::min(who, kLast)));
             self.want_batch();
           },

@@ -12,8 +12,8 @@
 #include "peercore/base/prefetch.hpp"
 #include "peercore/crypto/ed25519.hpp"
 #include "peercore/crypto/random.hpp"
-#include "peercore/net/resolver.hpp"
 #include "peercore/node/peer_id.hpp"
+#include "peercore/node/socket_transport.hpp"
 #include "wire/encoded_payload.hpp"
 
 namespace peercore::bindings {
@@ -40,7 +40,7 @@ std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const
                                            const node::Config& config, PyObject* deliver, Seconds linger) {
   std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, linger));
   net::LoopDriver& io = made->driver_->io();
-  auto node = node::Node::create(io, net::Dialer(io, net::Resolver::shared()), identity, config, *made);
+  auto node = node::Node::create(io, std::make_unique<node::SocketTransport>(io, config), identity, config, *made);
   if (!node) {
     raise(node.error());
     return nullptr;

@@ -1,4 +1,5 @@
 #include "peercore/node/relay.hpp"
+#include "peercore/node/socket_transport.hpp"
 
 #include <cstddef>
 #include <functional>
@@ -29,7 +30,7 @@ class RelayHost {
   explicit RelayHost(const Relay::Config& config) : thread_(value_or_raise(net::LoopThread::start())) {
     call(thread_, [&] {
       net::LoopDriver& loop = thread_->loop();
-      relay_ = std::make_shared<Relay>(loop, net::Dialer(loop, net::Resolver::shared()), config);
+      relay_ = std::make_shared<Relay>(loop, std::make_unique<node::SocketTransport>(loop), config);
     });
   }
   RelayHost(const RelayHost&) = delete;

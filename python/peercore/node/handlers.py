@@ -39,10 +39,10 @@ _MOST_WARNINGS = 100
 class Hold:
     """Which peers have to wait, as `Node::Hold` in the core numbers them."""
 
-    NOBODY, UNASKED, BUT_ANSWERS, EVERYBODY = range(4)
+    NONE, NOT_AWAITED, ALL_BUT_RESPONSES, ALL = range(4)
 
 
-_LEVELS = ((Hold.EVERYBODY, 20_000), (Hold.BUT_ANSWERS, 5_000), (Hold.UNASKED, 0))
+_LEVELS = ((Hold.ALL, 20_000), (Hold.ALL_BUT_RESPONSES, 5_000), (Hold.NOT_AWAITED, 0))
 """Who has to wait once so many handlers above `max_running` run."""
 
 
@@ -74,7 +74,7 @@ class Handlers:
         self._running: set[asyncio.Task[None]] = set()
         self._late: set[asyncio.Task[None]] = set()  # answers that wait for room
         self._late_turns = Turns(True, 0)
-        self._held = Hold.NOBODY
+        self._held = Hold.NONE
         self._patience: asyncio.TimerHandle | None = None  # while messages may wait for their handler
         self._early: list[_core.Message] = []  # these do
 
@@ -210,7 +210,7 @@ class Handlers:
         self._running.clear()
         self._late.clear()
         self._late_turns.lines.clear()
-        self._held = Hold.NOBODY
+        self._held = Hold.NONE
         self._patience = None
         self._early.clear()
 
@@ -236,7 +236,7 @@ class Handlers:
 
     def _regulate(self) -> None:
         running = len(self._running) + len(self._early)  # what waits for a handler counts as if that were running
-        held = Hold.NOBODY
+        held = Hold.NONE
         for level, more in _LEVELS:
             if running >= self.max_running + more or (self._held >= level and running > self.max_running // 2 + more):
                 held = level

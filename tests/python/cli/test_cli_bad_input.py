@@ -47,7 +47,7 @@ NO_REGISTRY = {
     "queue.db": "not JSON",
     "list.json": "neither a registry file",
 }
-NO_KEY = {"folder": "no regular file", "rubbish": "no Ed25519 private key", "empty": "no Ed25519 private key"}
+NO_KEY = {"folder": "not a regular file", "rubbish": "no Ed25519 private key", "empty": "no Ed25519 private key"}
 NO_PLACE = {"file/below": "Not a directory"}
 NO_OUTPUT = {"file/below": "File exists", "folder": "Is a directory"}
 

@@ -94,7 +94,7 @@ def test_what_goes_wrong_is_said_in_one_line(shown: Shown) -> None:
     for arguments, word in (
         (("ping", "tcp://127.0.0.1:1"), "refused"),
         (("ping", shown.address, "--peer-id", "0" * 64), "peer"),
-        (("ping", "http://x"), "no address of a node"),
+        (("ping", "http://x"), "not a node address"),
     ):
         code, output, error = run(*arguments)
         assert (code, output, len(error.splitlines())) == (1, "", 1)

@@ -286,7 +286,7 @@ async def test_dialling_where_nobody_or_oneself_is():
         with pytest.raises(errors.HandshakeError, match="reached itself"):
             await node.dial(node.addresses[0])
         for bad in ("http://host:1", "tcp://host", "tls://host"):
-            with pytest.raises(ValueError, match="no address of a node"):
+            with pytest.raises(ValueError, match="not a node address"):
                 await node.dial(bad)
 
 

@@ -81,7 +81,7 @@ async def test_the_native_calls_do_what_their_definitions_do(name):
         ("{}\n".format, "a blank or a line break"),
         (" {}".format, "a blank or a line break"),
         (lambda peer_id: peer_id[:16], "it has 16 digits"),
-        ("0x{}".format, "character 2 is no hexadecimal digit"),
+        ("0x{}".format, "character 2 is not a hexadecimal digit"),
     ],
 )
 async def test_a_misspelt_peer_id_is_refused_with_its_cause(spell, cause):
