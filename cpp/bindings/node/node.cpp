@@ -1,7 +1,6 @@
 #include "peercore/node/node.hpp"
 
 #include <algorithm>
-#include <array>
 #include <initializer_list>
 #include <optional>
 #include <string>
@@ -26,7 +25,7 @@ py::object checked(PyObject* made) {
   return py::reinterpret_steal<py::object>(made);
 }
 
-// None: as much as may wait for the peer is waiting.
+// None: the peer's send queue is full.
 py::object or_none(PyObject* made) {
   return made == nullptr && PyErr_Occurred() == nullptr ? py::none() : checked(made);
 }
@@ -39,62 +38,36 @@ node::Node& node_of(NodeHost& host) {
 }
 
 node::Peer& peer_of(NodeHost& host, std::string_view peer_id) {
-  node::Peer* const peer = host.known(peer_id);
+  node::Peer* const peer = host.require_peer(peer_id);
   if (peer == nullptr) {
     throw py::error_already_set();
   }
   return *peer;
 }
 
-CircuitCarrier& circuits_of(NodeHost& host) {
-  static_cast<void>(node_of(host));
-  CircuitCarrier* const circuits = host.circuits();
-  if (circuits == nullptr) {
-    throw py::error_already_set();
-  }
-  return *circuits;
-}
-
 node::Config read_config(const py::kwargs& given) {
+  const auto seconds = [&](const char* name) { return Seconds{given[name].cast<double>()}; };
   node::Config config;
   config.acts_later = true;
-  const std::array<std::pair<const char*, Seconds*>, 6> times{{{"connection_timeout", &config.connect_timeout},
-                                                               {"handshake_timeout", &config.link.handshake_timeout},
-                                                               {"keep_alive_interval", &config.link.keep_alive},
-                                                               {"answer_timeout", &config.link.answer_within},
-                                                               {"max_idle_time", &config.max_idle},
-                                                               {"give_up_after", &config.give_up_after}}};
-  const std::array<std::pair<const char*, std::size_t*>, 4> counts{
-      {{"max_connections_per_peer", &config.max_connections_per_peer},
-       {"max_queue_bytes", &config.link.max_queue_bytes},
-       {"max_peers", &config.max_peers},
-       {"max_links_per_source", &config.max_links_per_source}}};
-  if (given.contains("max_message_rate")) {
-    config.max_message_rate = given["max_message_rate"].cast<double>();
-  }
-  if (given.contains("shared_memory")) {
-    config.shared_memory = given["shared_memory"].cast<bool>();
-  }
-  if (given.contains("tls_certificate")) {
-    config.tls_certificate = given["tls_certificate"].cast<std::string>();
-  }
-  for (const auto& [name, field] : times) {
-    if (given.contains(name)) {
-      *field = Seconds{given[name].cast<double>()};
-    }
-  }
-  for (const auto& [name, field] : counts) {
-    if (given.contains(name)) {
-      *field = given[name].cast<std::size_t>();
-    }
-  }
+  config.connect_timeout = config.link.handshake_timeout = seconds("connection_timeout");
+  config.link.keep_alive = seconds("keep_alive_interval");
+  config.link.answer_within = seconds("answer_timeout");
+  config.max_idle = seconds("max_idle_time");
+  config.give_up_after = seconds("give_up_after");
+  config.max_connections_per_peer = given["max_connections_per_peer"].cast<std::size_t>();
+  config.link.max_queue_bytes = given["max_queue_bytes"].cast<std::size_t>();
+  config.max_peers = given["max_peers"].cast<std::size_t>();
+  config.max_links_per_source = given["max_links_per_source"].cast<std::size_t>();
+  config.max_message_rate = given["max_message_rate"].cast<double>();
+  config.shared_memory = given["shared_memory"].cast<bool>();
+  config.tls_certificate = given["tls_certificate"].cast<std::string>();
   return config;
 }
 
 std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
-                               const py::object& deliver, const py::kwargs& config) {
-  const Seconds linger{config.contains("linger") ? config["linger"].cast<double>() : 0.0};
-  auto made = NodeHost::create(std::move(driver), identity, read_config(config), deliver.ptr(), linger);
+                               const py::object& deliver, const py::object& on_link, const py::kwargs& config) {
+  const Seconds linger{config["linger"].cast<double>()};
+  auto made = NodeHost::create(std::move(driver), identity, read_config(config), deliver.ptr(), on_link.ptr(), linger);
   if (made == nullptr) {
     throw py::error_already_set();
   }
@@ -109,12 +82,12 @@ py::object request(NodeHost& host, const std::string& peer_id, std::string_view 
   return future.is_none() ? future : py::make_tuple(future, number);
 }
 
-Py_ssize_t tell(const py::object& self, const std::string& peer_id, std::string_view type, const py::list& payloads,
-                const py::object& undo) {
+Py_ssize_t send_nowait(const py::object& self, const std::string& peer_id, std::string_view type,
+                       const py::list& payloads, const py::object& undo) {
   auto& host = self.cast<NodeHost&>();
   Py_ssize_t next = 0;
   std::vector<link::Place> places;
-  if (!host.tell(peer_of(host, peer_id), type, payloads.ptr(), next, undo.is_none() ? nullptr : &places)) {
+  if (!host.send_nowait(peer_of(host, peer_id), type, payloads.ptr(), next, undo.is_none() ? nullptr : &places)) {
     throw py::error_already_set();
   }
   if (!places.empty()) {
@@ -134,7 +107,7 @@ py::dict peers(NodeHost& host) {
   py::dict found;
   for (const auto& [id, peer] : node_of(host).peers()) {
     if (!peer->endpoint && peer->connections == 0) {
-      continue;  // it came by itself and has left: nobody could send it anything
+      continue;  // no address and no link: it cannot be reached
     }
     found[py::str(id)] = peer->endpoint ? peer->endpoint->text() : std::string();
   }
@@ -152,7 +125,7 @@ py::dict links(NodeHost& host) {
   return found;
 }
 
-// The median and the longest of the links, in microseconds; zeros while none is measured.
+// The median and the maximum over the links, in microseconds; zeros while none is measured.
 std::pair<std::uint64_t, std::uint64_t> round_trips(const node::Node& node) {
   std::vector<std::uint64_t> all;
   for (const auto& [id, peer] : node.peers()) {
@@ -168,7 +141,6 @@ py::dict stats(NodeHost& host) {
   node::Node& node = node_of(host);
   const node::Counters& counters = node.counters();
   const link::Counters& links = node.commons().counters();
-  CircuitCarrier& circuits = circuits_of(host);
   py::dict all;
   std::size_t linked = 0;
   std::size_t waiting = 0;
@@ -210,8 +182,6 @@ py::dict stats(NodeHost& host) {
       {"messages_unreadable", host.unreadable()},
       {"bytes_sent", links.bytes_sent},
       {"bytes_received", links.bytes_received},
-      {"circuits_carried", circuits.table().size()},
-      {"cells_carried", circuits.carried()},
   };
   for (const auto& [name, value] : values) {
     all[name] = value;
@@ -230,11 +200,13 @@ NodeHost* host_of(PyObject* object) noexcept {
 void register_node(py::module_& module) {
   register_link_handshake(module);
   register_relay(module);
+  const py::class_<ReceiveHook, std::shared_ptr<ReceiveHook>> hook_class(
+      module, "ReceiveHook", "Native code that may handle a node's messages before they are decoded.");
   register_onion(module);
-  py::class_<PendingRequest>(module, "PendingRequest", "A request of a node that waits for its answer.")
+  py::class_<PendingRequest>(module, "PendingRequest", "A request of a node that waits for its response.")
       .def("cancel", &PendingRequest::cancel, "Withdraw it.");
   py::class_<NodeHost>(module, "Node", "The native part of a running peercore.Node.")
-      .def(py::init(&make), py::arg("driver"), py::arg("identity"), py::arg("deliver"))
+      .def(py::init(&make), py::arg("driver"), py::arg("identity"), py::arg("deliver"), py::arg("on_link"))
       .def_property_readonly("running", &NodeHost::running, "Whether it was neither closed nor inherited by a child.")
       .def(
           "listen",
@@ -248,7 +220,7 @@ void register_node(py::module_& module) {
             static_cast<void>(node_of(self));
             const node::Endpoint to = value_or_raise(node::Endpoint::parse(address));
             if (to.relay && peer_id.empty()) {
-              throw py::value_error("a relay has to be told which peer is wanted: peer_id is missing");
+              throw py::value_error("peer_id is missing: pass it to dial a peer through a relay");
             }
             if (!peer_id.empty()) {
               check(node::check_peer_id(peer_id));
@@ -272,7 +244,11 @@ void register_node(py::module_& module) {
           py::arg("peer_id"),
           "Return None if there is a link, else a future that ends as the first attempt to make one does.")
       .def(
-          "knows", [](NodeHost& self, const std::string& peer_id) { return node_of(self).find(peer_id) != nullptr; },
+          "knows",
+          [](NodeHost& self, const std::string& peer_id) {
+            static_cast<void>(node_of(self));
+            return self.find(peer_id) != nullptr;
+          },
           py::arg("peer_id"), "Whether something can be sent to the peer.")
       .def("peers", &peers, "Return a new dict: peer id -> address, empty where none is known.")
       .def("links", &links, "Return a new dict: peer id -> seconds that the last ping took; None before the first.")
@@ -292,24 +268,23 @@ void register_node(py::module_& module) {
           },
           py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"),
           "Send those from `next` on as far as there is room. Return futures for all of them, and the new `next`.")
-      .def("tell", &tell, py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("undo") = py::none(),
-           "Send as many as there is room for, and return how many. Nobody is told whether they arrived. "
+      .def("send_nowait", &send_nowait, py::arg("peer_id"), py::arg("type"), py::arg("payloads"),
+           py::arg("undo") = py::none(),
+           "Send as many as there is room for, without futures; return how many. "
            "The list `undo` gets a function that withdraws those that have not left.")
       .def("request", &request, py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("timeout"),
            py::arg("spin") = 0.0, py::arg("urgent") = false,
-           "Return a future of the answer and the request's number; None when the queue is full.")
+           "Return a future of the response and the request's number; None when the queue is full.")
       .def(
           "forget", [](NodeHost& self, std::uint64_t number) { self.forget(number); }, py::arg("request"),
-          "Nobody waits for the answer any more.")
+          "Stop waiting for the response, and withdraw the request if possible.")
       .def(
           "deliver_again",
           [](NodeHost& self, const py::list& messages) {
             static_cast<void>(node_of(self));
-            if (!self.deliver_again(messages.ptr())) {
-              throw py::error_already_set();
-            }
+            self.deliver_again(messages.ptr());
           },
-          py::arg("messages"), "Deliver these once more, before all that have come since.")
+          py::arg("messages"), "Deliver these again, ahead of newer messages.")
       .def(
           "hold",
           [](NodeHost& self, std::uint8_t who) {
@@ -317,61 +292,38 @@ void register_node(py::module_& module) {
             node_of(self).hold(static_cast<node::Node::Hold>(std::min(who, kLast)));
             self.want_batch();
           },
-          py::arg("who"), "Ask peers to wait, or to go on: a number of `peercore.node.handlers.Hold`.")
+          py::arg("who"), "Set the level of backpressure: a number of `peercore.node.handlers.Hold`.")
       .def(
           "expect",
           [](NodeHost& self, const std::string& peer_id, bool awaited) {
-            node_of(self).expect(peer_of(self, peer_id), awaited);
+            node::Peer* const peer = node_of(self).find(peer_id);  // also one that was removed meanwhile
+            self.node().expect(peer != nullptr ? *peer : peer_of(self, peer_id), awaited);
             self.want_batch();
           },
           py::arg("peer_id"), py::arg("awaited"),
-          "Note that an answer is awaited from a peer that comes as a message, or is not awaited any more.")
+          "Start or stop expecting a response that arrives as a one-way message.")
       .def(
           "room", [](NodeHost& self, const std::string& peer_id) { return checked(self.room(peer_of(self, peer_id))); },
-          py::arg("peer_id"), "Return a future that is done when less waits for the peer than now.")
+          py::arg("peer_id"), "Return a future that is done when the peer's send queue has shrunk.")
       .def(
-          "carry_circuit",
-          [](NodeHost& self, const std::string& from, onion::CircuitId from_id, const std::string& to,
-             onion::CircuitId to_id, const onion::CircuitKeys& keys) {
-            return circuits_of(self).table().add({from, from_id}, {to, to_id}, keys, SystemClock::coarse_monotonic());
+          "remove_peer",
+          [](NodeHost& self, const std::string& peer_id) {
+            if (node::Peer* const peer = node_of(self).find(peer_id)) {
+              self.remove_peer(*peer);
+            }
           },
-          py::arg("sender"), py::arg("id"), py::arg("next"), py::arg("next_id"), py::arg("keys"),
-          "Pass on the cells of a circuit from now on, in both directions. False when an id is in use.")
+          py::arg("peer_id"), "Forget a peer's address.")
       .def(
-          "drop_circuit",
-          [](NodeHost& self, const std::string& from, onion::CircuitId id) -> py::object {
-            const auto other = circuits_of(self).table().remove(from, id);
-            return other ? py::make_tuple(other->peer, other->id) : py::object(py::none());
+          "add_hook",
+          [](NodeHost& self, std::shared_ptr<ReceiveHook> hook) {
+            static_cast<void>(node_of(self));
+            if (hook->host != nullptr) {
+              throw py::value_error("this hook has been added to a node already: make a new one");
+            }
+            self.add_hook(std::move(hook));
           },
-          py::arg("sender"), py::arg("id"), "Forget a circuit. Return who is on its other side, and the id there.")
-      .def(
-          "drop_idle_circuits",
-          [](NodeHost& self, double silent) {
-            onion::CircuitTable& table = circuits_of(self).table();
-            table.remove_idle(SystemClock::coarse_monotonic() - Seconds{silent});
-            return table.size();
-          },
-          py::arg("silent"), "Forget those that were silent for so many seconds; return how many are left.")
-      .def(
-          "pass_cell",
-          [](NodeHost& self, const std::string& from, std::string_view cell) {
-            self.want_batch();
-            return cell.size() == onion::kCellBytes && circuits_of(self).pass(node_of(self), from, cell);
-          },
-          py::arg("sender"), py::arg("cell"), "Take a cell that came before its circuit. False if there is none.")
-      .def(
-          "end_circuit",
-          [](NodeHost& self, const std::string& peer_id, onion::CircuitId id, onion::CircuitStream& stream,
-             const py::object& take) {
-            self.set_circuit_taker(take.ptr());
-            return circuits_of(self).lines().add(peer_id, id, std::move(stream));
-          },
-          py::arg("neighbour"), py::arg("id"), py::arg("stream"), py::arg("take"),
-          "Return the end of a circuit, which takes the stream over; None if the id is in use. `take` is called, for "
-          "all "
-          "of them, with lists of (neighbour, id, number, body): frames that answer no question; None for the body of "
-          "a "
-          "circuit that is of no use any more.")
+          py::arg("hook").none(false), "Show the hook every message, until it is removed or the node closes.")
+      .def("remove_hook", &NodeHost::remove_hook, py::arg("hook"), "Undo `add_hook`.")
       .def_static(
           "check_peer",
           [](std::string_view peer_id, std::string_view address) {
@@ -381,16 +333,16 @@ void register_node(py::module_& module) {
           py::arg("peer_id"), py::arg("address"), "Raise the ValueError that `add_peer` would.")
       .def_static(
           "is_address", [](std::string_view text) { return static_cast<bool>(node::Endpoint::parse(text)); },
-          py::arg("text"), "Whether `add_peer` takes it for one.")
+          py::arg("text"), "Whether `add_peer` accepts the address.")
       .def(
           "leave",
           [](NodeHost& self) {
             static_cast<void>(node_of(self));
             return checked(self.leave());
           },
-          "End every link in good order. Return a future that is done when that has happened.")
+          "Close every link gracefully. Return a future that is done when that has happened.")
       .def(
-          "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut what is left.");
+          "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
   if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {
     throw py::error_already_set();
   }

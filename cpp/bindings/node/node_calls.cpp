@@ -1,4 +1,4 @@
-// Only the usual case of each call: all others are left to its definition in node.py.
+// The fast path of each call, straight into a link's send queue. All other cases go to node.py.
 #include "node/node_calls.hpp"
 
 #include <structmember.h>
@@ -24,7 +24,7 @@ struct NodeCallsObject {
   PyObject* core;        // peercore._core.Node, or None while the node does not run
   NodeHost* host;        // the same, or null
   PyObject* http_peers;  // dict: peers that have a URL
-  PyObject* lines;       // dict: peers for whose queue somebody waits
+  PyObject* waiters;     // dict: peers whose send queue has waiters
   PyObject* spill;       // None unless what cannot be sent goes to a file
 };
 
@@ -45,26 +45,16 @@ node::Peer* direct_peer(PyObject* const* arguments) {
   const NodeCallsObject& self = *as_calls(arguments[0]);
   PyObject* const peer_id = arguments[1];
   const bool direct = self.host != nullptr && is_ascii(peer_id) && is_ascii(arguments[2]) &&
-                      lacks(self.http_peers, peer_id) && lacks(self.lines, peer_id) && self.host->runs_here();
+                      lacks(self.http_peers, peer_id) && lacks(self.waiters, peer_id) && self.host->runs_here();
   return direct ? self.host->find(ascii_of(peer_id)) : nullptr;
 }
 
 PyObject* or_none(PyObject* payload) noexcept { return payload != nullptr ? payload : Py_None; }
 
 // No future and no error: the queue is full.
-Step await_or_wait_in_line(PyObject* future, PyObject** result) noexcept {
+Step await_or_delegate(PyObject* future, PyObject** result) noexcept {
   *result = future;
   return future != nullptr ? Step::await : PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
-}
-
-Step send(PyObject* const* arguments, PyObject** result) {
-  const NodeCallsObject& self = *as_calls(arguments[0]);
-  node::Peer* const peer = arguments[4] == nullptr && self.spill == Py_None ? direct_peer(arguments) : nullptr;
-  if (peer == nullptr) {
-    return Step::delegate;
-  }
-  const Ref core = Ref::share(self.core);  // encoding may run anybody's code
-  return await_or_wait_in_line(self.host->send(*peer, ascii_of(arguments[2]), or_none(arguments[3]), false), result);
 }
 
 Step post(PyObject* const* arguments, PyObject** result) {
@@ -73,8 +63,8 @@ Step post(PyObject* const* arguments, PyObject** result) {
   if (peer == nullptr) {
     return Step::delegate;
   }
-  const Ref core = Ref::share(self.core);
-  const Step step = await_or_wait_in_line(self.host->post(*peer, ascii_of(arguments[2]), arguments[3]), result);
+  const Ref core = Ref::share(self.core);  // encoding may run arbitrary code
+  const Step step = await_or_delegate(self.host->post(*peer, ascii_of(arguments[2]), arguments[3]), result);
   return step == Step::await ? Step::returned : step;
 }
 
@@ -108,7 +98,7 @@ Step request(PyObject* const* arguments, PyObject** result) {
       return Step::raised;
     }
   }
-  return await_or_wait_in_line(future.release(), result);
+  return await_or_delegate(future.release(), result);
 }
 
 Step finish_request(PyObject* const* arguments, PyObject* value, PyObject** result) {
@@ -116,21 +106,13 @@ Step finish_request(PyObject* const* arguments, PyObject* value, PyObject** resu
     *result = Py_NewRef(value);
     return Step::returned;
   }
-  // The caller may have been cancelled. A node that was started anew meanwhile does not know the number.
+  // The caller may have been cancelled. A node that was restarted meanwhile does not know the number.
   if (NodeHost* const host = as_calls(arguments[0])->host; host != nullptr && kept(arguments) != nullptr) {
     host->forget(PyLong_AsUnsignedLongLong(kept(arguments)));
   }
   return Step::raised;
 }
 
-constexpr NativeOperation kSend{
-    .name = "node.send",
-    .run = Guarded<send, Step::raised>::call,
-    .self_type = calls_type,
-    .parameters = {"peer_id", "message_type", "payload", "priority"},
-    .required = 2,
-    .positional = 3,
-};
 // For one payload. The third name is no identifier, since `*payloads` cannot be given by keyword.
 constexpr NativeOperation kPost{
     .name = "node.post",
@@ -151,27 +133,27 @@ constexpr NativeOperation kRequest{
     .resume = Guarded<finish_request, Step::raised>::call,
 };
 
-PyObject* answer(PyObject* core, PyObject* const* arguments, Py_ssize_t count) {
+PyObject* respond(PyObject* core, PyObject* const* arguments, Py_ssize_t count) {
   NodeHost* const host = host_of(core);
   const MessageObject* const request = count == 3 ? message_of(arguments[0]) : nullptr;
   if (host == nullptr || request == nullptr) {
-    return PyErr_Format(PyExc_TypeError, "answer() takes a Message, a payload, and whether that tells of a failure");
+    return PyErr_Format(PyExc_TypeError, "respond() takes a Message, a payload, and whether it is a failure");
   }
-  node::Peer* const peer = host->known(ascii_of(request->sender));
+  node::Peer* const peer = host->require_peer(ascii_of(request->sender));
   const bool sent =
-      peer != nullptr && host->answer(*peer, request->request, arguments[1], arguments[2] == Py_True, request->urgent);
+      peer != nullptr && host->respond(*peer, request->request, arguments[1], arguments[2] == Py_True, request->urgent);
   return sent ? Py_NewRef(Py_None) : nullptr;
 }
 
-PyMethodDef answer_method = {"answer", method(Guarded<answer>::call), METH_FASTCALL,
-                             "answer($self, request, payload, failed, /)\n--\n\n"
-                             "Answer a request; with the text of what went wrong if it failed."};
+PyMethodDef respond_method = {"respond", method(Guarded<respond>::call), METH_FASTCALL,
+                              "respond($self, request, payload, failed, /)\n--\n\n"
+                              "Respond to a request; if it failed, the payload is the error's text."};
 
 // ---- the type
 
 int calls_traverse(PyObject* object, visitproc visit, void* arg) {
   const NodeCallsObject& self = *as_calls(object);
-  for (PyObject* each : {self.core, self.http_peers, self.lines, self.spill}) {
+  for (PyObject* each : {self.core, self.http_peers, self.waiters, self.spill}) {
     Py_VISIT(each);
   }
   Py_VISIT(Py_TYPE(object));
@@ -181,7 +163,7 @@ int calls_traverse(PyObject* object, visitproc visit, void* arg) {
 int calls_clear(PyObject* object) {
   NodeCallsObject& self = *as_calls(object);
   self.host = nullptr;
-  for (PyObject** each : {&self.core, &self.http_peers, &self.lines, &self.spill}) {
+  for (PyObject** each : {&self.core, &self.http_peers, &self.waiters, &self.spill}) {
     Py_CLEAR(*each);
   }
   return 0;
@@ -204,7 +186,7 @@ int set_core(PyObject* object, PyObject* value, void* /*unused*/) {
 }
 
 PyMemberDef members[] = {{"_http_peers", T_OBJECT_EX, offsetof(NodeCallsObject, http_peers), 0, nullptr},
-                         {"_lines", T_OBJECT_EX, offsetof(NodeCallsObject, lines), 0, nullptr},
+                         {"_waiters", T_OBJECT_EX, offsetof(NodeCallsObject, waiters), 0, nullptr},
                          {"_spill", T_OBJECT_EX, offsetof(NodeCallsObject, spill), 0, nullptr},
                          {nullptr, 0, 0, 0, nullptr}};
 
@@ -224,11 +206,10 @@ PyType_Spec spec = {"peercore._core.NodeCalls", sizeof(NodeCallsObject), 0,
 }  // namespace
 
 bool register_node_calls(PyObject* module, PyObject* core_type) {
-  add_operation(kSend);
   add_operation(kPost);
   add_operation(kRequest);
-  const Ref made = Ref::steal(PyDescr_NewMethod(reinterpret_cast<PyTypeObject*>(core_type), &answer_method));
-  return made && PyObject_SetAttrString(core_type, answer_method.ml_name, made.get()) == 0 &&
+  const Ref made = Ref::steal(PyDescr_NewMethod(reinterpret_cast<PyTypeObject*>(core_type), &respond_method));
+  return made && PyObject_SetAttrString(core_type, respond_method.ml_name, made.get()) == 0 &&
          add_type(module, spec, type_);
 }
 

@@ -4,8 +4,8 @@
 
 namespace peercore::bindings {
 
-/// What a node does for every message, by the interpreter's own interface. Adds NodeCalls to the module, the base of
-/// peercore.Node with its `send` and `request`, and `answer` to the class of a NodeHost. False with a Python error set.
+/// The calls that a node makes for every message, on the C API for speed. Adds NodeCalls, the base of peercore.Node,
+/// to the module, and `respond` to the class of a NodeHost. False with a Python error set.
 [[nodiscard]] bool register_node_calls(PyObject* module, PyObject* core_type);
 
 }  // namespace peercore::bindings

@@ -9,11 +9,16 @@
 #include "base/bindings.hpp"
 #include "base/errors.hpp"
 #include "base/loop_future.hpp"
+#include "node/node_message.hpp"
+#include "peercore/base/big_endian.hpp"
 #include "peercore/base/prefetch.hpp"
+#include "peercore/base/short_text.hpp"
 #include "peercore/crypto/ed25519.hpp"
-#include "peercore/crypto/random.hpp"
+#include "peercore/link/message_format.hpp"
 #include "peercore/net/resolver.hpp"
 #include "peercore/node/peer_id.hpp"
+#include "peercore/wire/cbor/head.hpp"
+#include "wire/cbor_reader.hpp"
 #include "wire/encoded_payload.hpp"
 
 namespace peercore::bindings {
@@ -21,24 +26,54 @@ namespace {
 
 using link::MessageKind;
 
-// Bytes of messages that are sent together after which those before are written.
-constexpr std::size_t kWrittenAhead = std::size_t{64} << 10U;
-// The payloads of a long list are in no cache: so much of one is loaded so many places ahead.
+// A long batch is written whenever this many bytes have been queued.
+constexpr std::size_t kWriteAheadBytes = std::size_t{64} << 10U;
+// The payloads of a long list are not in the cache.
 constexpr std::size_t kPrefetchedBytes = 256;
-constexpr Py_ssize_t kAhead = 6;
-// Room for encoding that is not given back.
-constexpr std::size_t kKeptBytes = std::size_t{1} << 20U;
+constexpr Py_ssize_t kPrefetchDistance = 6;
+// A larger encode buffer is freed after the batch.
+constexpr std::size_t kMaxRetainedBytes = std::size_t{1} << 20U;
 
-}  // namespace
-
+// A class of peercore.node.errors (borrowed); null with a Python error set.
 PyObject* errors_class(const char* name) {
   const Ref module = Ref::steal(PyImport_ImportModule("peercore.node.errors"));
   return module ? PyDict_GetItemString(PyModule_GetDict(module.get()), name) : nullptr;
 }
 
+// Decoding allocates, which may start a garbage collection, whose finalizers must not re-enter the link.
+class CollectionPaused {
+ public:
+  CollectionPaused() noexcept : was_on_(PyGC_Disable() != 0) {}
+  CollectionPaused(const CollectionPaused&) = delete;
+  CollectionPaused& operator=(const CollectionPaused&) = delete;
+  ~CollectionPaused() {
+    if (was_on_) {
+      PyGC_Enable();
+    }
+  }
+
+ private:
+  bool was_on_;
+};
+
+/// Null with a Python error set when it does not decode.
+Ref payload_of(const link::Message& message) {
+  if (message.tail != nullptr) {  // what `site_for` has made
+    return Ref::share(static_cast<PyObject*>(const_cast<void*>(message.tail->owner.get())));
+  }
+  return Ref::steal(read_cbor(message.payload));
+}
+
+Ref text_of(std::string_view text) {
+  return Ref::steal(PyUnicode_DecodeUTF8(text.data(), static_cast<Py_ssize_t>(text.size()), nullptr));
+}
+
+}  // namespace
+
 std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
-                                           const node::Config& config, PyObject* deliver, Seconds linger) {
-  std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, linger));
+                                           const node::Config& config, PyObject* deliver, PyObject* on_link,
+                                           Seconds linger) {
+  std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, on_link, linger));
   net::LoopDriver& io = made->driver_->io();
   auto node = node::Node::create(io, net::Dialer(io, net::Resolver::shared()), identity, config, *made);
   if (!node) {
@@ -56,20 +91,33 @@ void NodeHost::close(const char* reason) {
   if (node_ == nullptr) {
     return;
   }
+  // The callbacks may hold the last reference to this, so they are released last.
+  const Ref deliver = std::move(deliver_);
+  const Ref link_callback = std::move(on_link_);
+  const std::deque<Call> calls = std::exchange(calls_, {});
   driver_->move_out(*this);
   node_->cut({Errc::link_lost, reason});
-  tell_quiet();
-  if (circuits_ != nullptr) {
-    circuits_->lines().close();
+  finish_leaving();
+  while (!hooks_.empty()) {
+    remove_hook(std::shared_ptr(hooks_.back()));
   }
   node_.reset();
   arrived_ = {};
-  // They refer to whoever refers to this, which may be gone with them: they go last.
-  const Ref deliver = std::move(deliver_);
-  const Ref circuit_taker = std::move(circuit_taker_);
 }
 
-// ---- what Python asks for
+void NodeHost::add_hook(std::shared_ptr<ReceiveHook> hook) {
+  hook->host = this;
+  hooks_.push_back(std::move(hook));
+}
+
+void NodeHost::remove_hook(const std::shared_ptr<ReceiveHook>& hook) {
+  if (std::erase(hooks_, hook) > 0) {
+    hook->on_removed();
+    hook->host = nullptr;
+  }
+}
+
+// ---- calls from Python
 
 bool NodeHost::require_running() const {
   if (PyObject* type = running() ? nullptr : errors_class("NodeClosed")) {
@@ -78,7 +126,18 @@ bool NodeHost::require_running() const {
   return running();
 }
 
-node::Peer* NodeHost::known(std::string_view peer_id) {
+// A removed peer keeps its record until the node needs the room: callers may still refer to it.
+node::Peer* NodeHost::find(std::string_view peer_id) {
+  node::Peer* const peer = node_->find(lookup_key_.assign(peer_id));
+  return peer != nullptr && !peer->endpoint && peer->connections == 0 && state_of(*peer).removed ? nullptr : peer;
+}
+
+void NodeHost::remove_peer(node::Peer& peer) {
+  state_of(peer).removed = true;
+  node_->remove_peer(peer);
+}
+
+node::Peer* NodeHost::require_peer(std::string_view peer_id) {
   if (!require_running()) {
     return nullptr;
   }
@@ -92,12 +151,12 @@ node::Peer* NodeHost::known(std::string_view peer_id) {
 }
 
 PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent) {
-  EncodedPayload encoded(room_);
+  EncodedPayload encoded(encode_buffer_);
   return encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, urgent), 0) : nullptr;
 }
 
 PyObject* NodeHost::post(node::Peer& peer, std::string_view type, PyObject* payload) {
-  EncodedPayload encoded(room_);
+  EncodedPayload encoded(encode_buffer_);
   Ref future = Ref::steal(
       encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type), kPosted) : nullptr);
   if (future) {
@@ -122,20 +181,21 @@ PyObject* NodeHost::send_one(node::Peer& peer, const link::Message& message, nod
 
 bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, Ends& ends,
                          std::vector<link::Place>* places) {
-  bool fine = true;
-  EncodedPayload encoded(room_);
-  const link::SessionId session = peer.session->id();  // it is another one when the peer was given up meanwhile
-  while (fine && peer.session->id() == session &&
+  bool ok = true;
+  EncodedPayload encoded(encode_buffer_);
+  const link::SessionId session = peer.session->id();  // changes if the peer is given up meanwhile
+  while (ok && peer.session->id() == session &&
          next < PyList_GET_SIZE(payloads)) {  // encoding may run code that changes the list
-    prefetch(PyList_GET_ITEM(payloads, std::min(next + kAhead, PyList_GET_SIZE(payloads) - 1)), kPrefetchedBytes);
+    prefetch(PyList_GET_ITEM(payloads, std::min(next + kPrefetchDistance, PyList_GET_SIZE(payloads) - 1)),
+             kPrefetchedBytes);
     const Ref payload = Ref::share(PyList_GET_ITEM(payloads, next));
-    fine = encoded.write(payload.get());
-    if (!fine) {
+    ok = encoded.write(payload.get());
+    if (!ok) {
       break;
     }
     const auto sent = node_->send(peer, encoded.message(MessageKind::one_way, 0, type));
     if (!sent) {
-      fine = sent.error().code == Errc::link_queue_full || raise(sent.error()) != nullptr;
+      ok = sent.error().code == Errc::link_queue_full || raise(sent.error()) != nullptr;
       break;
     }
     ends[static_cast<std::size_t>(sent.value().lane)] = sent.value();
@@ -145,18 +205,18 @@ bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payl
     }
     write_ahead(peer, encoded.size());
   }
-  const Ref error = fine ? Ref() : take_exception();  // what follows may call Python
+  const Ref error = ok ? Ref() : take_exception();  // what follows may call Python
   driver_->want_batch();
   if (error) {
     PyErr_SetObject(reinterpret_cast<PyObject*>(Py_TYPE(error.get())), error.get());
   }
-  return fine;
+  return ok;
 }
 
-// So the peer is at work on the first of many messages while the last ones are still being encoded.
+// Lets the peer work on the first messages of a batch while the last ones are still being encoded.
 void NodeHost::write_ahead(node::Peer& peer, std::size_t bytes) {
   unwritten_ += bytes;
-  if (unwritten_ <= kWrittenAhead) {
+  if (unwritten_ <= kWriteAheadBytes) {
     return;
   }
   unwritten_ = 0;
@@ -166,8 +226,8 @@ void NodeHost::write_ahead(node::Peer& peer, std::size_t bytes) {
   peer.in_hand = false;
 }
 
-bool NodeHost::tell(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
-                    std::vector<link::Place>* places) {
+bool NodeHost::send_nowait(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
+                           std::vector<link::Place>* places) {
   Ends ends;
   if (!send_some(peer, type, payloads, next, ends, places)) {
     return false;
@@ -186,7 +246,7 @@ PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject*
   if (peer.session->id() != session) {
     return raise(Error{Errc::link_lost, "the peer stayed away"});
   }
-  // A lane is acknowledged in its order, so one future will do for all that went over it.
+  // A lane is acknowledged in its order, so one future covers all its messages.
   for (const auto& end : ends) {
     if (!end || peer.session->acknowledged(end->lane).end >= end->end) {
       continue;
@@ -200,23 +260,23 @@ PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject*
   return futures.release();
 }
 
-PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds within, Seconds spin,
+PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds timeout, Seconds spin,
                             bool urgent, std::uint64_t& number) {
-  EncodedPayload encoded(room_);
+  EncodedPayload encoded(encode_buffer_);
   Ref future = encoded.write(payload) ? Ref::steal(driver_->new_future(true)) : Ref();
   if (!future) {
     return nullptr;
   }
   const node::Ticket ticket = ticket_of(future.get());
-  const auto asked = node_->request(peer, encoded.message(MessageKind::request, 0, type, urgent), within, ticket);
-  if (!asked) {
+  const auto sent = node_->request(peer, encoded.message(MessageKind::request, 0, type, urgent), timeout, ticket);
+  if (!sent) {
     const Ref unused = future_of(ticket);
-    return asked.error().code == Errc::link_queue_full ? nullptr : raise(asked.error());
+    return sent.error().code == Errc::link_queue_full ? nullptr : raise(sent.error());
   }
-  number = asked.value();
+  number = sent.value();
   set_future_source(future.get(), pybind11::cast(PendingRequest{self_, number}).ptr());
   if (spin > Seconds{0} && node_->requests() == 1) {
-    node_->flush(!arrived_);
+    node_->flush(!has_undelivered());
     driver_->spin([&] { return !is_future_done(future.get()); }, spin);
   } else {
     driver_->want_batch();
@@ -227,7 +287,7 @@ PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* p
 node::Linked NodeHost::outcome_for(const Ref& future) {
   return [this, ticket = ticket_of(future.get())](const Result<node::Peer*>& peer) {
     if (peer) {
-      set_future_result(future_of(ticket).get(), notes_of(*peer.value()).id.get());
+      set_future_result(future_of(ticket).get(), state_of(*peer.value()).id.get());
     } else {
       on_failed(ticket, peer.error());
     }
@@ -253,31 +313,31 @@ PyObject* NodeHost::await_link(node::Peer& peer) {
 PyObject* NodeHost::room(node::Peer& peer) {
   Ref future = Ref::steal(driver_->new_future());
   if (future) {
-    notes_of(peer).room.push_back(Ref::share(future.get()));
+    state_of(peer).room_waiters.push_back(Ref::share(future.get()));
   }
   return future.release();
 }
 
 PyObject* NodeHost::leave() {
-  quiet_ = Ref::steal(driver_->new_future());
-  if (quiet_) {
+  left_ = Ref::steal(driver_->new_future());
+  if (left_) {
     node_->leave();
-    Ref future = Ref::share(quiet_.get());
-    tell_quiet();
+    Ref future = Ref::share(left_.get());
+    finish_leaving();
     return future.release();
   }
   return nullptr;
 }
 
-void NodeHost::tell_quiet() {
-  if (quiet_ && node_->quiet()) {
-    const Ref future = std::move(quiet_);
+void NodeHost::finish_leaving() {
+  if (left_ && node_->quiet()) {
+    const Ref future = std::move(left_);
     set_future_result(future.get(), Py_None);
   }
 }
 
-bool NodeHost::answer(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, bool urgent) {
-  EncodedPayload encoded(room_);
+bool NodeHost::respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, bool urgent) {
+  EncodedPayload encoded(encode_buffer_);
   if (!encoded.write(payload)) {
     return false;
   }
@@ -296,28 +356,153 @@ void NodeHost::forget(std::uint64_t request) {
   }
 }
 
-bool NodeHost::deliver_again(PyObject* messages) {
+void NodeHost::deliver_again(PyObject* messages) {
+  calls_.push_front({Ref::share(deliver_.get()), Ref::share(messages), Ref::share(Py_None)});
+  driver_->want_turn();
+}
+
+// ---- events of the node
+
+NodeHost::PeerState& NodeHost::state_of(node::Peer& peer) {
+  if (peer.companion == nullptr) {
+    const auto state = std::make_shared<PeerState>();
+    state->id = text_of(peer.id);
+    peer.companion = state;
+  }
+  return *static_cast<PeerState*>(peer.companion.get());
+}
+
+// A large bytes payload is received straight into its Python object.
+link::Landing::Site NodeHost::site_for(std::string_view beginning, std::size_t size) {
+  constexpr char kLong = wire::cbor::first_byte(wire::cbor::Major::bytes, wire::cbor::kFourBytesFollow);
+  constexpr std::size_t kHead = 1 + 4;
+  link::ReceivedMessage begun;
+  if (link::read_message(beginning, begun) != link::Violation::none || begun.unpacked_bytes ||
+      begun.message.payload.size() < kHead || begun.message.payload.front() != kLong) {
+    return {};
+  }
+  const std::size_t head = beginning.size() - begun.message.payload.size() + kHead;
+  const std::uint64_t length = get_number<4>(begun.message.payload.data() + 1);
+  Ref made = head + length == size ? driver_->large_bytes().make(length) : Ref();
+  if (!made) {
+    return {};
+  }
+  char* const at = PyBytes_AS_STRING(made.get());
+  return {head, at, std::shared_ptr<PyObject>(made.release(), &Py_DecRef)};
+}
+
+void NodeHost::on_message(node::Peer& peer, const link::Message& message) {
+  for (const auto& hook : hooks_) {
+    if (hook->on_message(peer, message)) {
+      driver_->want_batch();
+      return;
+    }
+  }
+  const CollectionPaused paused;
+  PeerState& state = state_of(peer);
+  Ref type = type_of(state, message.type);
+  Ref payload = type ? payload_of(message) : Ref();
+  if (!payload) {
+    const Ref text = Ref::steal(PyObject_Str(reject(peer).get()));
+    if (message.kind == MessageKind::request && text &&
+        !respond(peer, message.request_id, text.get(), true, message.urgent)) {
+      PyErr_Clear();  // the request will time out
+    }
+    return;
+  }
+  const std::uint64_t request = message.kind == MessageKind::request ? message.request_id : 0;
+  enqueue(Ref::steal(new_message(Ref::share(state.id.get()), Ref::share(type.get()), std::move(payload), request,
+                                 message.urgent)),
+          request == 0 ? type.get() : Py_None);
+}
+
+// Returns the error that decoding has set. Running out of memory is not the peer's fault.
+Ref NodeHost::reject(node::Peer& peer) {
+  ++unreadable_;
+  if (PyErr_ExceptionMatches(PyExc_MemoryError) == 0) {
+    node::Node::reject(peer);
+  }
+  Ref error = take_exception();
+  driver_->want_batch();
+  return error;
+}
+
+Ref NodeHost::type_of(PeerState& state, std::string_view type) {
+  if (!state.type || !same_text(state.type_text, type)) {
+    state.type = text_of(type);
+    state.type_text = type;
+  }
+  return state.type ? Ref::share(state.type.get()) : Ref();
+}
+
+void NodeHost::enqueue(Ref message, PyObject* type) {
   if (!arrived_) {
     arrived_ = Ref::steal(PyList_New(0));
+    arrived_type_ = Ref::share(type);
+  } else if (arrived_type_.get() != type) {
+    arrived_type_ = Ref::share(Py_None);
   }
-  arrived_type_ = Ref::share(Py_None);
-  driver_->want_turn();
-  return arrived_ && PyList_SetSlice(arrived_.get(), 0, 0, messages) == 0;
+  if (!message || !arrived_ || PyList_Append(arrived_.get(), message.get()) < 0) {
+    PyErr_WriteUnraisable(deliver_.get());
+  }
 }
 
-CircuitCarrier* NodeHost::circuits() {
-  if (circuits_ == nullptr) {
-    const Result<crypto::HashKey> key = crypto::random_hash_key();
-    if (!key) {
-      raise(key.error());
-      return nullptr;
+void NodeHost::on_delivered(node::Ticket ticket) {
+  const Ref future = future_of(ticket);
+  set_future_result(future.get(), Py_True);
+}
+
+void NodeHost::on_answer(node::Peer& peer, node::Ticket ticket, const link::Message& response) {
+  const CollectionPaused paused;
+  const Ref future = future_of(ticket);
+  const Ref payload = payload_of(response);
+  if (payload && response.kind == MessageKind::reply) {
+    set_future_result(future.get(), payload.get());
+    return;
+  }
+  if (PyObject* type = payload ? errors_class("RequestFailed") : nullptr) {
+    const Ref text = PyUnicode_Check(payload.get()) ? Ref::share(payload.get()) : text_of("the peer's handler failed");
+    PyErr_SetObject(type, text.get());
+  }
+  set_future_exception(future.get(), (payload ? take_exception() : reject(peer)).get());
+}
+
+void NodeHost::on_failed(node::Ticket ticket, const Error& error) {
+  const Ref future = future_of(ticket);
+  raise(error);
+  set_future_exception(future.get(), take_exception().get());
+  // Retrieving the exception keeps the future from logging it.
+  if ((ticket & kPosted) != 0 && !Ref::steal(PyObject_CallMethod(future.get(), "exception", nullptr))) {
+    PyErr_Clear();  // it was cancelled
+  }
+}
+
+void NodeHost::on_room(node::Peer& peer) {
+  if (peer.companion != nullptr) {
+    for (const Ref& future : std::exchange(state_of(peer).room_waiters, {})) {
+      set_future_result(future.get(), Py_None);
     }
-    circuits_ = std::make_unique<CircuitCarrier>(*driver_, key.value());
   }
-  return circuits_.get();
+  for (const auto& hook : hooks_) {
+    hook->on_room();
+  }
 }
 
-// ---- what the loop tells
+void NodeHost::on_link(node::Peer& peer, bool up) {
+  if (!on_link_) {
+    return;  // closing
+  }
+  const CollectionPaused paused;
+  PeerState& state = state_of(peer);
+  state.removed = state.removed && !up;
+  if (arrived_) {
+    calls_.push_back({Ref::share(deliver_.get()), std::move(arrived_), std::move(arrived_type_)});
+  }
+  calls_.push_back({Ref::share(on_link_.get()), Ref::share(state.id.get()), Ref::share(up ? Py_True : Py_False)});
+  driver_->want_turn();
+}
+
+// ---- events of the loop
 
 bool NodeHost::call(const Ref& callee, const Ref& first, const Ref& second) {
   const Ref held = Ref::share(callee.get());  // it may close this
@@ -329,37 +514,45 @@ bool NodeHost::call(const Ref& callee, const Ref& first, const Ref& second) {
   return true;
 }
 
-bool NodeHost::tell_circuit_news() {
-  const Ref news = circuits_ != nullptr ? circuits_->lines().take_news() : Ref();
-  return !news || call(circuit_taker_, news);
+bool NodeHost::run_hook_callbacks() {
+  for (std::size_t i = 0; i < hooks_.size(); ++i) {  // NOLINT(modernize-loop-convert): a callback may remove a hook
+    if (!std::shared_ptr(hooks_[i])->run_callbacks()) {
+      return false;
+    }
+  }
+  return true;
 }
 
 bool NodeHost::after_turn() {
-  tell_quiet();
-  if (!tell_circuit_news()) {
+  finish_leaving();
+  if (!run_hook_callbacks()) {
     return false;
   }
-  if (!arrived_) {
-    return true;
+  while (!calls_.empty()) {
+    const Call next = std::move(calls_.front());
+    calls_.pop_front();
+    if (!call(next.callee, next.first, next.second)) {
+      return false;
+    }
   }
   const Ref messages = std::move(arrived_);
   const Ref type = std::move(arrived_type_);
-  // Among them may have been cells that came together with the message that begins their circuit.
-  return call(deliver_, messages, type) && tell_circuit_news();
+  // A handler may have passed a message on to a hook.
+  return (!messages || call(deliver_, messages, type)) && run_hook_callbacks();
 }
 
 void NodeHost::after_batch() noexcept {
   unwritten_ = 0;
   if (node_ != nullptr) {
-    if (circuits_ != nullptr) {
-      circuits_->lines().flush(*node_);
+    for (const auto& hook : hooks_) {
+      hook->flush();
     }
-    node_->flush(!arrived_);
-    tell_quiet();
+    node_->flush(!has_undelivered());
+    finish_leaving();
   }
-  if (room_.capacity() > kKeptBytes) {
-    room_.clear();
-    room_.shrink_to_fit();
+  if (encode_buffer_.capacity() > kMaxRetainedBytes) {
+    encode_buffer_.clear();
+    encode_buffer_.shrink_to_fit();
   }
 }
 

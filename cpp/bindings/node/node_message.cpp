@@ -13,7 +13,7 @@ PyTypeObject* type_ = nullptr;
 
 MessageObject* as_message(PyObject* object) noexcept { return reinterpret_cast<MessageObject*>(object); }
 
-// The payload may be large: its kind has to do.
+// The payload may be large: only its type is shown.
 PyObject* message_repr(PyObject* object) {
   const MessageObject* self = as_message(object);
   return PyUnicode_FromFormat("<Message %R from %U: %s>", self->type, self->sender, Py_TYPE(self->payload)->tp_name);
@@ -41,23 +41,23 @@ void message_dealloc(PyObject* object) {
 }
 
 PyMemberDef members[] = {
-    {"sender", T_OBJECT_EX, offsetof(MessageObject, sender), READONLY, "str: the peer id of who sent it."},
+    {"sender", T_OBJECT_EX, offsetof(MessageObject, sender), READONLY, "str: the sender's peer id."},
     {"type", T_OBJECT_EX, offsetof(MessageObject, type), READONLY, "str: its type."},
     {"payload", T_OBJECT_EX, offsetof(MessageObject, payload), READONLY, "What was sent, as peercore.cbor reads it."},
     {"id", T_ULONGLONG, offsetof(MessageObject, id), READONLY, "int: no other message in this process has it."},
-    {"_request", T_ULONGLONG, offsetof(MessageObject, request), READONLY, "int: what the answer refers to; 0: none."},
-    {"_urgent", T_BOOL, offsetof(MessageObject, urgent), READONLY, "bool: whether it overtook others."},
+    {"_request", T_ULONGLONG, offsetof(MessageObject, request), READONLY, "int: the request's number; 0: one-way."},
+    {"_urgent", T_BOOL, offsetof(MessageObject, urgent), READONLY, "bool: whether it was sent as urgent."},
     {nullptr, 0, 0, 0, nullptr}};
 
 PyObject* always_verified(PyObject* /*self*/, void* /*unused*/) { return Py_NewRef(Py_True); }
 
 PyObject* never_anonymous(PyObject* /*self*/, void* /*unused*/) { return Py_NewRef(Py_False); }
 
-PyGetSetDef getters[] = {{"verified", always_verified, nullptr,
-                          "bool: whether `sender` has shown who it is. True: over a link it has to.", nullptr},
-                         {"anonymous", never_anonymous, nullptr,
-                          "bool: whether it came over onion relays, without a sender. False: it has one.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+PyGetSetDef getters[] = {
+    {"verified", always_verified, nullptr, "bool: whether `sender` is authenticated; True over a link.", nullptr},
+    {"anonymous", never_anonymous, nullptr,
+     "bool: whether it came over onion relays, without a sender; False over a link.", nullptr},
+    {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
 PyType_Slot slots[] = {{Py_tp_dealloc, slot(message_dealloc)},
                        {Py_tp_traverse, slot(message_traverse)},
@@ -83,7 +83,7 @@ PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, 
     made->id = ++last_id;
     made->request = request;
     made->urgent = urgent;
-    if (PyType_IS_GC(Py_TYPE(made->payload))) {  // no cycle leads through a text, bytes or a number
+    if (PyType_IS_GC(Py_TYPE(made->payload))) {  // no cycle leads through a str, bytes or a number
       PyObject_GC_Track(made);
     }
   }

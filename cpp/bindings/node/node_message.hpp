@@ -13,8 +13,8 @@ struct MessageObject {
   PyObject* type;
   PyObject* payload;
   unsigned long long id;
-  unsigned long long request;  ///< its number at the sender, 0 if no answer is awaited
-  bool urgent;                 ///< the answer is to be
+  unsigned long long request;  ///< its number at the sender, 0 for a one-way message
+  bool urgent;                 ///< the response is urgent too
 };
 
 /// Takes over the references; null with a Python error set.

@@ -22,8 +22,8 @@ namespace py = pybind11;
 using node::Endpoint;
 using node::Relay;
 
-/// A relay on a thread of its own. Thread safety: the GIL, which is let go of while the thread is waited for; whoever
-/// waits keeps the thread, as another may `close` the relay meanwhile.
+/// A relay on its own thread. Thread safety: the GIL, which is released while waiting for that thread; the waiter keeps
+/// a reference to the thread, since another one may `close` the relay meanwhile.
 class RelayHost {
  public:
   explicit RelayHost(const Relay::Config& config) : thread_(value_or_raise(net::LoopThread::start())) {
@@ -79,7 +79,7 @@ class RelayHost {
   static bool call(std::shared_ptr<net::LoopThread> thread, const std::function<void()>& work) {
     const ReleasedGil released;
     const bool ran = thread->call(work);
-    thread.reset();  // it may be the last, whose thread is waited for
+    thread.reset();  // the last reference joins the thread
     return ran;
   }
 
@@ -105,7 +105,7 @@ class RelayHost {
 
 Relay::Config config_of(std::size_t max_passages, double max_idle_time, double request_timeout) {
   if (max_passages == 0 || !(max_idle_time > 0) || !(request_timeout > 0)) {
-    throw py::value_error("the limits of a relay are above zero");
+    throw py::value_error("max_passages, max_idle_time and request_timeout must be above zero");
   }
   Relay::Config config;
   config.max_passages = max_passages;
@@ -124,9 +124,9 @@ void register_relay(py::module_& module) {
            py::arg("max_passages"), py::arg("max_idle_time"), py::arg("request_timeout"))
       .def("listen", &RelayHost::listen, py::arg("address"), "Listen there; return the address to dial.")
       .def("set_peer", &RelayHost::set_peer, py::arg("peer_id"), py::arg("address"), "Remember where a peer is.")
-      .def("forget_peer", &RelayHost::forget_peer, py::arg("peer_id"), "Reach the peer no more.")
+      .def("forget_peer", &RelayHost::forget_peer, py::arg("peer_id"), "Forget a peer's address.")
       .def("stats", &RelayHost::stats, "Return a new dict of counters.")
-      .def("close", &RelayHost::close, "Cut every passage and end the thread.");
+      .def("close", &RelayHost::close, "Cut every connection and end the thread.");
 }
 
 }  // namespace peercore::bindings

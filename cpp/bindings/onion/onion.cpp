@@ -9,10 +9,12 @@
 #include <vector>
 
 #include "base/bindings.hpp"
-#include "onion/circuit_carrier.hpp"
+#include "base/loop_future.hpp"
+#include "node/node_host.hpp"
+#include "peercore/base/clock.hpp"
 #include "peercore/crypto/bytes.hpp"
 #include "peercore/crypto/random.hpp"
-#include "peercore/onion/circuit_stream.hpp"
+#include "peercore/onion/circuit_carrier.hpp"
 #include "peercore/onion/packet_reader.hpp"
 #include "peercore/onion/packet_writer.hpp"
 #include "peercore/onion/reply_block.hpp"
@@ -35,7 +37,7 @@ py::bytes to_bytes(std::string_view text) { return {text.data(), text.size()}; }
 std::array<std::uint8_t, 32> read_32(std::string_view bytes, const char* what) {
   std::array<std::uint8_t, 32> read{};
   if (bytes.size() != read.size()) {
-    throw py::value_error(std::string(what) + " has 32 bytes, not " + std::to_string(bytes.size()));
+    throw py::value_error(std::string(what) + " must have 32 bytes, got " + std::to_string(bytes.size()));
   }
   std::copy(bytes.begin(), bytes.end(), read.begin());
   return read;
@@ -56,15 +58,15 @@ py::bytes packet_or_raise(const Result<void>& written, const std::string& packet
   return to_bytes(packet);
 }
 
-/// What one node makes and takes of onion packets, and its keys. Thread safety: the GIL.
+/// Writes and opens one node's onion packets, and holds its keys. Thread safety: the GIL.
 class OnionCodec {
  public:
   OnionCodec() { add_key(); }
 
-  // A few keys lead to the same secret whoever uses them, so that none is made with them.
+  // Low-order points give the same secret with every private key, and are refused.
   static bool is_key(std::string_view key) {
-    static const crypto::DhKeyPair anybodys{crypto::Secret()};
-    return static_cast<bool>(anybodys.agree(read_32(key, "an onion key")));
+    static const crypto::DhKeyPair any_key{crypto::Secret()};
+    return static_cast<bool>(any_key.agree(read_32(key, "an onion key")));
   }
 
   void add_key() { reader_.add_key(value_or_raise(crypto::DhKeyPair::generate())); }
@@ -92,7 +94,7 @@ class OnionCodec {
 
   py::tuple write_answer(std::string_view block, std::string_view content) {
     if (block.size() != ReplyBlock::kBytes) {
-      throw py::value_error("a reply block has " + std::to_string(ReplyBlock::kBytes) + " bytes, not " +
+      throw py::value_error("a reply block must have " + std::to_string(ReplyBlock::kBytes) + " bytes, got " +
                             std::to_string(block.size()));
     }
     std::string packet;
@@ -109,11 +111,11 @@ class OnionCodec {
     return to_bytes(content);
   }
 
-  py::tuple open_circuit(const std::vector<HopTuple>& path, std::string_view content, std::size_t longest_body) {
+  py::tuple open_circuit(const std::vector<HopTuple>& path, std::string_view content, std::size_t max_body) {
     std::string packet;
     const Randomness random = value_or_raise(Randomness::draw());
     CircuitEnd end = value_or_raise(CircuitEnd::open(cipher_, read_path(path), content, random, packet));
-    return py::make_tuple(to_bytes(packet), std::make_unique<CircuitStream>(std::move(end), longest_body));
+    return py::make_tuple(to_bytes(packet), std::make_unique<CircuitStream>(std::move(end), max_body));
   }
 
   py::object open(std::string packet) {
@@ -121,23 +123,23 @@ class OnionCodec {
     if (opened.refusal != Refusal::none) {
       return py::none();
     }
-    const Instruction& said = opened.instruction;
+    const Instruction& instruction = opened.instruction;
     const std::string_view whole = packet;
-    const auto tell = [&](std::string_view rest, const py::object& keys) {
-      return py::make_tuple(static_cast<int>(said.kind), said.delay.count(), to_bytes(crypto::view_of(said.id)),
-                            to_bytes(rest), keys);
+    const auto result = [&](std::string_view rest, const py::object& keys) {
+      return py::make_tuple(static_cast<int>(instruction.kind), instruction.delay.count(),
+                            to_bytes(crypto::view_of(instruction.id)), to_bytes(rest), keys);
     };
-    switch (said.kind) {
+    switch (instruction.kind) {
       case Instruction::Kind::pass_on:
-        return tell(whole, py::none());
+        return result(whole, py::none());
       case Instruction::Kind::deliver:
-        return tell(opened.content, py::none());
+        return result(opened.content, py::none());
       case Instruction::Kind::answer:
-        return tell(whole.substr(kHeaderBytes), py::none());
+        return result(whole.substr(kHeaderBytes), py::none());
       case Instruction::Kind::extend:
-        return tell(whole, py::cast(opened.circuit));
+        return result(whole, py::cast(opened.circuit));
       case Instruction::Kind::accept:
-        return tell(opened.content, py::cast(opened.circuit));
+        return result(opened.content, py::cast(opened.circuit));
     }
     return py::none();
   }
@@ -172,17 +174,89 @@ py::list cut_cells(CircuitStream& stream, CircuitId id) {
   return cells;
 }
 
-void check_room(const CircuitLine& line, bool written) {
-  if (!written) {
-    throw_error({Errc::link_queue_full, std::to_string(CircuitLine::kMostWaiting >> 20U) + " MB wait for the peer " +
-                                            line.neighbour() + " already"});
+/// Runs a CircuitCarrier on a node. Frames go to Python in lists of (neighbour, id, number, body).
+class CircuitHook final : public ReceiveHook, private CircuitCarrier::Host {
+ public:
+  explicit CircuitHook(const py::object& on_frames)
+      : on_frames_(Ref::share(on_frames.ptr())), carrier_(*this, value_or_raise(crypto::random_hash_key())) {}
+
+  [[nodiscard]] CircuitCarrier& carrier() noexcept { return carrier_; }
+  [[nodiscard]] Seconds now() override { return SystemClock::coarse_monotonic(); }
+  void want_flush() override {
+    if (host != nullptr) {
+      host->want_batch();
+    }
   }
-}
+
+ private:
+  bool on_message(node::Peer& from, const link::Message& message) override {
+    return carrier_.on_message(from.id, message);
+  }
+  bool run_callbacks() override {
+    const Ref frames = std::move(frames_);
+    return !frames || !on_frames_ || NodeHost::call(on_frames_, frames);
+  }
+  void flush() override { carrier_.flush(); }
+  void on_room() override {
+    if (carrier_.has_unsent()) {
+      want_flush();
+    }
+  }
+  void on_removed() override {
+    carrier_.close();
+    on_frames_ = {};  // it refers back to this, in a cycle that the garbage collector cannot see
+  }
+
+  [[nodiscard]] node::Peer* find(const std::string& id) { return host != nullptr ? host->node().find(id) : nullptr; }
+
+  Result<link::Place> send(const std::string& to, std::string_view payload) override {
+    node::Peer* const peer = find(to);
+    if (peer == nullptr) {
+      return Error{Errc::invalid_argument, "the peer " + to + " is no longer known"};
+    }
+    link::Message message{link::MessageKind::one_way, 0, kCellType, payload};
+    message.encrypted = true;
+    auto sent = host->node().send(*peer, message);
+    if (sent) {
+      host->node().hurry(*peer);
+    }
+    return sent;
+  }
+  std::uint64_t acknowledged(const std::string& id) override {
+    const node::Peer* const peer = find(id);
+    return peer != nullptr ? peer->session->acknowledged(link::Lane::small).end : 0;
+  }
+  bool has_left(const std::string& id, const link::Place& place) override {
+    const node::Peer* const peer = find(id);
+    return peer != nullptr && peer->session->has_left(place);
+  }
+  void withdraw(const std::string& id, const link::Place& place) override {
+    if (const node::Peer* const peer = find(id)) {
+      peer->session->withdraw(place);
+    }
+  }
+  void on_frame(const CircuitLine& line, const CircuitStream::Frame* frame) override {
+    if (!frames_) {
+      frames_ = Ref::steal(PyList_New(0));
+    }
+    const py::object body = frame != nullptr ? py::object(to_bytes(frame->body)) : py::none();
+    const std::uint64_t number = frame != nullptr ? frame->number : 0;
+    const Ref item = Ref::steal(Py_BuildValue("(sKKO)", line.neighbour().c_str(), line.id(), number, body.ptr()));
+    if (!frames_ || !item || PyList_Append(frames_.get(), item.get()) < 0) {
+      PyErr_WriteUnraisable(nullptr);  // out of memory: the sender will retry
+    }
+  }
+
+  Ref on_frames_;
+  Ref frames_;
+  CircuitCarrier carrier_;
+};
 
 py::object read_cell(CircuitStream& stream, std::string_view cell) {
   std::array<char, kCellBytes> copy;
   if (cell.size() != copy.size()) {
-    throw py::value_error("a cell has " + std::to_string(copy.size()) + " bytes, not " + std::to_string(cell.size()));
+    throw py::value_error("a cell must have " + std::to_string(copy.size()) + " bytes, got " +
+                          std::to_string(cell.size()));
   }
   cell.copy(copy.data(), copy.size());
   const Result<std::vector<CircuitStream::Frame>> read = stream.read(copy.data());
@@ -203,50 +277,90 @@ void register_onion(py::module_& module) {
   module.attr("CELL_TYPE") = kCellType;
   const py::class_<CircuitKeys> circuit_keys(module, "CircuitKeys", "The keys of one node of a circuit.");
   py::class_<CircuitStream>(module, "CircuitStream", "The frames of a circuit at one of its ends.")
-      .def(py::init([](const CircuitKeys& keys, std::size_t longest_body) {
-             return CircuitStream(value_or_raise(CircuitEnd::accept(keys)), longest_body);
+      .def(py::init([](const CircuitKeys& keys, std::size_t max_body) {
+             return CircuitStream(value_or_raise(CircuitEnd::accept(keys)), max_body);
            }),
-           py::arg("keys"), py::arg("longest_body"))
+           py::arg("keys"), py::arg("max_body"))
       .def(
           "write",
           [](CircuitStream& self, std::uint64_t number, std::string_view body) {
             self.write({number, body});
             return self.waiting();
           },
-          py::arg("number"), py::arg("body"), "Note a frame. Return how many bytes wait to be cut.")
+          py::arg("number"), py::arg("body"), "Queue a frame. Return how many bytes wait to be cut.")
       .def("cut", &cut_cells, py::arg("id"), "Return the cells that carry what waits.")
       .def("read", &read_cell, py::arg("cell"),
-           "Return number and body of the frames that a cell completes. None when it is not the next one: the circuit "
-           "is "
-           "of no use any more.");
-  py::class_<CircuitLine, std::shared_ptr<CircuitLine>>(
-      module, "CircuitLine", "A circuit that ends at a node: frames to and from the neighbour over which it leads.")
+           "Return (number, body) of the frames that a cell completes; None if the circuit has broken.");
+  py::class_<CircuitLine, std::shared_ptr<CircuitLine>>(module, "CircuitLine", "A circuit that ends at this node.")
       .def_property_readonly("neighbour", &CircuitLine::neighbour, "Peer id.")
       .def_property_readonly("id", &CircuitLine::id, "Of the circuit, on the link to the neighbour.")
       .def_property_readonly(
           "heard", [](const CircuitLine& self) { return self.heard().count(); },
-          "When the last cell came, or when this was made: seconds on the loop's clock, a few milliseconds behind.")
+          "When the last cell arrived: seconds on the loop's clock, a few milliseconds behind.")
       .def(
           "write",
           [](CircuitLine& self, std::uint64_t number, std::string_view body) {
-            check_room(self, self.write({number, body}));
+            check(self.write({number, body}));
           },
-          py::arg("number"), py::arg("body"),
-          "Send a frame. Raises SendQueueFull when 16 MB wait. Does nothing after `close`.")
+          py::arg("number"), py::arg("body"), "Send a frame. Raises SendQueueFull when 16 MB wait.")
       .def(
-          "ask",
-          [](CircuitLine& self, std::uint64_t number, std::string_view body, const py::object& answer) {
-            check_room(self, self.ask({number, body}, answer.ptr()));
+          "request",
+          [](CircuitLine& self, std::uint64_t number, std::string_view body, const py::object& response) {
+            check(self.request({number, body}, [response](std::string_view received) {
+              set_future_result(response.ptr(), to_bytes(received).ptr());
+            }));
           },
-          py::arg("number"), py::arg("body"), py::arg("answer"),
-          "The same; the frame of this number that comes back completes the LoopFuture `answer`.")
+          py::arg("number"), py::arg("body"), py::arg("response"),
+          "As `write`; the frame that comes back with this number completes the LoopFuture `response`.")
       .def("forget", &CircuitLine::forget, py::arg("number"),
-           "Nobody waits for an answer any more. False if the question has not left: `close` keeps it from leaving.")
-      .def("close", &CircuitLine::close, "Let nothing go or come any more.");
+           "Stop waiting for a response. False if the request has not left: `close` withdraws it.")
+      .def("close", &CircuitLine::close, "Stop sending and receiving.");
+  py::class_<CircuitHook, ReceiveHook, std::shared_ptr<CircuitHook>>(
+      module, "CircuitCarrier",
+      "Forwards and reads a node's cells. `on_frames` gets lists of (neighbour, id, number, body): the frames that "
+      "are no responses, with None as the body when a circuit has broken.")
+      .def(py::init<const py::object&>(), py::arg("on_frames"))
+      .def_property_readonly(
+          "circuits", [](CircuitHook& self) { return self.carrier().table().size(); }, "How many are relayed.")
+      .def_property_readonly(
+          "cells_forwarded", [](CircuitHook& self) { return self.carrier().cells_forwarded(); }, "Since it was made.")
+      .def(
+          "relay",
+          [](CircuitHook& self, const std::string& from, CircuitId from_id, const std::string& to, CircuitId to_id,
+             const CircuitKeys& keys) {
+            return self.carrier().table().add({from, from_id}, {to, to_id}, keys, self.now());
+          },
+          py::arg("sender"), py::arg("id"), py::arg("next"), py::arg("next_id"), py::arg("keys"),
+          "Forward a circuit's cells in both directions. False if an id is in use.")
+      .def(
+          "drop",
+          [](CircuitHook& self, const std::string& from, CircuitId id) -> py::object {
+            const auto other = self.carrier().table().remove(from, id);
+            return other ? py::make_tuple(other->peer, other->id) : py::object(py::none());
+          },
+          py::arg("sender"), py::arg("id"), "Stop relaying a circuit. Return the peer and id of its other side.")
+      .def(
+          "drop_idle",
+          [](CircuitHook& self, double idle) { self.carrier().table().remove_idle(self.now() - Seconds{idle}); },
+          py::arg("idle"), "Stop relaying the circuits that were silent for so many seconds.")
+      .def(
+          "on_cell",
+          [](CircuitHook& self, const std::string& from, std::string_view cell) {
+            self.want_flush();
+            return self.carrier().on_cell(from, cell);
+          },
+          py::arg("sender"), py::arg("cell"), "Handle a cell that arrived before its circuit. False if there is none.")
+      .def(
+          "add_line",
+          [](CircuitHook& self, const std::string& neighbour, CircuitId id, CircuitStream& stream) {
+            return self.carrier().add_line(neighbour, id, std::move(stream));
+          },
+          py::arg("neighbour"), py::arg("id"), py::arg("stream"),
+          "Return this node's end of a circuit, which takes over the stream; None if the id is in use.");
   module.attr("ONION_ROOM") = content_room(kPacketSizes.back());
   module.attr("ONION_BLOCK_BYTES") = ReplyBlock::kBytes;
-  const py::class_<ReplyKeys> reply_keys(module, "ReplyKeys", "What reads the answer to one reply block.");
-  py::class_<OnionCodec>(module, "OnionCodec", "The onion packets of one node (docs/onion.md).")
+  const py::class_<ReplyKeys> reply_keys(module, "ReplyKeys", "The keys that decrypt the response to one reply block.");
+  py::class_<OnionCodec>(module, "OnionCodec", "The onion packets of one node.")
       .def(py::init<>())
       .def_static("is_key", &OnionCodec::is_key, py::arg("key"), "Whether packets can be made for 32 bytes.")
       .def("add_key", &OnionCodec::add_key, "Draw a key for packets that are made from now on; the three newest stay.")
@@ -256,12 +370,12 @@ void register_onion(py::module_& module) {
            "Return the packet for the first hop of a path of (peer id, number, key, milliseconds of delay).")
       .def_readwrite("alike", &OnionCodec::alike, "Whether all packets have the largest size, whatever is in them.")
       .def("make_reply_block", &OnionCodec::make_reply_block, py::arg("path"), py::arg("id"),
-           "Return a reply block, whose answer comes along the path, and its ReplyKeys.")
+           "Return a reply block, whose response comes along the path, and its ReplyKeys.")
       .def("write_answer", &OnionCodec::write_answer, py::arg("block"), py::arg("content"),
-           "Return who gets the answer's packet, and the packet.")
+           "Return the first hop of a response, and its packet.")
       .def("read_answer", &OnionCodec::read_answer, py::arg("keys"), py::arg("payload"),
-           "Return the content of an answer, None if it was changed on the way.")
-      .def("open_circuit", &OnionCodec::open_circuit, py::arg("path"), py::arg("content"), py::arg("longest_body"),
+           "Return the content of a response; None if it was tampered with.")
+      .def("open_circuit", &OnionCodec::open_circuit, py::arg("path"), py::arg("content"), py::arg("max_body"),
            "Return the packet that begins a circuit along a path, and this node's end of it.")
       .def("open", &OnionCodec::open, py::arg("packet"),
            "Return what to do, milliseconds of delay, an id, the packet, content or payload, and a circuit's keys or "

@@ -44,8 +44,9 @@ Result<std::vector<CircuitStream::Frame>> CircuitStream::read(char* cell) {
   while (all.size() - taken_ >= kHeadBytes) {
     const char* const head = all.data() + taken_;
     const std::size_t size = get_number<kSizeBytes>(head + kNumberBytes);
-    if (size > longest_body_) {
-      return Error{Errc::link_protocol, "a frame of " + std::to_string(size) + " bytes is too large"};
+    if (size > max_body_) {
+      return Error{Errc::link_protocol,
+                   "a frame of " + std::to_string(size) + " bytes exceeds the limit of " + std::to_string(max_body_)};
     }
     if (all.size() - taken_ - kHeadBytes < size) {
       break;

@@ -23,16 +23,16 @@ Error wrong(std::string what) { return {Errc::invalid_argument, std::move(what)}
 
 Result<void> check(std::span<const Hop> path) {
   if (path.empty() || path.size() > kMaxHops) {
-    return wrong("a path has 1 to " + std::to_string(kMaxHops) + " nodes, got " + std::to_string(path.size()));
+    return wrong("a path must have 1 to " + std::to_string(kMaxHops) + " nodes, got " + std::to_string(path.size()));
   }
   for (std::size_t i = 0; i < path.size(); ++i) {
     const Hop& hop = path[i];
     const auto before = path.first(i);
     if (std::any_of(before.begin(), before.end(), [&](const Hop& other) { return other.id == hop.id; })) {
-      return wrong("the path comes twice to " + to_hex(crypto::view_of(hop.id)));
+      return wrong("the path visits a node twice: " + to_hex(crypto::view_of(hop.id)));
     }
     if (hop.delay < std::chrono::milliseconds(0) || hop.delay > kMaxDelay) {
-      return wrong("a delay has 0 to " + std::to_string(kMaxDelay.count()) + " ms, got " +
+      return wrong("a delay must be 0 to " + std::to_string(kMaxDelay.count()) + " ms, got " +
                    std::to_string(hop.delay.count()));
     }
   }
@@ -43,7 +43,7 @@ Result<void> agree(LayerCipher& cipher, const Hop& hop, const crypto::DhKeyPair&
                    crypto::Secret& secret) {
   const Result<crypto::Secret> agreed = pair.agree(hop.key);
   if (!agreed) {
-    return wrong("the onion key of " + to_hex(crypto::view_of(hop.id)) + " is none: " + agreed.error().detail);
+    return wrong("the onion key of " + to_hex(crypto::view_of(hop.id)) + " is invalid: " + agreed.error().detail);
   }
   layer.lock_key = pair.public_key();
   secret = cipher.layer_secret(agreed.value(), layer.lock_key, hop.key);
@@ -77,7 +77,7 @@ Result<Randomness> Randomness::draw() {
   Randomness drawn;
   constexpr std::size_t kKeyBytes = sizeof(crypto::Secret);
   std::array<std::uint8_t, kMaxHops * kKeyBytes + sizeof drawn.padding> bytes{};
-  // All at once: OpenSSL asks the system for the process's number each time, in case that it was forked.
+  // All at once: OpenSSL asks the system for the process id each time, to detect a fork.
   Result<void> done = crypto::draw_random(bytes);
   const std::uint8_t* next = bytes.data();
   for (crypto::Secret& key : drawn.keys) {

@@ -1,8 +1,19 @@
-"""Links between native peers: an identity, an encrypted connection, messages and requests over it."""
+"""Encrypted links between peers, and `Protocol`, the interface for what is built on them."""
 
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from peercore.base import submodules
 
-__getattr__ = partial(submodules.load, __name__)
+if TYPE_CHECKING:
+    from peercore.node.errors import MessageTypeInUse
+    from peercore.node.protocol import Protocol, Timer
+
+__all__ = ["MessageTypeInUse", "Protocol", "Timer"]
 __dir__ = partial(submodules.names, __name__)
+
+
+def __getattr__(name: str) -> Any:
+    if name in __all__:
+        return getattr(submodules.load(__name__, "errors" if name == "MessageTypeInUse" else "protocol"), name)
+    return submodules.load(__name__, name)

@@ -1,4 +1,4 @@
-"""What a node's methods are given."""
+"""Checks of a node's arguments. Unlike `peercore.base.options`, they accept numeric strings and timedeltas."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any
 
+from peercore.base.options import check_choice
 from peercore.identity import Identity
 
 NORMAL, URGENT = "normal", "urgent"
@@ -15,17 +16,16 @@ BLOCK, ERROR, SPILL = "block", "error", "spill"
 
 
 def check_options(identity: object, queue_policy: str, queue: Any) -> None:
-    """Raise TypeError or ValueError for an identity or a queue that a Node cannot be made with."""
+    """Raise TypeError or ValueError for an invalid identity or queue."""
     if not isinstance(identity, Identity):
         raise TypeError(f"identity must be a peercore.Identity, not {type(identity).__name__}")
-    if queue_policy not in (BLOCK, ERROR, SPILL):
-        raise ValueError(f'queue_policy must be "{BLOCK}", "{ERROR}" or "{SPILL}", not {queue_policy!r}')
+    check_choice("queue_policy", queue_policy, (BLOCK, ERROR, SPILL))
     if (queue is not None) != (queue_policy == SPILL):
         raise ValueError(f'queue_policy="{SPILL}" and queue go together')
 
 
 def read_number(name: str, value: Any, low: float = -math.inf, high: float = math.inf) -> float:
-    """Return a number, or a text that is one, as a float. Raises TypeError or ValueError with name and value."""
+    """Return a number, or a numeric string, as a float. Raises TypeError or ValueError with name and value."""
     try:
         number = float(value)
     except TypeError:
@@ -39,7 +39,7 @@ def read_number(name: str, value: Any, low: float = -math.inf, high: float = mat
 
 
 def read_count(name: str, value: Any) -> int:
-    """Return a limit of at least 1, rounded down; infinity is more than is ever reached."""
+    """Return a limit of at least 1, rounded down; infinity becomes a count that is never reached."""
     return int(min(read_number(name, value, 1), 1 << 62))
 
 
@@ -59,14 +59,14 @@ def read_interval(name: str, value: Any) -> float:
 
 
 def read_flag(name: str, value: object) -> bool:
-    """Raise TypeError for a text, since "false" is true to Python."""
+    """Raise TypeError for a string, since "false" is true to Python."""
     if isinstance(value, str) and value:
         raise TypeError(f"{name} must be True or False, not {value!r}")
     return bool(value)
 
 
 def read_addresses(listen: Any) -> list[str]:
-    """Return one or several addresses as a list, without blanks around them."""
+    """Return one or several addresses as a list, stripped of blanks."""
     several = isinstance(listen, Iterable) and not isinstance(listen, str)
     given = list(listen) if several else [listen]
     if not all(isinstance(each, str) for each in given):
@@ -75,22 +75,28 @@ def read_addresses(listen: Any) -> list[str]:
 
 
 def check_text(**given: object) -> None:
-    """Raise TypeError for the first argument that is no str."""
+    """Raise TypeError for the first argument that is not a str."""
     for name, value in given.items():
         if not isinstance(value, str):
             raise TypeError(f"{name} must be a str, not {type(value).__name__}")
 
 
 def check_handler(handler: object) -> None:
-    """Raise TypeError for what cannot take messages."""
+    """Raise TypeError unless it is a plain or async function."""
     if not callable(handler):
         raise TypeError(f"handler must be callable, not {type(handler).__name__}")
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise TypeError("handler must not be a generator: a function with `yield` in it does nothing when it is called")
 
 
+def check_message_handler(message_type: str, handler: object, together: bool) -> None:
+    """Raise TypeError or ValueError for invalid arguments of `Node.on`."""
+    check_text(message_type=message_type)
+    check_handler(handler)
+    if together and message_type == "*":
+        raise ValueError('a handler of "*" takes messages one by one: remove together=True')
+
+
 def is_urgent(priority: str) -> bool:
-    """Raise ValueError for what is no priority of a message."""
-    if priority not in (NORMAL, URGENT):
-        raise ValueError(f'priority must be "{NORMAL}" or "{URGENT}", not {priority!r}')
-    return priority == URGENT
+    """Raise ValueError for an unknown priority."""
+    return priority != NORMAL and check_choice("priority", priority, (NORMAL, URGENT)) == URGENT

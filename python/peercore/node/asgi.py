@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class NodeApplication(MessageApplication):
-    """Gives the messages to the node's handlers. A peer that asks for capabilities is told where links are taken."""
+    """Gives the messages to the node's handlers. A peer that asks for capabilities gets the link addresses."""
 
     def __init__(self, node: Node, app: Any = None, max_body_bytes: int = DEFAULT_MAX_BODY_BYTES) -> None:
         super().__init__(app, max_body_bytes)
@@ -25,7 +25,7 @@ class NodeApplication(MessageApplication):
         self._chunks = Chunks(max_body_bytes)
 
     async def take(self, data: Any) -> tuple[int, Any] | None:
-        """As MessageApplication says."""
+        """Return the status and body of the response to a posted message."""
         if not isinstance(data, dict):
             return None
         message = HttpMessage.read(data)
@@ -49,12 +49,12 @@ class NodeApplication(MessageApplication):
             return await self._handle(whole)
         except InvalidMessage as error:
             return error.status, {"detail": str(error)}
-        except NoHandler:  # as on v1.2's servers, where the 200 is all the answer that a ping gets
+        except NoHandler:  # as on v1.2's servers, where the 200 is the only response to a ping
             return 200, {"status": "received", "handled": False}
 
     async def _handle(self, message: HttpMessage) -> tuple[int, Any]:
         try:
-            result = await self._node._handlers.ask(message)
+            result = await self._node._handlers.request(message)
             _core.json_body(result)  # failing later gives a plain-text 500, after which senders retry
         except NoHandler:
             raise

@@ -1,4 +1,4 @@
-"""What goes wrong between a node and its peers."""
+"""The errors of a node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ class NodeError(Exception):
 
 
 class HandshakeError(NodeError, ConnectionError):
-    """No link came about: the other side speaks another protocol, or could not prove who it is."""
+    """The other side speaks another protocol, or could not prove its identity."""
 
 
 class ProtocolViolation(NodeError, ConnectionError):
@@ -20,11 +20,11 @@ class LinkLost(NodeError, ConnectionError):
 
 
 class WrongPeerError(HandshakeError, LinkLost):
-    """Who answers at the peer's address is not the peer that was asked for."""
+    """Another node than the expected peer responds at its address."""
 
     @property
     def answered(self) -> str:
-        """Peer id of who answers. The text begins with it."""
+        """Peer id of the node that responded; the error's text begins with it."""
         return str(self).partition(" ")[0]
 
 
@@ -33,7 +33,7 @@ class MessageTooLarge(NodeError, ValueError):
 
 
 class SendQueueFull(NodeError):
-    """As much as may wait for the peer is waiting already. The message was not taken."""
+    """The peer's send queue is full. The message was not queued."""
 
 
 class UnknownPeer(NodeError, LookupError):
@@ -48,9 +48,13 @@ class RequestFailed(NodeError):
     """The peer's handler raised an exception, or has none for this type of message. The text says which."""
 
 
+class MessageTypeInUse(NodeError, ValueError):
+    """A message type that a protocol claims has another handler on the node, or the other way round."""
+
+
 class TooFewRelays(NodeError, LookupError):
     """Fewer relays are known than an onion path needs."""
 
 
 class Unconfirmed(NodeError, ConnectionError):
-    """Nothing came back over the relays that says the message arrived. It may have."""
+    """No confirmation came back over the relays. The message may still have arrived."""

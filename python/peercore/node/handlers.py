@@ -1,4 +1,4 @@
-"""What a node does with the messages that arrive: finds their handler, runs it, sends its answer back."""
+"""Finds the handler of each arriving message, runs it, and sends its response."""
 
 from __future__ import annotations
 
@@ -8,191 +8,245 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore import _core
 from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
-from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
-from peercore.node.message import HttpMessage
-from peercore.node.turns import Turns
-
-if TYPE_CHECKING:
-    from peercore.onion.message import AnonymousMessage
+from peercore.node.errors import MessageTooLarge, MessageTypeInUse, NodeError, SendQueueFull
+from peercore.node.send_queues import SendQueues
 
 logger = get_logger("peercore.node")
 
 Handler = Callable[[Any], Any]
-"""Takes a `_core.Message`, or an HttpMessage, which looks the same."""
+"""Takes a `peercore.Message`, or an object with the same attributes."""
 
-OTHERS = "*"
-"""The type under which the handler stands that takes what no other one does."""
-PLAIN = frozenset({type(None), bool, int, float, str, bytes, list, tuple, dict})
-"""Results of these types are never awaitable. To know that saves a call of `inspect.isawaitable`, a microsecond."""
+DEFAULT_TYPE = "*"
+"""Its handler takes the messages that have no other."""
+_PLAIN = frozenset({type(None), bool, int, float, str, bytes, list, tuple, dict})
+"""Never awaitable. Checking this first saves the microsecond of `inspect.isawaitable`."""
 _NO_HANDLER = "the peer has no handler for messages of type {!r}"
-_PATIENCE_S = 5.0
-"""For so long after the node's start messages wait for their handler: many nodes are given theirs a moment later."""
-_MOST_WARNINGS = 100
-"""Types without a handler that are logged, each once: strangers may invent any number."""
+_CANCELLED = "the handler was cancelled"
+_GRACE_PERIOD_S = 5.0
+"""For so long after the start, messages wait for their handler: many nodes get theirs a moment later."""
+_MAX_WARNINGS = 100
+"""Types without a handler that are logged, once each: peers may invent any number."""
 
 
 class Hold:
-    """Which peers have to wait, as `Node::Hold` in the core numbers them."""
+    """Levels of backpressure: which peers have to wait. Numbered as `Node::Hold` in the core."""
 
     NOBODY, UNASKED, BUT_ANSWERS, EVERYBODY = range(4)
 
 
 _LEVELS = ((Hold.EVERYBODY, 20_000), (Hold.BUT_ANSWERS, 5_000), (Hold.UNASKED, 0))
-"""Who has to wait once so many handlers above `max_running` run."""
-
-
-def failure_text(error: Exception) -> str:
-    """Return what the sender of a message is told. Names of files may have surrogates in them, which UTF-8 has not."""
-    return f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
+"""The level that applies once so many handlers above `max_running` run."""
 
 
 class NoHandler(LookupError):
-    """Nobody takes messages of this type."""
+    """The message's type has no handler."""
 
 
 class Handlers:
     """The handlers of one node. Belongs to its event loop.
 
-    max_running: async handlers at a time. Beyond that the peers are asked to wait, until half of them are done. Those
-    from whom an answer is awaited may go on for longer, since handlers may be waiting for just that.
+    Beyond `max_running` async handlers, backpressure applies until half of them are done. It applies later to peers
+    that owe a response, since the handlers may be waiting for that.
     """
 
     def __init__(self, max_running: int) -> None:
         self._by_type: dict[str, Handler] = {}
         self._together: dict[str, Handler] = {}
+        self._owners: dict[str, object] = {}  # of the types that protocols have claimed
         self.max_running = max_running
-        self.context = copy_context()
-        """In which the node was started. Each call of a handler gets a copy of its own."""
+        self.context = copy_context()  # in which the node was started; each call gets its own copy
         self.counts = {"handlers_failed": 0, "messages_unhandled": 0}
-        self._unhandled: set[str] = set()  # types that were logged
+        self._warned_types: set[str] = set()
         self.core: _core.Node | None = None
         self._running: set[asyncio.Task[None]] = set()
-        self._late: set[asyncio.Task[None]] = set()  # answers that wait for room
-        self._late_turns = Turns(True, 0)
-        self._held = Hold.NOBODY
-        self._patience: asyncio.TimerHandle | None = None  # while messages may wait for their handler
-        self._early: list[_core.Message] = []  # these do
+        self._late: set[asyncio.Task[None]] = set()  # responses that wait for room
+        self._late_queues = SendQueues()
+        self._backpressure = Hold.NOBODY
+        self._grace_period: asyncio.TimerHandle | None = None
+        self._early: list[_core.Message] = []  # waiting for a handler during the grace period
 
     def serve(self, core: _core.Node) -> None:
         """Take the messages of a node that has just started."""
-        self.lose_patience()
+        self.end_grace_period()
         self.core = core
         self.context = copy_context()
-        self._patience = asyncio.get_running_loop().call_later(_PATIENCE_S, self.lose_patience)
+        self._grace_period = asyncio.get_running_loop().call_later(_GRACE_PERIOD_S, self.end_grace_period)
 
-    def assign(self, message_type: str, handler: Handler, together: bool) -> None:
-        """Let `handler` take the messages of a type, one by one or as they arrive."""
-        for handlers in (self._by_type, self._together):
-            handlers.pop(message_type, None)
+    def assign(self, message_type: str, handler: Handler, together: bool, owner: object = None) -> None:
+        """Set the handler of a type, for a protocol or (None) the application. Raises MessageTypeInUse."""
+        holder = self._owners.get(message_type)
+        if holder is not owner and (message_type in self._by_type or message_type in self._together):
+            name = "a handler of node.on()" if holder is None else f"the protocol {type(holder).__name__}"
+            raise MessageTypeInUse(f"the message type {message_type!r} is in use by {name}: choose another type")
+        self._remove(message_type)
         (self._together if together else self._by_type)[message_type] = handler
+        if owner is not None:
+            self._owners[message_type] = owner
         if self._early and self.core is not None and self.core.running:
             early, self._early = self._early, []
             self.core.deliver_again(early)  # those that still have no handler come back
-            self._regulate()
+            self._update_backpressure()
 
-    def lose_patience(self) -> None:
-        """Refuse what waits for a handler, and from now on all that has none."""
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def release(self, owner: object) -> None:
+        """Remove a protocol's handlers."""
+        for message_type in [each for each, holder in self._owners.items() if holder is owner]:
+            self._remove(message_type)
+
+    def _remove(self, message_type: str) -> None:
+        for table in (self._by_type, self._together, self._owners):
+            table.pop(message_type, None)
+
+    def end_grace_period(self) -> None:
+        """Refuse the messages that wait for a handler, and from now on all that have none."""
+        if self._grace_period is not None:
+            self._grace_period.cancel()
+            self._grace_period = None
         early, self._early = self._early, []
         for message in early:
             self._refuse(message)
-        self._regulate()
+        self._update_backpressure()
+
+    # -- messages from links
 
     def deliver(self, messages: list[_core.Message], message_type: str | None) -> None:
-        """Run the handlers of `messages`, in order and here: async ones up to where they first wait.
-
-        message_type: of all of them; None when they differ, or one of them is a request.
-        """
+        """Run the handlers in order, async ones up to their first wait. A `message_type` is that of all messages."""
         if message_type is not None and (handler := self._together.get(message_type)) is not None:
-            self.context.copy().run(self._deliver_together, handler, messages)
+            self._deliver_together(handler, messages)
             return
         rest, copy, by_type, batched = iter(messages), self.context.copy, self._by_type, self._together
         try:
             for message in rest:
-                context = copy()
                 if message.type in batched:
-                    if message._request:  # such a handler cannot answer
+                    if message._request:  # such a handler cannot respond
                         self._refuse(message)
                     else:
-                        context.run(self._deliver_together, batched[message.type], [message])
+                        self._deliver_together(batched[message.type], [message])
                     continue
-                handler = by_type.get(message.type) or by_type.get(OTHERS)
+                handler = by_type.get(message.type) or by_type.get(DEFAULT_TYPE)
                 if handler is None:
                     self._miss(message)
                     continue
+                context = copy()
                 try:
                     result = context.run(handler, message)
                 except Exception as error:
-                    context.run(self._failed, message, error)
+                    context.run(self._fail, message, error)
                     continue
-                if result is not None and type(result) not in PLAIN and inspect.isawaitable(result):
-                    context.run(self.start, self._finish(message, result))
+                if result is not None and type(result) not in _PLAIN and inspect.isawaitable(result):
+                    context.run(self._start, self._finish(message, result))
                 elif message._request:
-                    self._answer(message, result)
-        except BaseException:  # KeyboardInterrupt: the loop may go on, and then so do the others
+                    self._respond(message, result)
+        except BaseException:  # KeyboardInterrupt: if the loop goes on, so do the other messages
             if left := list(rest):
                 asyncio.get_running_loop().call_soon(self.deliver, left, None)
             raise
 
     def _deliver_together(self, handler: Handler, messages: list[_core.Message]) -> None:
+        def log(error: Exception) -> None:
+            self.counts["handlers_failed"] += 1
+            count, kind = len(messages), messages[0].type
+            extra = {"count": count, "message_type": kind}
+            logger.error("The handler of %d messages of type %r failed", count, kind, exc_info=error, extra=extra)
+
+        self.call(log, handler, messages)
+
+    def call(self, on_error: Callable[[Exception], None], callback: Callable[..., object], *arguments: object) -> None:
+        """Run a plain or async callback as a handler whose result is ignored."""
+
+        async def finish(work: Awaitable[object]) -> None:
+            try:
+                await work
+            except Exception as error:
+                on_error(error)
+
+        context = self.context.copy()
         try:
-            result = handler(messages)
+            result = context.run(callback, *arguments)
         except Exception as error:
-            self._log_together(messages, error)
+            context.run(on_error, error)
         else:
             if result is not None and inspect.isawaitable(result):
-                self.start(self._finish_together(messages, result))
+                context.run(self._start, finish(result))
 
-    async def _finish_together(self, messages: list[_core.Message], work: Awaitable[Any]) -> None:
+    async def _finish(self, message: _core.Message, work: Awaitable[Any]) -> None:
         try:
-            await work
+            result = await work
         except Exception as error:
-            self._log_together(messages, error)
+            self._fail(message, error)
+        except asyncio.CancelledError:
+            self._send_response(message, _CANCELLED, failed=True)
+            raise
+        else:
+            if message._request:
+                self._respond(message, result)
 
-    async def ask(self, message: HttpMessage) -> Any:
-        """Run the handler of a message that came another way and return what it returns; raise what it raises.
+    # -- messages from elsewhere: HTTP, or a protocol
 
-        Raises NoHandler if there is none.
-        """
+    async def request(self, message: Any) -> Any:
+        """Run the handler and return its result. Raises what it raises, or NoHandler."""
         context = self.context.copy()
-        result = context.run(self.begin, message)
+        result = context.run(self._begin, message)
         if not inspect.isawaitable(result):
             return result
-        return await context.run(asyncio.create_task, self.finish(message, result))
+        return await context.run(asyncio.create_task, self._await(message, result))
 
-    def begin(self, message: HttpMessage | AnonymousMessage) -> Any:
-        """As `ask`, in the current context and without waiting: what an async handler returns is for `finish`."""
-        if together := self._together.get(message.type):
-            return together([message])
-        handler = self._by_type.get(message.type) or self._by_type.get(OTHERS)
-        if handler is None:
+    def dispatch(self, message: Any, on_result: Callable[[Any], object], on_failure: Callable[[str], object]) -> None:
+        """As `Protocol.deliver`."""
+
+        async def finish(work: Awaitable[Any]) -> None:
+            try:
+                on_result(await self._await(message, work))
+            except Exception as error:
+                on_failure(_failure_text(error))
+            except asyncio.CancelledError:
+                on_failure(_CANCELLED)
+                raise
+
+        context = self.context.copy()
+        try:
+            result = context.run(self._begin, message)
+            if type(result) not in _PLAIN and inspect.isawaitable(result):
+                context.run(self._start, finish(result))
+            else:
+                on_result(result)
+        except Exception as error:
+            on_failure(_failure_text(error))
+
+    def _begin(self, message: Any) -> Any:
+        together = self._together.get(message.type)
+        handler = together or self._by_type.get(message.type) or self._by_type.get(DEFAULT_TYPE)
+        if handler is None or message.type in self._owners:  # protocols rely on an authenticated sender
             self._note_unhandled(message)
             raise NoHandler(_NO_HANDLER.format(message.type))
         try:
-            return handler(message)
+            return handler([message] if together else message)
         except Exception as error:
             self._log(message, error)
             raise
 
-    async def finish(self, message: HttpMessage | AnonymousMessage, work: Awaitable[Any]) -> Any:
-        """Wait for what `begin` returned."""
+    async def _await(self, message: Any, work: Awaitable[Any]) -> Any:
         try:
             return await work
         except Exception as error:
             self._log(message, error)
             raise
 
+    # -- the async handlers
+
+    @property
+    def running(self) -> int:
+        """How many have not ended."""
+        return len(self._running)
+
     async def drain(self, timeout: float) -> None:
-        """Wait for the handlers that run, then for answers that wait for room, at most `timeout` seconds."""
+        """Wait for the handlers, then for responses that wait for room, for at most `timeout` seconds."""
         end = time.monotonic() + timeout
-        self.lose_patience()
+        self.end_grace_period()
         for tasks in (self._running, self._late):
             if others := tasks - {asyncio.current_task()}:  # a handler may stop the node
                 await asyncio.wait(others, timeout=max(end - time.monotonic(), 0.0))
@@ -206,135 +260,102 @@ class Handlers:
             await asyncio.wait(others)
 
     def forget_running(self) -> None:
-        """Count no handler any more: their loop was closed, and they never end."""
+        """Forget the handlers of a closed loop, which never end."""
         self._running.clear()
         self._late.clear()
-        self._late_turns.lines.clear()
-        self._held = Hold.NOBODY
-        self._patience = None
+        self._late_queues.clear()
+        self._backpressure = Hold.NOBODY
+        self._grace_period = None
         self._early.clear()
 
-    @property
-    def running(self) -> int:
-        """How many async handlers have not ended."""
-        return len(self._running)
-
-    # -- running them
-
-    def start(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work` as a handler: counted, waited for by `drain`, and others have to wait when there are too many."""
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = start_eagerly(work)
-        if task.done():
-            return
-        self._running.add(task)
-        task.add_done_callback(self._ended)
-        self._regulate()
+        if not task.done():
+            self._running.add(task)
+            task.add_done_callback(self._on_done)
+            self._update_backpressure()
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_done(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
-        self._regulate()
+        self._update_backpressure()
 
-    def _regulate(self) -> None:
-        running = len(self._running) + len(self._early)  # what waits for a handler counts as if that were running
-        held = Hold.NOBODY
+    def _update_backpressure(self) -> None:
+        running = len(self._running) + len(self._early)  # a waiting message counts as a handler
+        new = Hold.NOBODY
         for level, more in _LEVELS:
-            if running >= self.max_running + more or (self._held >= level and running > self.max_running // 2 + more):
-                held = level
+            if running >= more + (self.max_running // 2 + 1 if self._backpressure >= level else self.max_running):
+                new = level
                 break
-        if held != self._held:
-            self._held = held
+        if new != self._backpressure:
+            self._backpressure = new
             if self.core is not None and self.core.running:
-                self.core.hold(held)
+                self.core.hold(new)
 
-    async def _finish(self, message: _core.Message, work: Awaitable[Any]) -> None:
+    # -- responses
+
+    def _respond(self, message: _core.Message, result: Any) -> None:
         try:
-            result = await work
-        except Exception as error:
-            self._failed(message, error)
-        except asyncio.CancelledError:
-            self._tell(message, "the handler was cancelled", failed=True)
-            raise
-        else:
-            if message._request:
-                self._answer(message, result)
-
-    # -- what the sender gets
-
-    def _answer(self, message: _core.Message, result: Any) -> None:
-        try:
-            self._tell(message, result)
-        except Exception as error:  # it has no CBOR form, or code of its own that raises anything, as time zones have
-            self._failed(message, error)
+            self._send_response(message, result)
+        except Exception as error:  # it has no CBOR form, or encoding ran code that raises, such as a time zone's
+            self._fail(message, error)
 
     def _log(self, message: Any, error: Exception) -> None:
         self.counts["handlers_failed"] += 1
-        logger.error(
-            "The handler of %s failed",
-            message,
-            exc_info=error,
-            extra={"peer_id": message.sender, "message_type": message.type},
-        )
+        logger.error("The handler of %s failed", message, exc_info=error, extra=_log_fields(message))
 
-    def _log_together(self, messages: list[_core.Message], error: Exception) -> None:
-        self.counts["handlers_failed"] += 1
-        count, kind = len(messages), messages[0].type
-        logger.error(
-            "The handler of %d messages of type %r failed",
-            count,
-            kind,
-            exc_info=error,
-            extra={"count": count, "message_type": kind},
-        )
-
-    def _failed(self, message: _core.Message, error: Exception) -> None:
+    def _fail(self, message: _core.Message, error: Exception) -> None:
         self._log(message, error)
-        self._tell(message, failure_text(error), failed=True)
+        self._send_response(message, _failure_text(error), failed=True)
 
     def _note_unhandled(self, message: Any) -> None:
-        """Count it, and tell of its type once: its sender only learns that the message arrived."""
+        """Count it, and log its type once: the sender only learns that the message arrived."""
         self.counts["messages_unhandled"] += 1
-        if message.type not in self._unhandled and len(self._unhandled) < _MOST_WARNINGS:
-            self._unhandled.add(message.type)
-            logger.warning(
-                "There is no handler for %.300s",
-                repr(message),
-                extra={"peer_id": message.sender, "message_type": message.type},
-            )
+        if message.type not in self._warned_types and len(self._warned_types) < _MAX_WARNINGS:
+            self._warned_types.add(message.type)
+            logger.warning("There is no handler for %.300s", repr(message), extra=_log_fields(message))
 
     def _miss(self, message: _core.Message) -> None:
-        """There is no handler for this message, or not yet."""
-        if self._patience is None:
+        if self._grace_period is None:
             self._refuse(message)
         else:
             self._early.append(message)
-            self._regulate()
+            self._update_backpressure()
 
     def _refuse(self, message: _core.Message) -> None:
         self._note_unhandled(message)
-        self._tell(message, _NO_HANDLER.format(message.type), failed=True)
+        self._send_response(message, _NO_HANDLER.format(message.type), failed=True)
 
-    def _tell(self, message: _core.Message, payload: Any, *, failed: bool = False) -> None:
+    def _send_response(self, message: _core.Message, payload: Any, *, failed: bool = False) -> None:
         if not message._request or self.core is None:
             return
         try:
-            self.core.answer(message, payload, failed)
-        except SendQueueFull:  # the peer may ask nothing more meanwhile
-            late = asyncio.get_running_loop().create_task(self._tell_later(self.core, message, payload, failed))
+            self.core.respond(message, payload, failed)
+        except SendQueueFull:  # the core takes no more requests from the peer meanwhile
+            late = asyncio.create_task(self._send_later(self.core, message, payload, failed))
             self._late.add(late)
             late.add_done_callback(self._late.discard)
         except MessageTooLarge:
             raise
         except NodeError as error:
-            logger.debug("Nobody gets the answer to %r: %s", message, error)
+            logger.debug("The response to %r cannot be sent: %s", message, error)
 
-    async def _tell_later(self, core: _core.Node, message: _core.Message, payload: Any, failed: bool) -> None:
+    async def _send_later(self, core: _core.Node, message: _core.Message, payload: Any, failed: bool) -> None:
         def attempt() -> bool | None:
             try:
-                core.answer(message, payload, failed)
+                core.respond(message, payload, failed)
             except SendQueueFull:
                 return None
             return True
 
-        # One after the other: if all tried whenever there is room, each would be encoded as often as there are others.
+        # One at a time: if all tried whenever there is room, each would be encoded as often as there are others.
         with contextlib.suppress(NodeError):
-            await self._late_turns.take(core, message.sender, attempt)
+            await self._late_queues.retry(core, message.sender, attempt)
+
+
+def _log_fields(message: Any) -> dict[str, str]:
+    return {"peer_id": message.sender, "message_type": message.type}
+
+
+def _failure_text(error: Exception) -> str:
+    """Return what the sender is told. File names may contain surrogates, which UTF-8 cannot encode."""
+    return f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()

@@ -1,24 +1,26 @@
 """Peers that are reached by HTTP: v1.2 services, and nodes until a link with them is up.
 
 Messages are posted to `<url>/message`. Before the first one the peer is asked, with a message of type
-`capability_query`, what it speaks. A native node answers with the addresses of its listeners, and from then on a link
+`capability_query`, what it speaks. A native node responds with the addresses of its listeners, and from then on a link
 carries what is sent to it. When that is lost and not back at once, the peer is asked again: it may listen elsewhere
-now, or have given its place to a v1.2 service.
+now, or have been replaced by a v1.2 service.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from peercore import _core
+from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
 from peercore.base.waiting import wait_for
-from peercore.node.errors import LinkLost, NodeClosed, NodeError
+from peercore.node.errors import LinkLost, NodeClosed, NodeError, UnknownPeer
 from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool.manager import PooledConnectionManager
 
@@ -29,24 +31,24 @@ LINKS = "peercore link 1"
 """What a node says it speaks, besides v1.2."""
 
 EVERYWHERE = ("//0.0.0.0:", "//[::]:")
-"""In the address of a node that listens on all addresses of its machine; from others nothing leads there."""
+"""In the address of a node that listens on all addresses of its machine; other machines cannot dial that."""
 
 _RETRY_DELAYS_S = (1.0, 2.0)
 """Before the retries after a temporary refusal. v1.2's servers admit one message a second after the first ten."""
-_ASK_AGAIN_S = 60.0
+_QUERY_AGAIN_S = 60.0
 """After which a peer that spoke HTTP only may have been replaced by one that speaks more."""
-_AT_ONCE_S = 1.0
+_LINK_TIMEOUT_S = 1.0
 """How long to wait for a link: for a lost one to come back before the peer is asked again, and for a new one."""
-_PAUSES_S = (0.05, 1.0)
-"""Between the looks for a peer that answers nowhere, the first and the longest."""
+_POLL_DELAYS_S = (0.05, 1.0)
+"""The first and the maximum delay between the attempts to find a peer that does not respond."""
 
 
 @dataclass
 class _Peer:
     url: str
-    ask_at: float = 0.0
+    query_at: float = 0.0
     searches: int = 0
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    searching: asyncio.Lock = field(default_factory=asyncio.Lock)
     retrying: asyncio.Lock = field(default_factory=asyncio.Lock)
     is_node: bool = False
     needs_objects: bool = False  # as payloads; others get a payload as it is
@@ -55,15 +57,15 @@ class _Peer:
 class HttpPeers:
     """The peers of one node that have an HTTP address. Belongs to its event loop.
 
-    timeout: seconds to connect in. patience: seconds for which a peer that had a link is looked for, and for
-    which a message may wait for a retry. has_queue: the node keeps on disk what it cannot send, and retries from there.
+    `timeout` is for connecting. `give_up_after` limits the search for a peer that had a link, and a message's wait for
+    a retry. With `has_queue` the node keeps on disk what it cannot send, and retries from there.
     """
 
-    def __init__(self, own_id: str, timeout: float, patience: float, has_queue: bool = False) -> None:
+    def __init__(self, own_id: str, timeout: float, give_up_after: float, has_queue: bool = False) -> None:
         self._has_queue = has_queue
         self._own_id = own_id
         self._timeout = timeout
-        self._patience = patience
+        self._give_up_after = give_up_after
         self.peers: dict[str, _Peer] = {}
         self._pool: PooledConnectionManager | None = None
         self.counts = {"http_sent": 0, "http_failed": 0}
@@ -86,6 +88,11 @@ class HttpPeers:
             pool, self._pool = self._pool, None
             await pool.stop()
 
+    def _find(self, peer_id: str) -> _Peer:
+        if peer_id not in self.peers:
+            raise UnknownPeer(f"the HTTP address of the peer {peer_id} was removed meanwhile")
+        return self.peers[peer_id]
+
     def has_link(self, core: _core.Node, peer_id: str) -> bool:
         """Whether a link with the peer is up. One that was lost is tried again, for the next time."""
         if not core.knows(peer_id):
@@ -95,56 +102,58 @@ class HttpPeers:
 
     async def linked(self, core: _core.Node, peer_id: str) -> bool:
         """Whether a link is to carry what is sent to the peer now. Looks for one, unless it did a short while ago."""
-        peer = self.peers[peer_id]
+        peer = self._find(peer_id)
         searches = peer.searches
-        async with peer.turn:  # nobody overtakes those that wait for the link
+        async with peer.searching:  # keeps the order of the senders that wait for the link
             if self.has_link(core, peer_id):
                 return True
-            if peer.searches != searches or time.monotonic() < peer.ask_at:
+            if peer.searches != searches or time.monotonic() < peer.query_at:
                 return False
             found = await self._look_for_link(core, peer_id, peer)
             peer.searches += 1
             return found
 
     async def _look_for_link(self, core: _core.Node, peer_id: str, peer: _Peer) -> bool:
-        """Whether there is a link now. A peer that had one and answers nowhere is being restarted: it is waited for."""
-        give_up_at = time.monotonic() + self._patience
-        pause, longest = _PAUSES_S
+        """Whether there is a link now. A peer that had one and is silent may be restarting, so wait for it."""
+        give_up_at = time.monotonic() + self._give_up_after
+        attempts = itertools.count()
         while True:
             known = core.knows(peer_id)
             if known and await self._comes_back(core, peer_id):
                 return True
-            addresses = await self._ask(peer_id, peer)
+            addresses = await self._query_addresses(peer_id, peer)
             if addresses is not None or not known:
                 linked = await self._dial(core, peer_id, [_from_here(each, peer.url) for each in addresses or ()])
-                peer.ask_at = 0.0 if linked else time.monotonic() + _ASK_AGAIN_S
+                peer.query_at = 0.0 if linked else time.monotonic() + _QUERY_AGAIN_S
                 return linked
+            pause = backoff_delay(next(attempts), *_POLL_DELAYS_S)
             if time.monotonic() + pause > give_up_at:
                 return False  # the HTTP request that follows reports the failure
             await asyncio.sleep(pause)
-            pause = min(2 * pause, longest)
 
     async def _comes_back(self, core: _core.Node, peer_id: str) -> bool:
         attempt = core.await_link(peer_id)
         if attempt is None:
             return True
         try:
-            await asyncio.wait([attempt], timeout=_AT_ONCE_S)
+            await asyncio.wait([attempt], timeout=_LINK_TIMEOUT_S)
         finally:
             failed = _failed(attempt)
         return not failed
 
-    async def _ask(self, peer_id: str, peer: _Peer) -> list[str] | None:
-        """Return the addresses at which the peer takes links; None when it does not answer."""
+    async def _query_addresses(self, peer_id: str, peer: _Peer) -> list[str] | None:
+        """Return the addresses at which the peer takes links; None when it does not respond."""
         peer.is_node = peer.needs_objects = False
         try:
-            answer = await self._post(peer_id, peer, QUERY, {})
+            response = await self._post(peer_id, peer, QUERY, {})
         except MessageRefused as refusal:
             peer.needs_objects = refusal.status in (400, 500)  # how v1.2's two servers fail at this question
             return None if refusal.status == 503 else []
         except NodeError:
             return None
-        capabilities = answer.get("payload") if isinstance(answer, dict) and answer.get("type") == RESPONSE else None
+        capabilities = (
+            response.get("payload") if isinstance(response, dict) and response.get("type") == RESPONSE else None
+        )
         if not isinstance(capabilities, dict) or not isinstance(capabilities.get(LINKS), list):
             return []
         peer.is_node = True
@@ -153,20 +162,20 @@ class HttpPeers:
     async def _dial(self, core: _core.Node, peer_id: str, addresses: Iterable[str]) -> bool:
         for address in addresses:
             try:
-                # What is sent goes by HTTP meanwhile if it takes long. A link that comes about later is used then.
-                await wait_for(core.dial(address, peer_id), _AT_ONCE_S)
+                # What is sent goes by HTTP meanwhile if it takes long. A link that opens later is used from then on.
+                await wait_for(core.dial(address, peer_id), _LINK_TIMEOUT_S)
             except (NodeError, OSError, ValueError, asyncio.TimeoutError):
                 continue  # one that only its own machine reaches, for example
             return True
         return False
 
     async def send(self, peer_id: str, message_type: str, payload: Any) -> bool:
-        """Post a message; True when the peer answers with 200. A refusal is logged.
+        """Post a message; True when the peer responds with 200. A refusal is logged.
 
-        Raises LinkLost when the peer does not answer, and for a temporary refusal if the node has a queue.
+        Raises LinkLost when the peer does not respond, and for a temporary refusal if the node has a queue.
         """
         try:
-            await self._deliver(peer_id, message_type, payload, 0.0 if self._has_queue else self._patience)
+            await self._deliver(peer_id, message_type, payload, 0.0 if self._has_queue else self._give_up_after)
         except MessageRefused as refusal:
             logger.warning("Not delivered: %s", refusal, extra={"peer_id": peer_id, "message_type": message_type})
             if refusal.temporary and self._has_queue:
@@ -175,13 +184,15 @@ class HttpPeers:
         return True
 
     async def request(self, peer_id: str, message_type: str, payload: Any, timeout: float) -> Any:
-        """Post a message and return the JSON of the answer, its `reply` if it has one. Raises RequestFailed."""
-        answer = await wait_for(self._deliver(peer_id, message_type, payload, min(timeout, self._patience)), timeout)
-        return answer["reply"] if isinstance(answer, dict) and "reply" in answer else answer
+        """Post a message and return the JSON of the response, its `reply` if it has one. Raises RequestFailed."""
+        response = await wait_for(
+            self._deliver(peer_id, message_type, payload, min(timeout, self._give_up_after)), timeout
+        )
+        return response["reply"] if isinstance(response, dict) and "reply" in response else response
 
     async def _deliver(self, peer_id: str, message_type: str, payload: Any, retry_for: float) -> Any:
         """As `_post`, with retries after a temporary refusal, as long as they begin within `retry_for` seconds."""
-        peer, give_up_at = self.peers[peer_id], time.monotonic() + retry_for
+        peer, give_up_at = self._find(peer_id), time.monotonic() + retry_for
         try:
             return await self._post(peer_id, peer, message_type, payload)
         except MessageRefused as error:
@@ -202,12 +213,12 @@ class HttpPeers:
         raise refusal
 
     async def _post(self, peer_id: str, peer: _Peer, message_type: str, payload: Any) -> Any:
-        """Return the JSON of the answer, {} for an answer without. Raises LinkLost and MessageRefused."""
+        """Return the JSON of the response, {} if it has none. Raises LinkLost and MessageRefused."""
         wrap = peer.needs_objects
         message = envelope(self._own_id, peer_id, message_type, payload, wrap)
         message |= {"type": message_type, "sender": self._own_id}  # endpoints written for earlier nodes read these
         try:
-            answer = await post(self._connections(), peer_id, message)
+            response = await post(self._connections(), peer_id, message)
         except LinkLost:
             self.counts["http_failed"] += 1
             peer.needs_objects = False  # a node may come back in its place
@@ -221,7 +232,7 @@ class HttpPeers:
                 refusal.temporary = False
             raise
         self.counts["http_sent"] += 1
-        return answer
+        return response
 
     def _connections(self) -> PooledConnectionManager:
         if self._pool is None:
@@ -231,7 +242,7 @@ class HttpPeers:
         return self._pool
 
     def _register(self, pool: PooledConnectionManager, peer_id: str, url: str) -> None:
-        # A peer that did not answer is asked every second whether it is back, and is so at its first answer.
+        # Probe an unresponsive peer often, and close its circuit breaker at the first response.
         pool.register_peer(
             peer_id, url, max_retries=1, connect_timeout=self._timeout, recovery_timeout=0.5, half_open_max_calls=1
         )
@@ -246,5 +257,5 @@ def _from_here(address: str, url: str) -> str:
 
 
 def _failed(attempt: _core.LoopFuture) -> bool:
-    """Whether there is no link yet. Nobody waits for it any more, and nobody is told how it ends."""
+    """Stop waiting for an attempt; return whether it has not produced a link."""
     return attempt.cancel() or attempt.exception() is not None

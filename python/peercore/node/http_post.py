@@ -69,7 +69,7 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
     except Exception as error:  # of the network, of HTTP, or of the circuit breaker: the pool has many
         failure: Any = error
         if not isinstance(error, (await import_errors()).ServerError) or failure.status in _GATEWAY_ERRORS:
-            raise LinkLost(f"the peer {peer_id} does not answer: {str(error) or type(error).__name__}") from error
+            raise LinkLost(f"the peer {peer_id} does not respond: {str(error) or type(error).__name__}") from error
         status, content = failure.status, failure.body
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
             breaker.state, breaker.failure_count = CircuitState.CLOSED, 0

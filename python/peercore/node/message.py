@@ -28,12 +28,11 @@ class InvalidMessage(Exception):
 
 @dataclass(frozen=True)
 class HttpMessage:
-    """A v1.2 message. Has what a `peercore._core.Message` has; `verified` is False, because anybody can name any
-    sender."""
+    """A v1.2 message. Like a `peercore.Message`, but `verified` is False: its sender is not authenticated."""
 
     sender: str
     type: str
-    payload: Any = field(repr=False)  # logs are no place for it
+    payload: Any = field(repr=False)  # keep it out of logs
     id: str = field(default_factory=lambda: f"http-{next(_ids)}")
     verified: bool = field(default=False, init=False)
     anonymous: bool = field(default=False, init=False)

@@ -7,10 +7,11 @@ import contextlib
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from types import TracebackType
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from peercore import _core
+from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of, sweep
 from peercore.base.native import native
 from peercore.base.url import HTTP_SCHEMES, scheme_of
@@ -20,6 +21,7 @@ from peercore.node.arguments import (
     BLOCK,
     NORMAL,
     check_handler,
+    check_message_handler,
     check_options,
     check_text,
     is_urgent,
@@ -32,55 +34,69 @@ from peercore.node.arguments import (
 )
 from peercore.node.asgi import NodeApplication
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull
-from peercore.node.handlers import OTHERS, Handler, Handlers
+from peercore.node.handlers import Handler, Handlers
 from peercore.node.http_peers import HttpPeers
 from peercore.node.peers import Peers
-from peercore.node.posting import Posting, send_rest, send_some
+from peercore.node.send_queues import Batch, SendQueues
 from peercore.node.spill import Spill
-from peercore.node.turns import Turns
 
 if TYPE_CHECKING:
+    from peercore.node.protocol import Protocol
     from peercore.onion.router import OnionRouter
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
+logger = get_logger("peercore.node")
+
 _Self = TypeVar("_Self", bound="Node")
 _Handler = TypeVar("_Handler", bound=Handler)
+_LinkCallback = TypeVar("_LinkCallback", bound=Callable[[str, bool], object])
 
-_MOST_POSTING = 1000
-"""Calls of `post` to a peer that may be under way by HTTP or to a queue."""
-_SHORTEST_S = 0.001
-"""Shortest time-out that is passed on when finding the peer has used up the caller's time."""
+_MAX_POSTING = 1000
+"""Calls of `post` to one peer that may be in progress over HTTP or to a queue."""
+_MIN_TIMEOUT_S = 0.001
+"""What a request gets when finding the peer has used up its timeout."""
 _MAX_SPIN_US = 10_000
 
 
 class Node(_core.NodeCalls):
-    """Sends messages to other nodes, asks them, and answers them, over links that are encrypted and authenticated.
+    """Exchanges messages and requests with other nodes, over encrypted and authenticated links.
 
-    identity: who this node is; its peers know it by `identity.peer_id`. listen: an address or several of them,
-    ``tcp://host:port`` (port 0: any that is free), ``unix:///path``, or ``tls://host:port`` for networks that let only
-    TLS through; None: others cannot dial this node.
+    Payloads are whatever `peercore.cbor` encodes; JSON for peers with an HTTP address. An acknowledged message arrived
+    exactly once, unless the peer's process died: its successor may get the last ones again. Use ``async with``, or
+    `start` and `stop`. A started node belongs to its event loop, and lives until it is stopped or that loop is closed.
 
-    Payloads are whatever `peercore.cbor` encodes, for peers with an HTTP address whatever JSON has. What is sent to a
-    peer that is away waits for it; the node dials it again and again, and gives up after `give_up_after` seconds. A
-    message that was acknowledged arrived exactly once, unless the peer's process died: its next one may get the last of
-    them again.
+    Parameters
+    ----------
+    identity
+        Peers know this node by `identity.peer_id`.
+    listen
+        One address or several: ``tcp://host:port`` (port 0: any), ``unix:///path``, or ``tls://host:port`` for
+        networks that admit only TLS. None: others cannot dial this node.
+    queue_policy, max_queue_bytes, queue
+        When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
+        messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
+    max_handlers, max_message_rate
+        Async handlers at a time, and messages a second from each peer (0: no limit). Beyond them peers have to wait.
+    keep_alive_interval, answer_timeout
+        Seconds of silence after which a link is pinged, and then closed.
+    max_links_per_source
+        Links from one IP address, which may be a load balancer's.
+    give_up_after
+        Seconds for which messages wait for an unreachable peer, while the node redials it.
+    spin_us
+        Microseconds (at most 10,000; try 50) to poll for a response or the next message instead of sleeping. Lowers
+        latency, but delays the loop's other work by up to a millisecond.
+    tls_certificate
+        PEM file with certificate and key for ``tls://``. None: an ephemeral self-signed one; links do not rely on it.
+    onion_relay
+        Forward the onion packets of others.
+    shared_memory
+        A link to a loopback address uses shared memory if both nodes allow it. False makes it real TCP.
 
-    queue_policy: when `max_queue_bytes` wait for a peer, "block" lets `send` and `request` wait, "error" makes them
-    raise SendQueueFull, and "spill" puts messages into `queue`, a PersistentOfflineQueue for this node alone, those for
-    peers that stay away too. max_handlers: async handlers at a time; beyond that the peers are asked to wait.
-    max_message_rate: messages a second that each peer may send in the long run; 0: any number. max_links_per_source:
-    links from one IP address, which may be a load balancer's. keep_alive_interval: a link that was silent for so long
-    is tested; no answer within `answer_timeout` ends it. Times are in seconds.
-
-    spin_us: microseconds (at most 10,000; 50 is a good value) for which a request that is alone looks for its answer,
-    and the node for the next message after one has come, in place of sleeping: quicker than to wake an idle core. The
-    loop's other work waits meanwhile, up to a millisecond. tls_certificate: PEM file with certificate and key that
-    ``tls://`` shows; None: one made for the occasion, as links do not rely on it. onion_relay: pass on onion packets.
-    shared_memory: a link to a loopback address goes over a Unix socket and shared memory if both nodes allow it;
-    False makes ``tcp://127.0.0.1`` real TCP, which a packet capture or a firewall sees.
-
-    Belongs to the event loop it was started on: use ``async with``, or `start` and `stop`. A node that was started
-    lives until it is stopped or its loop is closed. Raises ValueError for an option out of range.
+    Raises
+    ------
+    ValueError
+        An option is out of range.
     """
 
     def __init__(
@@ -116,7 +132,6 @@ class Node(_core.NodeCalls):
         self._options: dict[str, float | str] = {
             "max_queue_bytes": max_queue_bytes,
             "connection_timeout": connection_timeout,
-            "handshake_timeout": connection_timeout,
             "keep_alive_interval": read_interval("keep_alive_interval", keep_alive_interval),
             "answer_timeout": read_interval("answer_timeout", answer_timeout),
             "max_idle_time": read_interval("max_idle_time", max_idle_time),
@@ -130,9 +145,9 @@ class Node(_core.NodeCalls):
             "shared_memory": read_flag("shared_memory", shared_memory),
         }
         self._handlers = Handlers(read_count("max_handlers", max_handlers))
-        self._turns = Turns(queue_policy == BLOCK, max_queue_bytes)
+        self._queues = SendQueues(queue_policy == BLOCK, max_queue_bytes)
         self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after, has_queue=queue is not None)
-        self._http_peers, self._lines = self._http.peers, self._turns.lines  # the native calls look there
+        self._http_peers, self._waiters = self._http.peers, self._queues.waiters  # for the native fast paths
         self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
         self._is_onion_relay = read_flag("onion_relay", onion_relay)
         self._onion: OnionRouter | None = None
@@ -140,12 +155,14 @@ class Node(_core.NodeCalls):
         self._added: dict[str, str] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping: asyncio.Future[None] | None = None
-        self._posting = Posting()
+        self._protocols: list[Protocol] = []
+        self._link_callbacks: list[Callable[[str, bool], object]] = []
+        self._linked: set[str] = set()  # as last reported to them
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Listen, and be there for others. Raises PeerConnectError when an address cannot be listened on."""
+        """Listen, and start the attached protocols. Raises PeerConnectError when an address cannot be listened on."""
         if self._has_outlived_its_loop():
             await self.stop()
         if self._stopping is not None:
@@ -155,7 +172,8 @@ class Node(_core.NodeCalls):
         if self._core is not None:
             raise RuntimeError("this node has been started already")
         self._loop = asyncio.get_running_loop()
-        core = _core.Node(io_of(self._loop), self._identity._key, self._handlers.deliver, **self._options)
+        driver, deliver = io_of(self._loop), self._handlers.deliver
+        core = _core.Node(driver, self._identity._key, deliver, self._link_changed, **self._options)
         try:
             self._addresses = [core.listen(address) for address in self._listen]
             for peer_id, address in self._added.items():
@@ -165,24 +183,23 @@ class Node(_core.NodeCalls):
             raise
         self._core = core
         self._handlers.serve(core)
-        if self._onion is not None:
-            self._onion.start()
+        try:
+            for protocol in list(self._protocols):
+                protocol._node_started()
+        except BaseException:
+            await self.stop()
+            raise
         if self._spill is not None:
             await self._spill.start(lambda peer_id: peer_id in self._http.peers or self._http.has_link(core, peer_id))
 
     async def stop(self, timeout: float = 5.0) -> None:
-        """End in good order: let handlers finish, let peers have what was sent to them.
-
-        timeout: seconds, after which what is left is cut. Does nothing when the node does not run.
-        """
+        """Let handlers finish and queued messages leave, for at most `timeout` seconds. Safe to call at any time."""
         timeout = read_timeout(timeout)
         if self._has_outlived_its_loop():
             sweep()  # ends the core, and frees its ports
-            self._loop, self._stopping, self._posting = asyncio.get_running_loop(), None, Posting()
-            self._turns.lines.clear()
+            self._loop, self._stopping = asyncio.get_running_loop(), None
+            self._queues.clear()
             self._handlers.forget_running()
-            if self._onion is not None:
-                self._onion._forget_waiting()
         if self._stopping is not None:
             await asyncio.shield(self._stopping)
             return
@@ -192,46 +209,54 @@ class Node(_core.NodeCalls):
         stopped = self._stopping = loop.create_future()
         end = loop.time() + timeout
         try:
-            if self._onion is not None:
-                self._onion.stop()
+            for protocol in self._protocols[::-1]:
+                protocol._node_stopping()
             if self._spill is not None:
                 await self._spill.stop(timeout)
             await self._handlers.drain(end - loop.time())
             if core.running:
                 await asyncio.wait([core.leave()], timeout=max(end - loop.time(), 0.0))
+            self._report_links_down()
             await self._handlers.drain(end - loop.time())
         finally:
             core.close()
             self._core = self._handlers.core = None
             self._addresses = []
+            self._report_links_down()
+            tasks = [task for protocol in self._protocols for task in protocol._node_stopped()]
             try:
                 await self._http.close()
             finally:
                 self._stopping = None
                 stopped.set_result(None)
                 await self._handlers.cancel()
+                if tasks:
+                    await asyncio.wait(tasks)
 
     def _has_outlived_its_loop(self) -> bool:
-        """Whether the node was not stopped before its loop was closed. Nothing that ran there goes on."""
+        """Whether the node's loop was closed before the node was stopped."""
         return self._core is not None and self._loop is not None and self._loop.is_closed()
 
     async def __aenter__(self: _Self) -> _Self:
         await self.start()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         await self.stop()
 
-    # -- who
+    # -- this node and its peers
 
     @property
     def peer_id(self) -> str:
-        """By which others know this node."""
+        """The id by which others know this node."""
         return self._identity.peer_id
 
     entity_id = peer_id
+
+    @property
+    def identity(self) -> Identity:
+        """The node's key pair, for protocols that sign."""
+        return self._identity
 
     @property
     def addresses(self) -> list[str]:
@@ -244,12 +269,20 @@ class Node(_core.NodeCalls):
         return Peers(self)
 
     def add_peer(self, peer_id: str, address: str) -> None:
-        """Remember where a peer is. It is dialled when something is sent to it. Raises ValueError for a bad address
-        or peer id. A peer that gets another address is dialled there, even while its old link lasts.
+        """Set a peer's address. It is dialled when something is sent, or at once if the address replaces another.
 
-        address: as the node itself listens on, that of a relay (``relay://…``), or the ``http://`` URL of a v1.2
-        service. What is sent to the latter is posted to its ``/message``; a native node there tells where it takes
-        links, and gets one. Its own id, which registries list too, a node passes over.
+        Parameters
+        ----------
+        peer_id
+            The node's own id, which registries list too, is ignored.
+        address
+            As in `listen`, a relay's (``relay://…``), or the ``http://`` URL of a v1.2 service. Messages to the latter
+            are posted to its ``/message``; if a native node responds there, they switch to a link.
+
+        Raises
+        ------
+        ValueError
+            A bad address or peer id.
         """
         check_text(peer_id=peer_id, address=address)
         address = address.strip()
@@ -263,11 +296,23 @@ class Node(_core.NodeCalls):
                 self._core.add_peer(peer_id, address)
             self._added[peer_id] = address
 
-    async def dial(self, address: str, peer_id: str | None = None) -> str:
-        """Make a link to the node at `address` and return its peer id.
+    def remove_peer(self, peer_id: str) -> None:
+        """Forget a peer's address. An open link stays; without one, what waits for the peer fails with LinkLost."""
+        check_text(peer_id=peer_id)
+        self._added.pop(peer_id, None)
+        self._http.peers.pop(peer_id, None)
+        if self._core is not None:
+            self._core.remove_peer(peer_id)
 
-        peer_id: who has to be there. Raises WrongPeerError if it is somebody else, HandshakeError if no node answers,
-        PeerConnectError if nobody does, ValueError for a bad address.
+    async def dial(self, address: str, peer_id: str | None = None) -> str:
+        """Open a link to the node at `address` and return its peer id.
+
+        Raises
+        ------
+        WrongPeerError
+            `peer_id` is given, and the node there has another.
+        HandshakeError, PeerConnectError, ValueError
+            What listens there is no node; nothing does; the address is bad.
         """
         check_text(address=address, peer_id=peer_id or "")
         found: str = await self._running().dial(address.strip(), peer_id or "")
@@ -275,21 +320,31 @@ class Node(_core.NodeCalls):
 
     # -- sending
 
-    @native("node.send")
     async def send(self, peer_id: str, message_type: str, payload: Any = None, *, priority: str = NORMAL) -> bool:
-        """Send a message; True when the peer has it, and has called its handler if there is one for this type.
+        """Send a message. Those of similar size arrive in the order of the calls. A cancelled one may still arrive.
 
-        priority: "urgent" lets it overtake all that are "normal", up to 65,000 bytes; over HTTP it makes no difference.
-        With a `queue` False means that the message is on disk there and follows later. A v1.2 service that refuses it
-        is False as well. Messages of a similar size arrive in the order of the calls. When the caller is cancelled the
-        message may still arrive. Raises UnknownPeer, LinkLost when the peer stays away (WrongPeerError, which is one,
-        when somebody else has its address), MessageTooLarge (64 MB), SendQueueFull, and TypeError or ValueError for a
-        payload that cannot be encoded.
+        Parameters
+        ----------
+        priority
+            "urgent" overtakes "normal" messages, up to 65,000 bytes. It has no effect over HTTP.
+
+        Returns
+        -------
+        bool
+            True when the peer has the message and has called its handler, if any. False when it was stored in `queue`
+            to follow later, or a v1.2 service refused it.
+
+        Raises
+        ------
+        LinkLost
+            The peer stays unreachable; its subclass WrongPeerError when another node has the peer's address.
+        UnknownPeer, SendQueueFull, MessageTooLarge
+            The limit is 64 MB.
+        TypeError, ValueError
+            The payload cannot be encoded.
         """
-        core = self._running(peer_id, message_type)
-        urgent = priority != NORMAL and is_urgent(priority)
-        if self._spill is None and peer_id not in self._http.peers:
-            return await self._over_link(core, peer_id, message_type, payload, urgent)
+        self._running(peer_id, message_type)
+        urgent = is_urgent(priority)
         if self._spill is None:
             return await self._send_now(peer_id, message_type, payload, urgent)
         if not self._spill.behind(peer_id):
@@ -299,56 +354,32 @@ class Node(_core.NodeCalls):
         return False
 
     async def send_many(self, peer_id: str, message_type: str, payloads: Iterable[Any]) -> bool:
-        """Send messages of one type; True when the peer's node has all of them. Ten times as fast as calls of `send`.
-
-        They arrive as if sent one by one. Raises what `send` raises; the messages before the faulty one are sent.
-        """
-        core, waiting = self._running(peer_id, message_type), list(payloads)
+        """As `send` for each payload, but ten times as fast. After an error, the earlier messages are still sent."""
+        core, batch = self._running(peer_id, message_type), list(payloads)
         if self._spill is not None or peer_id in self._http.peers:
-            return all([await self.send(peer_id, message_type, payload) for payload in waiting])
-        return await send_rest(core, self._turns, peer_id, message_type, waiting, 0, [])
+            return all([await self.send(peer_id, message_type, payload) for payload in batch])
+        return await Batch(core, self._queues, peer_id, message_type, batch).send()
 
     @native("node.post")
     def post(self, peer_id: str, message_type: str, *payloads: Any) -> Awaitable[bool]:
-        """Send messages of one type here and now, from wherever the loop runs: quickest for a few at a time.
+        """Queue messages without waiting, also from plain callbacks: the fastest way for a few at a time.
 
-        Return a future of what `send_many` returns; it may be left alone. Raises SendQueueFull when there is no
-        room and others wait for it or nobody may, and what `send` raises for the peer's name and the payloads.
+        Returns
+        -------
+        Awaitable
+            The result of `send_many`. It may be ignored.
+
+        Raises
+        ------
+        SendQueueFull
+            There is no room, and others wait for it or `queue_policy` forbids waiting. Other errors as `send`.
         """
-        core, waiting = self._running(peer_id, message_type), list(payloads)
-        if self._spill is not None or peer_id in self._http.peers:
-            if (others := self._posting.counts[peer_id]) >= _MOST_POSTING:
-                raise SendQueueFull(f"{others} messages are being posted to the peer {peer_id} already")
-            return self._posting.begin(peer_id, self.send_many(peer_id, message_type, waiting))
-        if peer_id in self._turns.lines:
-            raise self._turns.full(peer_id)
-        futures, following = send_some(core, peer_id, message_type, waiting, 0)
-        if following == len(waiting) and len(futures) == 1:
-            return futures[0]
-        return self._posting.begin_rest(core, self._turns, peer_id, message_type, waiting, following, list(futures))
-
-    def _tell(
-        self, peer_id: str, message_type: str, *payloads: Any, undo: list[Callable[[], object]] | None = None
-    ) -> int:
-        """Send messages over a link, as many as there is room for; return how many. Their arrival goes unnoticed.
-
-        undo: gets a function that withdraws those that have not left this node.
-        """
-        if self._core is None:
-            raise NodeClosed("the node is not running")
-        return 0 if peer_id in self._turns.lines else self._core.tell(peer_id, message_type, list(payloads), undo)
-
-    def _expect(self, peer_id: str) -> Callable[[], None]:
-        """Let a peer bring an answer, as a message, though many handlers run, until what this returns is called."""
-        core = self._running()
-        core.expect(peer_id, True)
-        return lambda: core.expect(peer_id, False) if core.running else None
-
-    def _unless_reached(self, peer_id: str, away: Callable[[], object]) -> None:
-        """Call `away` if a peer has no link and the first try to make one fails. What was sent waits all the same."""
-        attempt = self._running().await_link(peer_id)
-        if attempt is not None:
-            attempt.add_done_callback(lambda ended: ended.exception() is not None and away())
+        core = self._running(peer_id, message_type)
+        if self._spill is None and peer_id not in self._http.peers:
+            return Batch(core, self._queues, peer_id, message_type, list(payloads)).post()
+        if (others := self._queues.posting[peer_id]) >= _MAX_POSTING:
+            raise SendQueueFull(f"{others} messages are being posted to the peer {peer_id} already: await some first")
+        return self._queues.in_background(peer_id, self.send_many(peer_id, message_type, payloads))
 
     @native("node.request")
     async def request(
@@ -360,38 +391,51 @@ class Node(_core.NodeCalls):
         timeout: float | None = 30.0,
         priority: str = NORMAL,
     ) -> Any:
-        """Ask a peer; return what its handler returns.
-
-        timeout: seconds, None for no limit. priority: as in `send`, for the answer too. A v1.2 service is posted the
-        message; its answer's JSON is returned. Raises TimeoutError (asyncio's before CPython 3.11), RequestFailed with
-        the text of the exception that the handler raised, and what `send` raises.
+        """Send a request and return what the peer's handler returns; from a v1.2 service, the response's JSON.
 
         A request that times out or is cancelled before it has left this node never runs; one that has left may.
+
+        Parameters
+        ----------
+        timeout
+            Seconds; None for no limit.
+        priority
+            As in `send`, for the response too.
+
+        Raises
+        ------
+        RequestFailed
+            With the text of the exception that the handler raised.
+        TimeoutError
+            asyncio's before CPython 3.11. Other errors as `send`.
         """
-        core = self._running(peer_id, message_type)
-        urgent = priority != NORMAL and is_urgent(priority)
+        core, urgent = self._running(peer_id, message_type), is_urgent(priority)
         timeout = read_timeout(timeout)
         if timeout <= 0:
             raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")
-        if peer_id in self._http.peers and not self._http.has_link(core, peer_id):
-            end = time.monotonic() + timeout
-            linked = await wait_for(self._http.linked(core, peer_id), timeout)
-            timeout = max(end - time.monotonic(), _SHORTEST_S)
-            if not linked:
-                return await self._http.request(peer_id, message_type, payload, timeout)
-        sent = None
-        if urgent or peer_id not in self._turns.lines:
-            sent = core.request(peer_id, message_type, payload, timeout, self._spin, urgent)
         end = time.monotonic() + timeout
+        sent = None
 
-        def attempt() -> tuple[_core.LoopFuture, int] | None:
-            nonlocal sent  # the caller may be cancelled between this and the return of `take_within`
-            sent = core.request(peer_id, message_type, payload, max(end - time.monotonic(), _SHORTEST_S), 0.0, urgent)
-            return sent
+        def time_left() -> float:
+            return max(end - time.monotonic(), _MIN_TIMEOUT_S)
 
+        def attempt(spin: float = 0.0) -> _core.LoopFuture | None:
+            nonlocal sent  # the caller may be cancelled between this and the return of `wait_for`
+            sent = core.request(peer_id, message_type, payload, time_left(), spin, urgent)
+            return None if sent is None else sent[0]
+
+        may_use_http = peer_id in self._http.peers and not self._http.has_link(core, peer_id)
+        if may_use_http and not await wait_for(self._http.linked(core, peer_id), timeout):
+            return await self._http.request(peer_id, message_type, payload, time_left())
         try:
-            future, _ = sent or await self._turns.take_within(core, peer_id, attempt, timeout)
-            return await future
+            response = attempt(self._spin) if urgent or peer_id not in self._waiters else None
+            if response is None:
+                waiter = self._queues.add(peer_id)  # now: others may come before the task of `wait_for` runs
+                try:
+                    response = await wait_for(self._queues.retry(core, peer_id, attempt, waiter), time_left())
+                finally:
+                    self._queues.remove(peer_id, waiter)
+            return await response
         except BaseException:
             if sent is not None:
                 core.forget(sent[1])
@@ -403,7 +447,7 @@ class Node(_core.NodeCalls):
         if self._onion is None:
             from peercore.onion.router import OnionRouter
 
-            self._onion = OnionRouter(self, self._identity, self._handlers, self._is_onion_relay)
+            self._onion = OnionRouter(self, self._is_onion_relay)
         return self._onion
 
     async def broadcast(self, message_type: str, payload: Any = None) -> dict[str, bool]:
@@ -411,21 +455,14 @@ class Node(_core.NodeCalls):
         return await self.broadcast_message(message_type, payload)
 
     async def _send_now(self, peer_id: str, message_type: str, payload: Any, urgent: bool = False) -> bool:
-        """Send by the way that there is to the peer."""
+        """Send over HTTP or the link, never to the spill queue."""
         core = self._running()
         if peer_id in self._http.peers and not await self._http.linked(core, peer_id):
             return await self._http.send(peer_id, message_type, payload)
-        return await self._over_link(core, peer_id, message_type, payload, urgent)
-
-    def _over_link(
-        self, core: _core.Node, peer_id: str, message_type: str, payload: Any, urgent: bool
-    ) -> Awaitable[bool]:
-        behind = peer_id in self._turns.lines and not urgent
-        sent = None if behind else core.send(peer_id, message_type, payload, urgent)
-        return self._in_turn(core, peer_id, message_type, payload, urgent) if sent is None else sent
-
-    async def _in_turn(self, core: _core.Node, peer_id: str, message_type: str, payload: Any, urgent: bool) -> bool:
-        sent = await self._turns.take(core, peer_id, lambda: core.send(peer_id, message_type, payload, urgent))
+        attempt = partial(core.send, peer_id, message_type, payload, urgent)
+        sent = attempt() if urgent or peer_id not in self._waiters else None
+        if sent is None:
+            sent = await self._queues.retry(core, peer_id, attempt)
         arrived: bool = await sent
         return arrived
 
@@ -438,30 +475,63 @@ class Node(_core.NodeCalls):
     def on(self, message_type: str, handler: _Handler, *, together: bool = False) -> _Handler: ...
 
     def on(self, message_type: str, handler: Any = None, *, together: bool = False) -> Any:
-        """Let `handler` take the messages of a type, "*" for all that have no other; a decorator without `handler`.
+        """Set the handler of a message type, in place of an earlier one. Without `handler`, return a decorator.
 
-        It is called with the message, which has `sender` (peer id), `type`, `payload` and `id`. It may be async. What
-        it returns is the answer if the sender asked for one. A later handler takes the place of an earlier one. What
-        comes in the first five seconds after the start waits for its handler; later on what has none is dropped.
-        Each call runs in a copy of the context (`contextvars`) in which the node was started.
+        Messages of the first five seconds after the start wait for their handler; later ones without one are dropped.
 
-        together: it is called with a list of the messages that arrived together, in order, and cannot answer;
-        quicker for many small ones. Not for "*".
+        Parameters
+        ----------
+        message_type
+            "*" for all types that have no other handler.
+        handler
+            Plain or async. Gets a `peercore.Message`; its result is the response to a request. Each call runs in a
+            copy of the context (`contextvars`) in which the node was started.
+        together
+            The handler gets a list of the messages that arrived together, and cannot respond. Faster for small ones.
+
+        Raises
+        ------
+        MessageTypeInUse
+            A protocol has claimed the type.
         """
-        check_text(message_type=message_type)
         if handler is None:
+            check_text(message_type=message_type)
             return lambda decorated: self.on(message_type, decorated, together=together)
-        check_handler(handler)
-        if together and message_type == OTHERS:
-            raise ValueError('a handler of "*" takes messages one by one')
+        check_message_handler(message_type, handler, together)
         self._handlers.assign(message_type, handler, together)
         return handler
 
-    def asgi_app(self, app: Any = None, **limits: int) -> NodeApplication:
-        """Return an ASGI application that gives what v1.2 peers post to ``/message`` to this node's handlers.
+    def on_link(self, callback: _LinkCallback) -> _LinkCallback:
+        """Add a plain or async ``callback(peer_id, up)`` for links, whichever side dialled. Works as a decorator.
 
-        Such a message has `verified` False: anybody can name any sender. What the handler returns is the answer's
-        `reply`. app: application that gets all other requests. limits: `max_body_bytes` (default 16 MiB).
+        For each peer, calls alternate: True before the first message of a link, False after its last. A link ends when
+        the peer is lost or restarts, either node stops, or after `max_idle_time`. Exceptions are logged.
+        """
+        check_handler(callback)
+        self._link_callbacks.append(callback)
+        return callback
+
+    def _link_changed(self, peer_id: str, up: bool) -> None:
+        def log(error: Exception) -> None:
+            logger.error("An on_link callback failed for %s", peer_id, exc_info=error, extra={"peer_id": peer_id})
+
+        if up == (peer_id in self._linked):  # one link has replaced another, or a handshake has failed
+            return
+        self._linked ^= {peer_id}
+        for protocol in list(self._protocols):
+            protocol._link_changed(peer_id, up)
+        for callback in list(self._link_callbacks):
+            self._handlers.call(log, callback, peer_id, up)
+
+    def _report_links_down(self) -> None:
+        for peer_id in list(self._linked):
+            self._link_changed(peer_id, False)
+
+    def asgi_app(self, app: Any = None, **limits: int) -> NodeApplication:
+        """Return an ASGI application that passes what v1.2 peers post to ``/message`` to this node's handlers.
+
+        Such a message has `verified` False: its sender is not authenticated. The handler's result is the response's
+        `reply`. `app` gets all other requests. `limits`: `max_body_bytes`, 16 MiB by default.
         """
         return NodeApplication(self, app, **limits)
 
@@ -497,18 +567,18 @@ class Node(_core.NodeCalls):
             raise errors[0]
         return {peer_id: outcome is True for peer_id, outcome in zip(targets, outcomes, strict=True)}
 
-    # -- looking at it
+    # -- statistics
 
     @property
     def links(self) -> dict[str, float | None]:
-        """Peer id -> seconds that a ping and its answer took, of every peer that there is a link with.
+        """Peer id -> round-trip time in seconds, for every open link.
 
         Measured after the first message, and every `keep_alive_interval` from then on; None until then.
         """
         return self._core.links() if self._core is not None else {}
 
     def get_stats(self) -> dict[str, int]:
-        """Return counts since the start (links, messages, bytes, failures), and of what there is (peers, links).
+        """Return counters since the start (links, messages, bytes, failures) and gauges (peers, links).
 
         `round_trip_us` is the median of `links` in microseconds, `longest_round_trip_us` the slowest; 0 without any.
         """
@@ -516,7 +586,10 @@ class Node(_core.NodeCalls):
         if core is None:
             raise NodeClosed("the node is not running")
         counts = core.stats() | self._http.counts | self._handlers.counts
-        return counts | {"handlers_running": self._handlers.running}
+        counts |= {"handlers_running": self._handlers.running, "circuits_carried": 0, "cells_carried": 0}
+        for protocol in self._protocols:
+            counts |= protocol.node_stats() if protocol.running else {}
+        return counts
 
     def _known(self) -> dict[str, str]:
         linked = self._core.peers() if self._core is not None else self._added

@@ -1,4 +1,4 @@
-"""Whom a node knows."""
+"""The view that `Node.peers` returns."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Peers(Mapping[str, str]):
-    """The peers that a node knows: peer id -> address, "" for those that came by themselves. Always as it is now."""
+    """A live view of the known peers: peer id -> address, "" for those that only dialled this node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from types import TracebackType
 from typing import TypeVar
 
 from peercore import _core
@@ -13,19 +12,27 @@ _Self = TypeVar("_Self", bound="Relay")
 
 
 class Relay:
-    """Passes on what two nodes say to each other, encrypted as it is, on a native thread without Python.
+    """Forwards the encrypted link between two nodes, on a native thread without Python.
 
-    A node reaches a peer over it when it is told the relay's address as the peer's:
-    ``node.add_peer(peer_id, relay.addresses[0])``. The link is between the two nodes: the relay cannot read it, change
-    it unnoticed, or answer in the peer's place. It does see who talks to whom, when, and how much.
+    A node uses it when given the relay's address as the peer's: ``node.add_peer(peer_id, relay.addresses[0])``. The
+    relay cannot read or change the link, or impersonate a peer. It does see who talks to whom, when, and how much.
+    It runs until `close`; use ``with``. Thread-safe, and tied to no event loop.
 
-    listen: an address or several, ``tcp://host:port`` or ``unix:///path``. peers: peer id -> address where its node
-    listens, or that of another relay (``relay://…``) which reaches it; nobody else can be reached. max_passages: links
-    at a time. max_idle_time: seconds without a byte after which one is ended; nodes ask for a sign of life more often.
-    request_timeout: seconds for a caller to say whom it wants, and again to reach that peer.
+    Parameters
+    ----------
+    listen
+        One address or several: ``tcp://host:port`` or ``unix:///path``.
+    peers
+        Peer id -> its address, or that of another relay (``relay://…``). No other peer can be reached.
+    max_passages
+        Links at a time.
+    max_idle_time, request_timeout
+        Seconds: until a silent link is closed; for a caller to name its peer, and again to reach that peer.
 
-    Runs from its making until `close`; use ``with``. Belongs to no event loop; any thread may call it. Raises
-    ValueError for a bad address, peer id or limit, PeerConnectError when an address cannot be listened on.
+    Raises
+    ------
+    ValueError, PeerConnectError
+        A bad address, peer id or limit; an address that cannot be listened on.
     """
 
     def __init__(
@@ -48,7 +55,7 @@ class Relay:
 
     @property
     def addresses(self) -> list[str]:
-        """What nodes are told in place of a peer's own address: ``relay://host:port``, with the port it was given."""
+        """What nodes use in place of a peer's own address: ``relay://host:port``, with the actual port."""
         return list(self._addresses)
 
     def add_peer(self, peer_id: str, address: str) -> None:
@@ -56,14 +63,14 @@ class Relay:
         self._core.set_peer(peer_id, address.strip())
 
     def remove_peer(self, peer_id: str) -> None:
-        """Reach the peer no more. Links that there are go on."""
+        """Forget a peer's address. Open links stay."""
         self._core.forget_peer(peer_id)
 
     def get_stats(self) -> dict[str, int]:
-        """Return what there is (`passages`) and counts since the start.
+        """Return the number of open links (`passages`), and counters since the start.
 
         accepted: callers. opened: passages. refused: callers that asked for nothing, for a peer that is not known, or
-        too many. unreachable: peers that did not answer. bytes: that were passed on.
+        too many. unreachable: peers that did not respond. bytes: forwarded.
         """
         return self._core.stats()
 
@@ -74,7 +81,5 @@ class Relay:
     def __enter__(self: _Self) -> _Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
         self.close()

@@ -1,1 +1,1 @@
-"""Messages over relays of which none knows both who speaks and who listens."""
+"""Messages over relays of which none knows both sender and receiver."""

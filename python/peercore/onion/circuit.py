@@ -1,4 +1,4 @@
-"""Circuits: relays that keep their keys for one sender, so that a message costs some ciphers and no key agreement."""
+"""Circuits: relays keep their keys for one sender, so a message needs no key agreement."""
 
 from __future__ import annotations
 
@@ -8,50 +8,50 @@ import functools
 import itertools
 import math
 import os
-from collections import deque
 from collections.abc import Callable
-from types import TracebackType
 from typing import Any, NamedTuple
 
 from peercore import _core
+from peercore.base.backoff import backoff_delay
 from peercore.base.loop_io import io_of
+from peercore.base.wait_queue import Waiter, WaitQueue
 from peercore.base.waiting import wait_for
 from peercore.cbor import encode
 from peercore.node.arguments import read_timeout
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, Unconfirmed
-from peercore.onion.contents import LONGEST_MESSAGE
-from peercore.onion.inbox import ANSWER, RECEIPT, read_answer
+from peercore.onion.contents import MAX_MESSAGE_BYTES
+from peercore.onion.inbox import ANSWER, RECEIPT, read_response
 
 CELL: str = _core.CELL_TYPE
 """Type of the messages between nodes that carry a cell, or the id of a circuit that has ended."""
 SESSION_BYTES = 8
-_SIGN_OF_LIFE = 0
-"""Number of a frame that wants the same one back."""
-_MOST_PENDING = 8 << 20
-"""Bytes of what waits for its answer. Beyond that others wait for their turn."""
-_QUESTION_BYTES = 8 << 10
-"""Added to the size of each message, so that at most about 1000 wait for answers."""
+_PING = 0
+"""Number of the frame that is echoed."""
+_MAX_PENDING_BYTES = 8 << 20
+"""Bytes of messages that await their response. Further senders wait."""
+_OVERHEAD_BYTES = 8 << 10
+"""Added to the size of each message, so that at most about 1000 await responses."""
 _PING_AFTER_S = 1.0
 _LOST_AFTER_S = 3.0
-"""Without a sign. Twice as long after each time that was in vain: what is large may just take that long."""
-_LONGEST_PATIENCE_S = 60.0
-_AGAIN_S = 0.1
+"""Of silence. Doubles with each line that stays silent: a large message may just take that long."""
+_MAX_LOST_AFTER_S = 60.0
+_REOPEN_AFTER_S = 0.1
 
 
-class _Question(NamedTuple):
-    """What waits for its answer. expires: on the loop's clock."""
+class _Request(NamedTuple):
+    """A message that awaits its response. `expires` is on the loop's clock."""
 
     body: bytes
-    answer: _core.LoopFuture
+    response: _core.LoopFuture
     expires: float
     timeout: float
 
 
 class Circuit:
-    """Messages to one peer over relays that know the way already. Made by `OnionRouter.open_circuit`.
+    """Messages to one peer over a fixed path of relays. Made by `OnionRouter.open_circuit`.
 
-    When it breaks, another one takes its place, over other relays, and what was not answered is sent again. The peer
-    handles it once all the same. Belongs to the node's event loop.
+    When it breaks, another one takes its place, over other relays, and unconfirmed messages are sent again. The peer
+    still handles each once. Belongs to the node's event loop.
     """
 
     def __init__(
@@ -66,20 +66,19 @@ class Circuit:
         self._open_line = open_line
         self._close_line = close_line
         self._session = os.urandom(SESSION_BYTES)
-        self._numbers = itertools.count(_SIGN_OF_LIFE + 1)
-        self._pending: dict[int, _Question] = {}
+        self._numbers = itertools.count(_PING + 1)
+        self._pending: dict[int, _Request] = {}
         self._pending_bytes = 0
-        self._turns: deque[asyncio.Future[None]] = deque()  # of those for whom there is no room
+        self._waiters = WaitQueue()
+        self._room = asyncio.Event()  # wakes the first of them
         self._expires = math.inf
         self._expiry: asyncio.TimerHandle | None = None
         self._watch: asyncio.TimerHandle | None = None
-        self._asked = 0.0  # when the first of those that wait did
-        self._patience = _LOST_AFTER_S
+        self._busy_since = 0.0  # when the oldest pending message was sent
+        self._silent_lines = 0
         self._closed = False
         self._line: _core.CircuitLine | None = open_line(self, self._session)
         self._opened = self._line.heard
-
-    # -- what callers use
 
     async def send(self, message_type: str, payload: Any = None, *, timeout: float = 30.0) -> bool:
         """Send a message; True when the peer has it. Messages arrive in the order of the calls.
@@ -87,15 +86,15 @@ class Circuit:
         Raises Unconfirmed after `timeout` seconds, when it may still arrive if it has left this node; MessageTooLarge,
         NodeClosed, and TypeError or ValueError for a payload that cannot be encoded.
         """
-        await self._ask({"type": message_type, "payload": payload, RECEIPT: []}, timeout)
+        await self._exchange({"type": message_type, "payload": payload, RECEIPT: []}, timeout)
         return True
 
     async def request(self, message_type: str, payload: Any = None, *, timeout: float = 30.0) -> Any:
-        """Ask the peer; return what its handler returns. Raises what `send` raises, and RequestFailed."""
-        return read_answer(await self._ask({"type": message_type, "payload": payload, ANSWER: []}, timeout))
+        """Send a request; return what the peer's handler returns. Raises what `send` raises, and RequestFailed."""
+        return read_response(await self._exchange({"type": message_type, "payload": payload, ANSWER: []}, timeout))
 
     def close(self) -> None:
-        """End the circuit. What waits for an answer fails with NodeClosed."""
+        """End the circuit. Pending calls fail with NodeClosed."""
         if self._closed:
             return
         self._closed = True
@@ -103,88 +102,79 @@ class Circuit:
             if timer is not None:
                 timer.cancel()
         self._drop_line()
-        for question in self._pending.values():
-            if not question.answer.done():
-                question.answer.set_exception(NodeClosed("the circuit was closed"))
-        self._admit()  # to be told the same
+        for request in self._pending.values():
+            if not request.response.done():
+                request.response.set_exception(NodeClosed("the circuit was closed"))
+        self._wake()
 
     async def __aenter__(self) -> Circuit:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         self.close()
 
     # -- sending
 
-    async def _ask(self, message: dict[str, Any], timeout: float) -> bytes:
+    async def _exchange(self, message: dict[str, Any], timeout: float) -> bytes:
         body, timeout = encode(message), read_timeout(timeout)
-        if len(body) > LONGEST_MESSAGE:
-            raise MessageTooLarge(f"at most {LONGEST_MESSAGE} bytes go this way at once, got {len(body)}")
+        if len(body) > MAX_MESSAGE_BYTES:
+            raise MessageTooLarge(f"an onion message may have at most {MAX_MESSAGE_BYTES} bytes, got {len(body)}")
         now = self._loop.time()
-        if self._turns or self._pending_bytes >= _MOST_PENDING:
-            await self._take_turn(timeout)
+        if self._waiters or self._pending_bytes >= _MAX_PENDING_BYTES:
+            await self._wait_for_room(timeout)
         if self._closed:
-            self._admit()
             raise NodeClosed("the circuit is closed")
         number = next(self._numbers)
-        answer = self._driver.new_future(direct=True)
+        response = self._driver.new_future(direct=True)
         if not self._pending:
-            self._asked = now
-        self._pending[number] = _Question(body, answer, now + timeout, timeout)
-        self._pending_bytes += len(body) + _QUESTION_BYTES
+            self._busy_since = now
+        self._pending[number] = _Request(body, response, now + timeout, timeout)
+        self._pending_bytes += len(body) + _OVERHEAD_BYTES
         try:
-            if self._turns:
-                self._admit()  # there may be room for the next one, too
             if now + timeout < self._expires:
                 self._expire_at(now + timeout)
             if self._line is not None:
                 try:
-                    self._line.ask(number, body, answer)
+                    self._line.request(number, body, response)
                 except NodeError:
                     self.ended()
             elif self._watch is None:
                 self._renew()
             if self._watch is None:
-                self._watch = self._loop.call_later(_PING_AFTER_S, self._look)
-            said: bytes = await answer
-            return said
+                self._watch = self._loop.call_later(_PING_AFTER_S, self._check_alive)
+            result: bytes = await response
+            return result
         except BaseException:
             if self._line is not None and not self._line.forget(number):
-                self.ended()  # no cell can be left out of a line, so the others' questions take the next one
+                self.ended()  # a line cannot skip a cell, so the other messages move to a new one
             raise
         finally:
             del self._pending[number]
-            self._pending_bytes -= len(body) + _QUESTION_BYTES
-            if self._turns:
-                self._admit()
+            self._pending_bytes -= len(body) + _OVERHEAD_BYTES
+            self._wake()
 
-    # -- waiting: for room, in the order of the calls, and for answers
+    async def _wait_for_room(self, timeout: float) -> None:
+        async def wait(waiter: Waiter) -> None:
+            await waiter.wait()
+            while self._pending_bytes >= _MAX_PENDING_BYTES and not self._closed:
+                self._room.clear()
+                await self._room.wait()
 
-    async def _take_turn(self, timeout: float) -> None:
-        turn = self._loop.create_future()
-        self._turns.append(turn)
+        waiter = self._waiters.add()
         try:
-            await wait_for(turn, timeout)
-        except BaseException as error:
-            self._turns.remove(turn)
-            self._admit()  # it may have been this one's turn
-            if isinstance(error, asyncio.TimeoutError):
-                raise Unconfirmed(
-                    f"no room on the circuit within {timeout} seconds: too much waits for answers"
-                ) from None
-            raise
-        self._turns.remove(turn)
+            await wait_for(wait(waiter), timeout)
+        except asyncio.TimeoutError:
+            raise Unconfirmed(f"no room on the circuit within {timeout} seconds: too many responses are due") from None
+        finally:
+            if not self._loop.is_closed():
+                self._waiters.remove(waiter)
 
-    def _admit(self) -> None:
-        turn = next((turn for turn in self._turns if not turn.done()), None)
-        has_room = self._closed or self._pending_bytes < _MOST_PENDING
-        if turn is not None and has_room and not self._loop.is_closed():
-            turn.set_result(None)
+    def _wake(self) -> None:
+        if not self._room.is_set() and not self._loop.is_closed():
+            self._room.set()
 
     def _expire_at(self, when: float) -> None:
-        """Have one timer for all answers: nearly every one comes in time."""
+        """One timer serves all messages, since nearly every response comes in time."""
         if self._expiry is not None:
             self._expiry.cancel()
         self._expires, self._expiry = when, self._loop.call_at(when, self._expire)
@@ -192,36 +182,36 @@ class Circuit:
     def _expire(self) -> None:
         now = self._loop.time()
         self._expires, self._expiry = math.inf, None
-        waiting = [question for question in self._pending.values() if not question.answer.done()]
-        for question in waiting:
-            if question.expires <= now:
-                why = f"nothing came back from {self.destination} within {question.timeout} seconds"
-                question.answer.set_exception(Unconfirmed(why))
-        later = [question.expires for question in waiting if question.expires > now]
+        waiting = [request for request in self._pending.values() if not request.response.done()]
+        for request in waiting:
+            if request.expires <= now:
+                why = f"nothing came back from {self.destination} within {request.timeout} seconds"
+                request.response.set_exception(Unconfirmed(why))
+        later = [request.expires for request in waiting if request.expires > now]
         if later:
             self._expire_at(min(later))
 
-    # -- finding out that it is broken, and mending it
+    # -- detecting and replacing a broken line
 
-    def _look(self) -> None:
-        """While something waits for an answer, see that the circuit is there."""
+    def _check_alive(self) -> None:
+        """Check that the line is alive while messages are pending."""
         self._watch = None
         if not self._pending:
             return
         heard = self._line.heard if self._line is not None else 0.0
-        silent = self._loop.time() - max(self._asked, heard)
+        silent = self._loop.time() - max(self._busy_since, heard)
         if heard > self._opened:  # something has come over this line
-            self._patience = _LOST_AFTER_S
+            self._silent_lines = 0
         if self._line is None:
             self._renew()
-        elif silent > self._patience:
-            self._patience = min(2 * self._patience, _LONGEST_PATIENCE_S)
+        elif silent > backoff_delay(self._silent_lines, _LOST_AFTER_S, _MAX_LOST_AFTER_S):
+            self._silent_lines += 1
             self._renew()
         elif silent > _PING_AFTER_S / 2:
-            with contextlib.suppress(NodeError):  # much waits already: that is a question, too
-                self._line.write(_SIGN_OF_LIFE, b"")
+            with contextlib.suppress(NodeError):  # the queue is full, and what is in it serves as a ping
+                self._line.write(_PING, b"")
         if self._watch is None:
-            self._watch = self._loop.call_later(_PING_AFTER_S, self._look)
+            self._watch = self._loop.call_later(_PING_AFTER_S, self._check_alive)
 
     def _renew(self) -> None:
         self._drop_line()
@@ -229,11 +219,11 @@ class Circuit:
             self._line = self._open_line(self, self._session)
             self._opened = self._line.heard
         except NodeError:
-            return  # too few relays are there, for the moment
+            return  # too few relays at the moment
         try:
-            for number, question in self._pending.items():
-                if not question.answer.done():
-                    self._line.ask(number, question.body, question.answer)
+            for number, request in self._pending.items():
+                if not request.response.done():
+                    self._line.request(number, request.body, request.response)
         except NodeError:
             self.ended()
 
@@ -244,18 +234,15 @@ class Circuit:
             self._close_line(line)
 
     def ended(self) -> None:
-        """Note that the circuit is over. The next one begins when it is needed, and not at once: it may end as well."""
+        """Note that the line has ended. The next one opens when needed, after a pause: it may fail as well."""
         self._drop_line()
         if self._watch is not None:
             self._watch.cancel()
-        self._watch = self._loop.call_later(_AGAIN_S, self._look)
+        self._watch = self._loop.call_later(_REOPEN_AFTER_S, self._check_alive)
 
 
-class Guest:
-    """The other end of somebody's circuit. take_message: given an id, a body, and what sends the answer.
-
-    line: its way back.
-    """
+class InboundCircuit:
+    """This node's end of a circuit that a peer opened. `take_message` gets an id, a body and a function to respond."""
 
     def __init__(
         self,
@@ -268,16 +255,16 @@ class Guest:
         self._take_message = take_message
 
     def take(self, number: int, body: bytes) -> None:
-        """Take a frame."""
-        if number == _SIGN_OF_LIFE:
-            self._answer(number, b"")
+        """Handle a frame."""
+        if number == _PING:
+            self._respond(number, b"")
         else:
             message_id = self._session + number.to_bytes(8, "big")
-            self._take_message(message_id, body, functools.partial(self._answer, number))
+            self._take_message(message_id, body, functools.partial(self._respond, number))
 
-    def _answer(self, number: int, body: bytes) -> None:
-        if len(body) > LONGEST_MESSAGE:
-            body = encode({"failure": f"the answer has {len(body)} bytes, more than {LONGEST_MESSAGE}"})
+    def _respond(self, number: int, body: bytes) -> None:
+        if len(body) > MAX_MESSAGE_BYTES:
+            body = encode({"failure": f"the response has {len(body)} bytes, more than {MAX_MESSAGE_BYTES}"})
         try:
             self.line.write(number, body)
         except NodeError:

@@ -1,4 +1,4 @@
-"""What is in onion packets: messages and answers, in as many pieces as they need."""
+"""Splits messages and responses into the contents of onion packets, and reassembles them."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ PIECE_ROOM: int = _core.ONION_ROOM - _HEAD.size
 """Bytes of a message that the largest packet takes."""
 BLOCK_BYTES: int = _core.ONION_BLOCK_BYTES
 """Of a reply block."""
-MOST_PIECES = 64
-LONGEST_MESSAGE = MOST_PIECES * PIECE_ROOM
+MAX_PIECES = 64
+MAX_MESSAGE_BYTES = MAX_PIECES * PIECE_ROOM
 """2 MB."""
 _PIECE_COST = 500
-"""Bytes that a piece takes beside its own: an empty one is not free."""
+"""Counted for each piece, so that empty ones cannot fill the memory."""
 
 
-def cut(message_id: bytes, body: bytes, most: int = MOST_PIECES) -> list[bytes]:
+def cut(message_id: bytes, body: bytes) -> list[bytes]:
     """Return the contents of the packets that carry a message. Raises MessageTooLarge."""
     count = max(-(-len(body) // PIECE_ROOM), 1)
-    if count > most:
-        raise MessageTooLarge(f"at most {most * PIECE_ROOM} bytes go this way at once, got {len(body)}")
+    if count > MAX_PIECES:
+        raise MessageTooLarge(f"an onion message may have at most {MAX_MESSAGE_BYTES} bytes, got {len(body)}")
     return [_HEAD.pack(message_id, at, count) + body[at * PIECE_ROOM : (at + 1) * PIECE_ROOM] for at in range(count)]
 
 
 class Assembly:
-    """Puts messages together again. Bounded: beyond `max_bytes` the oldest unfinished one is given up."""
+    """Reassembles messages. Beyond `max_bytes` the oldest incomplete one is dropped."""
 
     def __init__(self, max_bytes: int = 16 << 20) -> None:
         self._max_bytes = max_bytes
@@ -47,8 +47,8 @@ class Assembly:
             raise ValueError("an onion packet's content is too short")
         message_id, at, count = _HEAD.unpack_from(content)
         piece = content[_HEAD.size :]
-        if at >= count or count > MOST_PIECES or (len(piece) != PIECE_ROOM and at != count - 1):
-            raise ValueError("an onion packet's content is no piece of a message")
+        if at >= count or count > MAX_PIECES or (len(piece) != PIECE_ROOM and at != count - 1):
+            raise ValueError("an onion packet's content is not a piece of a message")
         if count == 1:
             return message_id, piece
         pieces = self._unfinished.setdefault(message_id, {})

@@ -1,4 +1,4 @@
-"""Whose onion keys a node knows, and which relays a message takes."""
+"""The known cards, and the choice of relays."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from peercore.registry.distributed import DistributedRegistry
     from peercore.registry.entry import RegistryEntry
 
-MOST_RELAYS = 5
-MOST_CARDS = 100_000
+MAX_RELAYS = 5
+MAX_CARDS = 100_000
 _REMOTE = ("tcp", "tls", "relay")
-_MOST_DRIFT_S = 1800
+_MAX_DRIFT_S = 1800
 """How far the clock of another node may be ahead before its card is refused."""
-_LOOK_AGAIN_S = 5
+_REFRESH_AFTER_S = 5
 """Seconds before the list of relays is read from the registry again."""
-_LONGEST_LOOK_S = 0.1
-"""Cards that are new there after that time are read the next time: a signature takes a while, and there may be many."""
+_MAX_REFRESH_S = 0.1
+"""Time for one refresh; further new cards wait for the next. Signatures are slow, and there may be many."""
 
 
 class Directory:
@@ -44,15 +44,15 @@ class Directory:
         self._clock = clock
         self._draw = draw or random.SystemRandom()
         self._cards: dict[str, Card] = {}
-        self._operators: dict[str, str] = {}  # peer id -> who runs it, where somebody has said so
+        self._operators: dict[str, str] = {}  # peer id -> who runs it, if the caller said so
         self._read: set[tuple[str, str]] = set()  # what a registry had, be it good or bad: not to be read again
-        self._looked_at = float("-inf")
+        self._refreshed_at = float("-inf")
         self.registry: DistributedRegistry | None = None
 
     def learn(self, card: Card, *, trusted: bool = False, operator: str = "") -> None:
         """Keep a card, unless a later one of that node is known.
 
-        trusted: it may name a Unix socket. Of others this node would let itself be sent to any socket of its machine.
+        trusted: it may name a Unix socket. An untrusted card could point at any socket of this machine.
         operator: who runs the node; "" leaves what is known of that. Raises ValueError for a card that claims to be
         good for more than two hours, and when there are too many.
         """
@@ -61,12 +61,12 @@ class Directory:
             self._operators[card.peer_id] = operator
 
     def _keep(self, card: Card, schemes: tuple[str, ...], *, replaces_later: bool) -> None:
-        if card.expires > self._clock() + CARD_LIFETIME_S + _MOST_DRIFT_S:
+        if card.expires > self._clock() + CARD_LIFETIME_S + _MAX_DRIFT_S:
             raise ValueError(f"the onion card of the peer {card.peer_id} claims to be good for more than two hours")
         if scheme_of(card.address) not in schemes or not _core.Node.is_address(card.address):
             card = replace(card, address="")
         known = self._cards.get(card.peer_id)
-        if known is None and len(self._cards) >= MOST_CARDS:
+        if known is None and len(self._cards) >= MAX_CARDS:
             self._forget_expired()
         if known is None or known.expires <= card.expires or replaces_later:
             self._cards[card.peer_id] = card
@@ -74,7 +74,7 @@ class Directory:
     def find(self, peer_id: str) -> Card:
         """Return the card of a node. Raises UnknownPeer without one that is still valid."""
         if self.registry is not None and (entry := self.registry.get_entry(peer_id)) is not None:
-            self._look_at(entry)
+            self._read_entry(entry)
         card = self._cards.get(peer_id)
         if card is None:
             raise UnknownPeer(f"no onion key of the peer {peer_id} is known: give its card to `onion.learn`")
@@ -86,50 +86,50 @@ class Directory:
         self,
         count: int,
         without: Collection[str],
-        doubted: Collection[str] = (),
+        suspected: Collection[str] = (),
         weights: Mapping[str, float] = MappingProxyType({}),
     ) -> list[Card]:
         """Return relays for a path, `without` those nodes and this one.
 
         Each is as likely as another, or by its weight, which is 1 for those that have none. As far as there are enough,
         they have different operators and are in different networks, or at least on different hosts, and none of them is
-        `doubted`. Raises TooFewRelays.
+        `suspected`. Raises TooFewRelays.
         """
         found = self._relays(without)
         if len(found) < count:
-            self._looked_at = float("-inf")  # others may have come since
+            self._refreshed_at = float("-inf")  # others may have come since
             found = self._relays(without)
         if len(found) < count:
             raise TooFewRelays(f"{count} relays are needed, {len(found)} are known")
-        good = [card for card in found if card.peer_id not in doubted]
-        bad = [card for card in found if card.peer_id in doubted]
+        good = [card for card in found if card.peer_id not in suspected]
+        bad = [card for card in found if card.peer_id in suspected]
         places: set[str] = set()
-        # In a network of its own, on a host of its own, neither or run by the same; and the same of the doubted.
+        # In a network of its own, on a host of its own, neither or run by the same; and the same of the suspected.
         apart: list[list[Card]] = [[] for _ in range(6)]
         for card in chain(self._drawn(good, weights), self._drawn(bad, weights)):
             host = _host_of(card.address)
             network = _network_of(host)
             operator = f"operator {self._operators.get(card.peer_id, card.peer_id)}"
             alike = 2 if operator in places or host in places else 1 if network in places else 0
-            apart[alike + 3 * (card.peer_id in doubted)].append(card)
+            apart[alike + 3 * (card.peer_id in suspected)].append(card)
             places |= {network, host, operator}
             if len(apart[0]) == count:
                 break
         return list(chain(*apart))[:count]
 
     def _drawn(self, cards: list[Card], weights: Mapping[str, float]) -> Iterator[Card]:
-        """Take cards out of a list by their weights, until none is left. Those that nobody asks for cost nothing."""
-        most = max(weights.values(), default=1.0)
+        """Take cards out of a list by their weights, until none is left. Lazy, so undrawn ones cost nothing."""
+        max_weight = max(weights.values(), default=1.0)
         while cards:
             place = self._draw.randrange(len(cards))
-            if self._draw.random() * max(most, 1.0) < weights.get(cards[place].peer_id, 1.0):
+            if self._draw.random() * max(max_weight, 1.0) < weights.get(cards[place].peer_id, 1.0):
                 cards[place], cards[-1] = cards[-1], cards[place]
                 yield cards.pop()
 
     def given(self, path: Sequence[str], without: str) -> list[Card]:
-        """Return the cards of a path that the caller chose. Raises ValueError for one that cannot be, UnknownPeer."""
-        if not 1 <= len(path) <= MOST_RELAYS:
-            raise ValueError(f"a path has 1 to {MOST_RELAYS} relays, not {len(path)}")
+        """Return the cards of a path that the caller chose. Raises ValueError for an invalid one, UnknownPeer."""
+        if not 1 <= len(path) <= MAX_RELAYS:
+            raise ValueError(f"a path has 1 to {MAX_RELAYS} relays, not {len(path)}")
         if len(set(path)) < len(path) or without in path or self._own_id in path:
             raise ValueError("a path comes to every relay once, and neither to its destination nor to this node")
         cards = [self.find(peer_id) for peer_id in path]
@@ -140,11 +140,11 @@ class Directory:
 
     def _relays(self, without: Collection[str]) -> list[Card]:
         now = self._clock()
-        if self.registry is not None and not 0 <= now - self._looked_at < _LOOK_AGAIN_S:
-            self._looked_at = now
-            end = time.monotonic() + _LONGEST_LOOK_S
+        if self.registry is not None and not 0 <= now - self._refreshed_at < _REFRESH_AFTER_S:
+            self._refreshed_at = now
+            end = time.monotonic() + _MAX_REFRESH_S
             for entry in self.registry.find_by_capability(RELAY):
-                if self._look_at(entry) and time.monotonic() > end:
+                if self._read_entry(entry) and time.monotonic() > end:
                     break
         return [
             card
@@ -152,19 +152,19 @@ class Directory:
             if card.is_relay and card.expires > now and card.peer_id != self._own_id and card.peer_id not in without
         ]
 
-    def _look_at(self, entry: RegistryEntry) -> bool:
+    def _read_entry(self, entry: RegistryEntry) -> bool:
         """Take the card that an entry has; whether there was something new."""
         before = len(self._read)
         for text in entry.capabilities:
             if not text.startswith(PREFIX) or (text, entry.endpoint) in self._read:
                 continue
-            if len(self._read) >= MOST_CARDS:
+            if len(self._read) >= MAX_CARDS:
                 self._read.clear()
             self._read.add((text, entry.endpoint))
-            with contextlib.suppress(ValueError):  # anybody can put anything into a registry
+            with contextlib.suppress(ValueError):  # registry entries are untrusted
                 card = Card.read(text)
                 if card.peer_id == entry.entity_id:
-                    # The node's last word, though the one before was good for longer: its clock may have been set back.
+                    # The newest card wins even if it expires sooner: the node's clock may have been set back.
                     vague = not card.address or any(part in card.address for part in EVERYWHERE)
                     if vague and _core.Node.is_address(entry.endpoint):
                         card = replace(card, address=entry.endpoint)
@@ -175,8 +175,8 @@ class Directory:
         now = self._clock()
         self._cards = {peer_id: card for peer_id, card in self._cards.items() if card.expires > now}
         self._operators = {peer_id: name for peer_id, name in self._operators.items() if peer_id in self._cards}
-        if len(self._cards) >= MOST_CARDS:
-            raise ValueError(f"{MOST_CARDS} onion cards are known already")
+        if len(self._cards) >= MAX_CARDS:
+            raise ValueError(f"{MAX_CARDS} onion cards are known already")
 
 
 def _host_of(address: str) -> str:

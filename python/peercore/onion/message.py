@@ -9,10 +9,10 @@ from typing import Any
 
 @dataclass(frozen=True)
 class AnonymousMessage:
-    """A message without a sender. Has what a `peercore._core.Message` has, and `reply`."""
+    """A message without a sender. Like a `peercore.Message`, with a method `reply`."""
 
     type: str
-    payload: Any = field(repr=False)  # logs are no place for it
+    payload: Any = field(repr=False)  # keep it out of logs
     id: str
     _answer: Callable[[Any], bool] = field(repr=False, compare=False)
     sender: str = field(default="", init=False)
@@ -20,5 +20,5 @@ class AnonymousMessage:
     anonymous: bool = field(default=True, init=False)
 
     def reply(self, payload: Any) -> bool:
-        """Answer now, in place of what the handler returns. False if no answer was asked for, or there was one."""
+        """Respond now, instead of with the handler's result. False if this is no request, or it has a response."""
         return self._answer(payload)

@@ -1,4 +1,4 @@
-"""When a node's own packets leave: at times that say nothing about whether it has something to say."""
+"""Cover traffic: a node's own packets leave at times that do not reveal whether it has messages."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 
 from peercore.node.errors import SendQueueFull
 
-MOST_WAITING = 1000
-FASTEST = 1000.0
+MAX_WAITING = 1000
+_MAX_RATE = 1000.0
 """Packets a second: 32 MB."""
 
 Send = Callable[[str, bytes], None]
@@ -25,8 +25,8 @@ class Pace:
     """
 
     def __init__(self, rate: float, send: Send, make_cover: Callable[[], tuple[str, bytes] | None]) -> None:
-        if not 0 < rate <= FASTEST:
-            raise ValueError(f"packets_per_s must be above 0 and at most {FASTEST:g}, not {rate!r}")
+        if not 0 < rate <= _MAX_RATE:
+            raise ValueError(f"packets_per_s must be above 0 and at most {_MAX_RATE:g}, not {rate!r}")
         self.rate = rate
         self._send = send
         self._make_cover = make_cover
@@ -40,20 +40,20 @@ class Pace:
         return (len(self._waiting) + 1) / self.rate
 
     def add(self, peer_id: str, packets: Sequence[bytes]) -> asyncio.Future[None]:
-        """Have packets sent when their turn comes; the future is done when the last has left.
+        """Queue packets; the future is done when the last has left.
 
         Cancelling it drops those that still wait. Raises SendQueueFull.
         """
-        if len(self._waiting) + len(packets) > MOST_WAITING:
-            raise SendQueueFull(f"{len(self._waiting)} packets wait for their turn already, at {self.rate:g} a second")
-        gone: asyncio.Future[None] = self._loop.create_future()
-        self._waiting.extend((peer_id, packet, gone, count == len(packets)) for count, packet in enumerate(packets, 1))
-        return gone
+        if len(self._waiting) + len(packets) > MAX_WAITING:
+            raise SendQueueFull(f"{len(self._waiting)} packets are queued already, at {self.rate:g} a second")
+        sent: asyncio.Future[None] = self._loop.create_future()
+        self._waiting.extend((peer_id, packet, sent, count == len(packets)) for count, packet in enumerate(packets, 1))
+        return sent
 
     def stop(self) -> None:
         """Send what waits at once, and nothing more."""
         self._timer.cancel()
-        while self._send_next():
+        while not self._loop.is_closed() and self._send_next():
             pass
 
     def _wait(self) -> asyncio.TimerHandle:
@@ -67,10 +67,10 @@ class Pace:
     def _send_next(self) -> bool:
         """Return False when nothing waits that is still wanted."""
         while self._waiting:
-            peer_id, packet, gone, is_last = self._waiting.popleft()
-            if not gone.cancelled():
+            peer_id, packet, sent, is_last = self._waiting.popleft()
+            if not sent.cancelled():
                 self._send(peer_id, packet)
                 if is_last:
-                    gone.set_result(None)
+                    sent.set_result(None)
                 return True
         return False

@@ -17,9 +17,10 @@ if TYPE_CHECKING:
 TYPE = "gossip"
 """Of the messages; the payload is what a registry's callbacks are given."""
 
-
-_MOST_WAITING = 16
-"""Messages that wait for a node which is away. Further ones are dropped; a later round makes up for them."""
+_MAX_WAITING = 16
+"""Messages that wait for an unreachable node. Further ones are dropped; a later round makes up for them."""
+_MAX_DEPARTED = 16
+"""Removed peers that are still probed, one each round, so that a partitioned cluster joins again."""
 
 
 class LinkGossip:
@@ -35,6 +36,8 @@ class LinkGossip:
         self._sending: set[asyncio.Task[Any] | None] = set()
         self._waiting: Counter[str] = Counter()
         self._addresses: dict[str, str] = {}
+        self._introduced: set[str] = set()  # peers whose address the node has only from gossip
+        self._departed: dict[str, str] = {}  # peer -> last address, the next to probe first
         registry.add_gossip_callback(self._send)
         node.on(TYPE, self._receive)
         for peer in bootstrap:
@@ -43,13 +46,35 @@ class LinkGossip:
                 node.add_peer(peer.node_id, endpoint)
 
     def note_peers(self) -> None:
-        """Let the registry know who there is to gossip with, and the node where its peers are now."""
+        """Tell the registry the node's peers, and the node their current addresses."""
         table, peers = self._registry._table, set(self._node.peers)
         for peer in peers.difference(table.nodes()):
             table.note_node(peer, 0.0)  # it has not been heard yet: rounds go mostly to those that have
         self._addresses = self._listed_addresses()
         for peer in peers & self._addresses.keys():
-            moves.follow(self._node, peer, self._addresses[peer])
+            self._follow(peer, self._addresses[peer])
+        self._remove_departed()
+
+    def _follow(self, peer: str, address: str) -> None:
+        if moves.follow(self._node, peer, address) or self._departed.get(peer) == address:
+            self._departed.pop(peer, None)
+            if address.startswith(moves.LINK_SCHEMES):
+                self._introduced.add(peer)
+
+    def _remove_departed(self) -> None:
+        """Remove the introduced peers that have neither a link nor an entry, or broadcasts would wait for them."""
+        links = self._node.links
+        for peer in self._departed.keys() & links:
+            self._follow(peer, self._departed[peer])
+        if self._departed:
+            peer = next(iter(self._departed))
+            self._departed[peer] = self._departed.pop(peer)
+            moves.probe(self._node, peer, self._departed[peer])
+        for peer in self._introduced.difference(self._addresses, links):
+            self._introduced.remove(peer)
+            if address := moves.unfollow(self._node, peer):
+                self._departed[peer] = address
+        self._departed = dict(list(self._departed.items())[-_MAX_DEPARTED:])
 
     def _listed_addresses(self) -> dict[str, str]:
         """Return where other nodes are: by the entry under their own id, else by a link address of an agent."""
@@ -58,7 +83,7 @@ class LinkGossip:
             entry = self._registry.get_entry(node_id)
             if entry is not None and entry.node_id == node_id:
                 addresses[node_id] = entry.endpoint
-        if len(addresses) < len(nodes) and self._lacks_links():  # only then is a look at all entries worth its time
+        if len(addresses) < len(nodes) and self._lacks_links():  # scanning all entries is slow
             agents = [each for each in self._registry.get_all_entries() if each.endpoint.startswith(moves.LINK_SCHEMES)]
             for entry in sorted(agents, key=lambda each: each.hlc, reverse=True):
                 addresses.setdefault(entry.node_id, entry.endpoint)
@@ -67,19 +92,19 @@ class LinkGossip:
     def _lacks_links(self) -> bool:
         """Whether a peer, such as the seed, may be gone.
 
-        Until then the node gets no further peers: it keeps them for good, and its broadcasts go to all of them.
+        Until then the node gets no further peers: its broadcasts go to all of them.
         """
         links = self._node.links
         return not links or any(peer not in links for peer in self._node.peers)
 
     def stop(self) -> None:
-        """Wait no longer for nodes that are away. What a link can carry has gone."""
+        """Stop waiting for unreachable nodes. Messages for open links are already queued."""
         for task in self._sending:
             if task is not None:
                 task.cancel()
 
     async def _send(self, node_id: str, message: dict[str, Any]) -> None:
-        if self._waiting[node_id] >= _MOST_WAITING:
+        if self._waiting[node_id] >= _MAX_WAITING:
             return
         task = asyncio.current_task()
         self._sending.add(task)
@@ -87,7 +112,7 @@ class LinkGossip:
         try:
             address = self._addresses.get(node_id)
             if address is not None and node_id not in self._node.links and self._lacks_links():
-                moves.follow(self._node, node_id, address)
+                self._follow(node_id, address)
 
             async def send(_: object = None) -> list[bool]:
                 return [await self._node.send_message(node_id, TYPE, message)]

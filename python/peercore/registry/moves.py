@@ -17,8 +17,8 @@ _listed: weakref.WeakKeyDictionary[Node, dict[str, str]] = weakref.WeakKeyDictio
 """For each node: peer id -> the address that a registry listed last."""
 
 
-def follow(node: Node, peer_id: str, address: str) -> None:
-    """Give `node` the address that a registry lists for a peer.
+def follow(node: Node, peer_id: str, address: str) -> bool:
+    """Give `node` the address that a registry lists for a peer; return whether it had none before.
 
     It replaces an address that the registry listed before. Any other one may be a relay or a proxy that the user
     chose, so it stays unless a handshake at `address` proves that the peer is there.
@@ -26,17 +26,32 @@ def follow(node: Node, peer_id: str, address: str) -> None:
     listed = _listed.setdefault(node, {})
     before = listed.get(peer_id)
     if before == address:
-        return
+        return False
     known = node.peers.get(peer_id)
     if not known or known == before:
         try:
             node.add_peer(peer_id, address)
-        except ValueError:  # anybody can put anything into a registry
-            return
+        except ValueError:  # registry entries are untrusted
+            return False
     elif known != address and address.startswith(LINK_SCHEMES) and peer_id not in node.links:
-        attempt = asyncio.ensure_future(node.dial(address, peer_id))
-        attempt.add_done_callback(lambda _: attempt.cancelled() or attempt.exception())
+        probe(node, peer_id, address)
     listed[peer_id] = address
+    return not known
+
+
+def unfollow(node: Node, peer_id: str) -> str | None:
+    """Remove a peer from `node` if its address is still the one that `follow` gave it, and return that address."""
+    address = _listed.get(node, {}).pop(peer_id, None)
+    if address is None or node.peers.get(peer_id) != address:
+        return None
+    node.remove_peer(peer_id)
+    return address
+
+
+def probe(node: Node, peer_id: str, address: str) -> None:
+    """Dial once in the background. The node keeps the address only if the peer is there."""
+    attempt = asyncio.ensure_future(node.dial(address, peer_id))
+    attempt.add_done_callback(lambda _: attempt.cancelled() or attempt.exception())
 
 
 async def resend(

@@ -1,7 +1,7 @@
 """Sends messages to the next hop over a `peercore.Node`'s encrypted links, or to their destination over onion relays.
 
 A message of type `multi_hop` is a request: its payload is a list of the forwarded messages, JSON texts as bytes, and
-the answer a list of what became of each, as `results` has it over HTTP. `multi_hop_private` is the same over relays.
+the response a list of what became of each, as `results` has it over HTTP. `multi_hop_private` is the same over relays.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 TYPE = "multi_hop"
 PRIVATE_TYPE = "multi_hop_private"
-_PATIENCE_S = 30.0
+_TIMEOUT_S = 30.0
 
 
 class HopLinks:
@@ -41,10 +41,10 @@ class HopLinks:
         """Do what `HopTransport.send` does."""
         if not self._node.speaks_links(hop):
             return await self._http.send(hop, messages)
-        answers = await _ask(self._node.request, hop, TYPE, messages, self._refusing)
-        if "unreachable" in answers:
+        outcomes = await _request(self._node.request, hop, TYPE, messages, self._refusing)
+        if "unreachable" in outcomes:
             self._http.endpoints.note_unreachable(hop)
-        return answers
+        return outcomes
 
     async def close(self) -> None:
         """Close the HTTP connections. The node keeps running."""
@@ -54,14 +54,14 @@ class HopLinks:
         def read(text: bytes) -> Any:
             data = self._arrivals.read(text)
             if isinstance(data, dict) and not data.get("forward"):
-                data["sender"] = message.sender  # the link knows who advertises routes, whatever the message says
+                data["sender"] = message.sender  # trust the link, not the message, about who advertises routes
             return data
 
         return await self._arrivals.take(_texts(message.payload), read)
 
 
 class PrivateHops:
-    """Sends to a message's destination over onion relays, and to nobody else; takes what others send so."""
+    """Sends to a message's destination over onion relays, never to a next hop; takes what others send that way."""
 
     def __init__(self, node: Node, arrivals: HopArrivals) -> None:
         self._onion = node.onion
@@ -75,7 +75,7 @@ class PrivateHops:
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         """Do what `HopTransport.send` does."""
-        return await _ask(self._onion.request, hop, PRIVATE_TYPE, messages, self._refusing)
+        return await _request(self._onion.request, hop, PRIVATE_TYPE, messages, self._refusing)
 
     async def close(self) -> None:
         """Nothing to close: the node keeps running."""
@@ -84,25 +84,25 @@ class PrivateHops:
         return await self._arrivals.take(_texts(message.payload), _core.read_json_body)
 
 
-async def _ask(
+async def _request(
     request: Callable[..., Awaitable[Any]],
     hop: str,
     message_type: str,
     messages: Sequence[bytes],
     refusing: set[str],
 ) -> list[str]:
-    """Send messages and read the answer to each. `refusing`: nodes that have no router, each logged once."""
+    """Send messages and read the result of each. `refusing`: nodes that have no router, each logged once."""
     from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed
 
     try:
-        results = await request(hop, message_type, list(messages), timeout=_PATIENCE_S)
+        results = await request(hop, message_type, list(messages), timeout=_TIMEOUT_S)
     except (NodeError, asyncio.TimeoutError) as error:
         if not isinstance(error, RequestFailed):
             warn_not_taken(hop, len(messages), error)
         elif hop not in refusing:
             refusing.add(hop)
             warn_not_taken(hop, len(messages), error)
-        # Only one that goes alone can be too large: several have MOST_BYTES at most.
+        # Only a single message can be too large: batches are bounded.
         return ["refused" if isinstance(error, MessageTooLarge) else "unreachable"] * len(messages)
     refusing.discard(hop)
     if not isinstance(results, list) or len(results) != len(messages):

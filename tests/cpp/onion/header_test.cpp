@@ -32,10 +32,10 @@ class HeaderTest : public ::testing::Test {
 };
 
 TEST_F(HeaderTest, a_path_has_one_to_six_nodes) {
-  EXPECT_EQ(error_of({}), "a path has 1 to 6 nodes, got 0");
+  EXPECT_EQ(error_of({}), "a path must have 1 to 6 nodes, got 0");
   EXPECT_EQ(error_of(nodes.path(1)), "");
   EXPECT_EQ(error_of(nodes.path(6)), "");
-  EXPECT_EQ(error_of(nodes.path(7)), "a path has 1 to 6 nodes, got 7");
+  EXPECT_EQ(error_of(nodes.path(7)), "a path must have 1 to 6 nodes, got 7");
 }
 
 TEST_F(HeaderTest, a_path_comes_to_no_node_twice) {
@@ -43,7 +43,7 @@ TEST_F(HeaderTest, a_path_comes_to_no_node_twice) {
   for (int i = 0; i < 32; ++i) {
     id += "02";
   }
-  EXPECT_EQ(error_of(nodes.path({2, 1, 2})), "the path comes twice to " + id);
+  EXPECT_EQ(error_of(nodes.path({2, 1, 2})), "the path visits a node twice: " + id);
 }
 
 TEST_F(HeaderTest, a_delay_fits_its_field) {
@@ -51,15 +51,15 @@ TEST_F(HeaderTest, a_delay_fits_its_field) {
   path[1].delay = kMaxDelay;
   EXPECT_EQ(error_of(path), "");
   path[1].delay = kMaxDelay + milliseconds(1);
-  EXPECT_EQ(error_of(path), "a delay has 0 to 65535 ms, got 65536");
+  EXPECT_EQ(error_of(path), "a delay must be 0 to 65535 ms, got 65536");
   path[1].delay = milliseconds(-1);
-  EXPECT_EQ(error_of(path), "a delay has 0 to 65535 ms, got -1");
+  EXPECT_EQ(error_of(path), "a delay must be 0 to 65535 ms, got -1");
 }
 
 TEST_F(HeaderTest, a_key_of_low_order_is_none) {
   std::vector<Hop> path = nodes.path(2);
   path[1].key.fill(0);
-  EXPECT_NE(error_of(path).find("is none: the peer's key is a point of low order"), std::string::npos);
+  EXPECT_NE(error_of(path).find("is invalid: the peer's key is a point of low order"), std::string::npos);
 }
 
 TEST_F(HeaderTest, is_made_of_what_was_drawn_and_nothing_else) {

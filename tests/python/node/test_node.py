@@ -205,7 +205,7 @@ async def test_a_handler_that_raises_fails_the_request_and_is_logged(caplog):
 
 
 async def test_a_request_without_a_handler_names_the_type(monkeypatch):
-    monkeypatch.setattr(handlers, "_PATIENCE_S", 0)
+    monkeypatch.setattr(handlers, "_GRACE_PERIOD_S", 0)
     async with pair() as (left, right):
         with pytest.raises(errors.RequestFailed, match="no handler for messages of type 'nothing'"):
             await left.request(right.peer_id, "nothing")

@@ -53,15 +53,14 @@ async def test_a_request_may_have_any_time():
             await left.request(right.peer_id, "echo", 1, timeout=0)
 
 
-@pytest.mark.parametrize("name", ["send", "request"])
-async def test_the_native_calls_do_what_their_definitions_do(name):
+async def test_the_native_request_does_what_its_definition_does():
     async def outcome(method, *arguments, **options):
         try:
             return await method(left, *arguments, **options)
         except Exception as error:
             return type(error), str(error)
 
-    native = getattr(Node, name)
+    native = Node.request
     async with pair() as (left, right):
         right.on("*", lambda message: [message.type, message.payload])
         peer = right.peer_id

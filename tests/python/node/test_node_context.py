@@ -90,6 +90,6 @@ async def test_what_the_loop_logs_has_nothing_of_the_first_caller(monkeypatch):
     async with Node(identity(9)):
         user.set("service")
         async with pair() as (left, right):
-            right._handlers.lose_patience()
+            right._handlers.end_grace_period()
             await left.send(right.peer_id, "has no handler")
     assert seen == ["nobody"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from datetime import datetime, timedelta, tzinfo
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,6 @@ from waiting import until
 
 from peercore import Node
 from peercore.node.errors import RequestFailed
-from peercore.node.turns import Turns
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
 
@@ -73,7 +71,7 @@ async def test_posting_goes_on_while_others_are_only_not_acknowledged() -> None:
         right.on("size", lambda message: got.append(len(message.payload)))
         await left.dial(right.addresses[0])
         posted = [left.post(right.peer_id, "size", *payloads) for payloads in ([b"a", bytes(100_000)], [], [b"bc"])]
-        assert left._tell(right.peer_id, "size", b"def") == 1
+        assert left._core.send_nowait(right.peer_id, "size", [b"def"]) == 1
         assert await asyncio.gather(*posted) == [True] * 3
         await until(lambda: len(got) == 4)
 
@@ -159,21 +157,7 @@ async def test_a_node_that_stops_waits_for_room_for_its_last_answers() -> None:
         assert [len(answer) for answer in await asyncio.gather(*asked)] == [70_000] * 20
 
 
-def test_leaving_a_long_line_takes_no_time() -> None:
-    async def come_and_go() -> None:
-        turns = Turns(True, 0)
-        places = [turns.enter("peer") for _ in range(30_000)]
-        for place in places:
-            assert place.done()
-            for _ in range(2):
-                turns.leave("peer", place)
-        assert not turns.lines
-
-    before = time.process_time()
-    asyncio.run(come_and_go())
-    assert time.process_time() - before < 3
-
-
+@pytest.mark.slow
 async def test_messages_that_unpack_to_much_come_in_several_turns() -> None:
     together: list[int] = []
     async with pair() as (left, right):

@@ -73,7 +73,7 @@ async def test_handlers_get_what_waited_before_what_comes_later() -> None:
 
 
 async def test_what_never_gets_a_handler_is_refused_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handlers, "_PATIENCE_S", 0.2)
+    monkeypatch.setattr(handlers, "_GRACE_PERIOD_S", 0.2)
     async with pair() as (left, client):
         assert await asyncio.wait_for(left.send(client.peer_id, "note"), 0.15), "its sender does not wait"
         with pytest.raises(RequestFailed, match="no handler"):

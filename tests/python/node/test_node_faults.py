@@ -63,6 +63,7 @@ async def test_a_payload_that_cannot_be_decoded_ends_the_link_in_a_question_and_
 
 
 @pytest.mark.rss
+@pytest.mark.slow
 async def test_a_thousand_half_open_handshakes_cost_little_and_time_out():
     async with pair(connection_timeout=3.0) as (left, right):
         right.on("echo", lambda message: message.payload)

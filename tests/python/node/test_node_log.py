@@ -35,7 +35,7 @@ async def test_payloads_stay_out_of_it_whichever_way_they_came(caplog):
 
 
 async def test_a_type_without_a_handler_is_named_once(caplog, monkeypatch):
-    monkeypatch.setattr(handlers, "_PATIENCE_S", 0)
+    monkeypatch.setattr(handlers, "_GRACE_PERIOD_S", 0)
     async with pair() as (left, right):
         right.on("order", print)
         for _ in range(3):

@@ -36,6 +36,7 @@ async def far_apart(loss=0.02, **options):
 
 
 @pytest.mark.parametrize("cuts", [[1.2], pytest.param([tenth / 10 for tenth in range(30)], marks=pytest.mark.soak)])
+@pytest.mark.slow
 async def test_everything_arrives_once_and_in_order(cuts):
     numbers = list(range(10_000))
     heard = []
@@ -79,6 +80,7 @@ AS_IT_COMES = pytest.param(
 @pytest.mark.parametrize(
     ("options", "cut"), [(WATCHFUL, 1.2), AS_IT_COMES, pytest.param(WATCHFUL, 20.0, marks=pytest.mark.soak)]
 )
+@pytest.mark.slow
 async def test_a_peer_that_is_back_is_found_within_two_seconds(options, cut):
     async with far_apart(loss=0, **options) as (node, other, _, there):
         assert await node.request(other, "echo", 1) == 1
@@ -91,6 +93,7 @@ async def test_a_peer_that_is_back_is_found_within_two_seconds(options, cut):
         assert time.monotonic() - back < 2.0
 
 
+@pytest.mark.slow
 async def test_many_small_messages_take_no_longer_than_their_bytes_alone():
     payloads = [os.urandom(200) for _ in range(10_000)]
     async with far_apart(loss=0) as (node, other, _, there):

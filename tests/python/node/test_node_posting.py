@@ -20,9 +20,9 @@ async def test_a_failure_that_nobody_asks_for_is_not_reported(address):
         away = identity(2).peer_id
         node.add_peer(away, address)
         node.post(away, "note", 1)
-        await until(lambda: not node.get_stats()["waiting_bytes"] and not node._posting.counts[away])
+        await until(lambda: not node.get_stats()["waiting_bytes"] and not node._queues.posting[away])
         node.post(away, "note", 1, "x" * 100_000)  # two lanes
-        await until(lambda: not node.get_stats()["waiting_bytes"] and not node._posting.counts[away])
+        await until(lambda: not node.get_stats()["waiting_bytes"] and not node._queues.posting[away])
         awaited = node.post(away, "note", 1)
         with pytest.raises(ConnectionError):
             await awaited

@@ -78,6 +78,7 @@ async def test_a_peer_that_stands_still_is_given_up():
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"], ids=["left for shared memory", "TCP throughout"])
+@pytest.mark.slow
 async def test_eight_nodes_of_which_one_stands_still_and_one_is_killed(host):
     count = 300
     with ExitStack() as stack:

@@ -101,7 +101,7 @@ async def test_waiting_for_room_counts_as_waiting_for_the_answer() -> None:
         right.on("work", lambda _: go_on.wait())
         right.on("ask", lambda _: asyncio.sleep(30))
         sends = [asyncio.ensure_future(left.send(right.peer_id, "work", os.urandom(60_000))) for _ in range(40)]
-        await until(lambda: left._turns.lines)
+        await until(lambda: left._waiters)
         asking = asyncio.ensure_future(left.request(right.peer_id, "ask", timeout=1.0))
         await asyncio.sleep(0.8)
         go_on.set()
@@ -154,6 +154,7 @@ async def test_a_new_address_is_tried_at_once_though_the_old_one_keeps_silent() 
             assert await asyncio.wait_for(sending, 5)
 
 
+@pytest.mark.slow
 async def test_every_step_in_the_life_of_a_link_is_counted() -> None:
     def steps(*names: str) -> list[int]:
         return [left.get_stats()[f"links_{name}"] for name in names]

@@ -58,7 +58,14 @@ async def test_a_final_refusal_is_reported_with_status_and_reason_and_not_repeat
 
 
 @pytest.mark.parametrize(
-    ("kind", "bursts"), [("api", {"burst": 2}), ("peer", {"burst": 2}), ("api", {"address_burst": 2})]
+    ("kind", "bursts"),
+    [
+        ("api", {"burst": 2}),
+        *(
+            pytest.param(*each, marks=pytest.mark.slow)
+            for each in [("peer", {"burst": 2}), ("api", {"address_burst": 2})]
+        ),
+    ],
 )
 async def test_a_message_over_the_rate_is_sent_again_with_a_new_nonce(node, kind, bursts):
     async with v12_server(kind, **bursts) as old:

@@ -70,7 +70,7 @@ async def test_whom_it_does_not_know():
         with Relay() as relay:
             with pytest.raises(errors.HandshakeError, match=f"{relay.addresses[0]} does not know the peer"):
                 await left.dial(relay.addresses[0], right.peer_id)
-            with pytest.raises(ValueError, match="which peer"):
+            with pytest.raises(ValueError, match="peer_id is missing"):
                 await left.dial(relay.addresses[0])
             relay.add_peer(right.peer_id, right.addresses[0])
             assert await left.dial(relay.addresses[0], right.peer_id) == right.peer_id

@@ -1,16 +1,14 @@
-"""Nodes in virtual time: as much of a peercore.Node as an OnionRouter needs, and what carries their messages."""
+"""Nodes in virtual time: real ones but for their native core, and what carries their messages."""
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from peercore import Identity
-from peercore.node.handlers import Handlers
-from peercore.onion.router import OnionRouter
+from peercore import Identity, Node
+from peercore.node.errors import LinkLost
 
 
 class Network:
@@ -35,47 +33,41 @@ class Network:
     def _arrive(self, sender: str, target: str, kind: str, payload: Any) -> None:
         if not {sender, target} & self.away:
             message = SimpleNamespace(sender=sender, type=kind, payload=payload, _request=0)
-            self.nodes[target].handlers.deliver([message], kind)  # type: ignore[list-item]
+            self.nodes[target]._handlers.deliver([message], kind)  # type: ignore[list-item]
 
 
-class SimulatedNode:
-    """A node of a network. number: what its identity is made of."""
-
-    addresses = ("sim://",)
+class SimulatedNode(Node):
+    """A running node of a network. number: the seed of its identity. Hostile ones override `transmit`."""
 
     def __init__(self, network: Network, number: int, is_relay: bool = True) -> None:
+        super().__init__(Identity.from_seed(number.to_bytes(32, "big")), onion_relay=is_relay)
         self.network = network
-        self._loop = asyncio.get_running_loop()
-        self.identity = Identity.from_seed(number.to_bytes(32, "big"))
-        self.peer_id = self.identity.peer_id
-        self.handlers = Handlers(1000)
-        self.peers = network.nodes
         network.nodes[self.peer_id] = self
-        self.onion = OnionRouter(self, self.identity, self.handlers, is_relay)  # type: ignore[arg-type]
+        self._loop, self._addresses = asyncio.get_running_loop(), ["sim://"]
+        self._core = SimpleNamespace(  # type: ignore[assignment]
+            running=True,
+            send_nowait=lambda peer_id, kind, payloads, undo: self.transmit(peer_id, kind, *payloads),
+            await_link=self._await_link,
+            knows=network.nodes.__contains__,
+            links=lambda: dict.fromkeys(set(network.nodes) - network.away),
+            expect=lambda *_: None,
+            add_hook=lambda _: None,
+        )
         self.onion._directory._draw = self.onion._losses._draw = network.draw
 
-    def on(self, kind: str, handler: Any, *, together: bool = False) -> None:
-        """As `Node.on`."""
-        self.handlers.assign(kind, handler, together)
-
-    def _tell(self, peer_id: str, kind: str, *payloads: Any, undo: object = None) -> int:
+    def transmit(self, peer_id: str, kind: str, *payloads: Any) -> int:
+        """Put messages on the network."""
         for payload in payloads:
             self.network.carry(self.peer_id, peer_id, kind, payload)
         return len(payloads)
 
-    def _running(self) -> None: ...
-
-    @property
-    def links(self) -> set[str]:
-        """Of `Node.links`, with whom."""
-        return set(self.network.nodes) - self.network.away
-
-    def _expect(self, _: str) -> Callable[[], None]:
-        return lambda: None
-
-    def _unless_reached(self, peer_id: str, away: Callable[[], object]) -> None:
-        if peer_id in self.network.away:
-            asyncio.get_running_loop().call_later(self.network.draw.uniform(0.001, 0.1), away)
+    def _await_link(self, peer_id: str) -> asyncio.Future[None] | None:
+        if peer_id not in self.network.away:
+            return None
+        loop = asyncio.get_running_loop()
+        attempt = loop.create_future()
+        loop.call_later(self.network.draw.uniform(0.001, 0.1), attempt.set_exception, LinkLost("away"))
+        return attempt
 
 
 def changed(payload: bytes, draw: random.Random) -> bytes:

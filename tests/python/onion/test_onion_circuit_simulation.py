@@ -67,9 +67,9 @@ class Line:
     def write(self, number: int, body: bytes) -> None:
         """As all of these methods, what it is there."""
         if not self.closed and self.stream.write(number, body) == 12 + len(body):  # the first of this turn
-            self._loop.call_soon(lambda: self._node._tell(self.neighbour, CELL, *self.stream.cut(self.id)))
+            self._loop.call_soon(lambda: self._node.transmit(self.neighbour, CELL, *self.stream.cut(self.id)))
 
-    def ask(self, number: int, body: bytes, answer: Any) -> None:
+    def request(self, number: int, body: bytes, answer: Any) -> None:
         self.questions[number] = answer
         self.write(number, body)
 
@@ -82,15 +82,15 @@ class Line:
 
 
 class Carrier:
-    """The part of `_core.Node` that takes cells."""
+    """What `_core.CircuitCarrier` is, over simulated links."""
 
     def __init__(self, node: SimulatedNode) -> None:
         self._node = node
+        self._take = node.onion._circuits._take_frames
         self.legs: dict[tuple[str, int], tuple[tuple[str, int], CipherContext]] = {}
         self.lines: dict[tuple[str, int], Line] = {}
 
-    def end_circuit(self, neighbour: str, number: int, stream: _core.CircuitStream, take: Any) -> Line:
-        self._take = take
+    def add_line(self, neighbour: str, number: int, stream: _core.CircuitStream) -> Line:
         line = self.lines[neighbour, number] = Line(self._node, neighbour, number, stream)
         return line
 
@@ -108,7 +108,7 @@ class Carrier:
             elif not answer.done():
                 answer.set_result(body)
 
-    def carry_circuit(self, sender: str, number: int, following: str, its_number: int, keys: Any) -> bool:
+    def relay(self, sender: str, number: int, following: str, its_number: int, keys: Any) -> bool:
         there, back = (
             Cipher(algorithms.AES256(keys.circuit[way]), modes.CTR(bytes(16))).encryptor() for way in ("there", "back")
         )
@@ -116,7 +116,7 @@ class Carrier:
         self.legs[following, its_number] = (sender, number), back
         return True
 
-    def pass_cell(self, sender: str, cell: bytes) -> bool:
+    def on_cell(self, sender: str, cell: bytes) -> bool:
         circuit = sender, int.from_bytes(cell[:ID_BYTES], "big")
         leg, line = self.legs.get(circuit), self.lines.get(circuit)
         if line is not None and not line.closed:
@@ -125,18 +125,17 @@ class Carrier:
         if leg is None:
             return False
         (target, number), cipher = leg
-        self._node._tell(target, CELL, number.to_bytes(ID_BYTES, "big") + cipher.update(cell[ID_BYTES:]))
+        self._node.transmit(target, CELL, number.to_bytes(ID_BYTES, "big") + cipher.update(cell[ID_BYTES:]))
         return True
 
-    def drop_circuit(self, sender: str, number: int) -> tuple[str, int] | None:
+    def drop(self, sender: str, number: int) -> tuple[str, int] | None:
         leg = self.legs.pop((sender, number), None)
         if leg is None:
             return None
         del self.legs[leg[0]]
         return leg[0]
 
-    def drop_idle_circuits(self, _: float) -> int:
-        return len(self.legs) // 2
+    def drop_idle(self, _: float) -> None: ...
 
 
 class RelayNode(SimulatedNode):
@@ -152,8 +151,8 @@ class HostileNode(RelayNode):
 
     done = 0
 
-    def _tell(self, peer_id: str, kind: str, *payloads: Any, undo: object = None) -> int:
-        draw, tell = self.network.draw, super()._tell
+    def transmit(self, peer_id: str, kind: str, *payloads: Any) -> int:
+        draw, tell = self.network.draw, super().transmit
         for payload in payloads:
             deed = ""
             if draw.random() < 0.1:
@@ -170,7 +169,7 @@ class HostileNode(RelayNode):
             elif deed == "end":
                 tell(peer_id, CELL, payload[:ID_BYTES])
             elif deed == "misdirect":
-                tell(draw.choice(list(self.peers)), kind, payload)
+                tell(draw.choice(list(self.network.nodes)), kind, payload)
             elif not deed:
                 tell(peer_id, kind, payload)
         return len(payloads)
@@ -217,7 +216,7 @@ async def live_and_die(node: SimulatedNode) -> None:
         await asyncio.sleep(draw.uniform(5, SECONDS))
         away.add(node.peer_id)
         await asyncio.sleep(draw.uniform(0, 20))
-        node.handlers.core.legs.clear()  # type: ignore[union-attr]
+        node.onion._circuits.carrier.legs.clear()  # type: ignore[union-attr]
         away.discard(node.peer_id)
 
 
@@ -232,7 +231,7 @@ def test_a_message_is_handled_once_and_answered_or_its_sender_gets_an_error(seed
         ends = [SimulatedNode(network, RELAYS + number, is_relay=False) for number in range(ENDS)]
         cards = [Card.read(node.onion.card) for node in (*relays, *ends)]
         for node in (*relays, *ends):
-            node.handlers.core = Carrier(node)  # type: ignore[assignment]
+            node.onion._circuits.carrier = Carrier(node)  # type: ignore[assignment]
             node.on("note", talk.take)
             for card in cards:
                 node.onion._directory.learn(card)

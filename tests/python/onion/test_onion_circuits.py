@@ -96,7 +96,7 @@ async def test_errors_are_those_of_other_messages() -> None:
 
 @pytest.mark.usefixtures("hasty")
 async def test_waiting_for_room_counts_as_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(circuit_module, "_MOST_PENDING", 1)
+    monkeypatch.setattr(circuit_module, "_MAX_PENDING_BYTES", 1)
     async with network(3) as nodes:
         release = asyncio.Event()
         nodes[2].on("slow", lambda _: release.wait())
@@ -117,7 +117,7 @@ async def test_waiting_for_room_counts_as_waiting(monkeypatch: pytest.MonkeyPatc
 
 
 async def test_all_who_wait_for_room_are_told_that_the_circuit_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(circuit_module, "_MOST_PENDING", 1)
+    monkeypatch.setattr(circuit_module, "_MAX_PENDING_BYTES", 1)
     async with network(3) as nodes:
         nodes[2].on("never", lambda _: asyncio.sleep(60))
         circuit = nodes[0].onion.open_circuit(nodes[2].peer_id, hops=1)
@@ -149,7 +149,7 @@ def test_who_waited_for_room_when_the_loop_was_closed_is_in_nobodys_way(monkeypa
             await each.stop()
 
     kept: list[Node] = []
-    monkeypatch.setattr(circuit_module, "_MOST_PENDING", 1)
+    monkeypatch.setattr(circuit_module, "_MAX_PENDING_BYTES", 1)
     loop = asyncio.new_event_loop()
     waiting = loop.run_until_complete(begin())
     loop.close()
@@ -157,6 +157,7 @@ def test_who_waited_for_room_when_the_loop_was_closed_is_in_nobodys_way(monkeypa
     assert not any(request.done() for request in waiting)
 
 
+@pytest.mark.usefixtures("hasty")
 async def test_a_relay_that_dies_is_replaced_and_nothing_is_lost_or_doubled() -> None:
     async with network(7) as nodes:
         got: list[int] = []
@@ -185,7 +186,7 @@ async def test_a_cell_that_a_relay_spoils_breaks_the_circuit_and_not_the_message
             line = circuit._line
             assert line is not None
             forged = line.id.to_bytes(8, "big") + bytes(1016)
-            assert nodes[0]._tell(line.neighbour, CELL, forged)  # it goes the circuit's way, before the next message
+            assert nodes[0].onion._protocol.send_nowait(line.neighbour, CELL, forged)  # ahead of the next message
             for number in range(1, 5):
                 assert await circuit.send("note", number)
         assert [message.payload for message in got] == list(range(5))
@@ -200,10 +201,12 @@ async def test_a_circuit_that_was_idle_for_long_is_forgotten_and_begun_anew() ->
         async with nodes[0].onion.open_circuit(nodes[3].peer_id, hops=1) as circuit:
             assert await circuit.request("echo", 1) == 1
             for node in nodes:
-                core = node._core
-                assert core is not None
-                assert core.drop_idle_circuits(1000) == len(carriers([node]))
-                assert core.drop_idle_circuits(-1) == 0
+                carrier = node.onion._circuits.carrier
+                before = carrier.circuits
+                carrier.drop_idle(1000)
+                assert carrier.circuits == before
+                carrier.drop_idle(-1)
+            assert not carriers(nodes)
             assert await circuit.request("echo", 2) == 2
             assert nodes[0].onion.get_stats()["circuits_opened"] == 2
 
@@ -239,7 +242,9 @@ async def test_hostile_openings_and_cells_leave_nothing_behind() -> None:
     async with network(3) as nodes:
         heard: list[Any] = []
         nodes[0].add_peer(nodes[1].peer_id, nodes[1].addresses[0])
-        nodes[0].on(CELL, lambda messages: heard.extend(message.payload for message in messages), together=True)
+        nodes[0].onion._protocol.claim(
+            CELL, lambda messages: heard.extend(message.payload for message in messages), together=True
+        )
         packet = nodes[0].onion._codec.write([(bytes.fromhex(nodes[1].peer_id), *nodes[1].onion._codec.key, 0)], b"")
         for opening in (b"", b"12345678", b"12345678" + bytes(2048), b"12345678" + packet, "text", None, 7):
             await nodes[0].send(nodes[1].peer_id, OPENING, opening)
@@ -260,7 +265,9 @@ async def test_only_relays_have_circuits_over_them() -> None:
         ]
         heard: list[Any] = []
         nodes[0].add_peer(nodes[1].peer_id, nodes[1].addresses[0])
-        nodes[0].on(CELL, lambda messages: heard.extend(message.payload for message in messages), together=True)
+        nodes[0].onion._protocol.claim(
+            CELL, lambda messages: heard.extend(message.payload for message in messages), together=True
+        )
         packet, _ = nodes[0].onion._codec.open_circuit(path, b"session.", 1000)
         await nodes[0].send(nodes[1].peer_id, OPENING, b"12345678" + packet)
         await until(lambda: heard == [b"12345678"])
@@ -305,6 +312,7 @@ async def slow_way(address: str, bytes_per_s: int) -> AsyncIterator[str]:
 
 
 @pytest.mark.usefixtures("hasty")
+@pytest.mark.slow
 async def test_a_large_message_may_take_its_time() -> None:
     async with network(3) as nodes:
         sender, relay, target = nodes

@@ -70,7 +70,7 @@ def test_what_was_not_signed_so_is_refused(spoil: Callable[[str], str]) -> None:
 
 @pytest.mark.parametrize("first", [b"\0", b"\1"])
 def test_a_relay_whose_key_is_none_is_not_taken(first: bytes) -> None:
-    with pytest.raises(ValueError, match=r"the onion key of .* is none"):
+    with pytest.raises(ValueError, match=r"the onion key of .* is invalid"):
         Card.read(card_text(3, key=(7, first + bytes(31))))
 
 
@@ -129,8 +129,8 @@ def test_among_many_relays_a_few_are_looked_at() -> None:
 def test_relays_in_doubt_are_taken_last() -> None:
     known, ids = filled(4), [identity(number).peer_id for number in range(1, 5)]
     for _ in range(20):
-        assert {card.peer_id for card in known.choose(2, (), doubted=ids[:2])} == set(ids[2:])
-        assert set(ids[1:]) <= {card.peer_id for card in known.choose(4, (), doubted=ids[:1])}
+        assert {card.peer_id for card in known.choose(2, (), suspected=ids[:2])} == set(ids[2:])
+        assert set(ids[1:]) <= {card.peer_id for card in known.choose(4, (), suspected=ids[:1])}
 
 
 def test_neither_end_is_chosen() -> None:
@@ -162,7 +162,7 @@ def test_networks_differ_where_they_can(near: str, far: str) -> None:
     for _ in range(50):
         assert identity(10).peer_id in {card.peer_id for card in known.choose(2, without=())}
     doubted = [identity(10).peer_id]
-    assert identity(10).peer_id not in {card.peer_id for card in known.choose(9, without=(), doubted=doubted)}
+    assert identity(10).peer_id not in {card.peer_id for card in known.choose(9, without=(), suspected=doubted)}
 
 
 def test_operators_differ_where_they_can() -> None:
@@ -215,7 +215,7 @@ async def test_a_registry_tells_who_there_is() -> None:
 
 
 async def test_many_new_relays_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(directory_module, "_LONGEST_LOOK_S", -1.0)
+    monkeypatch.setattr(directory_module, "_MAX_REFRESH_S", -1.0)
     now = [NOW]
     known = Directory(OWN, lambda: now[0])
     known.registry = registry = DistributedRegistry("a")
@@ -224,7 +224,7 @@ async def test_many_new_relays_are_read_a_few_at_a_time(monkeypatch: pytest.Monk
     for count in range(1, 6):
         known.choose(1, without=())
         assert len(known._cards) == count
-        now[0] += directory_module._LOOK_AGAIN_S
+        now[0] += directory_module._REFRESH_AFTER_S
 
 
 @pytest.mark.parametrize(
@@ -246,7 +246,7 @@ def test_a_card_sends_nobody_where_only_this_machine_can_go(address: str, truste
 
 
 def test_cards_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(directory_module, "MOST_CARDS", 3)
+    monkeypatch.setattr(directory_module, "MAX_CARDS", 3)
     known = filled(3)
     with pytest.raises(ValueError, match="3 onion cards are known already"):
         known.learn(Card.read(card_text(4)))

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from waiting import until
 
-from peercore import _core
+from peercore import Identity, Node, _core
 from peercore.cbor import decode, encode
-from peercore.node.handlers import Handlers
+from peercore.node import Protocol
 from peercore.onion import inbox as inbox_module
 from peercore.onion.inbox import ANSWER, RECEIPT, Inbox
 
@@ -24,9 +24,9 @@ class Desk:
         self.handled: list[Any] = []
         self.answers: list[Any] = []
         self.work: dict[Any, Callable[[], Any]] = {}
-        handlers = Handlers(10)
-        handlers.assign("ask", self._handle, False)
-        self.inbox = Inbox(_core.OnionCodec(), handlers, lambda *_: None, frozenset())
+        node = Node(Identity.create())
+        node.on("ask", self._handle)
+        self.inbox = Inbox(_core.OnionCodec(), Protocol(node), lambda *_: None, frozenset())
 
     def _handle(self, message: Any) -> Any:
         self.handled.append(message.payload)
@@ -49,7 +49,7 @@ def test_a_message_that_comes_again_is_answered_and_not_handled() -> None:
 
 
 def test_large_answers_are_not_kept_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inbox_module, "_MOST_ANSWER_BYTES", 1000)
+    monkeypatch.setattr(inbox_module, "_MAX_RESPONSE_BYTES", 1000)
     desk = Desk()
     for number in range(5):
         desk.take(number, bytes(400))
@@ -61,7 +61,7 @@ def test_large_answers_are_not_kept_for_ever(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_the_oldest_messages_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inbox_module, "_MOST_REMEMBERED", 3)
+    monkeypatch.setattr(inbox_module, "_MAX_REMEMBERED", 3)
     desk = Desk()
     for number in (1, 2, 3, 4, 4, 3, 2, 1):
         desk.take(number, number)
@@ -89,7 +89,7 @@ def test_a_failure_may_name_a_file_whose_name_is_no_utf8() -> None:
 
 
 async def test_a_message_that_is_being_handled_is_not_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inbox_module, "_MOST_REMEMBERED", 3)
+    monkeypatch.setattr(inbox_module, "_MAX_REMEMBERED", 3)
     desk, go_on = Desk(), asyncio.Event()
     desk.work["wait"] = go_on.wait
     desk.take(0, "wait")
@@ -108,4 +108,4 @@ async def test_a_message_that_comes_time_and_again_while_it_is_handled_takes_no_
         desk.take(0, "wait")
     go_on.set()
     await until(lambda: desk.answers)
-    assert desk.answers == [{"payload": True}] * inbox_module._MOST_ASKED
+    assert desk.answers == [{"payload": True}] * inbox_module._MAX_RETURN_PATHS

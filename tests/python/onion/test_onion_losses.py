@@ -22,11 +22,17 @@ class Neighbours:
         self.told: list[tuple[str, str, bytes]] = []
         self.running = True
 
-    def on(self, kind: str, handler: Any, *, together: bool) -> None:
-        """As `Node.on`."""
+    def claim(self, kind: str, handler: Any, *, together: bool) -> None:
+        """As `Protocol.claim`."""
         assert (kind, together) == (TYPE, True)
 
-    def _tell(self, peer_id: str, kind: str, mark: bytes) -> int:
+    def call_later(self, delay: float, callback: Any) -> None:
+        asyncio.get_running_loop().call_later(delay, callback)
+
+    def every(self, interval: float, callback: Any) -> None:
+        self.call_later(interval, lambda: (callback(), self.every(interval, callback)))
+
+    def send_nowait(self, peer_id: str, kind: str, mark: bytes) -> int:
         if not self.running:
             raise NodeClosed("the node is not running")
         self.told.append((peer_id, kind, mark))
@@ -47,6 +53,7 @@ def test_who_brought_a_packet_is_told_and_nobody_else() -> None:
     async def main(_: Any) -> None:
         neighbours = Neighbours()
         losses = Losses(neighbours)  # type: ignore[arg-type]
+        losses.start()
         losses.note_way("next", packet(1), "before", packet(2)[MARK])
         losses._take([said("other", packet(1)[MARK]), said("next", packet(3)[MARK]), said("next", None)])
         losses._take([said("next", packet(1)[MARK]), said("next", packet(1)[MARK])])
@@ -63,10 +70,11 @@ def test_who_brought_a_packet_is_told_and_nobody_else() -> None:
 
 
 def test_what_came_from_whom_is_forgotten_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.onion.losses._MOST_REMEMBERED", 3)
+    monkeypatch.setattr("peercore.onion.losses._MAX_REMEMBERED", 3)
 
     async def main(_: Any) -> None:
         losses = Losses(Neighbours())  # type: ignore[arg-type]
+        losses.start()
         marks = [packet(number)[MARK] for number in range(5)]
         lost = losses.expect("next", [packet(number) for number in range(5)])
         assert losses.report("next", marks[2:]) == 1
@@ -77,7 +85,6 @@ def test_what_came_from_whom_is_forgotten_soon(monkeypatch: pytest.MonkeyPatch) 
         assert losses.report("next", marks) == 0
         assert not losses._newer
         assert not losses._older
-        assert losses._ageing is None
 
     virtual_time.run(main)
 
@@ -95,7 +102,7 @@ def ways(node: Node, monkeypatch: pytest.MonkeyPatch, *paths: list[Node]) -> Non
 
 @pytest.mark.parametrize("position", range(3))
 async def test_a_message_takes_another_way_when_a_relay_is_dead(position: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.onion.sending.PATIENCE_S", 1000.0)
+    monkeypatch.setattr("peercore.onion.sending.RETRY_AFTER_S", 1000.0)
     async with network(6) as nodes:
         alice, dead, *alive, bob = nodes
         bob.on("ask", lambda message: message.payload + 1)
@@ -124,9 +131,9 @@ async def test_a_relay_that_says_so_time_and_again_does_not_keep_its_sender_busy
 
         def lie(messages: list[Any]) -> None:
             for message in messages:
-                liar._tell(message.sender, TYPE, message.payload[MARK])
+                liar.post(message.sender, TYPE, message.payload[MARK])
 
-        liar.on("peercore.onion", lie, together=True)
+        liar.onion._protocol.claim("peercore.onion", lie, together=True)
         with pytest.raises(Unconfirmed):
             await alice.onion.send(bob.peer_id, "note", path=[liar.peer_id], timeout=1)
         await until(lambda: alice.onion.get_stats()["reported"] > 1)

@@ -9,7 +9,7 @@ from onion_nodes import network
 from waiting import until
 
 from peercore.node.errors import SendQueueFull
-from peercore.onion.pace import MOST_WAITING, Pace
+from peercore.onion.pace import MAX_WAITING, Pace
 
 
 class Line:
@@ -66,8 +66,8 @@ async def test_stopping_sends_what_waits():
 
 async def test_only_so_much_waits():
     pace = Pace(0.001, Line().send, lambda: None)
-    pace.add("peer", [b"1"] * MOST_WAITING)
-    with pytest.raises(SendQueueFull, match="wait for their turn"):
+    pace.add("peer", [b"1"] * MAX_WAITING)
+    with pytest.raises(SendQueueFull, match="are queued already"):
         pace.add("peer", [b"1"])
     pace.stop()
 
@@ -83,13 +83,13 @@ async def test_a_node_that_keeps_a_pace_sends_packets_of_one_size():
         alice, bob, *relays = nodes
         bob.on("ask", lambda message: message.payload)
         sizes = set()
-        first = alice._tell
+        first = alice.onion._protocol.send_nowait
 
         def told(peer_id, message_type, *payloads, undo):
             sizes.update(len(payload) for payload in payloads)
             return first(peer_id, message_type, *payloads)
 
-        alice._tell = told
+        alice.onion._protocol.send_nowait = told
         alice.onion.keep_pace(200)
         assert await alice.onion.request(bob.peer_id, "ask", "short") == "short"
         assert await alice.onion.send(bob.peer_id, "ask", "not confirmed", confirm=False)

@@ -140,13 +140,13 @@ def test_what_cannot_be_a_packet_is_refused_and_counted() -> None:
     [
         (lambda codec, hop: codec.write([], b""), "path"),
         (lambda codec, hop: codec.write([hop] * 7, b""), "path"),
-        (lambda codec, hop: codec.write([(b"short", 0, b"k" * 32, 0)], b""), "a peer id has 32 bytes, not 5"),
-        (lambda codec, hop: codec.write([(b"i" * 32, 0, b"k", 0)], b""), "an onion key has 32 bytes, not 1"),
+        (lambda codec, hop: codec.write([(b"short", 0, b"k" * 32, 0)], b""), "a peer id must have 32 bytes, got 5"),
+        (lambda codec, hop: codec.write([(b"i" * 32, 0, b"k", 0)], b""), "an onion key must have 32 bytes, got 1"),
         (lambda codec, hop: codec.write([(*hop[:3], 70_000)], b""), "delay"),
         (lambda codec, hop: codec.write([(*hop[:2], bytes(32), 0)], b""), "key"),
         (lambda codec, hop: codec.write([hop], bytes(40_000)), "bytes"),
-        (lambda codec, hop: codec.write_answer(b"short", b""), "a reply block has 617 bytes, not 5"),
-        (lambda codec, hop: codec.make_reply_block([hop], b"short"), "an id has 32 bytes, not 5"),
+        (lambda codec, hop: codec.write_answer(b"short", b""), "a reply block must have 617 bytes, got 5"),
+        (lambda codec, hop: codec.make_reply_block([hop], b"short"), "an id must have 32 bytes, got 5"),
     ],
 )
 def test_bad_input_is_named(call: Callable[[Any, Any], Any], text: str) -> None:

@@ -14,6 +14,7 @@ from peercore.onion import circuit as circuit_module
 
 
 @pytest.mark.parametrize("way", ["packets", "circuit"])
+@pytest.mark.slow
 async def test_a_relay_that_is_killed_costs_no_message(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(circuit_module, "_PING_AFTER_S", 0.2)
     monkeypatch.setattr(circuit_module, "_LOST_AFTER_S", 1.0)

@@ -69,7 +69,7 @@ async def test_a_relay_sees_its_neighbours_and_nothing_that_recurs() -> None:
                 view.extend((message.sender, message.payload) for message in messages)
                 take(messages)
 
-            node.on(TYPE, look, together=True)
+            node.onion._protocol.claim(TYPE, look, together=True)
 
         for node, view in zip(nodes, seen, strict=True):
             watch(node, view)
@@ -136,7 +136,7 @@ async def test_a_dead_relay_is_gone_around_and_the_handler_runs_once(monkeypatch
 
 
 async def test_a_peer_that_restarts_meanwhile_gets_what_is_sent_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.onion.sending.PATIENCE_S", 0.05)
+    monkeypatch.setattr("peercore.onion.sending.RETRY_AFTER_S", 0.05)
     async with network(4) as nodes:
         alice, bob = nodes[0], nodes[3]
         address = bob.addresses[0]
@@ -166,8 +166,8 @@ async def test_a_question_that_is_repeated_is_handled_once() -> None:
 async def test_a_packet_that_comes_again_is_dropped() -> None:
     async with network(3) as nodes:
         sent: list[tuple[Any, ...]] = []
-        tell = nodes[0]._tell
-        nodes[0]._tell = lambda *message, **_: sent.append(message) or tell(*message)  # type: ignore[method-assign]
+        tell = nodes[0].onion._protocol.send_nowait
+        nodes[0].onion._protocol.send_nowait = lambda *message, **_: sent.append(message) or tell(*message)  # type: ignore[method-assign]
         got: list[Any] = []
         nodes[2].on("note", got.append)
         await nodes[0].onion.send(nodes[2].peer_id, "note", hops=1)
@@ -255,7 +255,7 @@ async def test_a_first_relay_that_is_away_is_left_out_by_what_is_not_confirmed_e
         for _ in range(20):
             with contextlib.suppress(Unconfirmed, LinkLost):
                 await sender.onion.send(destination.peer_id, "note", hops=1, confirm=False, timeout=0.5)
-        assert sender.onion._experience.away(time.monotonic()) == {relay.peer_id for relay in away}
+        assert sender.onion._relay_stats.away(time.monotonic()) == {relay.peer_id for relay in away}
 
 
 def test_a_card_can_be_seen_while_the_loop_does_not_run() -> None:

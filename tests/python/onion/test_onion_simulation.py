@@ -22,24 +22,24 @@ NODES, HOSTILE, MESSAGES = 50, 8, 150
 class HostileNode(SimulatedNode):
     """Drops, repeats, changes, holds back or misdirects what it is to pass on."""
 
-    def _tell(self, peer_id: str, kind: str, *payloads: Any, undo: object = None) -> int:
+    def transmit(self, peer_id: str, kind: str, *payloads: Any) -> int:
         draw = self.network.draw
         for payload in payloads:
             deed = draw.randrange(6)
             if deed == 1:
-                super()._tell(peer_id, kind, payload, payload)
+                super().transmit(peer_id, kind, payload, payload)
             elif deed == 2:
-                super()._tell(peer_id, kind, changed(payload, draw))
+                super().transmit(peer_id, kind, changed(payload, draw))
             elif deed == 3:
-                asyncio.get_running_loop().call_later(draw.uniform(0, 60), super()._tell, peer_id, kind, payload)
+                asyncio.get_running_loop().call_later(draw.uniform(0, 60), super().transmit, peer_id, kind, payload)
             elif deed == 4:
-                super()._tell(draw.choice(list(self.peers)), kind, payload)
+                super().transmit(draw.choice(list(self.network.nodes)), kind, payload)
             elif deed == 5:
-                super()._tell(peer_id, kind, payload)
+                super().transmit(peer_id, kind, payload)
         return len(payloads)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
 def test_messages_arrive_once_or_the_sender_is_told(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG, "peercore")
     draw = random.Random(seed)

@@ -77,6 +77,24 @@ async def test_a_node_follows_a_peer_that_restarts_elsewhere():
             assert await caller.node.request(moved, "where", timeout=20) == "second"
 
 
+async def test_an_introduced_peer_that_has_left_is_removed_and_found_again_when_it_returns():
+    async with contextlib.AsyncExitStack() as stays, contextlib.AsyncExitStack() as leaves:
+        async with member(1) as seed:
+            one, two = (
+                await stays.enter_async_context(member(2, seed)),
+                await leaves.enter_async_context(member(3, seed)),
+            )
+            await until(lambda: len(one.registry.find_by_capability("member")) == 3)
+        gone, address = two.node.peer_id, two.node.addresses[0]
+        await until(lambda: one.node.peers.get(gone) == address and gone in one.node.links)
+        two.registry.unregister_local(gone)
+        await until(lambda: one.registry.get_entry(gone) is None)
+        await leaves.aclose()
+        await until(lambda: list(one.node.peers) == [seed.node.peer_id])  # the seed was configured, and stays
+        async with Node(identity(3), address):
+            await until(lambda: gone in one.node.links)
+
+
 async def test_gossip_over_http_reaches_a_peer_whose_configured_address_is_dead():
     got = []
     async with Node(identity(1)) as node, server(got) as url:

@@ -33,8 +33,8 @@ class CircuitEnd {
   /// Writes a cell, `kCellBytes`. `text` has at most `kCellRoom` bytes. Errc::crypto_failed, Errc::link_protocol as
   /// `crypto::NoiseCipher::seal`.
   [[nodiscard]] Result<void> write(CircuitId id, std::string_view text, char* cell);
-  /// Decrypts a cell, where it is, and returns a view of its text. Errc::link_protocol when it is not the next one; the
-  /// circuit is of no use then.
+  /// Decrypts a cell in place and returns a view of its text. Errc::link_protocol when it is not the next one; the
+  /// circuit is broken then.
   [[nodiscard]] Result<std::string_view> read(char* cell);
 
  private:
@@ -45,7 +45,7 @@ class CircuitEnd {
 
   crypto::NoiseCipher sender_;
   crypto::NoiseCipher receiver_;
-  /// Of the relays: what they take off there, and add on the way back. Layers of a stream cipher know no order.
+  /// Of the relays: what they take off there, and add on the way back. Layers of a stream cipher commute.
   std::vector<crypto::AesCtr> there_;
   std::vector<crypto::AesCtr> back_;
 };

@@ -11,7 +11,7 @@
 
 namespace peercore::onion {
 
-/// What goes over a circuit as its ends see it: a row of frames, each a number and a body (docs/onion.md), cut into
+/// What goes over a circuit as its ends see it: a sequence of frames, each a number and a body (docs/onion.md), cut into
 /// cells at one end and put together at the other. Not thread-safe, move-only.
 class CircuitStream {
  public:
@@ -20,26 +20,25 @@ class CircuitStream {
     std::string_view body;
   };
 
-  /// `longest_body`: a frame that says it is longer ends the circuit.
-  CircuitStream(CircuitEnd end, std::size_t longest_body) : end_(std::move(end)), longest_body_(longest_body) {}
+  /// `max_body`: a frame that declares a longer one ends the circuit.
+  CircuitStream(CircuitEnd end, std::size_t max_body) : end_(std::move(end)), max_body_(max_body) {}
 
-  /// Notes a frame, which goes with the next `cut`.
+  /// Queues a frame for the next `cut`.
   void write(const Frame& frame);
-  /// Bytes of those that wait for it.
+  /// Bytes of queued frames.
   [[nodiscard]] std::size_t waiting() const noexcept { return unsent_.size() - cut_; }
-  /// Bytes that came and are no whole frame yet.
+  /// Bytes of an incomplete received frame.
   [[nodiscard]] std::size_t unfinished() const noexcept { return received_.size() - taken_; }
   /// The next cell, `kCellBytes`, of what waits. Errors as `CircuitEnd::write`.
   [[nodiscard]] Result<void> cut(CircuitId id, char* cell);
 
   /// Takes a cell, which is changed, and returns the frames that it completes: valid until the next call.
-  /// Errc::link_protocol when the cell is not the next one, or what is in it is none of this; the circuit is of no use
-  /// then.
+  /// Errc::link_protocol when the cell is not the next one, or is malformed; the circuit is broken then.
   [[nodiscard]] Result<std::vector<Frame>> read(char* cell);
 
  private:
   CircuitEnd end_;
-  std::size_t longest_body_;
+  std::size_t max_body_;
   std::string unsent_;
   std::size_t cut_ = 0;  ///< how much of it has gone
   std::string received_;

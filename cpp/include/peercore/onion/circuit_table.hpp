@@ -29,7 +29,7 @@ struct CircuitIdHash {
 /// or adds.
 ///
 /// Not thread-safe. A circuit takes about 2 KB. When there are `max_circuits`, the one that was silent for longest
-/// makes room for the next: whoever used it finds out by `pass`, and opens another.
+/// makes room for the next: its user finds out by `pass`, and opens another.
 class CircuitTable {
  public:
   /// One side of a circuit.
@@ -44,7 +44,7 @@ class CircuitTable {
   /// Cells from `from` go to `to` from now on, and the other way round. False when a leg's id is in use.
   [[nodiscard]] bool add(Leg from, Leg to, const CircuitKeys& keys, Seconds now);
 
-  /// Makes of a cell the one that goes on, where it is, and returns to whom. Null when `from` has no such circuit here;
+  /// Re-encrypts a cell in place and returns the next hop. Null when `from` has no such circuit here;
   /// the cell is as it was then. The text is valid until the table changes.
   [[nodiscard]] const std::string* pass(std::string_view from, char* cell, Seconds now);
 

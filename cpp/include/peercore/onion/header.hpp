@@ -27,11 +27,11 @@ struct Header {
   std::array<crypto::Secret, kMaxHops> layers;  ///< one for each node of the path
 };
 
-/// Makes the header that leads along `path`, and says `last` to the node at its end; the others pass on, or extend
-/// what it accepts. A node costs about 65 us, nearly all of it the two multiplications of X25519.
+/// Makes the header that leads along `path`, with `last` as the instruction of its last node; the others forward,
+/// or extend the circuit. A node costs about 65 us, nearly all of it the two multiplications of X25519.
 ///
 /// Errc::invalid_argument when the path is empty, too long or comes to a node twice, when a delay is out of range, or a
-/// node's key is none; Errc::crypto_failed.
+/// node's key is invalid; Errc::crypto_failed.
 [[nodiscard]] Result<Header> make_header(LayerCipher& cipher, std::span<const Hop> path, Instruction last,
                                          const Randomness& random);
 

@@ -16,7 +16,7 @@ namespace peercore::onion {
 
 /// All that one hop needs for one packet, made from its layer's secret.
 struct LayerKeys {
-  std::uint64_t tag = 0;  ///< names the packet at this hop; somebody else can neither know nor choose it
+  std::uint64_t tag = 0;  ///< names the packet at this hop; third parties can neither know nor choose it
   crypto::Secret mac;
   crypto::Lioness::Keys payload;
   /// The routing is mixed with this, and what a hop appends to it in place of its slot.

@@ -8,7 +8,7 @@
 
 #include "peercore/crypto/x25519.hpp"
 
-/// Messages over several relays, of which none knows both who speaks and who listens (docs/onion.md).
+/// Messages over several relays, of which none knows both sender and receiver (docs/onion.md).
 namespace peercore::onion {
 
 /// A peer id as bytes: SHA-256 of the node's public key.
@@ -53,7 +53,7 @@ struct Instruction {
   enum class Kind : std::uint8_t {
     pass_on = 0,  ///< to the node `id`
     deliver = 1,  ///< the content is for this node
-    answer = 2,   ///< this node has made the reply block `id`, and the payload is its answer
+    answer = 2,   ///< this node has made the reply block `id`, and the payload is the response
     extend = 3,   ///< as `pass_on`; a circuit leads over this node from now on
     accept = 4,   ///< as `deliver`; this node is the other end of a circuit
   };
@@ -64,7 +64,7 @@ struct Instruction {
 
 /// Writes `kInstructionBytes`.
 void write_instruction(const Instruction& instruction, char* out) noexcept;
-/// False for a kind that there is not.
+/// False for an unknown kind.
 [[nodiscard]] bool read_instruction(const char* text, Instruction& out) noexcept;
 
 /// The smallest size of a packet that takes so much content, 0 when none does.

@@ -14,7 +14,7 @@
 
 namespace peercore::onion {
 
-/// Why a packet was dropped. Nobody is told but the node's owner: who sent it may want to find out.
+/// Why a packet was dropped. Only counted, never sent back: the sender may be probing.
 enum class Refusal : std::uint8_t {
   none,
   size,         ///< no packet has that size
@@ -51,8 +51,8 @@ class PacketReader {
     /// Of an `Instruction::Kind::extend` or `accept`.
     CircuitKeys circuit;
   };
-  /// Makes of a packet the one that the next hop gets, where it is. Of an `answer` the payload stays as it came, for
-  /// `read_answer`. A refused packet is of no use any more.
+  /// Turns a packet, in place, into the one for the next hop. Of an `answer` the payload stays as it came, for
+  /// `read_answer`. A refused packet is left unusable.
   [[nodiscard]] Opened open(std::string& packet);
 
   [[nodiscard]] std::uint64_t refused(Refusal reason) const noexcept {

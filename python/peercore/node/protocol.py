@@ -1,0 +1,297 @@
+"""The interface on which onion routing, and any other protocol, runs on a node."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.base.options import check_seconds
+from peercore.node.arguments import check_message_handler
+from peercore.node.errors import NodeClosed
+from peercore.node.handlers import DEFAULT_TYPE, Handler
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+logger = get_logger("peercore.node")
+
+_Self = TypeVar("_Self", bound="Protocol")
+_Result = TypeVar("_Result")
+
+
+class Timer:
+    """What `Protocol.call_later` and `Protocol.every` return."""
+
+    def __init__(self, active: dict[Timer, asyncio.TimerHandle]) -> None:
+        self._active = active
+
+    def cancel(self) -> None:
+        """Prevent further calls. One that has begun goes on."""
+        if handle := self._active.pop(self, None):
+            handle.cancel()
+
+
+class Protocol:
+    """Base class of a protocol on a node: it owns message types, timers and tasks, which end when it does.
+
+    It runs while it is attached and its node runs, also again after a restart of the node. ``async with`` attaches
+    and detaches it. It sends with ``self.node.send``, ``request`` and ``post``. Its callbacks run on the node's event
+    loop, in a copy of the context in which the node was started; their exceptions are logged.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.__handlers: dict[str, tuple[Handler, bool]] = {}
+        self.__timers: dict[Timer, asyncio.TimerHandle] = {}
+        self.__tasks: set[asyncio.Task[Any]] = set()
+        self.__hooks: list[_core.ReceiveHook] = []
+        self.__running = self.__started = False
+
+    # -- for subclasses to override
+
+    def on_start(self) -> None:
+        """Set timers and spawn tasks here. An exception fails `attach` or `Node.start`."""
+
+    def on_stop(self) -> None:
+        """Called at `detach` and at the beginning of `Node.stop`. What is posted here is still sent."""
+
+    def on_link(self, peer_id: str, up: bool) -> Awaitable[None] | None:
+        """As a callback of `Node.on_link`, from `on_start` to `on_stop`; first for the links that are open already."""
+        return None
+
+    def node_stats(self) -> dict[str, int]:
+        """Return counters to add to `Node.get_stats`."""
+        return {}
+
+    # -- lifecycle
+
+    @property
+    def running(self) -> bool:
+        """Whether it is attached to a running node. True until the node has finished stopping."""
+        return self.__running
+
+    def attach(self) -> None:
+        """Claim the message types, and start now or when the node does.
+
+        Raises
+        ------
+        MessageTypeInUse
+            A type has a handler on this node already. Nothing is claimed then.
+        """
+        if self in self.node._protocols:
+            raise RuntimeError(f"this {type(self).__name__} is attached already: call detach() first")
+        try:
+            self.node._protocols.append(self)
+            for message_type, (handler, together) in self.__handlers.items():
+                self.node._handlers.assign(message_type, handler, together, owner=self)
+            if self.node._core is not None and self.node._core.running and not self.node._has_outlived_its_loop():
+                self._node_started()
+        except BaseException:
+            self.detach()
+            raise
+
+    def detach(self) -> None:
+        """Stop, cancel timers and tasks, and release the message types. Does nothing if it is not attached."""
+        if self in self.node._protocols:
+            self.node._protocols.remove(self)
+            self._node_stopped()
+            self.node._handlers.release(self)
+
+    async def __aenter__(self: _Self) -> _Self:
+        self.attach()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.detach()
+        if tasks := self._node_stopped():
+            await asyncio.wait(tasks)
+
+    # -- receiving
+
+    def claim(self, message_type: str, handler: Handler, *, together: bool = False) -> None:
+        """Handle a message type as with `Node.on`, but exclusively, and only while attached.
+
+        The handler gets only messages that arrive over a link, so their `sender` is authenticated.
+
+        Raises
+        ------
+        MessageTypeInUse
+            The protocol is attached, and the type has another protocol's or the application's handler.
+        """
+        check_message_handler(message_type, handler, together)
+        if message_type == DEFAULT_TYPE:
+            raise ValueError('a protocol cannot claim "*": name each of its message types')
+        if self in self.node._protocols:
+            self.node._handlers.assign(message_type, handler, together, owner=self)
+        self.__handlers[message_type] = handler, together
+
+    def add_receive_hook(self, hook: _core.ReceiveHook) -> None:
+        """Let native code see and consume messages before they are decoded, until the protocol stops."""
+        self.__loop()
+        assert self.node._core is not None
+        self.node._core.add_hook(hook)
+        self.__hooks.append(hook)
+
+    def deliver(self, message: Any, on_result: Callable[[Any], object], on_failure: Callable[[str], object]) -> None:
+        """Run the application's handler for a message that this protocol has carried.
+
+        Parameters
+        ----------
+        message
+            Has the attributes of a `peercore.Message`.
+        on_result
+            Gets what the handler returns.
+        on_failure
+            Gets a text for the sender if there is no handler, or it or `on_result` raises, or it is cancelled.
+        """
+        self.node._handlers.dispatch(message, on_result, on_failure)
+
+    # -- sending, beyond the node's methods
+
+    def send_nowait(
+        self, peer_id: str, message_type: str, *payloads: Any, undo: list[Callable[[], object]] | None = None
+    ) -> int:
+        """Queue as many messages as the peer's link has room for, and return how many. Nothing confirms them.
+
+        Parameters
+        ----------
+        undo
+            Gets a function that withdraws those that have not left this node.
+
+        Raises
+        ------
+        NodeClosed, UnknownPeer, MessageTooLarge
+        """
+        core = self.__core()
+        if peer_id in self.node._waiters:
+            return 0
+        return core.send_nowait(peer_id, message_type, list(payloads), undo)
+
+    def if_unreachable(self, peer_id: str, callback: Callable[[], object]) -> None:
+        """Dial a peer that has no link, and call `callback` if the first attempt fails. Queued messages still wait."""
+
+        def on_done(attempt: _core.LoopFuture) -> None:
+            if attempt.exception() is not None and self.__running:
+                self.__call(callback)
+
+        if (attempt := self.__core().await_link(peer_id)) is not None:
+            attempt.add_done_callback(on_done)
+
+    def expect(self, peer_id: str) -> Callable[[], None]:
+        """Exempt a peer from backpressure, as a pending request does, until the returned function is called.
+
+        For responses that arrive as one-way messages: the busy handlers may be waiting for them.
+        """
+        core = self.__core()
+        core.expect(peer_id, True)
+        return lambda: core.expect(peer_id, False) if core.running else None
+
+    # -- timers and tasks; these raise NodeClosed unless the protocol is running
+
+    def call_later(self, delay: float, callback: Callable[[], object]) -> Timer:
+        """Call `callback`, plain or async, after `delay` seconds."""
+        timer, loop = Timer(self.__timers), self.__loop()
+
+        def fire() -> None:
+            del self.__timers[timer]
+            self.__call(callback)
+
+        self.__timers[timer] = loop.call_later(delay, fire)
+        return timer
+
+    def every(self, interval: float, callback: Callable[[], object]) -> Timer:
+        """Call `callback`, plain or async, every `interval` seconds; not while its last call is still running."""
+        check_seconds("interval", interval)
+        timer, loop = Timer(self.__timers), self.__loop()
+
+        def fire(last: asyncio.Task[None] | None) -> None:
+            self.__timers[timer] = loop.call_later(interval, lambda: fire(last))
+            if last is None or last.done():
+                last = self.__call(callback)
+
+        self.__timers[timer] = loop.call_later(interval, fire, None)
+        return timer
+
+    def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+        """Run a task, which is cancelled at `detach`, or when the stopping node's handlers have finished."""
+        try:
+            loop = self.__loop()
+        except NodeClosed:
+            work.close()
+            raise
+        task = self.node._handlers.context.copy().run(loop.create_task, work)
+        self.__tasks.add(task)
+        task.add_done_callback(self.__on_task_done)
+        return task
+
+    def __on_task_done(self, task: asyncio.Task[Any]) -> None:
+        self.__tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.error("A task of %s failed", type(self).__name__, exc_info=error)
+
+    def __call(self, callback: Callable[..., object], *arguments: object) -> asyncio.Task[None] | None:
+        try:
+            result = self.node._handlers.context.copy().run(callback, *arguments)
+            if inspect.isawaitable(result):
+                return self.spawn(result if inspect.iscoroutine(result) else _await(result))
+        except Exception:
+            logger.exception("A callback of %s failed", type(self).__name__)
+        return None
+
+    def __loop(self) -> asyncio.AbstractEventLoop:
+        """Return the node's loop, which may be paused. Raises NodeClosed."""
+        if not self.__running or self.node._loop is None:
+            raise NodeClosed(f"this {type(self).__name__} is not running: attach it and start its node")
+        return self.node._loop
+
+    def __core(self) -> _core.Node:
+        self.__loop()
+        return self.node._running()
+
+    # -- called by the node
+
+    def _node_started(self) -> None:
+        if not self.__running:
+            self.__running = True
+            self.node._handlers.context.copy().run(self.on_start)
+            self.__started = True
+            for peer_id in list(self.node._linked):
+                self._link_changed(peer_id, True)
+
+    def _link_changed(self, peer_id: str, up: bool) -> None:
+        if self.__started:
+            self.__call(self.on_link, peer_id, up)
+
+    def _node_stopping(self) -> None:
+        self.__cancel_timers()
+        if self.__started:
+            self.__started = False
+            self.__call(self.on_stop)
+
+    def _node_stopped(self) -> set[asyncio.Task[Any]]:
+        """Cancel what is left, and return the tasks that have yet to end."""
+        self._node_stopping()
+        was_running, self.__running = self.__running, False
+        self.__cancel_timers()
+        hooks, self.__hooks = self.__hooks, []
+        if (core := self.node._core) is not None:
+            for hook in hooks:
+                core.remove_hook(hook)
+        self.__tasks = {task for task in self.__tasks if not task.get_loop().is_closed()}
+        others = {task for task in self.__tasks if task is not asyncio.current_task(task.get_loop())}
+        if was_running:  # a second cancellation would interrupt their clean-up
+            for task in others:
+                task.cancel()
+        return others
+
+    def __cancel_timers(self) -> None:
+        for timer in list(self.__timers):
+            timer.cancel()
+
+
+async def _await(work: Awaitable[object]) -> None:
+    await work

@@ -1,0 +1,131 @@
+"""Senders that find a peer's send queue full wait for room, first come, first served."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.base.wait_queue import Waiter, WaitQueue
+from peercore.node.errors import SendQueueFull
+
+logger = get_logger("peercore.node")
+
+_Result = TypeVar("_Result")
+
+
+class SendQueues:
+    """The waiters for each peer's send queue, and the posts that go on in the background. Belongs to one event loop.
+
+    Unless `blocking`, a sender that would wait gets SendQueueFull, which names `max_bytes`.
+    """
+
+    def __init__(self, blocking: bool = True, max_bytes: int = 0) -> None:
+        self._blocking = blocking
+        self._max_bytes = max_bytes
+        self.waiters: dict[str, WaitQueue] = {}  # only peers that have any
+        self.posting: Counter[str] = Counter()
+        self._tasks: dict[asyncio.Task[bool], str] = {}  # the loop holds tasks only weakly
+
+    def clear(self) -> None:
+        """Forget the waiters and tasks of a closed loop."""
+        for table in (self.waiters, self.posting, self._tasks):
+            table.clear()
+
+    def full(self, peer_id: str) -> SendQueueFull:
+        """Return the error for a full queue."""
+        return SendQueueFull(f"the send queue for the peer {peer_id} is full (max_queue_bytes={self._max_bytes})")
+
+    def add(self, peer_id: str) -> Waiter:
+        """Return a place at the end of the peer's wait queue. Raises SendQueueFull."""
+        if not self._blocking:
+            raise self.full(peer_id)
+        return self.waiters.setdefault(peer_id, WaitQueue()).add()
+
+    def remove(self, peer_id: str, waiter: Waiter) -> None:
+        """Give up a place, unless that has happened."""
+        if (queue := self.waiters.get(peer_id)) is not None:
+            queue.remove(waiter)
+            if not queue:
+                del self.waiters[peer_id]
+
+    async def retry(
+        self, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], waiter: Waiter | None = None
+    ) -> _Result:
+        """Wait to be first, then call `attempt` whenever there is more room, until it returns something."""
+        waiter = waiter or self.add(peer_id)
+        try:
+            await waiter.wait()
+            while (result := attempt()) is None:
+                await core.room(peer_id)
+            return result
+        finally:
+            self.remove(peer_id, waiter)
+
+    def in_background(self, peer_id: str, work: Coroutine[Any, Any, bool]) -> asyncio.Task[bool]:
+        """Run a post whose result may be ignored."""
+        task = asyncio.create_task(work)
+        self._tasks[task] = peer_id
+        self.posting[peer_id] += 1
+        task.add_done_callback(self._on_done)
+        return task
+
+    def _on_done(self, task: asyncio.Task[bool]) -> None:
+        peer_id = self._tasks.pop(task)
+        self.posting[peer_id] -= 1
+        if not self.posting[peer_id]:
+            del self.posting[peer_id]
+        _log_failure(task)
+
+
+class Batch:
+    """Messages of one type that go to a peer in order, with no other sender's between them."""
+
+    def __init__(
+        self, core: _core.Node, queues: SendQueues, peer_id: str, message_type: str, payloads: list[Any]
+    ) -> None:
+        self._core, self._queues = core, queues
+        self._peer_id, self._type, self._payloads = peer_id, message_type, payloads
+        self._next = 0
+        self._futures: list[_core.LoopFuture] = []  # one for each lane and attempt
+
+    async def send(self) -> bool:
+        """Send them, and wait until the peer has them."""
+        if self._payloads and (self._peer_id in self._queues.waiters or not self._attempt()):
+            return await self._finish(self._queues.add(self._peer_id))
+        return await self._finish(None)
+
+    def post(self) -> Awaitable[bool]:
+        """Queue as many as fit now, and the rest in the background. Raises SendQueueFull rather than overtake."""
+        peer_id, queues = self._peer_id, self._queues
+        if peer_id in queues.waiters:
+            raise queues.full(peer_id)
+        if self._attempt():
+            return self._futures[0] if len(self._futures) == 1 else queues.in_background(peer_id, self._finish(None))
+        waiter = queues.add(peer_id)
+        task = queues.in_background(peer_id, self._finish(waiter))
+        task.add_done_callback(lambda _: queues.remove(peer_id, waiter))  # it may be cancelled before it starts
+        return task
+
+    def _attempt(self) -> bool | None:
+        futures, self._next = self._core.send_many(self._peer_id, self._type, self._payloads, self._next)
+        for future in futures:
+            future.add_done_callback(_log_failure)
+        self._futures += futures
+        return self._next == len(self._payloads) or None
+
+    async def _finish(self, waiter: Waiter | None) -> bool:
+        if waiter is not None:
+            await self._queues.retry(self._core, self._peer_id, self._attempt, waiter)
+        for future in self._futures:
+            await future
+        return True
+
+
+def _log_failure(future: _core.LoopFuture | asyncio.Task[bool]) -> None:
+    """Retrieve the exception, which would otherwise go to the loop's exception handler."""
+    if not future.cancelled() and (error := future.exception()) is not None:
+        logger.debug("A message did not arrive: %s", error)
