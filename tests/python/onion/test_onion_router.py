@@ -167,7 +167,7 @@ async def test_a_packet_that_comes_again_is_dropped() -> None:
     async with network(3) as nodes:
         sent: list[tuple[Any, ...]] = []
         tell = nodes[0].onion._protocol.send_nowait
-        nodes[0].onion._protocol.send_nowait = lambda *message, **_: sent.append(message) or tell(*message)  # type: ignore[method-assign]
+        nodes[0].onion._protocol.send_nowait = lambda *message, **_: sent.append(message) or tell(*message)
         got: list[Any] = []
         nodes[2].on("note", got.append)
         await nodes[0].onion.send(nodes[2].peer_id, "note", hops=1)

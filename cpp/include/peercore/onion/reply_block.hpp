@@ -39,7 +39,7 @@ struct MadeReplyBlock {
   ReplyKeys keys;
 };
 
-/// Makes a block whose response comes along `path`, at the end of which is this node. `id` tells it from the others that
+/// Makes a block whose response comes along `path`, which ends at this node. `id` tells it from the others that
 /// this node has made; `key` is random. Errors as `make_header`.
 [[nodiscard]] Result<MadeReplyBlock> make_reply_block(LayerCipher& cipher, std::span<const Hop> path, const PeerId& id,
                                                       const crypto::Secret& key, const Randomness& random);
