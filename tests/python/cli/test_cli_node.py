@@ -115,7 +115,7 @@ def test_a_relay_reaches_it(shown: Shown) -> None:
         assert relay.stdout is not None
         (address,) = json.loads(relay.stdout.readline())["addresses"]
         assert run("ping", address, "--peer-id", shown.peer_id, "--count", "1")[0] == 0
-        assert "which peer is wanted" in run("ping", address)[2]
+        assert "peer_id is missing" in run("ping", address)[2]
         relay.send_signal(signal.SIGINT)
         assert relay.wait(30) == 130
     assert run("relay", "nobody")[0] == 2

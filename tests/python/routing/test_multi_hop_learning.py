@@ -187,7 +187,7 @@ async def test_the_peers_of_its_node_are_a_routers_neighbours() -> None:
 async def test_a_peer_without_a_router_is_logged_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peercore.node.handlers._PATIENCE_S", 0)
+    monkeypatch.setattr("peercore.node.handlers._GRACE_PERIOD_S", 0)
     async with pair() as (left, right):
         router = MultiHopRouter(left.peer_id, transport=left, learn_routes=0.05)
         await router.start()
