@@ -5,7 +5,6 @@
 #include "base/dict_items.hpp"
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
-#include "peercore/base/quick_clock.hpp"
 #include "routing/routing_result.hpp"
 
 namespace peercore::bindings {
@@ -15,7 +14,6 @@ PyObject *direct_ = nullptr, *broadcast_ = nullptr, *multicast_ = nullptr;  // m
 PyObject *send_to_each_ = nullptr, *audience_ = nullptr;
 PyObject *msg_id_ = nullptr, *nonce_ = nullptr;
 PyObject *duplicate_ = nullptr, *all_failed_ = nullptr, *send_failed_ = nullptr;
-constinit QuickClock clock_;  // the GIL
 
 PyObject* list_of(std::initializer_list<PyObject*> items) {
   PyObject* list = PyList_New(static_cast<Py_ssize_t>(items.size()));
@@ -225,7 +223,7 @@ Step conclude(PyObject* const* arguments, bool arrived, Ref reasons, PyObject** 
       return Step::raised;
     }
   }
-  outcome.made_at = clock_.now().wall;
+  outcome.made_at = SystemClock::exact_wall();
   return conclude(arguments, arrived == 1, std::move(reasons), result);
 }
 
@@ -271,17 +269,16 @@ bool is_direct(PyObject* strategy) noexcept { return strategy == direct_ || stra
   const MessageRouterObject& router = *as_router(arguments[0]);
   PyObject *message = arguments[1], *target = arguments[3];
   const bool to_one = recipients == Recipients::peer || recipients == Recipients::agent;
-  const QuickClock::Reading now = clock_.now();
   Ref own_id = id_of(message);
   PyObject* const id = own_id.get();
   if (id == nullptr) {
     return Step::raised;
   }
   const std::optional<std::uint32_t> hash = expect_message(*router.state, id);
-  Ref answer = Ref::steal(new_result(std::move(own_id), to_one ? target : Py_None, now.wall));
+  Ref answer = Ref::steal(new_result(std::move(own_id), to_one ? target : Py_None, SystemClock::exact_wall()));
   // While the table's memory is on its way.
   Ref prepared = answer && hash && recipients == Recipients::peer ? prepare_send(router, message, target) : Ref();
-  const Begun begun = answer ? begin_message(*router.state, id, hash, now.monotonic) : Begun::failed;
+  const Begun begun = answer ? begin_message(*router.state, id, hash, SystemClock::coarse_monotonic()) : Begun::failed;
   if (begun != Begun::yes) [[unlikely]] {
     if (prepared && !Ref::steal(PyObject_CallMethod(prepared.get(), "close", nullptr))) {
       return Step::raised;
