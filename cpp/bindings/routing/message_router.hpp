@@ -5,7 +5,7 @@
 #include "base/key.hpp"
 #include "base/method_cache.hpp"
 #include "peercore/base/prefetch.hpp"
-#include "peercore/crypto/id_hash.hpp"
+#include "peercore/crypto/siphash.hpp"
 #include "peercore/routing/peer_scores.hpp"
 #include "peercore/routing/sent_messages.hpp"
 
@@ -36,10 +36,14 @@ struct RouterState {
   RouterState& operator=(const RouterState&) = delete;
   ~RouterState();
 
+  [[nodiscard]] std::uint32_t hash(std::string_view id) const noexcept {
+    return static_cast<std::uint32_t>(crypto::siphash13(hash_key, id));
+  }
+
   KeyRing others;                 ///< ids that are no text
   MethodCache send_message;       ///< of the peer service
   MethodCache broadcast_message;  ///< the same
-  crypto::IdHash hash;
+  crypto::HashKey hash_key;
   routing::SentMessages<MessageId> sent;
   routing::PeerScores scores;
 };

@@ -81,7 +81,7 @@ bool MessageId::operator==(const MessageId& other) const noexcept {
   return bits == other.bits || (is_text() && other.is_text() && PyUnicode_Compare(text(), other.text()) == 0);
 }
 
-RouterState::RouterState(const crypto::HashKey& key) : hash(key), sent(routing::SentMessagesLimits{}) {
+RouterState::RouterState(const crypto::HashKey& key) : hash_key(key), sent(routing::SentMessagesLimits{}) {
   sent.on_forget(release, &others);
 }
 

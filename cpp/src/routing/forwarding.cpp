@@ -44,7 +44,7 @@ Forwarding::Forwarding(std::string own_id, const ForwardingConfig& config)
     : own_id_(std::move(own_id)),
       config_(config),
       routes_(config.route_max_age, config.v1_2),
-      hash_(config.hash_key),
+      table_key_{crypto::siphash24(config.hash_key, "table 0"), crypto::siphash24(config.hash_key, "table 1")},
       passed_(config.remember, config.most_remembered) {}
 
 // ---- messages of the application

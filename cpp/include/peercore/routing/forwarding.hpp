@@ -12,7 +12,7 @@
 #include <utility>
 #include <vector>
 
-#include "peercore/crypto/id_hash.hpp"
+#include "peercore/crypto/siphash.hpp"
 #include "peercore/routing/forwarded_ids.hpp"
 #include "peercore/routing/held_messages.hpp"
 #include "peercore/routing/hop_lane.hpp"
@@ -207,7 +207,9 @@ class Forwarding {
   [[nodiscard]] bool full(std::int64_t beyond = 0) const noexcept {
     return static_cast<std::int64_t>(held_.size()) - beyond >= config_.max_queue_size;
   }
-  [[nodiscard]] HashedId key(std::string_view id) const noexcept { return {id, hash_(id)}; }
+  [[nodiscard]] HashedId key(std::string_view id) const noexcept {
+    return {id, static_cast<std::uint32_t>(crypto::siphash13(table_key_, id))};
+  }
   [[nodiscard]] Held* held(std::string_view id) const noexcept { return held_.find(key(id)); }
   /// What stands as `message_id` on the wire.
   [[nodiscard]] static std::string wire_id(const Held& held);
@@ -245,7 +247,7 @@ class Forwarding {
   std::string own_id_;
   ForwardingConfig config_;
   RouteCache routes_;
-  crypto::IdHash hash_;
+  crypto::HashKey table_key_;  // not `config_.hash_key`, whose hashes peers see and which `rekey` replaces
   ForwardedIds passed_;
   HeldMessages held_;
   std::map<std::string, HopLane, std::less<>> lanes_;
