@@ -1,7 +1,6 @@
 #include "ratelimit/rate_limit_config.hpp"
 
 #include <cstddef>
-#include <initializer_list>
 
 #include "base/errors.hpp"
 #include "base/registration.hpp"
@@ -57,12 +56,6 @@ bool read_numbers(PyObject* rpm, PyObject* burst, PyObject* window, Numbers& out
          to_number(window, "window_seconds", out.window);
 }
 
-void clear_kit(InfoKit& kit) {
-  Py_CLEAR(kit.model);
-  Py_CLEAR(kit.recent[0]);
-  Py_CLEAR(kit.recent[1]);
-}
-
 // Takes on the three fields together, or refuses and leaves the object as it was.
 bool take_on(RateLimitConfigObject* self, PyObject* rpm, PyObject* burst, PyObject* window, bool validate) {
   Numbers numbers;
@@ -83,8 +76,8 @@ bool take_on(RateLimitConfigObject* self, PyObject* rpm, PyObject* burst, PyObje
   Py_XSETREF(self->requests_per_minute, Py_NewRef(rpm));
   Py_XSETREF(self->burst_size, Py_NewRef(burst));
   Py_XSETREF(self->window_seconds, Py_NewRef(window));
-  clear_kit(self->allowed);
-  clear_kit(self->denied);
+  Py_CLEAR(self->allowed_info);
+  Py_CLEAR(self->denied_info);
   return true;
 }
 
@@ -220,19 +213,16 @@ int config_traverse(PyObject* object, visitproc visit, void* arg) {
   Py_VISIT(self->burst_size);
   Py_VISIT(self->window_seconds);
   Py_VISIT(self->refill_rate);
-  for (const InfoKit* kit : {&self->allowed, &self->denied}) {
-    Py_VISIT(kit->model);
-    Py_VISIT(kit->recent[0]);
-    Py_VISIT(kit->recent[1]);
-  }
+  Py_VISIT(self->allowed_info);
+  Py_VISIT(self->denied_info);
   Py_VISIT(Py_TYPE(object));
   return 0;
 }
 
 int config_clear(PyObject* object) {
   RateLimitConfigObject* self = as_config(object);
-  clear_kit(self->allowed);
-  clear_kit(self->denied);
+  Py_CLEAR(self->allowed_info);
+  Py_CLEAR(self->denied_info);
   return 0;
 }
 
@@ -312,46 +302,6 @@ bool fill(PyObject* info, const InfoValues& values) {
          (!values.retry_after || PyDict_SetItem(info, keys_.retry_after, values.retry_after.get()) == 0);
 }
 
-// What tells that nobody has changed a dict since: up to CPython 3.11 it counts its changes. 0 where it does not.
-std::uint64_t version_of([[maybe_unused]] PyObject* dict) noexcept {
-#if PY_VERSION_HEX < 0x030C0000
-  return reinterpret_cast<PyDictObject*>(dict)->ma_version_tag;
-#else
-  return 0;
-#endif
-}
-
-// Whether a dict that a caller had is, once filled, what a new one would be: it may have been changed meanwhile.
-bool filled_as_new(PyObject* info, PyObject* limit, PyObject* window, const InfoValues& values) {
-  return PyDict_GetItemWithError(info, keys_.limit) == limit && PyDict_GetItemWithError(info, keys_.window) == window &&
-         fill(info, values) && PyDict_GET_SIZE(info) == (values.retry_after ? 5 : 4);
-}
-
-bool reuse(PyObject* info, std::uint64_t version, PyObject* limit, PyObject* window, const InfoValues& values) {
-  return version != 0 && version_of(info) == version ? fill(info, values) : filled_as_new(info, limit, window, values);
-}
-
-PyObject* info_from(InfoKit& kit, PyObject* limit, PyObject* window, const InfoValues& values) {
-  for (int i = 0; i < 2; ++i) {
-    PyObject* recent = kit.recent[i];
-    if (recent != nullptr && Py_REFCNT(recent) == 1 && reuse(recent, kit.version[i], limit, window, values)) {
-      kit.version[i] = version_of(recent);
-      return Py_NewRef(recent);
-    }
-  }
-  if (kit.model == nullptr) {
-    kit.model = make_model(limit, window, !values.retry_after);
-  }
-  Ref info = kit.model != nullptr ? Ref::steal(PyDict_Copy(kit.model)) : Ref();
-  if (!info || !fill(info.get(), values)) {
-    return nullptr;
-  }
-  kit.turn ^= 1U;
-  Py_XSETREF(kit.recent[kit.turn], Py_NewRef(info.get()));
-  kit.version[kit.turn] = version_of(info.get());
-  return info.release();
-}
-
 }  // namespace
 
 bool resolve_config(PyObject* config, ResolvedConfig& out) {
@@ -367,11 +317,16 @@ bool resolve_config(PyObject* config, ResolvedConfig& out) {
 }
 
 PyObject* make_info(const ResolvedConfig& config, const InfoValues& values) {
+  Ref info;
   if (RateLimitConfigObject* object = config.object) [[likely]] {
-    return info_from(values.retry_after ? object->denied : object->allowed, object->requests_per_minute,
-                     object->window_seconds, values);
+    PyObject*& model = values.retry_after ? object->denied_info : object->allowed_info;
+    if (model == nullptr) {
+      model = make_model(object->requests_per_minute, object->window_seconds, !values.retry_after);
+    }
+    info = model != nullptr ? Ref::steal(PyDict_Copy(model)) : Ref();
+  } else {
+    info = Ref::steal(make_model(config.limit.get(), config.window.get(), !values.retry_after));
   }
-  Ref info = Ref::steal(make_model(config.limit.get(), config.window.get(), !values.retry_after));
   return info && fill(info.get(), values) ? info.release() : nullptr;
 }
 

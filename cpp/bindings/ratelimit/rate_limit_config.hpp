@@ -1,20 +1,9 @@
 #pragma once
 
-#include <cstdint>
-
 #include "base/python_api.hpp"
 #include "peercore/ratelimit/token_bucket.hpp"
 
 namespace peercore::bindings {
-
-/// How one kind of info dict is made: from a template, or from a dict handed out before that its caller has dropped.
-/// Two are remembered, because `ok, info = await …` in a loop still holds the last one when the next is made.
-struct InfoKit {
-  PyObject* model;  // made on first use
-  PyObject* recent[2];
-  std::uint64_t version[2];  // of the dicts as they were handed out (DictVersion)
-  unsigned char turn;
-};
 
 /// The native half of the dataclass RateLimitConfig: its numbers as the core needs them, always in step with the
 /// fields.
@@ -24,8 +13,8 @@ struct RateLimitConfigObject {
   PyObject* burst_size;
   PyObject* window_seconds;
   PyObject* refill_rate;  // set by hand, or null: then derived from requests_per_minute
-  InfoKit allowed;
-  InfoKit denied;
+  PyObject* allowed_info;  // templates of the info dict, made on first use
+  PyObject* denied_info;
   ratelimit::BucketConfig native;
   bool validated;
 };
