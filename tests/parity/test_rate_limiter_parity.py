@@ -1,4 +1,4 @@
-"""The native rate limiter answers as v1.2 does: the same test on the baseline and on ours (contract sections 1-6).
+"""The native rate limiter answers as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in known_differences.py and nowhere else.
 """

@@ -1,4 +1,4 @@
-// The hot path: from a key to an answer, in one call and without leaving the GIL.
+// The hot path: from a key to a result, without releasing the GIL.
 #include <algorithm>
 #include <cmath>
 #include <iterator>
@@ -43,8 +43,8 @@ bool read_cost(PyObject* argument, double& cost) {
   return true;
 }
 
-// The configuration for a key as v1.2 finds it: the argument when truthy, else get_config(key). New reference. Inlined
-// by force, as the steps below: the calls between them would be a twentieth of a check.
+// The configuration for a key as v1.2 finds it: the argument when truthy, else get_config(key). Inlined by force, like
+// the steps below: the calls between them would cost 5 % of a check.
 [[gnu::always_inline]] inline Ref config_for(RateLimiterObject* self, PyObject* key, PyObject* argument) {
   if (argument != nullptr && argument != Py_None) {
     const int truthy = PyObject_IsTrue(argument);
@@ -69,23 +69,23 @@ bool read_cost(PyObject* argument, double& cost) {
   return Ref::share(self->default_config);
 }
 
-// Callers waiting in acquire() come first: while a key has a line, nobody else takes its tokens.
-[[gnu::always_inline]] inline bool has_line(RateLimiterObject* self, PyObject* key, bool& line) {
-  line = false;
-  if (PyDict_GET_SIZE(self->lines) == 0) [[likely]] {
+// Callers waiting in acquire() come first: while a key has waiters, no other check takes its tokens.
+[[gnu::always_inline]] inline bool check_waiters(RateLimiterObject* self, PyObject* key, bool& has_waiters) {
+  has_waiters = false;
+  if (PyDict_GET_SIZE(self->wait_queues) == 0) [[likely]] {
     return true;
   }
-  const Ref found = Ref::share(PyDict_GetItemWithError(self->lines, key));
+  const Ref found = Ref::share(PyDict_GetItemWithError(self->wait_queues, key));
   if (!found) {
     return PyErr_Occurred() == nullptr;
   }
   const Ref waiting = Ref::steal(PyObject_CallMethod(found.get(), "serve_due", nullptr));
   const int truth = waiting ? PyObject_IsTrue(waiting.get()) : -1;
-  line = truth > 0;
+  has_waiters = truth > 0;
   return truth >= 0;
 }
 
-// ---- judging
+// ---- requests
 
 // One request with everything that could run Python code already done.
 struct Request {
@@ -95,10 +95,10 @@ struct Request {
   Seconds now{0.0};
   bool timed = false;  ///< `now` has been read
   double cost = 1.0;
-  bool line = false;
+  bool has_waiters = false;
 
-  // More than any bucket holds: judged like every request, and refused.
-  [[nodiscard]] double asked() const noexcept { return line ? std::numeric_limits<double>::infinity() : cost; }
+  // Behind waiters a request asks for more than any bucket holds, so it is denied and counted like any other.
+  [[nodiscard]] double asked() const noexcept { return has_waiters ? std::numeric_limits<double>::infinity() : cost; }
 };
 
 // A clock callable runs before the key enters the ring, because it may use this limiter itself.
@@ -110,7 +110,7 @@ bool read_callable_clock(RateLimiterObject* self, Request& request) {
   return true;
 }
 
-void read_machine_clock(RateLimiterObject* self, Request& request) {
+void read_system_clock(RateLimiterObject* self, Request& request) {
   if (!request.timed) {
     request.timed = read_clock(self, request.now);
   }
@@ -120,7 +120,7 @@ void read_machine_clock(RateLimiterObject* self, Request& request) {
 [[gnu::always_inline]] inline bool prepare(RateLimiterObject* self, PyObject* key, PyObject* config, Request& request) {
   request.config_object = config_for(self, key, config);
   return request.config_object && resolve_config(request.config_object.get(), request.config) &&
-         has_line(self, key, request.line) && read_callable_clock(self, request) &&
+         check_waiters(self, key, request.has_waiters) && read_callable_clock(self, request) &&
          self->state->ring.resolve(key, request.key);
 }
 
@@ -141,12 +141,12 @@ PyObject* retry_after(const RateLimiterObject* self, const Request& request, con
   if (self->integer_retry_after) {
     return PyLong_FromLongLong(ratelimit::integer_retry_after(decision.bucket, config, rules, request.cost));
   }
-  constexpr double kLeast = 0.1;  // a line of waiters holds tokens that are already there
+  constexpr double kMinRetryAfter = 0.1;  // the tokens may be there already, reserved for waiters
   const Seconds wait = ratelimit::wait_for(decision.bucket, config, rules, request.cost);
-  return PyFloat_FromDouble(std::max(ratelimit::round_up_to_tenth(wait), kLeast));
+  return PyFloat_FromDouble(std::max(ratelimit::round_up_to_tenth(wait), kMinRetryAfter));
 }
 
-PyObject* make_answer(RateLimiterObject* self, const Request& request, const Decision& decision) {
+PyObject* make_result(RateLimiterObject* self, const Request& request, const Decision& decision) {
   const auto remaining = decision.admitted ? static_cast<long>(std::max(decision.bucket.tokens, 0.0)) : 0L;
   const double reset_at = to_epoch(self, decision.bucket.window_start) + request.config.native.window.count();
   InfoValues values;
@@ -159,15 +159,15 @@ PyObject* make_answer(RateLimiterObject* self, const Request& request, const Dec
     return nullptr;
   }
   Ref info = Ref::steal(make_info(request.config, values));
-  PyObject* answer = info ? PyTuple_New(2) : nullptr;
-  if (answer != nullptr) {
-    PyTuple_SET_ITEM(answer, 0, Py_NewRef(decision.admitted ? Py_True : Py_False));
-    PyTuple_SET_ITEM(answer, 1, info.release());
+  PyObject* value = info ? PyTuple_New(2) : nullptr;
+  if (value != nullptr) {
+    PyTuple_SET_ITEM(value, 0, Py_NewRef(decision.admitted ? Py_True : Py_False));
+    PyTuple_SET_ITEM(value, 1, info.release());
   }
-  return answer;
+  return value;
 }
 
-// ---- answers
+// ---- checks
 
 // Starts loading the bucket of a key that will be checked soon. A str that was hashed before is the only one whose hash
 // can be had without running code.
@@ -189,6 +189,29 @@ PyObject* admit(RateLimiterObject* self, const Request& request) {
   return Py_NewRef(admitted.value() ? Py_True : Py_False);
 }
 
+PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
+  Request request;
+  request.cost = cost;
+  if (!prepare(self, key, config, request)) {
+    return nullptr;
+  }
+  BucketTable& table = self->state->table;
+  if (!request.timed) {
+    const auto early = table.check_early(request.key, request.config.native, SystemClock::coarse_monotonic(),
+                                         SystemClock::kCoarseLag, request.asked());
+    if (early) {
+      return make_result(self, request, *early);
+    }
+  }
+  read_system_clock(self, request);
+  const Result<Decision> decision = table.check(request.key, request.config.native, request.now, request.asked());
+  if (!decision) {
+    return refuse(self, request, decision.error());
+  }
+  self->state->ring.settle();
+  return make_result(self, request, decision.value());
+}
+
 PyObject* allow_key(RateLimiterObject* self, PyObject* key, double cost) {
   Request request;
   request.cost = cost;
@@ -199,11 +222,11 @@ PyObject* allow_key(RateLimiterObject* self, PyObject* key, double cost) {
                                                        SystemClock::coarse_monotonic(), request.asked())) {
     return Py_NewRef(Py_True);
   }
-  read_machine_clock(self, request);
+  read_system_clock(self, request);
   return admit(self, request);
 }
 
-// All at the time of the call: one reading of the clock serves them all.
+// One reading of the clock serves all keys.
 PyObject* allow_keys(RateLimiterObject* self, PyObject* keys, double cost) {
   constexpr Py_ssize_t kAhead = 4;
   if (PyUnicode_Check(keys)) {
@@ -216,8 +239,8 @@ PyObject* allow_keys(RateLimiterObject* self, PyObject* keys, double cost) {
     return nullptr;
   }
   const Py_ssize_t count = PyTuple_GET_SIZE(sequence.get());
-  Ref answers = Ref::steal(PyList_New(count));
-  for (Py_ssize_t i = 0; answers && i < count; ++i) {
+  Ref results = Ref::steal(PyList_New(count));
+  for (Py_ssize_t i = 0; results && i < count; ++i) {
     if (i + kAhead < count) {
       expect(self, PyTuple_GET_ITEM(sequence.get(), i + kAhead));
     }
@@ -225,45 +248,45 @@ PyObject* allow_keys(RateLimiterObject* self, PyObject* keys, double cost) {
     request.cost = cost;
     request.now = now;
     request.timed = true;
-    PyObject* answer = nullptr;
+    PyObject* value = nullptr;
     if (prepare(self, PyTuple_GET_ITEM(sequence.get(), i), nullptr, request)) {
-      answer = self->state->table.admit_early(request.key, request.config.native, now, request.asked())
-                   ? Py_NewRef(Py_True)
-                   : admit(self, request);
+      value = self->state->table.admit_early(request.key, request.config.native, now, request.asked())
+                  ? Py_NewRef(Py_True)
+                  : admit(self, request);
     }
-    if (answer == nullptr) {
+    if (value == nullptr) {
       return nullptr;
     }
-    PyList_SET_ITEM(answers.get(), i, answer);
+    PyList_SET_ITEM(results.get(), i, value);
   }
-  return answers.release();
+  return results.release();
 }
 
-Step answered(PyObject* answer, PyObject** result) noexcept {
-  *result = answer;
-  return answer != nullptr ? Step::returned : Step::raised;
+Step to_step(PyObject* value, PyObject** result) noexcept {
+  *result = value;
+  return value != nullptr ? Step::returned : Step::raised;
 }
 
 Step run_check(PyObject* const* arguments, PyObject** result) {
   double cost = 1.0;
-  return answered(
+  return to_step(
       read_cost(arguments[3], cost) ? check_key(as_limiter(arguments[0]), arguments[1], arguments[2], cost) : nullptr,
       result);
 }
 
 Step run_allow(PyObject* const* arguments, PyObject** result) {
   double cost = 1.0;
-  return answered(read_cost(arguments[2], cost) ? allow_key(as_limiter(arguments[0]), arguments[1], cost) : nullptr,
-                  result);
+  return to_step(read_cost(arguments[2], cost) ? allow_key(as_limiter(arguments[0]), arguments[1], cost) : nullptr,
+                 result);
 }
 
 Step run_check_many(PyObject* const* arguments, PyObject** result) {
   double cost = 1.0;
-  return answered(read_cost(arguments[2], cost) ? allow_keys(as_limiter(arguments[0]), arguments[1], cost) : nullptr,
-                  result);
+  return to_step(read_cost(arguments[2], cost) ? allow_keys(as_limiter(arguments[0]), arguments[1], cost) : nullptr,
+                 result);
 }
 
-// The bucket's memory is on its way while the interpreter gets from the call to the await.
+// Loads the bucket into the cache between the call and the await.
 void expect_key(PyObject* const* arguments) { expect(as_limiter(arguments[0]), arguments[1]); }
 
 constexpr NativeOperation kCheck{
@@ -295,7 +318,7 @@ constexpr NativeOperation kCheckMany{
 
 // ---- the same without a coroutine
 
-// Lays out (name[, second[, third]]) given by position or keyword; `names` ends with null.
+// Orders (name[, second[, third]]) given by position or keyword; `names` ends with null.
 bool place(PyObject* const* args, Py_ssize_t count, PyObject* keywords, const char* const* names, PyObject** placed) {
   Py_ssize_t known = 0;
   while (names[known] != nullptr) {
@@ -325,34 +348,25 @@ bool place(PyObject* const* args, Py_ssize_t count, PyObject* keywords, const ch
   return true;
 }
 
-PyObject* check_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  static constexpr const char* kNames[] = {"key", "config", "cost", nullptr};
-  PyObject* placed[3] = {};
-  double cost = 1.0;
-  if (!place(args, count, keywords, kNames, placed) || !read_cost(placed[2], cost)) {
-    return nullptr;
-  }
-  return check_key(as_limiter(self), placed[0], placed[1], cost);
+template <auto Run>
+PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
+                   const char* const* names) {
+  PyObject* arguments[4] = {self};
+  PyObject* result = nullptr;
+  return place(args, count, keywords, names, arguments + 1) && Run(arguments, &result) == Step::returned ? result
+                                                                                                         : nullptr;
 }
 
 PyObject* allow_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  static constexpr const char* kNames[] = {"key", "cost", nullptr};
-  PyObject* placed[2] = {};
-  double cost = 1.0;
-  if (!place(args, count, keywords, kNames, placed) || !read_cost(placed[1], cost)) {
-    return nullptr;
-  }
-  return allow_key(as_limiter(self), placed[0], cost);
+  return call_now<run_allow>(self, args, count, keywords, kAllow.parameters);
+}
+
+PyObject* check_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
+  return call_now<run_check>(self, args, count, keywords, kCheck.parameters);
 }
 
 PyObject* check_many_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  static constexpr const char* kNames[] = {"keys", "cost", nullptr};
-  PyObject* placed[2] = {};
-  double cost = 1.0;
-  if (!place(args, count, keywords, kNames, placed) || !read_cost(placed[1], cost)) {
-    return nullptr;
-  }
-  return allow_keys(as_limiter(self), placed[0], cost);
+  return call_now<run_check_many>(self, args, count, keywords, kCheckMany.parameters);
 }
 
 // For acquire(): takes the tokens and returns 0.0, or returns how many seconds until they are there.
@@ -366,7 +380,7 @@ PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   if (!read_cost(args[1], request.cost) || !prepare(self, args[0], nullptr, request)) {
     return nullptr;
   }
-  read_machine_clock(self, request);
+  read_system_clock(self, request);
   const Result<Seconds> wait = self->state->table.take(request.key, request.config.native, request.now, request.cost);
   if (!wait) {
     return refuse(self, request, wait.error());
@@ -375,7 +389,7 @@ PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   return PyFloat_FromDouble(wait.value().count());
 }
 
-// For acquire(): the taker was cancelled before it could use its tokens.
+// For acquire(): a waiter was cancelled before it could use its tokens.
 PyObject* give_back(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   RateLimiterObject* self = as_limiter(object);
   Request request;
@@ -404,29 +418,6 @@ PyObject* bind(PyObject* type, PyObject* /*unused*/) {
 
 }  // namespace
 
-PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
-  Request request;
-  request.cost = cost;
-  if (!prepare(self, key, config, request)) {
-    return nullptr;
-  }
-  BucketTable& table = self->state->table;
-  if (!request.timed) {
-    const auto early = table.check_early(request.key, request.config.native, SystemClock::coarse_monotonic(),
-                                         SystemClock::kCoarseLag, request.asked());
-    if (early) {
-      return make_answer(self, request, *early);
-    }
-  }
-  read_machine_clock(self, request);
-  const Result<Decision> decision = table.check(request.key, request.config.native, request.now, request.asked());
-  if (!decision) {
-    return refuse(self, request, decision.error());
-  }
-  self->state->ring.settle();
-  return make_answer(self, request, decision.value());
-}
-
 PyMethodDef rate_limit_check_methods[] = {
     {"check_now", method(Guarded<check_now>::call), METH_FASTCALL | METH_KEYWORDS,
      "check_now($self, /, key, config=None, cost=1)\n--\n\n"
@@ -442,7 +433,7 @@ PyMethodDef rate_limit_check_methods[] = {
     {"_take", method(Guarded<take>::call), METH_FASTCALL,
      "_take(key, cost): 0.0 after taking the tokens, else the seconds until they are there."},
     {"_give_back", method(Guarded<give_back>::call), METH_FASTCALL, "_give_back(key, cost): undo a _take."},
-    {"_bind", bind, METH_NOARGS | METH_CLASS, "Note what get_config means in this class."},
+    {"_bind", bind, METH_NOARGS | METH_CLASS, "Record the original get_config."},
     {nullptr, nullptr, 0, nullptr}};
 
 void add_rate_limit_operations() {

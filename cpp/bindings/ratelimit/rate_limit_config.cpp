@@ -1,5 +1,7 @@
 #include "ratelimit/rate_limit_config.hpp"
 
+#include <structmember.h>
+
 #include <cstddef>
 
 #include "base/errors.hpp"
@@ -38,13 +40,6 @@ bool to_number(PyObject* value, const char* field, double& out) {
   return false;
 }
 
-// Adds the values that were refused to the core's message, which names the field and the rule.
-std::nullptr_t raise_refused(const Error& error, PyObject* rpm, PyObject* burst, PyObject* window) {
-  PyErr_Format(exception_class(error.code), "%s (requests_per_minute=%R, burst_size=%R, window_seconds=%R)",
-               error.message().c_str(), rpm, burst, window);
-  return nullptr;
-}
-
 struct Numbers {
   double rpm = 0.0;
   double burst = 0.0;
@@ -56,202 +51,80 @@ bool read_numbers(PyObject* rpm, PyObject* burst, PyObject* window, Numbers& out
          to_number(window, "window_seconds", out.window);
 }
 
-// Takes on the three fields together, or refuses and leaves the object as it was.
-bool take_on(RateLimitConfigObject* self, PyObject* rpm, PyObject* burst, PyObject* window, bool validate) {
-  Numbers numbers;
-  if (!read_numbers(rpm, burst, window, numbers)) {
-    return false;
-  }
-  if (validate) {
-    const Result<BucketConfig> made = BucketConfig::make(numbers.rpm, numbers.burst, numbers.window);
-    if (!made) {
-      raise_refused(made.error(), rpm, burst, window);
-      return false;
-    }
-  }
-  self->native = BucketConfig::make_unchecked(numbers.rpm, numbers.burst, numbers.window);
-  if (self->refill_rate != nullptr) {
-    self->native.refill_rate = PyFloat_AS_DOUBLE(self->refill_rate);
-  }
-  Py_XSETREF(self->requests_per_minute, Py_NewRef(rpm));
-  Py_XSETREF(self->burst_size, Py_NewRef(burst));
-  Py_XSETREF(self->window_seconds, Py_NewRef(window));
-  Py_CLEAR(self->allowed_info);
-  Py_CLEAR(self->denied_info);
-  return true;
+// A refill rate that was set by hand. A negative one or NaN never refills.
+bool read_refill_rate(PyObject* rate, BucketConfig& config) {
+  const bool read = to_number(rate, "refill_rate", config.refill_rate);
+  config.refill_rate = config.refill_rate >= 0.0 ? config.refill_rate : 0.0;
+  return read;
 }
 
-// The object for a caller of its attributes, its fields at their defaults as long as nobody has set them. They are
-// filled in here and not by a tp_new, so that `object.__new__` may make one: pickles of protocol 0 and 1 do. Null with
-// an error.
-RateLimitConfigObject* ready(PyObject* object) {
-  RateLimitConfigObject* self = as_config(object);
-  if (self->requests_per_minute == nullptr) {
-    const Ref rpm = Ref::steal(PyLong_FromLong(60));
-    const Ref burst = Ref::steal(PyLong_FromLong(10));
-    const Ref window = Ref::steal(PyLong_FromLong(60));
-    if (!rpm || !burst || !window || !take_on(self, rpm.get(), burst.get(), window.get(), false)) {
-      return nullptr;
-    }
-  }
-  return self;
-}
-
-bool refuse_delete(PyObject* value, const char* field) {
-  if (value == nullptr) {
-    PyErr_Format(PyExc_AttributeError, "%s cannot be deleted", field);
-  }
-  return value == nullptr;
-}
-
-PyObject* get_rpm(PyObject* object, void* /*unused*/) {
-  const RateLimitConfigObject* self = ready(object);
-  return self != nullptr ? Py_NewRef(self->requests_per_minute) : nullptr;
-}
-
-PyObject* get_burst(PyObject* object, void* /*unused*/) {
-  const RateLimitConfigObject* self = ready(object);
-  return self != nullptr ? Py_NewRef(self->burst_size) : nullptr;
-}
-
-PyObject* get_window(PyObject* object, void* /*unused*/) {
-  const RateLimitConfigObject* self = ready(object);
-  return self != nullptr ? Py_NewRef(self->window_seconds) : nullptr;
-}
-
-int set_rpm(PyObject* object, PyObject* value, void* /*unused*/) {
-  RateLimitConfigObject* self = ready(object);
-  if (self == nullptr) {
-    return -1;
-  }
-  if (refuse_delete(value, "requests_per_minute")) {
-    return -1;
-  }
-  const Ref by_hand = Ref::steal(std::exchange(self->refill_rate, nullptr));  // the rate follows from here on
-  if (take_on(self, value, self->burst_size, self->window_seconds, self->validated)) {
-    return 0;
-  }
-  self->refill_rate = Py_XNewRef(by_hand.get());
-  return -1;
-}
-
-int set_burst(PyObject* object, PyObject* value, void* /*unused*/) {
-  RateLimitConfigObject* self = ready(object);
-  if (self == nullptr) {
-    return -1;
-  }
-  return !refuse_delete(value, "burst_size") &&
-                 take_on(self, self->requests_per_minute, value, self->window_seconds, self->validated)
-             ? 0
-             : -1;
-}
-
-int set_window(PyObject* object, PyObject* value, void* /*unused*/) {
-  RateLimitConfigObject* self = ready(object);
-  if (self == nullptr) {
-    return -1;
-  }
-  return !refuse_delete(value, "window_seconds") &&
-                 take_on(self, self->requests_per_minute, self->burst_size, value, self->validated)
-             ? 0
-             : -1;
-}
-
-PyObject* get_refill_rate(PyObject* object, void* /*unused*/) {
-  const RateLimitConfigObject* self = ready(object);
-  if (self == nullptr) {
-    return nullptr;
-  }
-  if (self->refill_rate != nullptr) {
-    return Py_NewRef(self->refill_rate);
-  }
-  const Ref sixty = Ref::steal(PyFloat_FromDouble(60.0));
-  return sixty ? PyNumber_TrueDivide(self->requests_per_minute, sixty.get()) : nullptr;
-}
-
-int set_refill_rate(PyObject* object, PyObject* value, void* /*unused*/) {
-  RateLimitConfigObject* self = ready(object);
-  if (self == nullptr) {
-    return -1;
-  }
-  double rate = 0.0;
-  if (value != nullptr) {
-    if (!to_number(value, "refill_rate", rate)) {
-      return -1;
-    }
-    if (!(rate >= 0.0) && self->validated) {
-      PyErr_Format(PyExc_ValueError, "refill_rate must be at least 0, got %R", value);
-      return -1;
-    }
-    Py_XSETREF(self->refill_rate, PyFloat_FromDouble(rate >= 0.0 ? rate : 0.0));
-  } else {
-    Py_CLEAR(self->refill_rate);
-  }
-  return take_on(self, self->requests_per_minute, self->burst_size, self->window_seconds, false) ? 0 : -1;
-}
-
-PyObject* get_validated(PyObject* object, void* /*unused*/) { return PyBool_FromLong(as_config(object)->validated); }
-
-int set_validated(PyObject* object, PyObject* value, void* /*unused*/) {
-  RateLimitConfigObject* self = ready(object);
-  if (self == nullptr) {
-    return -1;
-  }
-  const int wanted = value != nullptr ? PyObject_IsTrue(value) : 0;
-  if (wanted < 0 || !take_on(self, self->requests_per_minute, self->burst_size, self->window_seconds, wanted == 1)) {
-    return -1;
-  }
-  self->validated = wanted == 1;
-  return 0;
-}
-
-// ---- life
+// Positions in RateLimitConfigObject::fields.
+constexpr Py_ssize_t kLimitField = 0;
+constexpr Py_ssize_t kWindowField = 2;
 
 int config_traverse(PyObject* object, visitproc visit, void* arg) {
-  RateLimitConfigObject* self = as_config(object);
-  Py_VISIT(self->requests_per_minute);
-  Py_VISIT(self->burst_size);
-  Py_VISIT(self->window_seconds);
-  Py_VISIT(self->refill_rate);
+  const RateLimitConfigObject* self = as_config(object);
+  Py_VISIT(self->fields);
   Py_VISIT(self->allowed_info);
   Py_VISIT(self->denied_info);
   Py_VISIT(Py_TYPE(object));
   return 0;
 }
 
-int config_clear(PyObject* object) {
-  RateLimitConfigObject* self = as_config(object);
-  Py_CLEAR(self->allowed_info);
-  Py_CLEAR(self->denied_info);
+int clear_templates(PyObject* object) {
+  Py_CLEAR(as_config(object)->allowed_info);
+  Py_CLEAR(as_config(object)->denied_info);
   return 0;
 }
 
 void config_dealloc(PyObject* object) {
-  RateLimitConfigObject* self = as_config(object);
   PyObject_GC_UnTrack(object);
-  config_clear(object);
-  Py_CLEAR(self->requests_per_minute);
-  Py_CLEAR(self->burst_size);
-  Py_CLEAR(self->window_seconds);
-  Py_CLEAR(self->refill_rate);
+  clear_templates(object);
+  Py_CLEAR(as_config(object)->fields);
   PyTypeObject* type = Py_TYPE(object);
   type->tp_free(object);
   Py_DECREF(type);
 }
 
-PyGetSetDef getters[] = {{"_requests_per_minute", get_rpm, set_rpm, "Sustained rate.", nullptr},
-                         {"_burst_size", get_burst, set_burst, "Tokens a full bucket holds.", nullptr},
-                         {"_window_seconds", get_window, set_window, "Length of the reporting window.", nullptr},
-                         {"refill_rate", get_refill_rate, set_refill_rate,
-                          "float: tokens per second, requests_per_minute / 60 unless set by hand since.", nullptr},
-                         {"_validated", get_validated, set_validated,
-                          "Whether fields are checked; setting it to True checks them now.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+// Stores all fields, or raises and changes nothing.
+PyObject* store(PyObject* object, PyObject* args) {
+  PyObject *rpm = nullptr, *burst = nullptr, *window = nullptr, *rate = nullptr;
+  int validate = 0;
+  Numbers numbers;
+  if (PyArg_ParseTuple(args, "OOOOp:_store", &rpm, &burst, &window, &rate, &validate) == 0 ||
+      !read_numbers(rpm, burst, window, numbers)) {
+    return nullptr;
+  }
+  if (validate != 0) {
+    if (const Result<BucketConfig> made = BucketConfig::make(numbers.rpm, numbers.burst, numbers.window); !made) {
+      return PyErr_Format(exception_class(made.error().code),
+                          "%s (requests_per_minute=%R, burst_size=%R, window_seconds=%R)",
+                          made.error().message().c_str(), rpm, burst, window);
+    }
+  }
+  BucketConfig native = BucketConfig::make_unchecked(numbers.rpm, numbers.burst, numbers.window);
+  if (rate != Py_None && !read_refill_rate(rate, native)) {
+    return nullptr;
+  }
+  as_config(object)->native = native;
+  Py_XSETREF(as_config(object)->fields, Py_NewRef(args));
+  clear_templates(object);
+  Py_RETURN_NONE;
+}
+
+PyMethodDef methods[] = {{"_store", Guarded<store>::call, METH_VARARGS,
+                          "_store(requests_per_minute, burst_size, window_seconds, refill_rate or None, validate)."},
+                         {nullptr, nullptr, 0, nullptr}};
+
+PyMemberDef members[] = {
+    {"_fields", T_OBJECT, offsetof(RateLimitConfigObject, fields), READONLY, "The last arguments of _store, or None."},
+    {nullptr, 0, 0, 0, nullptr}};
 
 PyType_Slot slots[] = {{Py_tp_dealloc, slot(config_dealloc)},
                        {Py_tp_traverse, slot(config_traverse)},
-                       {Py_tp_clear, slot(config_clear)},
-                       {Py_tp_getset, getters},
+                       {Py_tp_clear, slot(clear_templates)},
+                       {Py_tp_methods, methods},
+                       {Py_tp_members, members},
                        {0, nullptr}};
 
 PyType_Spec spec = {"peercore._core.RateLimitConfigBase", sizeof(RateLimitConfigObject), 0,
@@ -275,17 +148,11 @@ bool resolve_by_attributes(PyObject* config, ResolvedConfig& out) {
     PyErr_Clear();
     return true;
   }
-  if (!to_number(rate.get(), "refill_rate", out.native.refill_rate)) {
-    return false;
-  }
-  if (!(out.native.refill_rate >= 0.0)) {
-    out.native.refill_rate = 0.0;
-  }
-  return true;
+  return read_refill_rate(rate.get(), out.native);
 }
 
-// The places of the values that change stand in the model already, so that a copy has its final size and order.
-PyObject* make_model(PyObject* limit, PyObject* window, bool admitted) {
+// The keys whose values change are there already, so that a copy has its final size and order.
+PyObject* make_template(PyObject* limit, PyObject* window, bool admitted) {
   Ref info = Ref::steal(PyDict_New());
   if (!info || PyDict_SetItem(info.get(), keys_.limit, limit) < 0 ||
       PyDict_SetItem(info.get(), keys_.remaining, Py_None) < 0 ||
@@ -305,11 +172,8 @@ bool fill(PyObject* info, const InfoValues& values) {
 }  // namespace
 
 bool resolve_config(PyObject* config, ResolvedConfig& out) {
-  if (is_the_dataclass(config)) [[likely]] {
-    out.object = as_config(config)->requests_per_minute != nullptr ? as_config(config) : ready(config);
-    if (out.object == nullptr) {
-      return false;
-    }
+  if (is_the_dataclass(config) && as_config(config)->fields != nullptr) [[likely]] {
+    out.object = as_config(config);
     out.native = out.object->native;
     return true;
   }
@@ -319,13 +183,20 @@ bool resolve_config(PyObject* config, ResolvedConfig& out) {
 PyObject* make_info(const ResolvedConfig& config, const InfoValues& values) {
   Ref info;
   if (RateLimitConfigObject* object = config.object) [[likely]] {
-    PyObject*& model = values.retry_after ? object->denied_info : object->allowed_info;
-    if (model == nullptr) {
-      model = make_model(object->requests_per_minute, object->window_seconds, !values.retry_after);
+    PyObject*& cached = values.retry_after ? object->denied_info : object->allowed_info;
+    // Own references: an allocation may run the garbage collector, and so code that changes the config.
+    Ref info_template = Ref::share(cached);
+    if (!info_template) [[unlikely]] {
+      const Ref fields = Ref::share(object->fields);
+      info_template = Ref::steal(make_template(PyTuple_GET_ITEM(fields.get(), kLimitField),
+                                               PyTuple_GET_ITEM(fields.get(), kWindowField), !values.retry_after));
+      if (object->fields == fields.get()) {
+        Py_XSETREF(cached, Py_XNewRef(info_template.get()));
+      }
     }
-    info = model != nullptr ? Ref::steal(PyDict_Copy(model)) : Ref();
+    info = info_template ? Ref::steal(PyDict_Copy(info_template.get())) : Ref();
   } else {
-    info = Ref::steal(make_model(config.limit.get(), config.window.get(), !values.retry_after));
+    info = Ref::steal(make_template(config.limit.get(), config.window.get(), !values.retry_after));
   }
   return info && fill(info.get(), values) ? info.release() : nullptr;
 }

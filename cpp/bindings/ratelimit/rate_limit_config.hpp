@@ -5,18 +5,13 @@
 
 namespace peercore::bindings {
 
-/// The native half of the dataclass RateLimitConfig: its numbers as the core needs them, always in step with the
-/// fields.
+/// Base of the dataclass RateLimitConfig: its fields, and the same numbers in the form that the core takes.
 struct RateLimitConfigObject {
   PyObject_HEAD
-  PyObject* requests_per_minute;  // as given (int stays int), for what callers read and what `info` reports
-  PyObject* burst_size;
-  PyObject* window_seconds;
-  PyObject* refill_rate;  // set by hand, or null: then derived from requests_per_minute
+  PyObject* fields;        // the arguments of `_store`, or null before its first call
   PyObject* allowed_info;  // templates of the info dict, made on first use
   PyObject* denied_info;
   ratelimit::BucketConfig native;
-  bool validated;
 };
 
 /// What a check needs from a configuration, whatever kind of object it is.
@@ -38,7 +33,7 @@ struct InfoValues {
   Ref retry_after;
 };
 
-/// The info dict of check_rate_limit, the caller's to keep and change. New reference, or null with an error set.
+/// The info dict of check_rate_limit, which the caller may keep and change. New reference, or null with an error set.
 [[nodiscard]] PyObject* make_info(const ResolvedConfig& config, const InfoValues& values);
 
 }  // namespace peercore::bindings

@@ -72,11 +72,11 @@ bool BucketTable::admit_early(const KeyView& key, const BucketConfig& config, Se
 }
 
 Result<Seconds> BucketTable::take(const KeyView& key, const BucketConfig& config, Seconds now, double cost) {
-  const double most = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
-  if (cost > most) {
+  const double max_slots = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
+  if (cost > max_slots) {
     return Error{Errc::invalid_argument, "cost " + std::to_string(static_cast<long>(cost)) +
                                              " is more than a full bucket holds or a window admits (" +
-                                             std::to_string(static_cast<long>(most)) + ")"};
+                                             std::to_string(static_cast<long>(max_slots)) + ")"};
   }
   const Result<Slot> slot = slot_for(key, config, now);
   if (!slot) {
@@ -137,9 +137,9 @@ void BucketTable::clear() {
   table_.clear();
 }
 
-std::optional<BucketTable::Slot> BucketTable::sweep(Slot from, std::uint32_t most, Seconds now, Seconds idle) {
+std::optional<BucketTable::Slot> BucketTable::sweep(Slot from, std::uint32_t max_slots, Seconds now, Seconds idle) {
   const Slot end = table_.slot_end();
-  const Slot stop = end - std::min(from, end) > most ? from + most : end;
+  const Slot stop = end - std::min(from, end) > max_slots ? from + max_slots : end;
   for (Slot slot = from; slot < stop; ++slot) {
     if (table_.occupied(slot)) {
       const Bucket& bucket = table_.value(slot);
@@ -171,7 +171,7 @@ Result<BucketTable::Slot> BucketTable::slot_for(const KeyView& key, const Bucket
 
 Result<BucketTable::Slot> BucketTable::add(const KeyView& key, const BucketConfig& config, Seconds now) {
   if (key.text.size() > std::min(limits_.max_key_bytes, TextPool::kMaxText)) {
-    return Error{Errc::key_too_long, "key of " + std::to_string(key.text.size()) + " bytes: at most " +
+    return Error{Errc::key_too_long, "key of " + std::to_string(key.text.size()) + " bytes: at max_slots " +
                                          std::to_string(std::min(limits_.max_key_bytes, TextPool::kMaxText)) +
                                          " are kept"};
   }

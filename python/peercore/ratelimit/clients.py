@@ -1,7 +1,7 @@
 """Who sent a request, and the bucket it belongs to.
 
-Everything here is computed from the ASGI scope. Header values and paths are a stranger's text: they are never trusted,
-and a key made from them is never longer than `MAX_KEY_LENGTH`.
+Everything here is computed from the ASGI scope. Header values and paths are untrusted, and a key
+made from them is never longer than `MAX_KEY_LENGTH`.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 UNKNOWN_CLIENT = "unknown"
-"""Client without an address (a Unix socket, a test client): all of them share their buckets, as in v1.2 (fault F25)."""
+"""Client without an address (a Unix socket, a test client): all of them share their buckets, as in v1.2."""
 
 MAX_KEY_LENGTH = 512
-"""Longest key, in characters. A longer one keeps its first `_KEPT` and ends in a digest of the whole."""
+"""Maximum key length in characters. A longer one keeps its first `_PREFIX_LENGTH` and ends in a digest of the whole."""
 
-_KEPT = 256
+_PREFIX_LENGTH = 256
 _MAX_HOPS = 32
 """Elements of X-Forwarded-For that are looked at: no chain of real proxies is longer, and a hostile one can be."""
 _MAX_ADDRESS_LENGTH = 64
@@ -40,7 +40,7 @@ def bounded_key(key: str) -> str:
     if len(key) <= MAX_KEY_LENGTH:
         return key
     digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=20).hexdigest()
-    return f"{key[:_KEPT]}~{digest}"
+    return f"{key[:_PREFIX_LENGTH]}~{digest}"
 
 
 def client_host(scope: Scope) -> str:
@@ -67,29 +67,29 @@ def _client_id(host: str, ipv6_prefix: int) -> str:
 
 
 def checked_prefix(ipv6_prefix: int, v1_2: bool) -> int:
-    """Return the prefix length to use; v1.2 counted each address. Raises ValueError for what is none."""
+    """Return the prefix length to use; v1.2 counted each address. Raises ValueError unless it is 1 to 128."""
     if type(ipv6_prefix) is not int or not 1 <= ipv6_prefix <= 128:
         raise ValueError(f"ipv6_prefix must be an int from 1 to 128, got {ipv6_prefix!r}")
     return 128 if v1_2 else ipv6_prefix
 
 
 class TrustedProxies:
-    """The peers whose X-Forwarded-For is believed.
+    """The peers whose X-Forwarded-For is trusted.
 
-    proxies: IP addresses and CIDR networks as text, separated by commas or in an iterable; "*" believes everybody
+    proxies: IP addresses and CIDR networks as text, separated by commas or in an iterable; "*" trusts every peer
     and takes the first element, as v1.2 did, which lets any client choose its own identity.
     Immutable. Raises ValueError for text that is no address or network, TypeError for what is not text.
     """
 
-    __slots__ = ("_networks", "everybody")
+    __slots__ = ("_networks", "trusts_all")
 
     def __init__(self, proxies: str | Iterable[str] = ()) -> None:
         texts = [part.strip() for text in _texts(proxies) for part in text.split(",")]
-        self.everybody = "*" in texts
+        self.trusts_all = "*" in texts
         self._networks = tuple(_network(text) for text in texts if text != "*")
 
     def __repr__(self) -> str:
-        return f"TrustedProxies({'*' if self.everybody else [str(network) for network in self._networks]})"
+        return f"TrustedProxies({'*' if self.trusts_all else [str(network) for network in self._networks]})"
 
     def client(self, scope: Scope) -> str:
         """Return the client's identity: its address, or what a trusted proxy says of it.
@@ -99,7 +99,7 @@ class TrustedProxies:
         values never make a fresh identity.
         """
         peer = client_host(scope)
-        if self.everybody:
+        if self.trusts_all:
             return _first_forwarded(scope) or peer
         if not self._networks:
             return peer

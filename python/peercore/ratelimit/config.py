@@ -1,4 +1,4 @@
-"""Configuration and state of the rate limiter: v1.2's two dataclasses (contract sections 1 and 2)."""
+"""Configuration and state of the rate limiter: v1.2's two dataclasses."""
 
 from __future__ import annotations
 
@@ -12,53 +12,87 @@ from peercore import _core
 from peercore.ratelimit.settings import flag
 
 _NUMBERS = ("requests_per_minute", "burst_size", "window_seconds")
-_STORED_NATIVELY = {*_NUMBERS, "refill_rate", "_validated"}
+_FIELDS = (*_NUMBERS, "refill_rate", "_validated")
+"""What `RateLimitConfigBase._store` takes. A refill rate of None follows `requests_per_minute`."""
+_DEFAULTS = (60, 10, 60, None, False)
+_RATE = _FIELDS.index("refill_rate")
 
 
 class _NativeField:
-    """Dataclass field kept in the native half: the default on the class, the native value on an instance."""
+    """A field that is stored in the native base: its default on the class, its value on an instance."""
 
-    def __init__(self, name: str, default: int) -> None:
-        self._name = name
-        self._native = getattr(_core.RateLimitConfigBase, f"_{name}")
-        self._default = default
+    def __init__(self, name: str) -> None:
+        self._index = _FIELDS.index(name)
 
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
-        return self._default if instance is None else self._native.__get__(instance)
+        return (_DEFAULTS if instance is None else instance._fields or _DEFAULTS)[self._index]
 
     def __set__(self, instance: Any, value: Any) -> None:
-        if isinstance(value, (str, bool)):
-            raise TypeError(f"{self._name} must be a number, not {type(value).__name__}: {value!r}")
-        self._native.__set__(instance, value)
+        name = _FIELDS[self._index]
+        if isinstance(value, (str, bool)) and name in _NUMBERS:
+            raise TypeError(f"{name} must be a number, not {type(value).__name__}: {value!r}")
+        fields = list(instance._fields or _DEFAULTS)
+        if name == "requests_per_minute":
+            fields[_RATE] = None
+        fields[self._index] = value
+        instance._store(*fields)
 
 
 @dataclass
 class RateLimitConfig(_core.RateLimitConfigBase):
     """Limits of one token bucket. Mutable: a change takes effect at the next check.
 
-    requests_per_minute: sustained rate, a number above 0.
-    burst_size: bucket capacity, at least 1.
-    window_seconds: length of the reporting window, above 0; limits requests only under `enforce_window=True`.
-    key_prefix: stored, never used to build keys.
-    validate: `False` accepts any number; what cannot work then denies instead of raising.
+    Parameters
+    ----------
+    requests_per_minute
+        Sustained rate, above 0.
+    burst_size
+        Bucket capacity, at least 1.
+    window_seconds
+        Length of the reporting window, above 0. It limits requests only under `enforce_window=True`.
+    key_prefix
+        Stored, never used to build keys.
+    validate
+        False accepts any number; a limit that cannot work then denies every request.
 
-    `refill_rate` (float, tokens per second) follows `requests_per_minute` until it is set by hand; setting
-    `requests_per_minute` makes it follow again.
-    Raises ValueError for a number out of range, naming the fields and their values, and TypeError for what is not a
-    number; both also on assignment. Source: contract section 2, faults F14, F15, F20, F22.
+    Raises
+    ------
+    TypeError, ValueError
+        For a value that is no number or out of range, also on assignment.
     """
 
-    requests_per_minute: int = _NativeField("requests_per_minute", 60)  # type: ignore[assignment]
-    burst_size: int = _NativeField("burst_size", 10)  # type: ignore[assignment]
-    window_seconds: int = _NativeField("window_seconds", 60)  # type: ignore[assignment]
+    requests_per_minute: int = _NativeField("requests_per_minute")  # type: ignore[assignment]
+    burst_size: int = _NativeField("burst_size")  # type: ignore[assignment]
+    window_seconds: int = _NativeField("window_seconds")  # type: ignore[assignment]
     key_prefix: str = "rl"
     validate: InitVar[bool] = field(default=True, kw_only=True)
+
+    _validated = _NativeField("_validated")
+    _own_rate = _NativeField("refill_rate")
+
+    @property
+    def refill_rate(self) -> float:
+        """Tokens per second. Follows `requests_per_minute` unless it has been set since that was."""
+        rate: float = (self._fields or _DEFAULTS)[0] / 60.0 if self._own_rate is None else self._own_rate
+        return rate
+
+    @refill_rate.setter
+    def refill_rate(self, rate: float) -> None:
+        if not hasattr(rate, "__float__"):
+            raise TypeError(f"refill_rate must be a number, not {type(rate).__name__}: {rate!r}")
+        if not rate >= 0 and self._validated:
+            raise ValueError(f"refill_rate must be at least 0, got {rate!r}")
+        self._own_rate = float(rate) if rate >= 0 else 0.0
+
+    @refill_rate.deleter
+    def refill_rate(self) -> None:
+        self._own_rate = None
 
     def __post_init__(self, validate: bool) -> None:
         self._validated = flag("validate", validate)
 
     def __reduce_ex__(self, protocol: Any) -> Any:
-        # Python's own way for protocols 0 and 1 refuses every class with a native base.
+        # The default for protocols 0 and 1 refuses every class with a native base.
         if protocol >= 2:
             return super().__reduce_ex__(protocol)
         return copyreg.__newobj__, (type(self),), self.__getstate__()  # type: ignore[attr-defined]
@@ -69,9 +103,9 @@ class RateLimitConfig(_core.RateLimitConfigBase):
         return state if self._validated else state | {"_validated": False}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        # v1.2 could have stored any number, and a rate gone stale after a change (fault F20): a pickle's numbers are
+        # v1.2 could have stored any number, and a rate gone stale after a change: a pickle's numbers are
         # taken as they are, and checked from then on only if they are valid now.
-        self.__dict__.update({name: value for name, value in state.items() if name not in _STORED_NATIVELY})
+        self.__dict__.update({name: value for name, value in state.items() if name not in _FIELDS})
         for name in _NUMBERS:
             if name in state:
                 setattr(self, name, state[name])
@@ -87,7 +121,6 @@ class RateLimitState:
     """State of one token bucket: tokens left, and requests admitted in the current window.
 
     tokens: float. last_update, window_start: epoch seconds. request_count: requests admitted since `window_start`.
-    Source: contract section 2.
     """
 
     tokens: float = 0.0

@@ -15,7 +15,7 @@ _EXPOSE = b"access-control-expose-headers"
 
 
 def is_preflight(scope: Scope) -> bool:
-    """Whether an OPTIONS request is a browser's question before the real request."""
+    """Whether an OPTIONS request is a CORS preflight."""
     return {b"origin", b"access-control-request-method"} <= {name for name, _ in scope["headers"]}
 
 

@@ -55,7 +55,7 @@ def rate_limit(
     burst_size
         Calls at once; None: a sixth of the rate, at least 1.
     trusted_proxies
-        Addresses and networks whose X-Forwarded-For is believed; "*": everybody's, and its first element, as v1.2.
+        Addresses and networks whose X-Forwarded-For is trusted; "*" trusts every peer, and its first element, as v1.2.
     ipv6_prefix
         IPv6 addresses that agree in so many leading bits are one client; 128 counts each address.
     integer_retry_after
@@ -64,7 +64,7 @@ def rate_limit(
         Where the buckets are kept, under "<client>:<function name>"; a second function of that name gets "#2" after
         it. None: one limiter for each function. The wrapper shows it as its attribute `rate_limiter`.
     compat
-        "v1.2" selects v1.2's side of these decisions; a burst of 0 then means none given.
+        "v1.2" selects v1.2's behaviour; a burst of 0 then means none given.
 
     Raises
     ------
@@ -124,10 +124,10 @@ class _Limit:
             self._name = f"{name}#{number}"
 
     async def admit(self, connection: Any) -> None:
-        _conclude(connection, *await self._limiter.check_rate_limit(self._key(connection), self._config))
+        _enforce(connection, *await self._limiter.check_rate_limit(self._key(connection), self._config))
 
     def admit_now(self, connection: Any) -> None:
-        _conclude(connection, *self._limiter.check_now(self._key(connection), self._config))
+        _enforce(connection, *self._limiter.check_now(self._key(connection), self._config))
 
     def _key(self, connection: Any) -> str:
         host = UNKNOWN_CLIENT if connection is None else self._proxies.client(connection.scope)
@@ -138,7 +138,7 @@ _limits: weakref.WeakValueDictionary[tuple[int, str], _Limit] = weakref.WeakValu
 """By limiter and name. A function that is gone frees its name, so one that is defined anew keeps its buckets."""
 
 
-def _conclude(connection: Any, allowed: bool, info: dict[str, Any]) -> None:
+def _enforce(connection: Any, allowed: bool, info: dict[str, Any]) -> None:
     if not allowed:
         raise _refused(info, connection)
     if connection is not None:

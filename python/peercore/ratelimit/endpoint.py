@@ -7,8 +7,6 @@ import re
 import weakref
 from typing import Any
 
-from peercore import _core
-from peercore.base.native import native
 from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
@@ -24,23 +22,25 @@ def default_burst(requests_per_minute: int) -> int:
     return max(1, int(requests_per_minute // 6)) if math.isfinite(requests_per_minute) else 1
 
 
-class _WithTemplates(dict[str, RateLimitConfig]):
-    """Limits by path with a template among them. The native `check` takes only a plain dict, and matches exactly."""
-
-
-class EndpointRateLimiter(_core.EndpointLimiter):
+class EndpointRateLimiter:
     """One bucket for each client and path, configured by path.
 
-    default_rpm, default_burst: configuration of paths without a limit of their own.
-    options: keyword arguments of TokenBucketRateLimiter, passed on (`max_buckets`, `clock`, `compat`, …).
-    The inner limiter knows its owner, so a middleware given `_rate_limiter` applies these paths too.
+    Parameters
+    ----------
+    default_rpm, default_burst
+        The limit of paths without one of their own.
+    **options
+        Passed to TokenBucketRateLimiter: `max_buckets`, `clock`, `compat` and so on.
     """
+
+    _has_templates = False
 
     def __init__(self, default_rpm: int = 60, default_burst: int = 10, **options: Any) -> None:
         self._validate = not check_compat(options.get("compat"))
         self.default_config = RateLimitConfig(default_rpm, default_burst, validate=self._validate)
         self._endpoint_configs: dict[str, RateLimitConfig] = {}
         self._rate_limiter = TokenBucketRateLimiter(self.default_config, **options)
+        # So that a middleware that is given the inner limiter applies the paths' limits too.
         self._rate_limiter._owner = weakref.ref(self)
         self._rate_limiter._path_limits = self._endpoint_configs
 
@@ -80,27 +80,21 @@ class EndpointRateLimiter(_core.EndpointLimiter):
             key_prefix=f"rl:{path}",
             validate=self._validate,
         )
-        if self._validate and is_template(path) and type(self._endpoint_configs) is dict:
-            self._endpoint_configs = self._rate_limiter._path_limits = _WithTemplates(self._endpoint_configs)
+        if self._validate and is_template(path):
+            self._has_templates = True
 
     def get_limit(self, path: str) -> RateLimitConfig:
         """The configuration set for exactly this path or template, or the `default_config` object itself."""
-        config: RateLimitConfig = self._endpoint_configs.get(path, self.default_config)
-        return config
+        return self._endpoint_configs.get(path, self.default_config)
 
-    @native("endpoint_limiter.check")
     async def check(self, client_id: str, path: str) -> tuple[bool, dict[str, Any]]:
-        """Judge one request of a client for a path: (allowed, info) as TokenBucketRateLimiter.check_rate_limit.
+        """Check one request of a client for a path: (allowed, info) as TokenBucketRateLimiter.check_rate_limit.
 
         The key is "<client_id>:<path>", the configuration that of the path; a template that matches takes its place.
         """
-        if isinstance(self._endpoint_configs, _WithTemplates) and path not in self._endpoint_configs:
+        if self._has_templates and path not in self._endpoint_configs:
             path = matching_template(self._endpoint_configs, str(path)) or path
-        limiter: TokenBucketRateLimiter = self._rate_limiter
-        answer: tuple[bool, dict[str, Any]] = await limiter.check_rate_limit(
-            f"{client_id}:{path}", self.get_limit(path)
-        )
-        return answer
+        return await self._rate_limiter.check_rate_limit(f"{client_id}:{path}", self.get_limit(path))
 
     async def get_stats(self) -> dict[str, int]:
         """The inner limiter's counters, and `endpoint_configs`: how many paths have a limit of their own."""
@@ -108,6 +102,3 @@ class EndpointRateLimiter(_core.EndpointLimiter):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} endpoints={len(self._endpoint_configs)} {self._rate_limiter!r}>"
-
-
-EndpointRateLimiter._bind(TokenBucketRateLimiter)

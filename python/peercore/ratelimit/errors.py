@@ -1,5 +1,5 @@
-"""The rate limiter's exception, by itself: the connection pool raises it too, and needs nothing else from here."""
+"""The rate limiter's exception. It has a module of its own because the connection pool raises it too."""
 
 
 class RateLimitExceeded(Exception):
-    """A caller went over its limit. v1.2's `connection_pool` imports it from `rate_limiter` (fault F30)."""
+    """A caller went over its limit. v1.2's `connection_pool` imports it from `rate_limiter`."""

@@ -1,4 +1,4 @@
-"""What a client is told: rate limit header fields and the bodies of 429 answers (contract sections 5 and 6).
+"""What a client is told: rate limit header fields and the bodies of 429 responses.
 
 Two families of fields, by choice: v1.2's ``X-RateLimit-*`` and the standard ``RateLimit-Policy`` / ``RateLimit`` of
 draft-ietf-httpapi-ratelimit-headers-10. Header names and values are bytes, as ASGI wants them, names in lower case.
@@ -25,7 +25,7 @@ FAMILIES = (X_RATELIMIT, RATELIMIT, BOTH)
 PROBLEM_TYPE = "https://iana.org/assignments/http-problem-types#quota-exceeded"
 ERROR = "Rate limit exceeded"
 
-_LONGEST_WAIT_S = 2**31 - 1
+_MAX_WAIT_S = 2**31 - 1
 """Cap for waits without end (a rate of 0): the largest delay HTTP caches must understand."""
 
 _NUMBERS = tuple(b"%d" % number for number in range(1024))
@@ -35,7 +35,7 @@ _NAMES = _X_NAMES | _STANDARD_NAMES
 
 
 class Policy(NamedTuple):
-    """The rule a request was judged by, as the standard header fields name it.
+    """The rule that applied to a request, as the standard header fields name it.
 
     name: "default" or the path with a limit of its own. window_s: seconds in which `limit` requests are allowed.
     burst, refill_rate: capacity of the bucket and its tokens per second; None when the limiter does not tell.
@@ -53,7 +53,7 @@ def _number(value: float) -> bytes:
 
 def retry_after_seconds(wait: float) -> int:
     """Return the value of Retry-After for a wait in seconds: whole, rounded up, at least 1."""
-    return max(1, math.ceil(wait)) if wait < _LONGEST_WAIT_S else _LONGEST_WAIT_S
+    return max(1, math.ceil(wait)) if wait < _MAX_WAIT_S else _MAX_WAIT_S
 
 
 def x_ratelimit_fields(info: Info) -> Fields:
@@ -88,7 +88,7 @@ def _seconds_to_reset(info: Info, policy: Policy) -> int | None:
     if policy.burst is None or not policy.refill_rate or policy.refill_rate < 0:
         return None
     missing: int = max(0, policy.burst - info["remaining"])
-    return min(math.ceil(missing / policy.refill_rate), _LONGEST_WAIT_S)
+    return min(math.ceil(missing / policy.refill_rate), _MAX_WAIT_S)
 
 
 def fields(family: str, info: Info, policy: Policy | None) -> Fields:
@@ -103,7 +103,7 @@ def fields(family: str, info: Info, policy: Policy | None) -> Fields:
 
 def merged(present: Iterable[tuple[bytes, bytes]], ours: Fields) -> Fields:
     """Return the response's header with our fields added; where a limiter further inside has set the same family
-    already, the stricter one, with fewer requests remaining, stays (fault F8)."""
+    already, the stricter one, with fewer requests remaining, stays."""
     kept = list(present)
     for name, _ in kept:
         if name in _NAMES:
@@ -113,9 +113,9 @@ def merged(present: Iterable[tuple[bytes, bytes]], ours: Fields) -> Fields:
 
 def _stricter(kept: Fields, ours: Fields) -> Fields:
     remaining = {name: _remaining(name, value) for name, value in kept if name in _NAMES}
-    for family, teller in ((_X_NAMES, b"x-ratelimit-remaining"), (_STANDARD_NAMES, b"ratelimit")):
-        mine = next((_remaining(name, value) for name, value in ours if name == teller), None)
-        theirs = remaining.get(teller)
+    for family, remaining_name in ((_X_NAMES, b"x-ratelimit-remaining"), (_STANDARD_NAMES, b"ratelimit")):
+        mine = next((_remaining(name, value) for name, value in ours if name == remaining_name), None)
+        theirs = remaining.get(remaining_name)
         if mine is None or (theirs is not None and theirs <= mine):
             ours = [field for field in ours if field[0] not in family]
         else:
@@ -149,7 +149,7 @@ def denial_header_texts(info: Info) -> dict[str, str]:
 
 def denial_detail(info: Info, *, with_limit: bool) -> Info:
     """Return what v1.2 puts under "detail": error, retry_after and, in the middleware, limit and window."""
-    detail: Info = {"error": ERROR, "retry_after": min(info["retry_after"], _LONGEST_WAIT_S)}
+    detail: Info = {"error": ERROR, "retry_after": min(info["retry_after"], _MAX_WAIT_S)}
     if with_limit:
         detail |= {"limit": info["limit"], "window": info["window"]}
     return detail

@@ -1,21 +1,24 @@
-"""TokenBucketRateLimiter: v1.2's limiter on the native bucket table (contract section 3)."""
+"""TokenBucketRateLimiter: v1.2's limiter on the native bucket table."""
 
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.native import native
+from peercore.base.options import check_int
 from peercore.base.waiting import end_task
 from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.settings import flag, seconds
-from peercore.ratelimit.turns import limiters, wait_in_line
+from peercore.ratelimit.token_queue import drop_waiters, wait_for_tokens
 from peercore.ratelimit.views import BucketsView, StatsView, replace_contents
 
 if TYPE_CHECKING:
@@ -27,35 +30,47 @@ DEFAULT_MAX_BUCKETS = 100_000
 DEFAULT_MAX_WAITERS = 100_000
 
 _SWEEP_SLICE = 4096
-"""Buckets looked at before the loop runs other work: at most 0.5 ms of it."""
+"""Buckets that a cleanup visits before it yields to the event loop: at most 0.5 ms of work."""
 
 
 class TokenBucketRateLimiter(_core.RateLimiter):
     """Token buckets by key. Thread-safe; needs no running event loop; works without `start()`.
 
-    default_config: RateLimitConfig of keys without one of their own; falsy means `RateLimitConfig()`.
-    cleanup_interval: seconds between cleanups while started; a bucket idle for twice as long is dropped once it is
-    full.
-    max_buckets: most buckets kept (int >= 1; None: no bound). Beyond it full buckets go first, then the least recently
-    used.
-    clock: callable returning seconds as float, used for everything in place of the machine's clocks.
-    integer_retry_after: report `retry_after` as v1.2 did, a whole number that is up to one second too long.
-    enforce_window: also refuse more than `requests_per_minute` requests in one window.
-    max_waiters: most callers waiting in `acquire()` (int >= 0).
-    compat: "v1.2" selects v1.2's side of every one of these decisions.
+    Any hashable object is a key.
 
-    Any hashable object is a key. Raises ValueError and TypeError for arguments out of range.
-    Source: contract sections 3, 7, 9.
+    Parameters
+    ----------
+    default_config
+        For keys without a configuration of their own; if falsy, `RateLimitConfig()`.
+    cleanup_interval
+        Seconds between cleanups while started. A full bucket that has been idle for twice as long is dropped.
+    max_buckets
+        None: no limit. Beyond it full buckets are evicted first, then the least recently used.
+    clock
+        Returns seconds; replaces the system clocks.
+    integer_retry_after
+        Report `retry_after` as v1.2 did: a whole number that is up to one second too long.
+    enforce_window
+        Also deny more than `requests_per_minute` requests in one window.
+    max_waiters
+        Maximum number of callers waiting in `acquire`.
+    compat
+        "v1.2" selects v1.2's behaviour for all of these options.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For an argument of the wrong type or out of range.
     """
 
     __slots__ = (
         "_cleanup_task",
         "_cleanup_interval",
-        "_line_lock",
         "_loop_lock",
         "_owner",
         "_path_limits",
         "_v1_2",
+        "_wait_lock",
         "_waiting",
         "max_waiters",
     )
@@ -73,17 +88,17 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         compat: str | None = None,
     ) -> None:
         v1_2 = check_compat(compat)
-        if not isinstance(max_waiters, int):
-            raise TypeError(f"max_waiters must be an int, not {type(max_waiters).__name__}: {max_waiters!r}")
-        if max_waiters < 0:
-            raise ValueError(f"max_waiters must be at least 0, got {max_waiters}")
-        super().__init__(
-            max_buckets=None if v1_2 else max_buckets,
-            clock=clock,
-            integer_retry_after=v1_2 or flag("integer_retry_after", integer_retry_after),
-            enforce_window=flag("enforce_window", enforce_window),
-            exact=v1_2,
-        )
+        _check_count("max_waiters", max_waiters, 0)
+        if v1_2:
+            max_buckets, integer_retry_after = None, True
+        if max_buckets is not None:
+            max_buckets = _check_count("max_buckets", max_buckets, 1)
+            if max_buckets > sys.maxsize:
+                raise ValueError(f"max_buckets must be at most {sys.maxsize}, or None for no limit, got {max_buckets}")
+        if clock is not None and not callable(clock):
+            raise TypeError(f"clock must be callable, not {type(clock).__name__}: {clock!r}")
+        integer_retry_after = flag("integer_retry_after", integer_retry_after)
+        self._configure(max_buckets, clock, integer_retry_after, flag("enforce_window", enforce_window), v1_2)
         self.default_config = _checked(default_config or RateLimitConfig())
         self.max_waiters = max_waiters
         self._v1_2 = v1_2
@@ -92,19 +107,18 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         self._owner: weakref.ref[EndpointRateLimiter] | None = None
         # The mapping of the EndpointRateLimiter that made this one, for the middleware once that object is gone.
         self._path_limits: Mapping[str, RateLimitConfig] = {}
-        self._line_lock = threading.RLock()
+        self._wait_lock = threading.RLock()
         self._loop_lock: asyncio.Lock | None = None
         self._waiting = 0
-        limiters[id(self)] = self
+        reset_after_fork(self, drop_waiters)
 
     # -- configuration
 
     def set_config(self, key: str, config: RateLimitConfig) -> None:
-        """Give `key` a configuration of its own, replacing an earlier one. Raises TypeError for what has no limits."""
+        """Give `key` a configuration of its own, replacing an earlier one. Raises TypeError if it is no config."""
         self._configs[key] = _checked(config)
-        line = self._lines.get(key)
-        if line is not None:
-            line.retime()
+        if (queue := self._wait_queues.get(key)) is not None:
+            queue.reschedule()
 
     def get_config(self, key: str) -> RateLimitConfig:
         """The key's own configuration, or the `default_config` object itself."""
@@ -117,12 +131,27 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     async def check_rate_limit(
         self, key: str, config: RateLimitConfig | None = None, *, cost: int = 1
     ) -> tuple[bool, dict[str, Any]]:
-        """Judge one request. Never waits and never raises for a denial.
+        """Check one request. Never waits, and does not raise for a denial.
 
-        key: any hashable. config: used when truthy, else `get_config(key)`. cost: tokens the request takes, 1 or more.
-        Returns (allowed, info); info has `limit` (int), `remaining` (int), `reset_at` (epoch seconds, float), `window`
-        (int) and, when denied, `retry_after` (seconds, float rounded up to 0.1; int with `integer_retry_after`).
-        Raises TypeError for an unhashable key, ValueError for a cost below 1. Source: contract section 3.1.
+        Parameters
+        ----------
+        key
+            Any hashable.
+        config
+            If falsy, `get_config(key)`.
+        cost
+            Tokens that the request takes, 1 or more.
+
+        Returns
+        -------
+        allowed, info
+            `info` has `limit`, `remaining`, `reset_at` (epoch seconds), `window` and, when denied, `retry_after`
+            (seconds, rounded up to 0.1).
+
+        Raises
+        ------
+        TypeError, ValueError
+            For an unhashable key, or a cost below 1.
         """
         return self.check_now(key, config, cost)
 
@@ -130,25 +159,31 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     async def allow(self, key: Hashable, cost: int = 1) -> bool:
         """Take `cost` tokens from the key's bucket; True if they were there. Never waits.
 
-        `check_rate_limit` without the info, for callers that need only the answer. Errors as there.
+        `check_rate_limit` without the info, and with the same errors.
         """
         return self.allow_now(key, cost)
 
     @native("rate_limiter.check_many")
     async def check_many(self, keys: Iterable[Hashable], cost: int = 1) -> list[bool]:
-        """`allow` for each of `keys`, at one reading of the clock: list of bool in the same order. Errors as there."""
+        """`allow` for each of `keys`, at one reading of the clock: a list of bool in the same order."""
         return self.check_many_now(keys, cost)
 
     async def acquire(self, key: Hashable, cost: int = 1) -> None:
         """Wait until `cost` tokens of `key` are there and take them.
 
         First come, first served: while callers wait for a key, `allow` and `check_rate_limit` refuse it to others. A
-        cancelled wait leaves nothing behind, and a turn it had already been given goes to the next. Callers may wait on
-        different event loops. `set_config` and `reset` reach those who wait at once, changes to a configuration object
-        or a bucket within a second, or later where callers wait for more than 1000 keys. Raises ValueError when `cost`
-        exceeds the burst size, RateLimitExceeded when `max_waiters` callers wait already.
+        cancelled waiter returns any tokens that it was granted. Callers may wait on different event loops. `set_config`
+        and `reset` reach waiters at once; changes to a configuration object or a bucket within a second, or later if
+        more than 1000 keys have waiters.
+
+        Raises
+        ------
+        ValueError
+            If `cost` exceeds the burst size.
+        RateLimitExceeded
+            If `max_waiters` callers are waiting already.
         """
-        await wait_in_line(self, key, cost)
+        await wait_for_tokens(self, key, cost)
 
     # -- housekeeping
 
@@ -159,7 +194,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             self._cleanup_task = asyncio.get_running_loop().create_task(self._cleanup_loop())
 
     async def stop(self) -> None:
-        """Cancel the cleanup task and wait for its end; nothing when not started. Can be cancelled (fault F24)."""
+        """Cancel the cleanup task and wait for its end; nothing when not started. Can be cancelled."""
         task, self._cleanup_task = self._cleanup_task, None
         if task is not None:
             await end_task(task)
@@ -172,12 +207,12 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         """Drop the bucket of `key` (unknown ones are fine), or all for None. Statistics and configurations stay."""
         if key is None or (not key and self._v1_2):
             self._bucket_clear()
-            lines = list(self._lines.values())
+            queues = list(self._wait_queues.values())
         else:
             self._bucket_delete(key)
-            lines = [self._lines[key]] if key in self._lines else []
-        for line in lines:
-            line.retime()
+            queues = [self._wait_queues[key]] if key in self._wait_queues else []
+        for queue in queues:
+            queue.reschedule()
 
     async def _cleanup_loop(self) -> None:
         """Every `_cleanup_interval` seconds: `_cleanup_old_buckets()`. Errors are logged and the loop goes on."""
@@ -189,7 +224,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
                 logger.exception("Rate limiter cleanup failed")
 
     async def _cleanup_old_buckets(self) -> int:
-        """Remove buckets idle for more than twice `_cleanup_interval` that are full again (fault F18); how many."""
+        """Remove buckets idle for more than twice `_cleanup_interval` that are full again; return how many."""
         before = self._cleaned
         position: int | None = 0
         while position is not None:
@@ -237,8 +272,12 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         )
 
 
+def _check_count(name: str, value: int, minimum: int) -> int:
+    return check_int(name, int(value) if isinstance(value, bool) else value, minimum=minimum)  # bools were accepted
+
+
 def _checked(config: RateLimitConfig) -> RateLimitConfig:
-    """Return `config`. Raises TypeError for what has no limits; a test's stand-in has them. None passes, as in v1.2."""
+    """Return `config`. Any object with `requests_per_minute` will do. None passes, as in v1.2."""
     if config is not None and not hasattr(config, "requests_per_minute"):
         raise TypeError(f"a limit must be a RateLimitConfig, not {type(config).__name__}: {config!r}")
     return config

@@ -6,6 +6,8 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from typing import TYPE_CHECKING, Any
 
+from peercore.asgi import Receive, Send
+from peercore.base.options import check_choice
 from peercore.compat import check_compat
 from peercore.ratelimit import headers as wire
 from peercore.ratelimit.clients import IPV6_PREFIX, MAX_KEY_LENGTH, bounded_key, checked_prefix, client_host, client_id
@@ -23,8 +25,6 @@ if TYPE_CHECKING:
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
 ASGIApp = Callable[[Scope, Receive, Send], Awaitable[None]]
 KeyFunction = Callable[["Request"], str | Awaitable[str]]
 
@@ -32,7 +32,7 @@ DEFAULT_EXCLUDED = ("/health", "/docs", "/openapi.json")
 
 
 class RateLimitMiddleware:
-    """Answers 429 to a client that is over its limit; everything else passes through.
+    """Responds with 429 to a client that is over its limit; everything else passes through.
 
     Pure ASGI: works around any ASGI application, with or without Starlette or FastAPI
     (``app.add_middleware(RateLimitMiddleware, rate_limiter=...)``). Only HTTP is limited; websocket and lifespan scopes
@@ -41,7 +41,7 @@ class RateLimitMiddleware:
     A subclass may override `dispatch(request, call_next)`, as of Starlette's BaseHTTPMiddleware, which v1.2's class is;
     that costs what Starlette's way costs, and needs Starlette.
 
-    Stacked middlewares all judge a request; the header fields are those of the stricter one. Clients without an address
+    Stacked middlewares all check a request; the header fields are those of the stricter one. Clients without an address
     share the client "unknown". X-Forwarded-For is left to the server. CORS works in either order of the middlewares:
     a preflight takes no token from the request that follows it, and a browser can read the 429.
 
@@ -74,7 +74,7 @@ class RateLimitMiddleware:
     problem_json
         Send refusals as application/problem+json.
     compat
-        "v1.2" selects v1.2's side of these decisions.
+        "v1.2" selects v1.2's behaviour.
 
     Raises
     ------
@@ -136,7 +136,7 @@ class RateLimitMiddleware:
         return f"<{type(self).__name__} key_by={by} excludes={sorted(self.exclude_paths)} {self.rate_limiter!r}>"
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Judge one request and pass it on or refuse it; pass other scopes on."""
+        """Check one request and pass it on or refuse it; pass other scopes on."""
         if scope["type"] != "http":
             return await self.app(scope, receive, send)
         if type(self).dispatch is not _DISPATCH:
@@ -150,7 +150,7 @@ class RateLimitMiddleware:
             ):
                 return await self.app(scope, receive, send)
         preflight = scope.get("method") == "OPTIONS" and is_preflight(scope)
-        if preflight and cors_middleware(self._inner) is not None:  # which answers it without the application
+        if preflight and cors_middleware(self._inner) is not None:  # which responds without the application
             return await self.app(scope, receive, send)
         target = self._target
         if target.limiter is not self.rate_limiter:
@@ -173,7 +173,7 @@ class RateLimitMiddleware:
         if not allowed:
             return await self._refuse(key, rule, info, scope, receive, send)
         if self.include_headers:
-            send = self._telling(info, key, rule, send)
+            send = self._with_headers(info, key, rule, send)
         outer = scope.get(COUNTED, ())
         scope[COUNTED] = (*outer, (target.core, key, config, info))
         try:
@@ -182,28 +182,28 @@ class RateLimitMiddleware:
             scope[COUNTED] = outer
 
     async def dispatch(self, request: Request, call_next: Callable[[Request], Awaitable[Response]]) -> Response:
-        """Answer a request, by `call_next` or with a refusal. For subclasses that put something around it."""
+        """Respond to a request, by `call_next` or with a refusal. For subclasses that put something around it."""
         from starlette.responses import Response
 
-        answer: Response | None = None
+        response: Response | None = None
         messages: list[Message] = []
 
         async def pass_on(scope: Scope, receive: Receive, send: Send) -> None:
-            nonlocal answer
-            answer = await call_next(request)
-            await send({"type": "http.response.start", "headers": answer.raw_headers})
+            nonlocal response
+            response = await call_next(request)
+            await send({"type": "http.response.start", "headers": response.raw_headers})
 
         async def keep(message: Message) -> None:
             messages.append(message)
 
-        judge = RateLimitMiddleware.__new__(RateLimitMiddleware)  # this one without its override, around `call_next`
-        judge.__dict__ = {**self.__dict__, "app": pass_on}
-        await judge(request.scope, request.receive, keep)
+        inner = RateLimitMiddleware.__new__(RateLimitMiddleware)  # this one without its override, around `call_next`
+        inner.__dict__ = {**self.__dict__, "app": pass_on}
+        await inner(request.scope, request.receive, keep)
         start = messages[0]
-        if answer is None:
-            answer = Response(messages[1]["body"], start["status"])
-        answer.raw_headers = list(start["headers"])
-        return answer
+        if response is None:
+            response = Response(messages[1]["body"], start["status"])
+        response.raw_headers = list(start["headers"])
+        return response
 
     async def _own_key(self, scope: Scope) -> Any:
         """Return what a caller's key_func says, awaited if need be."""
@@ -214,7 +214,7 @@ class RateLimitMiddleware:
             key = await key
         return key
 
-    def _telling(self, info: wire.Info, key: Any, path: str, send: Send) -> Send:
+    def _with_headers(self, info: wire.Info, key: Any, path: str, send: Send) -> Send:
         """Return `send` with the limit added to the header of the response."""
 
         # Not a coroutine function: it hands out the one of `send`, so that a message costs no frame more.
@@ -229,7 +229,7 @@ class RateLimitMiddleware:
         return send_with_limit
 
     async def _refuse(self, key: Any, path: str, info: wire.Info, scope: Scope, receive: Receive, send: Send) -> None:
-        """Log the refusal and answer it: 429, the header fields, a JSON body."""
+        """Log the refusal and respond: 429, the header fields, a JSON body."""
         self._denials.denied(key)
         if self._integer_retry_after:
             info = {**info, "retry_after": wire.retry_after_seconds(info["retry_after"])}
@@ -263,7 +263,9 @@ def _warn_of_near_misses(paths: list[str], router: Any) -> None:
     for path in paths:
         route = routes.get(shape(path).strip("/"))
         if route is not None and shape(path) not in exact:
-            logger.warning("The rate limit setting for %r does not apply to the route %r: write it so", path, route)
+            logger.warning(
+                "The rate limit setting for %r does not apply to the route %r: use the route's spelling", path, route
+            )
 
 
 def _request_class() -> Any:
@@ -290,6 +292,4 @@ def _excluded(paths: Any, v1_2: bool) -> set[str]:
 def _one_of(field: str, value: Any, choices: tuple[str, ...]) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{field} must be text, got {value!r}")
-    if value not in choices:
-        raise ValueError(f"{field} must be one of {', '.join(map(repr, choices))}, got {value!r}")
-    return value
+    return check_choice(field, value, choices)

@@ -45,7 +45,7 @@ def refusal(info: Info, connection: Any, *, every_header: bool) -> Exception:
 
 
 def _takes_response(websocket: Any) -> bool:
-    """Whether the handshake is still open, and both the server and Starlette can answer it with an HTTP response."""
+    """Whether the handshake is still open, and both the server and Starlette can reject it with an HTTP response."""
     from starlette.websockets import WebSocket, WebSocketState
 
     return (

@@ -72,7 +72,7 @@ def _joined(route: Any, scope: dict[str, Any], child_scope: Any) -> str | None:
     if below is None:
         return path
     if not below:
-        # A mounted application that is no Starlette one, such as static files: its paths are its own affair.
+        # A mounted application that is no Starlette one, such as static files: its routes are unknown.
         return f"{path}/{UNMATCHED}"
     rest = _template(below, {**scope, **child_scope})
     return None if rest is None else path + rest

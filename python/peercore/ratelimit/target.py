@@ -36,10 +36,10 @@ class Target:
     """One limiter as its users see it: keys to check, and the paths that have limits of their own.
 
     limiter: a TokenBucketRateLimiter or an EndpointRateLimiter (or an object with the methods of one). Given the
-    latter, every request is judged by `get_limit(path)`, as its own `check` does; given the inner limiter of one, only
+    latter, every request is limited by `get_limit(path)`, as its own `check` does; given the inner limiter of one, only
     paths in its table are, and other requests as the inner limiter itself sees fit.
     `check_rate_limit` is called through the object, so that an overridden or patched one is honoured; the native one
-    answers within the await, without a turn of the event loop. Raises TypeError for an object that cannot check.
+    returns without yielding to the event loop. Raises TypeError for an object that cannot check.
     """
 
     __slots__ = ("_every_path", "_table", "core", "limiter")

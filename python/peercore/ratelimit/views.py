@@ -1,4 +1,4 @@
-"""Mappings over a limiter's live native state, where v1.2 had plain dictionaries (contract sections 3 and 9)."""
+"""Mappings over a limiter's live native state, where v1.2 had plain dictionaries."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class BucketsView(MutableMapping[Any, RateLimitState]):
         return iter(self._limiter._bucket_keys())
 
     def __getitem__(self, key: Any) -> RateLimitState:
-        known = self._limiter._bucket_get(key)  # at one go: other threads may drop the bucket in between
+        known = self._limiter._bucket_get(key)  # in one call: other threads may drop the bucket in between
         if known is None:
             raise KeyError(key)
         return _LiveState(self._limiter, key, known)

@@ -1,4 +1,4 @@
-"""v1.2's `services.rate_limiter`, native (contract: rate_limiter).
+"""v1.2's `services.rate_limiter`, native.
 
 Importing it needs neither FastAPI nor Starlette and configures no logging. `check_rate_limit`, the FastAPI dependency,
 is made on first use, because its signature holds a `Depends` object.
@@ -81,7 +81,7 @@ async def shutdown_rate_limiters() -> None:
         await _endpoint_limiter.stop()
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles record the module, so it has to be v1.2's.
 for _public in (
     EndpointRateLimiter,
     RateLimitConfig,

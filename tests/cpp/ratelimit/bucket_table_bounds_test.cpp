@@ -127,7 +127,7 @@ TEST(Eviction, LooksAtNoMoreThanTheProbeWhateverTheSize) {
   EXPECT_LT(cost_of_evictions(200'000), small * 100);
 }
 
-// F10: someone who makes up keys can neither fill the memory nor get more than the bound's worth of buckets.
+// Someone who makes up keys can neither fill the memory nor get more than the bound's worth of buckets.
 TEST(Bounds, AMillionInventedKeysLeaveMemoryFlat) {
   BucketTable table({.max_buckets = 10'000}, {});
   std::size_t settled = 0;

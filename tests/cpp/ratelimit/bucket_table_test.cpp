@@ -79,7 +79,7 @@ TEST(BucketTable, TheConfigOfEachCallJudgesIt) {
   EXPECT_TRUE(admits(table, "a", 5, kUsual, 5));
 }
 
-// F14: a limiter without a rate denies and counts each denial once.
+// A limiter without a rate denies and counts each denial once.
 TEST(BucketTable, ARateOfZeroDeniesWithoutFailing) {
   BucketTable table({}, {});
   const BucketConfig none = BucketConfig::make_unchecked(0, 1, 60);
@@ -88,7 +88,7 @@ TEST(BucketTable, ARateOfZeroDeniesWithoutFailing) {
   EXPECT_EQ(table.counters().denied, 1U);
 }
 
-// F19: the empty text is a key like any other.
+// The empty text is a key like any other.
 TEST(BucketTable, TheEmptyKeyIsAKey) {
   BucketTable table({}, {});
   ASSERT_TRUE(admits(table, "", 0));
@@ -183,7 +183,7 @@ TEST(BucketTable, KeysComeInInsertionOrder) {
 
 // ---- sweeping
 
-// F18: idle alone is no reason to forget a bucket.
+// Idle alone is no reason to forget a bucket.
 TEST(Sweep, RemovesOnlyWhatIsIdleAndFullAgain) {
   BucketTable table({}, {});
   const BucketConfig slow = BucketConfig::make_unchecked(1, 100, 60);

@@ -47,7 +47,7 @@ TEST(BucketConfig, RefusesWhatWouldDenyForEverAndNamesTheField) {
   EXPECT_TRUE(BucketConfig::make(1e-9, 1, 1e-9));
 }
 
-// F14, F15: with checks switched off, what cannot work denies; it neither fails nor drains the bucket.
+// With checks switched off, what cannot work denies; it neither fails nor drains the bucket.
 TEST(BucketConfig, UncheckedNonsenseDenies) {
   for (const double bad : {0.0, -5.0, kInfinity, kNan}) {
     const BucketConfig config = per_minute(bad, bad, bad);
@@ -72,7 +72,7 @@ TEST(Refill, AddsWhatWasEarnedUpToTheBurst) {
   EXPECT_EQ(bucket.tokens, 10.0);
 }
 
-// F12: a clock that steps back neither makes tokens negative nor loses those that are there.
+// A clock that steps back neither makes tokens negative nor loses those that are there.
 TEST(Refill, AnEarlierTimeChangesNothing) {
   const BucketConfig config = per_minute(60, 10);
   Bucket bucket(4.0, Seconds{5000});
@@ -145,7 +145,7 @@ TEST(TryAcquire, ACostIsTakenWholeOrNotAtAll) {
 
 // ---- how long to wait
 
-// F16: the smallest wait after which one request is admitted.
+// The smallest wait after which one request is admitted.
 TEST(WaitFor, IsTheSmallestWaitThatIsAdmitted) {
   const Rules rules;
   EXPECT_DOUBLE_EQ(wait_for(Bucket(0.0, Seconds{0}), per_minute(60, 10), rules, 1).count(), 1.0);
@@ -155,7 +155,7 @@ TEST(WaitFor, IsTheSmallestWaitThatIsAdmitted) {
   EXPECT_EQ(wait_for(Bucket(3.0, Seconds{0}), per_minute(60, 10), rules, 1).count(), 0.0);
 }
 
-// F14: no rate, or more than a full bucket holds, is a wait that ends in no client's overflow.
+// No rate, or more than a full bucket holds, is a wait that ends in no client's overflow.
 TEST(WaitFor, WhatIsNeverAdmittedHasTheLongestWait) {
   EXPECT_EQ(wait_for(Bucket(0.0, Seconds{0}), per_minute(0, 10), {}, 1), kMaxRetryAfter);
   EXPECT_EQ(wait_for(Bucket(10.0, Seconds{0}), per_minute(60, 10), {}, 11), kMaxRetryAfter);
@@ -196,7 +196,7 @@ Denied random_denial(std::mt19937& random, const Rules& rules, double origin) {
   return denied;
 }
 
-// F12–F16 together: who waits exactly as long as told is admitted, whatever the origin of the clock and the rounding.
+// Who waits exactly as long as told is admitted, whatever the origin of the clock and the rounding.
 TEST(WaitFor, WaitingExactlyThatLongIsAdmittedAndLessIsNot) {
   const Rules rules;
   std::mt19937 random(17);  // NOLINT(cert-msc51-cpp): the same run every time
@@ -240,7 +240,7 @@ TEST(Slack, V12HasNone) {
   EXPECT_TRUE(try_acquire(bucket, per_minute(60, 10), rules, Seconds{1}, 1));
 }
 
-// ---- the window (F17)
+// ---- the window
 
 TEST(Window, OnlyReportedUnlessEnforced) {
   const BucketConfig config = per_minute(60, 10);
@@ -282,7 +282,7 @@ TEST(Window, TheLongerOfBothWaitsCounts) {
   EXPECT_DOUBLE_EQ(wait_for(bucket, config, rules, 1).count(), 20.0);
 }
 
-// ---- when a bucket may be forgotten (F18)
+// ---- when a bucket may be forgotten
 
 TEST(FullAt, IsTheTimeFromWhichANewBucketWouldBeNoBetter) {
   const BucketConfig config = per_minute(1, 100);

@@ -1,4 +1,4 @@
-"""Who a request comes from and which bucket it belongs to (contract rate_limiter, sections 5, 6, 9)."""
+"""Who a request comes from and which bucket it belongs to."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decorators and the FastAPI dependency (contract rate_limiter, sections 6, 8, 9)."""
+"""Decorators and the FastAPI dependency."""
 
 from __future__ import annotations
 

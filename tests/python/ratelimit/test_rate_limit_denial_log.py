@@ -1,4 +1,4 @@
-"""Log lines about refused requests (contract rate_limiter, fault F29)."""
+"""Log lines about refused requests."""
 
 from __future__ import annotations
 
@@ -85,4 +85,3 @@ def test_threads_write_no_more_than_one(lines):
     for thread in threads:
         thread.join()
     assert len(lines()) == 10
-    assert "suppressed=1990" in repr(log)

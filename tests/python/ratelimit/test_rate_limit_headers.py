@@ -1,4 +1,4 @@
-"""Header fields and bodies that tell a limit (contract rate_limiter, sections 5 and 9; draft ratelimit-headers-10)."""
+"""Header fields and bodies that tell a limit."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""RateLimitMiddleware around ASGI applications (contract rate_limiter, section 5, faults, section 9)."""
+"""RateLimitMiddleware around ASGI applications."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 from unittest.mock import AsyncMock, create_autospec, patch
 
 import pytest
@@ -380,7 +381,7 @@ except RateLimitExceeded as error:
 def test_works_without_starlette():
     run = subprocess.run(
         [sys.executable, "-W", "error", "-c", _WITHOUT_STARLETTE],
-        cwd=__file__.rpartition("/")[0],
+        cwd=Path(__file__).parents[2] / "support",
         capture_output=True,
         text=True,
     )

@@ -1,4 +1,4 @@
-"""Which limit RateLimitMiddleware applies, and both sides of its decisions (contract rate_limiter, sections 8, 9)."""
+"""Which limit RateLimitMiddleware applies, and both sides of its decisions."""
 
 from __future__ import annotations
 

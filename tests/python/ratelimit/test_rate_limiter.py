@@ -1,4 +1,4 @@
-"""The rate limiter's contract, sections 2, 3 and 4: one test or more for every row.
+"""The rate limiter's configuration, checks and limits by path.
 
 Sections 6 and 7 are in test_rate_limiter_callers.
 """

@@ -1,4 +1,4 @@
-"""The rate limiter's contract, sections 6 and 7: singletons and what callers rely on; and what is beyond v1.2."""
+"""The rate limiter's singletons and what callers rely on; and what is beyond v1.2."""
 
 import asyncio
 import copyreg

@@ -1,4 +1,4 @@
-"""Compatibility decisions about the limiter (contract, rate_limiter, section 9): the default, and the other side.
+"""Compatibility decisions about the limiter: the default, and the other side.
 
 The decisions about its web layer are tested with it, in test_rate_limit_*.
 """

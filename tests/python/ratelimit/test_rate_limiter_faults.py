@@ -1,6 +1,6 @@
-"""Faults of v1.2's limiter that are gone (contract, rate_limiter, section 8).
+"""Faults of v1.2's limiter that are gone.
 
-Those of its web layer (F1, F2, F4-F8, F10, F21, F25, F29) have files of their own, test_rate_limit_*.
+Those of its web layer have files of their own, test_rate_limit_*.
 """
 
 import asyncio

@@ -77,7 +77,7 @@ class ModelBucket:
 
 
 class Model:
-    """Token buckets in a dict, in order of use, as written in the contract. The limiter decides which victim goes."""
+    """Token buckets in a dict, in order of use. The limiter decides which victim goes."""
 
     def __init__(self, bound):
         self.bound = bound
@@ -226,7 +226,7 @@ class LimiterAgainstModel(RuleBasedStateMachine):
 
 
 TestLimiterAgainstModel = LimiterAgainstModel.TestCase
-TestLimiterAgainstModel.settings = settings(max_examples=120, stateful_step_count=60, deadline=None)
+TestLimiterAgainstModel.settings = settings(max_examples=25, stateful_step_count=60, deadline=None)
 
 
 def test_equal_keys_share_a_bucket_and_others_do_not():

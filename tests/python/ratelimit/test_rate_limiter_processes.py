@@ -47,7 +47,7 @@ def test_a_child_forked_while_another_thread_has_a_lock_gets_along(made, use):
         from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
         logging.getLogger("services.rate_limiter").addHandler(logging.NullHandler())
         made = {made}
-        lock = made._lock if isinstance(made, DenialLog) else made._line_lock
+        lock = made._throttle._lock if isinstance(made, DenialLog) else made._wait_lock
         thread = threading.Thread(target=lock.acquire)
         thread.start()
         thread.join()
@@ -157,7 +157,7 @@ async def main():
 try:
     asyncio.run(main())
 except KeyboardInterrupt:
-    print('interrupted', limiter._waiting, limiter._lines)
+    print('interrupted', limiter._waiting, limiter._wait_queues)
 """
     process = subprocess.Popen(
         [sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=os.environ.copy()

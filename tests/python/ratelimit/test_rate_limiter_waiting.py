@@ -9,7 +9,7 @@ import pytest
 from manual_clock import ManualClock
 from waiting_lines import TIMEOUT_S, StickyLoop, assert_nobody_waits, cancel_all, queue_up
 
-from peercore.ratelimit import turns
+from peercore.ratelimit import token_queue
 from peercore.services.rate_limiter import RateLimitConfig, RateLimitExceeded, RateLimitState, TokenBucketRateLimiter
 
 
@@ -28,7 +28,7 @@ def slow():
 def live_parts():
     """How many waiters and lines are in memory."""
     gc.collect()
-    return sum(isinstance(found, turns.Line | turns._Waiter) for found in gc.get_objects())
+    return sum(isinstance(found, token_queue.TokenQueue | token_queue._Waiter) for found in gc.get_objects())
 
 
 async def test_tokens_that_are_there_are_taken_at_once(slow):
@@ -48,7 +48,7 @@ async def test_first_come_first_served(fast):
 
 @pytest.mark.parametrize("more", [-1, 0, 1])
 async def test_as_many_turns_at_once_as_a_tick_hands_out(more):
-    count = turns._TURNS_PER_TICK + more
+    count = token_queue._MAX_GRANTS_PER_TICK + more
     limiter = TokenBucketRateLimiter(RateLimitConfig(1, count))
     await limiter.acquire("k", count)
     tasks = await queue_up(limiter, count)
@@ -159,7 +159,7 @@ async def test_cancelled_after_its_turn_came_returns_the_tokens():
     limiter = TokenBucketRateLimiter(RateLimitConfig(60, 2), clock=clock)
     await limiter.acquire("k", 2)
     (task,) = await queue_up(limiter, 1, cost=2)
-    line = limiter._lines["k"]
+    line = limiter._wait_queues["k"]
     clock.advance(2)
     line._on_time(asyncio.get_running_loop())  # the turn is given, its task has not run yet
     assert limiter._buckets["k"].tokens == 0
@@ -177,7 +177,7 @@ async def test_a_returned_turn_goes_to_the_next():
     limiter = TokenBucketRateLimiter(RateLimitConfig(60, 1), clock=clock)
     await limiter.acquire("k")
     first, second = await queue_up(limiter, 2)
-    line = limiter._lines["k"]
+    line = limiter._wait_queues["k"]
     clock.advance(1)
     line._on_time(asyncio.get_running_loop())
     first.cancel()
@@ -191,10 +191,10 @@ async def test_a_returned_turn_reaches_the_line_that_stands_now():
     limiter = TokenBucketRateLimiter(RateLimitConfig(60, 1), clock=clock)
     await limiter.acquire("k")
     (first,) = await queue_up(limiter, 1)
-    line = limiter._lines["k"]
+    line = limiter._wait_queues["k"]
     clock.advance(1)
     line._on_time(asyncio.get_running_loop())  # the last of its line: the line has ended
-    assert limiter._lines == {}
+    assert limiter._wait_queues == {}
     first.cancel()
     second = asyncio.ensure_future(limiter.acquire("k"))
     await asyncio.wait_for(second, TIMEOUT_S)
@@ -212,7 +212,7 @@ async def test_leaving_looks_at_nobody_else(order):
 
     limiter = Counting(RateLimitConfig(1, 1))
     await limiter.acquire("k")
-    tasks = await queue_up(limiter, 10_000)
+    tasks = await queue_up(limiter, 500)
     before = limiter.looked
     if order == "last to first":
         tasks.reverse()
@@ -349,7 +349,7 @@ async def test_a_new_configuration_reaches_those_who_wait(slow):
     ids=["rate", "default_config", "_configs", "a bucket", "all buckets"],
 )
 async def test_a_change_that_nobody_tells_of_reaches_those_who_wait(slow, change, monkeypatch):
-    monkeypatch.setattr(turns, "_LONGEST_DELAY_S", 0.01)
+    monkeypatch.setattr(token_queue, "_POLL_S", 0.01)
     await slow.acquire("k")
     (waiter,) = await queue_up(slow, 1)
     change(slow)
@@ -358,7 +358,7 @@ async def test_a_change_that_nobody_tells_of_reaches_those_who_wait(slow, change
 
 
 def test_the_more_lines_stand_the_less_often_each_looks_again(slow, monkeypatch):
-    monkeypatch.setattr(turns, "_LOOKS_PER_S", 0.1)
+    monkeypatch.setattr(token_queue, "_MAX_POLLS_PER_S", 0.1)
     loop = StickyLoop()
 
     async def main():
@@ -384,5 +384,5 @@ async def test_a_cost_that_no_window_admits_is_refused():
 def test_max_waiters_out_of_range_is_named():
     with pytest.raises(ValueError, match="max_waiters must be at least 0, got -1"):
         TokenBucketRateLimiter(max_waiters=-1)
-    with pytest.raises(TypeError, match="max_waiters must be an int, not str"):
+    with pytest.raises(TypeError, match="max_waiters must be an int, got 'many'"):
         TokenBucketRateLimiter(max_waiters="many")

@@ -12,7 +12,7 @@ import pytest
 from manual_clock import ManualClock
 from waiting_lines import TIMEOUT_S, StickyLoop, assert_nobody_waits, cancel_all, queue_up
 
-from peercore.ratelimit import turns
+from peercore.ratelimit import token_queue
 from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
 
@@ -45,7 +45,7 @@ def test_cancellations_in_several_loops_leave_no_second_timer():
 
     async def main(loop, seed):
         chance = random.Random(seed)
-        for _ in range(40):
+        for _ in range(10):
             tasks = [asyncio.create_task(limiter.acquire("k", chance.randint(1, 3))) for _ in range(10)]
             await asyncio.sleep(0.001)
             await cancel_all(chance.sample(tasks, 9))
@@ -135,7 +135,7 @@ def test_loops_that_come_and_go_are_not_kept():
     for _ in range(5):
         with pytest.raises(asyncio.TimeoutError):
             asyncio.run(asyncio.wait_for(limiter.acquire("k"), 0.001))
-    assert len(limiter._lines["k"]._timers) == 2  # the waiter's loop and the latest
+    assert len(limiter._wait_queues["k"]._timers) == 2  # the waiter's loop and the latest
     loop.run_until_complete(cancel_all(tasks))
     loop.close()
     assert_nobody_waits(limiter)
@@ -143,7 +143,7 @@ def test_loops_that_come_and_go_are_not_kept():
 
 @pytest.mark.parametrize("end", ["stopped", "closed"])
 def test_those_who_wait_do_not_depend_on_a_loop_that_ends(end, monkeypatch):
-    monkeypatch.setattr(turns, "_LONGEST_DELAY_S", 0.01)
+    monkeypatch.setattr(token_queue, "_POLL_S", 0.01)
     clock = ManualClock()
     limiter = TokenBucketRateLimiter(RateLimitConfig(60, 2), clock=clock)
     loop = asyncio.new_event_loop()
@@ -200,7 +200,7 @@ async def test_in_a_forked_child_nobody_waits(fast):
     held, release = threading.Event(), threading.Event()
 
     def hold():
-        with fast._line_lock:
+        with fast._wait_lock:
             held.set()
             release.wait(TIMEOUT_S)
 

@@ -25,7 +25,7 @@ class StickyLoop(asyncio.SelectorEventLoop):
 
 def assert_nobody_waits(limiter):
     assert limiter._waiting == 0
-    assert limiter._lines == {}
+    assert limiter._wait_queues == {}
 
 
 async def queue_up(limiter, count, key="k", cost=1, note=None):

@@ -11,7 +11,7 @@
 
 namespace peercore::ratelimit {
 
-/// What became of one request, with what its caller is told. `bucket` is a copy: it stays true whatever happens next.
+/// The outcome of one request. `bucket` is a copy, so later changes to the table do not affect it.
 struct Decision {
   bool admitted = false;
   Bucket bucket;
@@ -26,11 +26,11 @@ struct Counters {
   std::uint64_t evicted = 0;
 };
 
-/// Token buckets by key, bounded. A decider: time comes in as an argument, nothing else happens.
+/// Token buckets by key, bounded. Time comes in as an argument.
 ///
-/// Not thread-safe; the binding calls it under the GIL and never gives the GIL up while inside.
-/// Differences from v1.2: the table is bounded (F10), needs no task to stay so (F11), counts time on the caller's
-/// monotonic clock (F12, F13) and forgets a bucket only when it is full again (F18) or the bound leaves no choice.
+/// Not thread-safe; the binding calls it under the GIL and does not release it meanwhile.
+/// Differences from v1.2: the table is bounded without a cleanup task, uses the caller's monotonic clock, and drops a
+/// bucket only when it is full again or the bound leaves no choice.
 ///
 /// Eviction is O(1): a bucket that is full again goes first, looked for at the least recently used end and among
 /// `kEvictionProbe` entries under a hand that circles the table (so exactly in tables up to that size); when none of
@@ -43,20 +43,20 @@ class BucketTable {
 
   BucketTable(const Limits& limits, const Rules& rules) : limits_(limits), rules_(rules) {}
 
-  /// Judges one request of `cost` tokens. Fails with `key_too_long` or `table_full`, and then nothing has changed.
+  /// Checks one request of `cost` tokens. Fails with `key_too_long` or `table_full`, and then nothing has changed.
   /// Precondition: cost >= 1.
   [[nodiscard]] Result<Decision> check(const KeyView& key, const BucketConfig& config, Seconds now, double cost);
 
-  /// `check` for callers that need only the answer.
+  /// `check` for callers that need only yes or no.
   [[nodiscard]] Result<bool> admit(const KeyView& key, const BucketConfig& config, Seconds now, double cost);
 
-  /// Tries to judge by a clock that may lag. `now` must not be later than the true time; it may be earlier, usually by
-  /// less than `lag`. Answers only for a known key and only what it would answer at every time from `now` to `now +
+  /// Tries to decide by a clock that may lag. `now` must not be later than the true time; it may be earlier, usually by
+  /// less than `lag`. Decides only for a known key, and only if the decision is the same at every time from `now` to `now +
   /// lag`: admitted with the same whole number of tokens left, or refused with the same wait in tenths and in seconds,
   /// in the same window. Otherwise it does nothing, and the caller comes back with an exact time.
   [[nodiscard]] std::optional<Decision> check_early(const KeyView& key, const BucketConfig& config, Seconds now,
                                                     Seconds lag, double cost) noexcept;
-  /// The same for callers that need only the answer: true, or not known yet.
+  /// The same for callers that need only yes or no: true, or not known yet.
   [[nodiscard]] bool admit_early(const KeyView& key, const BucketConfig& config, Seconds now, double cost) noexcept;
 
   /// Starts loading what a check of this hash will read first.
@@ -76,9 +76,9 @@ class BucketTable {
   bool erase(const KeyView& key);
   void clear();
 
-  /// Removes buckets idle for more than `idle` that are full again, looking at no more than `most` slots from `from`
+  /// Removes buckets idle for more than `idle` that are full again, looking at no more than `max_slots` slots from `from`
   /// on. Returns the slot to go on from, or nothing when the end was reached.
-  std::optional<Slot> sweep(Slot from, std::uint32_t most, Seconds now, Seconds idle);
+  std::optional<Slot> sweep(Slot from, std::uint32_t max_slots, Seconds now, Seconds idle);
 
   [[nodiscard]] std::vector<KeyView> keys() const;
   [[nodiscard]] std::size_t size() const noexcept { return table_.size(); }

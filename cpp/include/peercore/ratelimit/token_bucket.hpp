@@ -26,7 +26,7 @@ struct BucketConfig {
                                                    double window_seconds);
 };
 
-/// How requests are judged; the same for all buckets of one limiter.
+/// How requests are decided; the same for all buckets of one limiter.
 struct Rules {
   /// A request is admitted this much before its token is complete. Clock readings near the Unix epoch are rounded to
   /// 0.24 us, so without it a client that waits exactly `retry_after` could be refused. The debt stays in the bucket:
@@ -37,7 +37,7 @@ struct Rules {
 };
 
 /// One client's allowance. Times are readings of one monotonic clock.
-/// Invariant: tokens <= burst of the config it was last judged by.
+/// Invariant: tokens <= burst of the config it was last checked with.
 struct Bucket {
   Bucket() noexcept {}  // a constructor of its own makes its tail padding usable by KeyTable's entry
   Bucket(double tokens_, Seconds now) noexcept : tokens(tokens_), last_update(now), window_start(now), full_at(now) {}
@@ -50,7 +50,7 @@ struct Bucket {
   std::uint32_t request_count = 0;
 };
 
-/// Longest `retry_after` reported, for buckets that never refill: a number every JSON reader and HTTP client can hold.
+/// Maximum `retry_after` reported, for buckets that never refill: a number every JSON reader and HTTP client can hold.
 inline constexpr Seconds kMaxRetryAfter{365.0 * 86400.0};
 
 /// Adds the tokens earned since the last update and starts a new window when the old one is over. A `now` before the
@@ -71,7 +71,7 @@ void update_full_at(Bucket& bucket, const BucketConfig& config) noexcept;
 /// `wait` rounded up to whole tenths of a second, the form in which v1.2's callers are told to come back.
 [[nodiscard]] double round_up_to_tenth(Seconds wait) noexcept;
 
-/// v1.2's own formula: whole seconds, one too many when the wait is a whole number (fault F16, kept for `compat`). v1.2
+/// v1.2's own formula: whole seconds, one too many when the wait is a whole number (kept for `compat`). v1.2
 /// knows neither a cost other than 1 nor an enforced window; at least 1 in any case.
 [[nodiscard]] std::int64_t integer_retry_after(const Bucket& bucket, const BucketConfig& config, const Rules& rules,
                                                double cost) noexcept;
@@ -93,7 +93,7 @@ inline void refill(Bucket& bucket, const BucketConfig& config, Seconds now) noex
 
 inline void update_full_at(Bucket& bucket, const BucketConfig& config) noexcept {
   const double missing = config.burst - bucket.tokens;
-  // Division by a zero rate gives infinity, which is the answer: it is never full again.
+  // Division by a zero rate gives infinity, which is right: it never fills again.
   bucket.full_at = missing > 0.0 ? bucket.last_update + Seconds{missing / config.refill_rate} : bucket.last_update;
 }
 

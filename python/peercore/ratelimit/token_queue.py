@@ -1,21 +1,18 @@
-"""Waiting in turn for tokens: one line per key, first come first served.
+"""The callers that wait in `acquire`: one FIFO queue for each key.
 
-A line holds its waiters in order of arrival. Only the first one's wait is timed; when its tokens are due the line hands
-out as many turns as there are tokens and sets the timer for the next. A cancelled waiter leaves its line in O(1), and
-if it already had its turn, the turn goes on to the next. While a line stands, other checks of its key are refused, so
-that nobody overtakes.
+Unlike `peercore.base.wait_queue`, it is driven by timers and shared between event loops. Only the first waiter is
+timed; when its tokens are due, the queue grants all that the bucket allows and sets the timer for the next. While a key
+has waiters, other checks of it are denied, so that none overtakes them.
 
-Waiters may sit on several event loops. Each of these loops has one timer for the line, and whichever comes first hands
-out the turns of all, so that none depends on another: a loop that has stopped finds its turns when it runs again, and a
-closed loop's waiters are passed over. Where none of the loops runs, a check of the key hands out what is due.
+Each loop with waiters has one timer, and whichever fires first grants for all, so no loop depends on another. A stopped
+loop finds its grants when it runs again, and a closed loop's waiters are skipped. If none of the loops runs, a check of
+the key grants what is due.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
-import weakref
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
@@ -24,17 +21,17 @@ from peercore.ratelimit.errors import RateLimitExceeded
 if TYPE_CHECKING:
     from peercore.ratelimit.limiter import TokenBucketRateLimiter
 
-_TURNS_PER_TICK = 64
-"""Turns handed out before the loop runs other work: about 0.5 ms of it with the waiters they wake."""
+_MAX_GRANTS_PER_TICK = 64
+"""Grants before the loop runs other work: about 0.5 ms, with the waiters that they wake."""
 
-_LEAST_DELAY_S = 0.001
-"""Finest timer asyncio keeps: a shorter one would only spin."""
+_MIN_DELAY_S = 0.001
+"""The resolution of asyncio's timers: a shorter one would only spin."""
 
-_LONGEST_DELAY_S = 1.0
-"""After this a line looks again, because nobody tells it of a changed configuration object, bucket or clock."""
+_POLL_S = 1.0
+"""A queue polls, because nothing notifies it of a changed configuration object, bucket or clock."""
 
-_LOOKS_PER_S = 1000
-"""Where more lines stand they look again less often: about 1 % of a core, however many they are."""
+_MAX_POLLS_PER_S = 1000
+"""With more queues, each polls less often: about 1 % of a core in all."""
 
 
 class _Waiter:
@@ -47,7 +44,7 @@ class _Waiter:
         self.future: asyncio.Future[None] = loop.create_future()
 
     def resolve(self, error: BaseException | None = None) -> None:
-        """On the waiter's own loop. A waiter cancelled meanwhile passes its turn on itself."""
+        """On the waiter's own loop. A waiter cancelled meanwhile returns its tokens itself."""
         if self.future.done():
             return
         if error is None:
@@ -56,8 +53,8 @@ class _Waiter:
             self.future.set_exception(error)
 
 
-class Line:
-    """The waiters for one key of one limiter. Thread-safe: every method runs under the limiter's lock of lines."""
+class TokenQueue:
+    """The waiters for one key of one limiter. Thread-safe: every method runs under the limiter's `_wait_lock`."""
 
     __slots__ = ("_advancing", "_key", "_last_loop", "_limiter", "_lock", "_timers", "_waiters")
 
@@ -71,21 +68,21 @@ class Line:
         self._advancing = False
 
     def join(self, cost: int, delay: float) -> _Waiter:
-        """Adds a waiter at the end. If its loop is new here, that loop looks at the line after `delay` seconds."""
+        """Adds a waiter at the end. If its loop is new here, that loop polls after `delay` seconds."""
         loop = asyncio.get_running_loop()
         waiter = _Waiter(loop, cost)
         self._waiters[waiter] = None
         self._limiter._waiting += 1
         if loop not in self._timers:
-            # Loops may come and go for as long as the line stands.
+            # Loops may come and go for as long as the queue exists.
             for closed in [known for known in self._timers if known.is_closed()]:
                 del self._timers[closed]
             self._arm(loop, delay)
         return waiter
 
     def serve_due(self) -> bool:
-        """Hand out the turns that are due, if the loop that would do it rests; return whether anybody still waits."""
-        # A check never waits: whoever has the lock is at the lines already.
+        """Grant what is due, if the loop that would do so is stopped; return whether any waiter is left."""
+        # A check never blocks: the thread that holds the lock is serving the queues already.
         if not self._last_loop.is_running() and self._lock.acquire(blocking=False):
             try:
                 self._advance()
@@ -93,7 +90,7 @@ class Line:
                 self._lock.release()
         return bool(self._waiters)
 
-    def retime(self) -> None:
+    def reschedule(self) -> None:
         """Tokens may be due earlier than the timers wait for: bucket, configuration or first waiter were replaced."""
         with self._lock:
             for loop in list(self._timers):
@@ -106,7 +103,7 @@ class Line:
         self._waiters.clear()
 
     def leave(self, waiter: _Waiter) -> None:
-        """A waiter was cancelled before or after its turn came."""
+        """A waiter was cancelled before or after it was granted its tokens."""
         with self._lock:
             if waiter not in self._waiters:
                 if waiter.has_tokens:
@@ -117,7 +114,7 @@ class Line:
             if not self._waiters:
                 self._close()
             elif was_first and next(iter(self._waiters)).cost < waiter.cost:
-                self.retime()
+                self.reschedule()
 
     def _remove(self, waiter: _Waiter) -> None:
         del self._waiters[waiter]
@@ -133,25 +130,25 @@ class Line:
         return None
 
     def _give_back(self, waiter: _Waiter) -> None:
-        # The tokens taken in its name return to the bucket, and whoever is first now may have them.
+        # The tokens taken in its name return to the bucket, for the waiter that is first now.
         waiter.has_tokens = False
         self._limiter._give_back(self._key, waiter.cost)
-        line = self._limiter._lines.get(self._key)  # another one than this, if this one ended meanwhile
-        if line is not None:
-            line.retime()
+        queue = self._limiter._wait_queues.get(self._key)  # a new one, if this one was closed meanwhile
+        if queue is not None:
+            queue.reschedule()
 
     def _advance(self) -> float:
-        """Hands out the turns that are due; returns in how many seconds the next one is."""
+        """Grant what is due; return the seconds until the next grant."""
         if self._advancing:  # taking tokens calls `serve_due`, and so may a clock of the caller's
             return 0.0
         self._advancing = True
         try:
-            return self._hand_out()
+            return self._grant()
         finally:
             self._advancing = False
 
-    def _hand_out(self) -> float:
-        for _ in range(_TURNS_PER_TICK):
+    def _grant(self) -> float:
+        for _ in range(_MAX_GRANTS_PER_TICK):
             waiter = self._first()
             if waiter is None:
                 break
@@ -184,47 +181,49 @@ class Line:
         if earlier is not None:
             earlier.cancel()
         if delay > 0.0:
-            longest = max(_LONGEST_DELAY_S, len(self._limiter._lines) / _LOOKS_PER_S)
-            self._timers[loop] = loop.call_later(min(max(delay, _LEAST_DELAY_S), longest), self._on_time, loop)
+            poll_s = max(_POLL_S, len(self._limiter._wait_queues) / _MAX_POLLS_PER_S)
+            self._timers[loop] = loop.call_later(min(max(delay, _MIN_DELAY_S), poll_s), self._on_time, loop)
         else:
             self._timers[loop] = loop.call_soon(self._on_time, loop)
 
     def _close(self) -> None:
-        # Timers on other loops cannot be cancelled from here; they find nobody.
-        loop = _running_loop()
+        # Timers on other loops cannot be cancelled from here; they will find no waiter.
+        loop = asyncio._get_running_loop()
         if loop in self._timers:
             self._timers[loop].cancel()
         self._timers.clear()
-        if self._limiter._lines.get(self._key) is self:
-            del self._limiter._lines[self._key]
+        if self._limiter._wait_queues.get(self._key) is self:
+            del self._limiter._wait_queues[self._key]
 
 
-async def wait_in_line(limiter: TokenBucketRateLimiter, key: Any, cost: int) -> None:
-    """Returns once `cost` tokens of `key` have been taken, in turn. See `TokenBucketRateLimiter.acquire`."""
-    with limiter._line_lock:
-        line = limiter._lines.get(key)
+async def wait_for_tokens(limiter: TokenBucketRateLimiter, key: Any, cost: int) -> None:
+    """Returns once `cost` tokens of `key` have been taken, in FIFO order. See `TokenBucketRateLimiter.acquire`."""
+    with limiter._wait_lock:
+        queue = limiter._wait_queues.get(key)
         delay = 0.0
-        if line is None or not line.serve_due():
-            line = None
+        if queue is None or not queue.serve_due():
+            queue = None
             delay = limiter._take(key, cost)
             if delay <= 0.0:
                 return
         else:
             _check_cost(cost, limiter.get_config(key).burst_size)
         if limiter._waiting >= limiter.max_waiters:
-            raise RateLimitExceeded(f"{limiter._waiting} callers are waiting already (max_waiters)")
-        if line is None:
-            line = limiter._lines[key] = Line(limiter, key, limiter._line_lock)
-        waiter = line.join(cost, delay)
+            raise RateLimitExceeded(
+                f"{limiter._waiting} callers are waiting already: retry later, or raise max_waiters"
+            )
+        if queue is None:
+            queue = limiter._wait_queues[key] = TokenQueue(limiter, key, limiter._wait_lock)
+        waiter = queue.join(cost, delay)
     try:
         await waiter.future
     except (asyncio.CancelledError, GeneratorExit):
-        line.leave(waiter)
+        queue.leave(waiter)
         raise
 
 
 def _check_cost(cost: int, burst_size: float) -> None:
-    """What the native half asks of a cost when it is used, asked on joining a line."""
+    """Reject a cost on joining a queue, rather than when the waiter is first."""
     if not isinstance(cost, int):
         raise TypeError(f"cost must be an int, not {type(cost).__name__}")
     if cost < 1:
@@ -233,34 +232,18 @@ def _check_cost(cost: int, burst_size: float) -> None:
         raise ValueError(f"cost {cost} is more than a full bucket holds (burst_size {burst_size})")
 
 
-limiters: weakref.WeakValueDictionary[int, TokenBucketRateLimiter] = weakref.WeakValueDictionary()
-"""All there are, by `id`: subclasses need not be hashable. At a fork another thread may have the lock of any."""
-
-
-def _forget_lines_after_fork() -> None:
-    """The waiters' loops stayed in the parent: in the child nobody waits."""
-    for limiter in list(limiters.values()):
-        lock = limiter._line_lock = threading.RLock()
-        for line in limiter._lines.values():
-            line.abandon(lock)
-        limiter._lines.clear()
-        limiter._waiting = 0
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget_lines_after_fork)
-
-
-def _running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
+def drop_waiters(limiter: TokenBucketRateLimiter) -> None:
+    """In a forked child: the waiters' loops stayed in the parent, and another thread may have held the lock."""
+    lock = limiter._wait_lock = threading.RLock()
+    for queue in limiter._wait_queues.values():
+        queue.abandon(lock)
+    limiter._wait_queues.clear()
+    limiter._waiting = 0
 
 
 def _call(loop: asyncio.AbstractEventLoop, callback: Any, argument: Any) -> bool:
     """Runs `callback(argument)` on `loop`; False when that loop is closed."""
-    if loop is _running_loop():
+    if loop is asyncio._get_running_loop():
         callback(argument)
         return True
     try:
