@@ -1,4 +1,4 @@
-"""The native message router does as v1.2 does: the same test on the baseline and on ours (contract message_router, A).
+"""The native message router does as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in message_router_differences.py and nowhere else.
 """

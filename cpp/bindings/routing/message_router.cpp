@@ -1,408 +1,377 @@
-// The hot path of a router: to one peer or to all, from the call to the peer service and from its answer to the result.
-#include "routing/message_router.hpp"
+// peercore._core.MessageRouter. The duplicate check around a message and the send to one peer are only here; choosing
+// the recipients is only in peercore.routing.delivery.
+#include <Python.h>
+#include <structmember.h>
 
-#include "base/coroutine.hpp"
-#include "base/dict_items.hpp"
+#include <array>
+#include <cstddef>
+
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
+#include "base/registration.hpp"
+#include "peercore/crypto/random.hpp"
+#include "queue/queue_messages.hpp"
+#include "routing/router_state.hpp"
 #include "routing/routing_result.hpp"
 
 namespace peercore::bindings {
 namespace {
 
-PyObject *direct_ = nullptr, *broadcast_ = nullptr, *multicast_ = nullptr;  // members of RoutingStrategy
-PyObject *send_to_each_ = nullptr, *audience_ = nullptr;
-PyObject *msg_id_ = nullptr, *nonce_ = nullptr;
-PyObject *duplicate_ = nullptr, *all_failed_ = nullptr, *send_failed_ = nullptr;
-
-PyObject* list_of(std::initializer_list<PyObject*> items) {
-  PyObject* list = PyList_New(static_cast<Py_ssize_t>(items.size()));
-  Py_ssize_t at = 0;
-  for (PyObject* item : items) {
-    if (list != nullptr) {
-      PyList_SET_ITEM(list, at++, Py_NewRef(item));
-    }
-  }
-  return list;
-}
-
-// ---- the message
-
-// Whether `value` is truthy; a str, which ids are, is so at a glance.
-bool is_truthy(PyObject* value) {
-  if (PyUnicode_CheckExact(value)) [[likely]] {
-    return PyUnicode_GET_LENGTH(value) != 0;
-  }
-  return PyObject_IsTrue(value) == 1;
-}
-
-// The first truthy of `msg_id` and `nonce`, or a new id. Null with a Python error set.
-Ref id_of(PyObject* message) {
-#pragma GCC unroll 2
-  for (PyObject* name : {msg_id_, nonce_}) {
-    Ref id = Ref::share(item_named(message, name));
-    if (id && is_truthy(id.get())) [[likely]] {
-      return id;
-    }
-    if (PyErr_Occurred() != nullptr) {
-      return {};
-    }
-  }
-  return Ref::steal(new_routed_id());
-}
-
-// ---- the outcome
-
-// Gives a new empty list room for `count` items; null for none, or without memory. PyList_New would clear that room
-// with calloc, which passes by malloc's quickest cache.
-PyObject** reserve_items(PyObject* list, Py_ssize_t count) noexcept {
-#ifdef Py_GIL_DISABLED
-  count = 0;  // its lists have something before their items
-#endif
-  auto& self = *reinterpret_cast<PyListObject*>(list);
-  self.ob_item = count != 0 ? PyMem_New(PyObject*, static_cast<std::size_t>(count)) : nullptr;
-  self.allocated = self.ob_item != nullptr ? count : 0;
-  return self.ob_item;
-}
-
-// The peers of a broadcast that all of them got: its answer has nothing but True. Null, with no error set, for another.
-Ref all_reached(PyObject* answers) {
-  Ref peers = Ref::steal(PyList_New(0));  // first: it may run the garbage collector, and that anybody's code
-  PyObject** const first = peers ? reserve_items(peers.get(), PyDict_GET_SIZE(answers)) : nullptr;
-  if (first == nullptr) [[unlikely]] {
-    PyErr_Clear();
-    return {};
-  }
-  PyObject** next = first;
-  const bool all = all_items(answers, [&next, yes = Py_True](PyObject* peer, PyObject* arrived) {
-    if (arrived != yes) [[unlikely]] {
-      return false;
-    }
-    *next++ = Py_NewRef(peer);
-    return true;
-  });
-  Py_SET_SIZE(peers.get(), next - first);
-  return all ? std::move(peers) : Ref();
-}
-
-// Sorts the peers of a message into those who got it and the others.
-struct Sorted {
-  Ref reached = Ref::steal(PyList_New(0));
-  Ref failed = Ref::steal(PyList_New(0));
-  Ref errors = Ref::steal(PyList_New(0));
-
-  [[nodiscard]] bool ok() const noexcept { return reached && failed && errors; }
-
-  // `reason`: None if it arrived, an empty text if nobody knows more. False with a Python error set.
-  [[nodiscard]] bool add(PyObject* peer, PyObject* reason) const {
-    if (reason == Py_None) {
-      return PyList_Append(reached.get(), peer) == 0;
-    }
-    const char* form = is_truthy(reason) ? "Failed to send to %S: %S" : "Failed to send to %S";
-    const Ref text = Ref::steal(PyUnicode_FromFormat(form, peer, reason));
-    return text && PyList_Append(failed.get(), peer) == 0 && PyList_Append(errors.get(), text.get()) == 0;
-  }
+struct RouterObject {
+  PyObject_HEAD
+  PyObject* dict;
+  PyObject* weak_references;
+  PyObject* peer_service;    // None until there is one
+  PyObject* agents;          // dict: agent id -> handler
+  PyObject* routes;          // dict: destination -> route
+  PyObject* registry_peers;  // dict: peers whose address came from the registry
+  RouterState* state;
+  bool raise_errors;  // whether exceptions of the peer service reach the caller
+  bool v1_2;          // results are v1.2's, which only `_deliver` makes
 };
 
-// Whether an item of somebody's mapping is a pair: it may be anything. Sets a Python error if not.
-bool is_pair(PyObject* item) {
-  const bool pair = PyTuple_Check(item) && PyTuple_GET_SIZE(item) == 2;
-  if (!pair) {
-    PyErr_SetString(PyExc_TypeError, "broadcast_message has to return a mapping of peer to bool");
-  }
-  return pair;
+PyTypeObject* type_ = nullptr;
+PyObject* direct_ = nullptr;  // RoutingStrategy.DIRECT
+struct Names {
+  PyObject *get, *msg_id, *nonce, *msg_type, *message, *send_message, *deliver;
+} names_{};
+
+PyTypeObject* router_type() noexcept { return type_; }
+RouterObject& as_router(PyObject* object) noexcept { return *reinterpret_cast<RouterObject*>(object); }
+
+// `arguments` begin with the object. The caller keeps them alive.
+template <std::size_t Count>
+Ref call_method(PyObject* name, const std::array<PyObject*, Count>& arguments) {
+  return Ref::steal(PyObject_VectorcallMethod(name, arguments.data(), Count, nullptr));
 }
 
-// Sorts a broadcast's peers, in the order of its answer. False with a Python error set.
-bool sort_answers(PyObject* answers, const Sorted& sorted) {
-  const Ref items = Ref::steal(PyMapping_Items(answers));
-  const Ref no_reason = Ref::steal(PyUnicode_New(0, 0));
-  for (Py_ssize_t i = 0; items && no_reason && i < PyList_GET_SIZE(items.get()); ++i) {
-    PyObject* item = PyList_GET_ITEM(items.get(), i);
-    const int arrived = is_pair(item) ? PyObject_IsTrue(PyTuple_GET_ITEM(item, 1)) : -1;
-    if (arrived < 0 || !sorted.add(PyTuple_GET_ITEM(item, 0), arrived == 1 ? Py_None : no_reason.get())) {
-      return false;
-    }
+// `message.get(name, fallback)`. Null with a Python error set.
+Ref field_of(PyObject* message, PyObject* name, PyObject* fallback) {
+  if (!PyDict_CheckExact(message)) [[unlikely]] {
+    return call_method(names_.get, std::array{message, name, fallback});
   }
-  return items && no_reason &&
-         (PyList_GET_SIZE(sorted.reached.get()) != 0 || PyList_Insert(sorted.errors.get(), 0, all_failed_) == 0);
+  PyObject* const found = PyDict_GetItemWithError(message, name);
+  return Ref::share(found != nullptr || PyErr_Occurred() != nullptr ? found : fallback);
 }
 
-// 1 if anybody was reached, otherwise 0; -1 with a Python error set.
-int take_sorted(RoutingResultObject& result, Sorted sorted, Ref& errors) {
-  const bool any = PyList_GET_SIZE(sorted.reached.get()) != 0;
-  Py_XSETREF(result.values[field_recipients], sorted.reached.release());
-  Py_XSETREF(result.values[field_failed_recipients], sorted.failed.release());
-  errors = std::move(sorted.errors);
-  return any ? 1 : 0;
-}
-
-// The answer of a broadcast. As `take_sorted`.
-[[gnu::noinline]] int take_answers(RoutingResultObject& result, PyObject* answers, Ref& errors) {
-  if (Ref all = PyDict_CheckExact(answers) ? all_reached(answers) : Ref()) [[likely]] {
-    result.values[field_recipients] = all.release();
-    return 1;
+// Awaits what a plain or async callable has returned, if it is awaitable, and then goes on with `resume`.
+template <auto Resume>
+Step await_then(Ref returned, PyObject* const* arguments, PyObject** result) {
+  Ref awaited = !returned                           ? Ref()
+                : PyCoro_CheckExact(returned.get()) ? Ref::share(returned.get())
+                                                    : awaited_iterator(returned.get());
+  if (!awaited) {
+    return Resume(arguments, PyErr_Occurred() == nullptr ? returned.get() : nullptr, result);
   }
-  Sorted sorted;
-  return sorted.ok() && sort_answers(answers, sorted) ? take_sorted(result, std::move(sorted), errors) : -1;
-}
-
-// What became of each send of a multicast. As `take_sorted`.
-[[gnu::noinline]] int take_reasons(RoutingResultObject& result, PyObject* reasons, PyObject* capability, Ref& errors) {
-  PyObject* peers = result.values[field_recipients];
-  const Py_ssize_t count = PyList_GET_SIZE(peers);
-  Py_ssize_t arrived = 0;
-  while (arrived < count && PyList_GET_ITEM(reasons, arrived) == Py_None) {
-    ++arrived;
-  }
-  if (arrived == count && count != 0) [[likely]] {
-    return 1;
-  }
-  Sorted sorted;
-  if (!sorted.ok()) {
-    return -1;
-  }
-  for (Py_ssize_t i = 0; i < count; ++i) {
-    if (!sorted.add(PyList_GET_ITEM(peers, i), PyList_GET_ITEM(reasons, i))) {
-      return -1;
-    }
-  }
-  if (count == 0) {
-    const Ref nobody = Ref::steal(PyUnicode_FromFormat("No agents found with capability: %S", capability));
-    if (!nobody || PyList_Append(sorted.errors.get(), nobody.get()) < 0) {
-      return -1;
-    }
-  }
-  return take_sorted(result, std::move(sorted), errors);
-}
-
-// What the awaited `value` says. As `take_sorted`.
-int take_value(PyObject* const* arguments, RoutingResultObject& outcome, PyObject* value, Ref& errors) {
-  if (outcome.recipients == Recipients::peer) [[likely]] {
-    return value == Py_True ? 1 : PyObject_IsTrue(value);
-  }
-  if (outcome.recipients == Recipients::agent) {
-    return 1;
-  }
-  return outcome.recipients == Recipients::several ? take_reasons(outcome, value, arguments[4], errors)
-                                                   : take_answers(outcome, value, errors);
-}
-
-// Notes how the message has ended, and gives the result.
-Step conclude(PyObject* const* arguments, bool arrived, Ref reasons, PyObject** result) {
-  RouterState& state = *as_router(arguments[0])->state;
-  const RoutingResultObject& outcome = *as_result(kept(arguments));
-  end_message(state, outcome.values[field_message_id], arrived);
-  if (outcome.recipients == Recipients::peer || (outcome.recipients == Recipients::agent && !arrived)) {
-    note_outcome(state, outcome.peer, arrived, outcome.suspended_at);
-  }
-  *result = take_kept(arguments).release();
-  settle_result(*result, arrived, reasons.release());
-  return Step::returned;
-}
-
-[[gnu::noinline]] Step finish_any(PyObject* const* arguments, PyObject* value, PyObject** result) {
-  RouterState& state = *as_router(arguments[0])->state;
-  RoutingResultObject& outcome = *as_result(kept(arguments));
-  const Recipients recipients = outcome.recipients;
-  Ref reasons;
-  int arrived = value != nullptr ? take_value(arguments, outcome, value, reasons) : -1;
-  if (arrived < 0) {
-    // What single sends of a multicast raise is among its reasons; any other exception is raised to the caller.
-    if (as_router(arguments[0])->raise_errors || recipients == Recipients::several ||
-        PyErr_ExceptionMatches(PyExc_Exception) == 0) {
-      end_message(state, outcome.values[field_message_id], false);
-      return Step::raised;
-    }
-    arrived = 0;
-    const Ref text = text_of_exception();
-    reasons = text ? Ref::steal(list_of({recipients == Recipients::everybody ? all_failed_ : send_failed_, text.get()}))
-                   : Ref();
-    if (!reasons) {
-      end_message(state, outcome.values[field_message_id], false);
-      return Step::raised;
-    }
-  }
-  outcome.made_at = SystemClock::exact_wall();
-  return conclude(arguments, arrived == 1, std::move(reasons), result);
-}
-
-// A coroutine that took a message without waiting took it when it was handed over: the clock is not read again.
-[[gnu::flatten]] Step finish(PyObject* const* arguments, PyObject* value, PyObject** result) {
-  const RoutingResultObject& outcome = *as_result(kept(arguments));
-  if (value != Py_True || outcome.recipients != Recipients::peer || outcome.suspended_at != 0.0) [[unlikely]] {
-    return finish_any(arguments, value, result);
-  }
-  return conclude(arguments, true, {}, result);
-}
-
-[[gnu::noinline]] Step refuse_duplicate(Ref result, PyObject** out) {
-  Py_XSETREF(as_result(result.get())->peer, Py_NewRef(Py_None));
-  PyObject* reasons = list_of({duplicate_});
-  if (reasons == nullptr) {
-    return Step::raised;
-  }
-  settle_result(result.get(), false, reasons);
-  *out = result.release();
-  return Step::returned;
-}
-
-// Sends to those who have the capability. What is awaited gives the reason of each.
-[[gnu::noinline]] Sent send_to_several(PyObject* const* arguments, RoutingResultObject& outcome) {
-  PyObject *router = arguments[0], *message = arguments[1], *capability = arguments[4];
-  PyObject* const query[] = {router, capability};
-  const Ref endpoints = Ref::steal(PyObject_VectorcallMethod(audience_, query, 2, nullptr));
-  const Ref peers = endpoints ? Ref::steal(PyDict_Keys(endpoints.get())) : Ref();
-  if (!peers) {
-    return {};
-  }
-  outcome.values[field_recipients] = Py_NewRef(peers.get());
-  PyObject* const call[] = {router, message, peers.get(), endpoints.get()};
-  return sent_of(Ref::steal(PyObject_Vectorcall(send_to_each_, call, 4, nullptr)));
-}
-
-bool is_direct(PyObject* strategy) noexcept { return strategy == direct_ || strategy == nullptr; }
-
-// `agent`: its handler, if that is whom the message is for.
-[[gnu::always_inline]] inline Step route_to(Recipients recipients, const Ref& agent, PyObject* const* arguments,
-                                            PyObject** result) {
-  const MessageRouterObject& router = *as_router(arguments[0]);
-  PyObject *message = arguments[1], *target = arguments[3];
-  const bool to_one = recipients == Recipients::peer || recipients == Recipients::agent;
-  Ref own_id = id_of(message);
-  PyObject* const id = own_id.get();
-  if (id == nullptr) {
-    return Step::raised;
-  }
-  const std::optional<std::uint32_t> hash = expect_message(*router.state, id);
-  Ref answer = Ref::steal(new_result(std::move(own_id), to_one ? target : Py_None, SystemClock::exact_wall()));
-  // While the table's memory is on its way.
-  Ref prepared = answer && hash && recipients == Recipients::peer ? prepare_send(router, message, target) : Ref();
-  const Begun begun = answer ? begin_message(*router.state, id, hash, SystemClock::coarse_monotonic()) : Begun::failed;
-  if (begun != Begun::yes) [[unlikely]] {
-    if (prepared && !Ref::steal(PyObject_CallMethod(prepared.get(), "close", nullptr))) {
-      return Step::raised;
-    }
-    return begun == Begun::duplicate ? refuse_duplicate(std::move(answer), result) : Step::raised;
-  }
-  RoutingResultObject& outcome = *as_result(answer.get());
-  outcome.recipients = recipients;
-  keep(arguments, std::move(answer));
-  if (prepared) [[likely]] {
-    *result = prepared.release();
-    return Step::await;
-  }
-  Sent sent = recipients == Recipients::agent     ? ask_agent(agent, message)
-              : recipients == Recipients::several ? send_to_several(arguments, outcome)
-                                                  : hand_over(router, message, to_one ? target : nullptr);
-  if (!sent.awaited) [[unlikely]] {
-    return finish_any(arguments, sent.answer.get(), result);
-  }
-  *result = sent.awaited.release();
+  *result = awaited.release();
   return Step::await;
 }
 
-// To an agent of this process, to those with a capability or to everybody, as far as that is done natively.
-[[gnu::noinline]] Step route_to_others(PyObject* const* arguments, PyObject** result) {
-  const MessageRouterObject& router = *as_router(arguments[0]);
-  PyObject *strategy = arguments[2], *capability = arguments[4];
-  if (is_direct(strategy)) {
-    const Ref agent = agent_of(router, arguments[3]);
-    return agent ? route_to(Recipients::agent, agent, arguments, result) : Step::delegate;
-  }
-  if (router.peer_service == Py_None) {
-    return Step::delegate;
-  }
-  if (strategy == multicast_ && capability != nullptr && PyUnicode_CheckExact(capability) && is_truthy(capability)) {
-    return route_to(Recipients::several, {}, arguments, result);
-  }
-  if (strategy == broadcast_ && can_broadcast(router)) {
-    return route_to(Recipients::everybody, {}, arguments, result);
-  }
-  return Step::delegate;
+Step return_value(PyObject* const* /*arguments*/, PyObject* value, PyObject** result) {
+  *result = Py_XNewRef(value);
+  return value != nullptr ? Step::returned : Step::raised;
 }
 
-[[gnu::flatten]] Step route(PyObject* const* arguments, PyObject** result) {
-  const MessageRouterObject& router = *as_router(arguments[0]);
-  if (!router.shortcut || !PyDict_CheckExact(arguments[1])) [[unlikely]] {
-    return Step::delegate;
+// ---- one send
+
+// The handler of a local agent. Null for any other id, and with a Python error set for an unhashable one.
+Ref handler_of(const RouterObject& router, PyObject* id) {
+  return Ref::share(PyDict_GET_SIZE(router.agents) != 0 ? PyDict_GetItemWithError(router.agents, id) : nullptr);
+}
+
+// Calls the agent's handler or the peer service. Returns what that returns, or null with a Python error set.
+Ref start_send(const RouterObject& router, PyObject* message, PyObject* next_hop, SendState& send) {
+  if (const Ref handler = handler_of(router, send.peer)) {
+    send.to_agent = true;
+    return Ref::steal(PyObject_CallOneArg(handler.get(), message));
   }
-  if (is_direct(arguments[2]) && router.peer_service != Py_None && is_plain_target(router, arguments[3])) [[likely]] {
-    return route_to(Recipients::peer, {}, arguments, result);
+  const Ref service = Ref::share(router.peer_service);
+  const Ref type = PyErr_Occurred() == nullptr ? field_of(message, names_.msg_type, names_.message) : Ref();
+  return type ? call_method(names_.send_message, std::array{service.get(), next_hop, type.get(), message}) : Ref();
+}
+
+// Returns True, False, or the exception that the send raised; null if that goes on to the caller. `value`: the send's
+// result, or null with its exception set.
+Ref finish_send(const RouterObject& router, const SendState& send, PyObject* value) {
+  const int arrived = value == nullptr ? -1 : send.to_agent ? 1 : PyObject_IsTrue(value);
+  if (arrived < 0 && (router.raise_errors || PyErr_ExceptionMatches(PyExc_Exception) == 0)) {
+    return {};
   }
-  return route_to_others(arguments, result);
+  Ref outcome = arrived < 0 ? take_exception() : Ref::share(arrived == 1 ? Py_True : Py_False);
+  if (!send.to_agent || arrived != 1) {
+    router.state->record_send(send.peer, arrived == 1, send.suspended_at);
+  }
+  return outcome;
+}
+
+// Latency counts from the first suspension: a peer service that returns at once has not asked the peer.
+void start_timing(PyObject* const* arguments) {
+  as_result(kept(arguments))->send.suspended_at = SystemClock().monotonic();
+}
+
+Step resume_send(PyObject* const* arguments, PyObject* value, PyObject** result) {
+  const Ref outcome = finish_send(as_router(arguments[0]), as_result(kept(arguments))->send, value);
+  return return_value(arguments, outcome.get(), result);
+}
+
+Step run_send(PyObject* const* arguments, PyObject** result) {
+  keep(arguments, new_result(Ref::share(Py_None), arguments[1]));
+  if (kept(arguments) == nullptr) {
+    return Step::raised;
+  }
+  SendState& send = as_result(kept(arguments))->send;
+  return await_then<resume_send>(start_send(as_router(arguments[0]), arguments[2], arguments[3], send), arguments,
+                                 result);
+}
+
+void send_suspended(PyObject* const* arguments) {
+  start_timing(arguments);
+  if (PyObject* on_wait = arguments[4]; on_wait != Py_None && !Ref::steal(PyObject_CallNoArgs(on_wait))) {
+    PyErr_WriteUnraisable(on_wait);
+  }
+}
+
+constexpr NativeOperation kSend{
+    .name = "message_router.send",
+    .run = Guarded<run_send, Step::raised>::call,
+    .self_type = router_type,
+    .parameters = {"peer", "message", "next_hop", "on_wait"},
+    .required = 4,
+    .positional = 4,
+    .resume = Guarded<resume_send, Step::raised>::call,
+    .suspended = send_suspended,
+};
+
+// ---- route_message
+
+// The first truthy one of `msg_id` and `nonce`, or a new id. Null with a Python error set.
+Ref id_of(PyObject* message) {
+  for (PyObject* name : {names_.msg_id, names_.nonce}) {
+    Ref id = field_of(message, name, Py_None);
+    if (const int truthy = id ? PyObject_IsTrue(id.get()) : -1; truthy != 0) {
+      return truthy == 1 ? std::move(id) : Ref();
+    }
+  }
+  return Ref::steal(PyUnicode_FromString(("msg_" + new_message_id()).c_str()));
+}
+
+// Whether a message goes straight to `target`, so that there are no recipients to choose.
+bool is_plain_direct(const RouterObject& router, PyObject* strategy, PyObject* target) {
+  if (router.v1_2 || (strategy != direct_ && strategy != nullptr) || target == nullptr ||
+      !PyUnicode_CheckExact(target) || PyUnicode_GET_LENGTH(target) == 0) {
+    return false;
+  }
+  const auto lists_target = [target](PyObject* table) {
+    return PyDict_GET_SIZE(table) != 0 && PyDict_Contains(table, target) != 0;
+  };
+  return !lists_target(router.routes) && !lists_target(router.registry_peers) &&
+         (router.peer_service != Py_None || lists_target(router.agents));
+}
+
+// `value`: what the send or `_deliver` has returned, or null with its exception set.
+Step resume_route(PyObject* const* arguments, PyObject* value, PyObject** result) {
+  const RouterObject& router = as_router(arguments[0]);
+  PyObject* const pending = kept(arguments);
+  const Ref id = Ref::share(as_result(pending)->values[field_message_id]);
+  Ref outcome = Ref::share(value);
+  if (const SendState& send = as_result(pending)->send; send.peer != Py_None) {
+    outcome = finish_send(router, send, value);
+    if (outcome && outcome.get() != Py_True) {
+      outcome = Ref::steal(PyObject_CallMethod(arguments[0], "_failed", "OO", send.peer, outcome.get()));
+    }
+  }
+  const bool completed = outcome && complete_result(pending, outcome.get());
+  router.state->end_message(id.get(), completed && as_result(pending)->values[field_success] == Py_True);
+  return return_value(arguments, completed ? pending : nullptr, result);
+}
+
+Step run_route(PyObject* const* arguments, PyObject** result) {
+  const RouterObject& router = as_router(arguments[0]);
+  PyObject *message = arguments[1], *strategy = arguments[2], *target = arguments[3], *capability = arguments[4];
+  const Ref id = id_of(message);
+  if (!id) {
+    return Step::raised;
+  }
+  const bool direct = is_plain_direct(router, strategy, target);
+  keep(arguments, new_result(Ref::share(id.get()), direct ? target : Py_None));
+  PyObject* const pending = kept(arguments);
+  switch (pending != nullptr ? router.state->begin_message(id.get()) : RouterState::Begin::raised) {
+    case RouterState::Begin::raised:
+      return Step::raised;
+    case RouterState::Begin::duplicate: {
+      const Ref outcome = Ref::steal(Py_BuildValue("([][][s])", "Duplicate message"));
+      return return_value(arguments, outcome && complete_result(pending, outcome.get()) ? pending : nullptr, result);
+    }
+    case RouterState::Begin::begun:
+      break;
+  }
+  if (direct) [[likely]] {
+    return await_then<resume_route>(start_send(router, message, target, as_result(pending)->send), arguments, result);
+  }
+  const std::array call{arguments[0], message, strategy != nullptr ? strategy : direct_,
+                        target != nullptr ? target : Py_None, capability != nullptr ? capability : Py_None};
+  return await_then<resume_route>(call_method(names_.deliver, call), arguments, result);
 }
 
 constexpr NativeOperation kRoute{
     .name = "message_router.route_message",
-    .run = Guarded<route, Step::raised>::call,
-    .self_type = message_router_type,
+    .run = Guarded<run_route, Step::raised>::call,
+    .self_type = router_type,
     .parameters = {"message", "strategy", "target", "capability"},
     .required = 1,
     .positional = 4,
-    .resume = Guarded<finish, Step::raised>::call,
-    .suspended = note_suspended,
+    .resume = Guarded<resume_route, Step::raised>::call,
+    .suspended = start_timing,
 };
 
-// ---- agents of this process
+// ---- request
 
-// Hands the message to the agent's handler; its reply is the result.
-[[gnu::flatten]] Step request(PyObject* const* arguments, PyObject** result) {
-  const MessageRouterObject& router = *as_router(arguments[0]);
-  if (arguments[3] != nullptr && arguments[3] != Py_None) [[unlikely]] {
-    return Step::delegate;  // somebody has to watch the time
-  }
-  const Ref handler = Ref::share(item_under(router.agents, arguments[1]));
-  if (!handler) [[unlikely]] {
+// Timeouts and unknown agents are left to the Python method.
+Step run_request(PyObject* const* arguments, PyObject** result) {
+  const bool has_timeout = arguments[3] != nullptr && arguments[3] != Py_None;
+  const Ref handler = has_timeout ? Ref() : handler_of(as_router(arguments[0]), arguments[1]);
+  if (!handler) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
-  Sent sent = ask_agent(handler, arguments[2]);
-  if (sent.awaited) {
-    *result = sent.awaited.release();
-    return Step::await;
-  }
-  *result = sent.answer.release();
-  return *result != nullptr ? Step::returned : Step::raised;
+  return await_then<return_value>(Ref::steal(PyObject_CallOneArg(handler.get(), arguments[2])), arguments, result);
 }
 
 constexpr NativeOperation kRequest{
     .name = "message_router.request",
-    .run = Guarded<request, Step::raised>::call,
-    .self_type = message_router_type,
+    .run = Guarded<run_request, Step::raised>::call,
+    .self_type = router_type,
     .parameters = {"agent_id", "message", "timeout"},
     .required = 2,
     .positional = 3,
 };
 
-PyObject* bind(PyObject* /*module*/, PyObject* args) {
-  PyObject *direct = nullptr, *broadcast = nullptr, *multicast = nullptr, *send_to_each = nullptr;
-  if (PyArg_ParseTuple(args, "OOOO:_bind_message_router", &direct, &broadcast, &multicast, &send_to_each) == 0) {
+// ---- the type
+
+PyObject* router_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
+  const Result<crypto::HashKey> key = crypto::random_hash_key();
+  if (!key) {
+    return raise(key.error());
+  }
+  Ref object = Ref::steal(type->tp_alloc(type, 0));
+  if (!object) {
     return nullptr;
   }
-  direct_ = Py_NewRef(direct);
-  broadcast_ = Py_NewRef(broadcast);
-  multicast_ = Py_NewRef(multicast);
-  send_to_each_ = Py_NewRef(send_to_each);
+  RouterObject& self = as_router(object.get());
+  self.peer_service = Py_NewRef(Py_None);
+  self.state = new RouterState(key.value());
+  // `dict` too: CPython 3.11 specialises method calls only on objects that have one.
+  for (PyObject** table : {&self.dict, &self.agents, &self.routes, &self.registry_peers}) {
+    *table = PyDict_New();
+    if (*table == nullptr) {
+      return nullptr;
+    }
+  }
+  return object.release();
+}
+
+int router_traverse(PyObject* object, visitproc visit, void* arg) {
+  const RouterObject& self = as_router(object);
+  for (PyObject* member : {self.dict, self.peer_service, self.agents, self.routes, self.registry_peers}) {
+    Py_VISIT(member);
+  }
+  Py_VISIT(Py_TYPE(object));
+  return self.state != nullptr ? self.state->traverse(visit, arg) : 0;
+}
+
+// The dicts break their own cycles, so they stay valid for a finalizer that still reaches this object.
+int router_clear(PyObject* object) {
+  Py_XSETREF(as_router(object).peer_service, Py_NewRef(Py_None));
+  return 0;
+}
+
+void router_dealloc(PyObject* object) {
+  PyObject_GC_UnTrack(object);
+  const RouterObject& self = as_router(object);
+  if (self.weak_references != nullptr) {
+    PyObject_ClearWeakRefs(object);
+  }
+  delete self.state;
+  for (PyObject* member : {self.dict, self.peer_service, self.agents, self.routes, self.registry_peers}) {
+    Py_XDECREF(member);
+  }
+  PyTypeObject* type = Py_TYPE(object);
+  type->tp_free(object);
+  Py_DECREF(type);
+}
+
+PyObject* configure(PyObject* object, PyObject* args) {
+  int v1_2 = 0, raise_errors = 0, keep_failed = 0;
+  double keep_for = 0.0;
+  Py_ssize_t max_ids = 0;
+  if (PyArg_ParseTuple(args, "ppdnp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed) == 0) {
+    return nullptr;
+  }
+  as_router(object).v1_2 = v1_2 != 0;
+  as_router(object).raise_errors = raise_errors != 0;
+  as_router(object).state->configure({Seconds{keep_for}, static_cast<std::size_t>(max_ids), keep_failed != 0});
   Py_RETURN_NONE;
 }
 
-}  // namespace
+PyObject* sent_ages(PyObject* object, PyObject* /*unused*/) { return as_router(object).state->sent_ages(); }
 
-PyMethodDef router_functions[] = {
-    {"_bind_message_router", bind, METH_VARARGS,
-     "Called once, with the strategies that are done natively and what sends to several."},
+PyObject* sent_count(PyObject* object, PyObject* /*unused*/) {
+  return PyLong_FromSize_t(as_router(object).state->sent_count());
+}
+
+PyObject* rank(PyObject* object, PyObject* args) {
+  PyObject *peers = nullptr, *reachable = nullptr;
+  const bool parsed = PyArg_ParseTuple(args, "O!O:_rank", &PyTuple_Type, &peers, &reachable) != 0;
+  return parsed ? as_router(object).state->rank(peers, reachable) : nullptr;
+}
+
+PyObject* bind(PyObject* /*type*/, PyObject* direct) {
+  direct_ = Py_NewRef(direct);
+  Py_RETURN_NONE;
+}
+
+PyMethodDef methods[] = {
+    {"_configure", configure, METH_VARARGS, "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed)."},
+    {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
+    {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
+    {"_rank", Guarded<rank>::call, METH_VARARGS, "_rank(peers, reachable): a list of the peers, best first."},
+    {"_bind", bind, METH_O | METH_CLASS, "Called once, with RoutingStrategy.DIRECT."},
     {nullptr, nullptr, 0, nullptr}};
 
-void add_router_operations() {
-  msg_id_ = PyUnicode_InternFromString("msg_id");
-  nonce_ = PyUnicode_InternFromString("nonce");
-  audience_ = PyUnicode_InternFromString("_audience");
-  duplicate_ = PyUnicode_InternFromString("Duplicate message");
-  all_failed_ = PyUnicode_InternFromString("All sends failed");
-  send_failed_ = PyUnicode_InternFromString("Send failed");
+PyMemberDef members[] = {
+    {"__dictoffset__", T_PYSSIZET, offsetof(RouterObject, dict), READONLY, nullptr},
+    {"__weaklistoffset__", T_PYSSIZET, offsetof(RouterObject, weak_references), READONLY, nullptr},
+    {"_peer_service", T_OBJECT_EX, offsetof(RouterObject, peer_service), 0, "The peer service, or None."},
+    {"_agents", T_OBJECT_EX, offsetof(RouterObject, agents), READONLY, "dict: agent id -> handler."},
+    {"_routing_table", T_OBJECT_EX, offsetof(RouterObject, routes), READONLY, "dict: destination -> route."},
+    {"_registry_peers", T_OBJECT_EX, offsetof(RouterObject, registry_peers), READONLY,
+     "dict: peer id -> the address that the router copied from the registry to the peer service."},
+    {nullptr, 0, 0, 0, nullptr}};
+
+PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
+                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+
+PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<router_new>::call)},
+                       {Py_tp_dealloc, slot(router_dealloc)},
+                       {Py_tp_traverse, slot(router_traverse)},
+                       {Py_tp_clear, slot(router_clear)},
+                       {Py_tp_getset, getters},
+                       {Py_tp_members, members},
+                       {Py_tp_methods, methods},
+                       {0, nullptr}};
+
+PyType_Spec spec = {"peercore._core.MessageRouter", sizeof(RouterObject), 0,
+                    Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots};
+
+}  // namespace
+
+bool register_message_router(PyObject* module) {
+  const auto intern = PyUnicode_InternFromString;
+  names_ = {intern("get"),     intern("msg_id"),       intern("nonce"),   intern("msg_type"),
+            intern("message"), intern("send_message"), intern("_deliver")};
   add_operation(kRoute);
+  add_operation(kSend);
   add_operation(kRequest);
-  add_send_operations();
+  return add_type(module, spec, type_) && init_routing_result(module);
 }
 
 }  // namespace peercore::bindings

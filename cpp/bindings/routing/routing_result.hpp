@@ -6,6 +6,7 @@
 #include <cstdint>
 
 #include "base/python_api.hpp"
+#include "peercore/base/clock.hpp"
 
 namespace peercore::bindings {
 
@@ -19,36 +20,33 @@ enum ResultField : std::uint8_t {
 };
 inline constexpr std::size_t kResultFields = 6;
 
-/// Whom a message is for.
-enum class Recipients : std::uint8_t {
-  peer,
-  agent,  ///< of this process: it has the message when its handler is done, whatever that returns
-  several,
-  everybody
+/// What is known of a send to one peer while it is in flight.
+struct SendState {
+  PyObject* peer;        ///< None: the recipients are chosen in Python
+  Seconds suspended_at;  ///< monotonic; 0 if the send never waited
+  bool to_agent;         ///< a local agent, which has the message whatever its handler returns
 };
 
-/// `peercore._core.RoutingResult`, the base of v1.2's dataclass. Most callers look at `success` alone, so the lists and
-/// the time become objects when they are asked for.
+/// `peercore._core.RoutingResult`, the base of v1.2's dataclass. Most callers read only `success`, so the lists and
+/// the timestamp of a successful direct send are made on first access.
 struct RoutingResultObject {
   PyObject_HEAD
   PyObject* dict;
   PyObject* weak_references;
-  std::array<PyObject*, kResultFields> values;  ///< null: not set, or what `peer` and the rest say
-  PyObject* peer;                               ///< the one it was for, if it was for one; null: made by Python
-  std::chrono::nanoseconds made_at;             ///< since the epoch
-  double suspended_at;                          ///< monotonic seconds; 0: the peer service never waited
-  bool arrived;
-  Recipients recipients;
+  std::array<PyObject*, kResultFields> values;  ///< null: unset, or not made yet
+  std::chrono::nanoseconds completed_at;        ///< since the epoch
+  SendState send;                               ///< owns `peer`, which is null in a result that Python made
 };
 
 [[nodiscard]] inline RoutingResultObject* as_result(PyObject* object) noexcept {
   return reinterpret_cast<RoutingResultObject*>(object);
 }
 
-/// A result without an outcome yet. `peer`: None if it is for several. New reference, or null with a Python error set.
-[[nodiscard]] PyObject* new_result(Ref message_id, PyObject* peer, std::chrono::nanoseconds made_at);
-/// Gives it the outcome, once; `reason` (a new reference to a list, or null) says why it failed.
-void settle_result(PyObject* result, bool arrived, PyObject* reasons);
+/// A result without an outcome. Null with a Python error set.
+[[nodiscard]] Ref new_result(Ref message_id, PyObject* peer);
+/// `outcome`: True if the one peer has the message, or else a tuple of recipients, failed recipients, errors and,
+/// optionally, the id to report. False with a Python error set.
+[[nodiscard]] bool complete_result(PyObject* result, PyObject* outcome);
 
 [[nodiscard]] bool init_routing_result(PyObject* module);
 

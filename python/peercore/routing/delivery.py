@@ -1,16 +1,16 @@
-"""What the strategies do with a message (contract message_router, A3), one function each."""
+"""The routing strategies: whom a message goes to, and what the caller is told."""
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import time
-from collections.abc import Iterator, MutableMapping
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from operator import length_hint
 from typing import TYPE_CHECKING, Any
 
 from peercore.registry import moves
-from peercore.routing.fan_out import send_to_each
+from peercore.routing import addresses
 from peercore.routing.options import FIRST
 from peercore.routing.stack import agents_with
 
@@ -18,207 +18,214 @@ if TYPE_CHECKING:
     from peercore.routing.router import MessageRouter
 
 Message = dict[str, Any]
+Delivery = tuple[list[str], list[str], list[str]]
+"""Recipients, failed recipients, errors."""
+Outcome = bool | Exception
+"""Of one send: whether the message arrived, or what the send raised."""
 
-NO_SERVICE = "PeerService not available"
-ANYCAST_TRIES = 3
-"""Candidates that are tried one after the other before a message counts as failed."""
-
-
-@dataclass
-class Delivery:
-    """Who got a message, who did not, and why."""
-
-    recipients: list[str] = field(default_factory=list)
-    failed: list[str] = field(default_factory=list)
-    errors: list[str] = field(default_factory=list)
+_NO_SERVICE = "PeerService not available"
+_MAX_ANYCAST_ATTEMPTS = 3
+_MAX_BUSY_S = 0.005
+"""How long sends that never wait may block the event loop."""
 
 
 async def direct(router: MessageRouter, message: Message, target: str | None, endpoint: str | None = None) -> Delivery:
-    """To the target: an agent of this process, a peer, or the peer that the routing table names."""
+    """Send to the target: a local agent, a peer, or the next hop that the routing table names."""
     if not target:
-        return Delivery(errors=["Target required for direct routing"])
-    if not router.peer_service and target not in router._agents:
-        return Delivery(failed=[target], errors=[NO_SERVICE])
-    if endpoint:
-        (reason,) = await send_to_each(router, message, [target], {target: endpoint})
-    else:
-        reason = await router._send(target, message, None)
-    if reason is None:
-        return Delivery([target])
-    return Delivery(failed=[target], errors=["Send failed", *([reason] if reason else [])])
+        return [], [], ["Target required for direct routing"]
+    service = router.peer_service
+    if not service and target not in router._agents:
+        return [], [target], [_NO_SERVICE]
+    if not endpoint and target in router._registry_peers:
+        addresses.refresh(service, router.registry, router._registry_peers, target)
+    (outcome,) = await _send_to_each(router, message, {target: endpoint})
+    return ([target], [], []) if outcome is True else failed_direct(target, outcome)
+
+
+def failed_direct(target: str, outcome: Outcome) -> Delivery:
+    """Return what the caller is told when the only recipient was not reached."""
+    return [], [target], ["Send failed", *([_describe(outcome)] if isinstance(outcome, Exception) else [])]
 
 
 async def broadcast(router: MessageRouter, message: Message) -> Delivery:
-    """To all peers: by the peer service, or one by one if it cannot."""
+    """Send to all peers: through the peer service's `broadcast_message`, or one by one if it has none."""
     service = router.peer_service
     if not service:
-        return Delivery(errors=[NO_SERVICE])
+        return [], [], [_NO_SERVICE]
+    for peer in list(router._registry_peers):
+        addresses.refresh(service, router.registry, router._registry_peers, peer)
     if hasattr(service, "broadcast_message"):
         try:
-            sent = service.broadcast_message(_type_of(message), message)
-            answers = await sent if inspect.isawaitable(sent) else sent
-            reasons = {peer: None if success else "" for peer, success in answers.items()}
+            sent = service.broadcast_message(message.get("msg_type", "message"), message)
+            responses = await sent if inspect.isawaitable(sent) else sent
+            if type(responses) is dict and responses and all(responses.values()):
+                return list(responses), [], []
+            outcomes: dict[str, Outcome] = {peer: bool(arrived) for peer, arrived in responses.items()}
         except Exception as error:
             if router._options.raise_transport_errors:
                 raise
-            return Delivery(errors=["All sends failed", _text(error)])
-        delivery = _of_several(list(reasons), list(reasons.values()))
+            return [], [], ["All sends failed", _describe(error)]
     else:
-        peers = list(service.peers)
-        delivery = _of_several(peers, await send_to_each(router, message, peers, {}))
-    if router._options.v1_2 and delivery.recipients:
-        delivery.errors.clear()
-    elif not delivery.recipients:
-        delivery.errors = ["All sends failed", *([] if router._options.v1_2 else delivery.errors)]
-    return delivery
+        peers = dict.fromkeys(service.peers)
+        outcomes = dict(zip(peers, await _send_to_each(router, message, peers), strict=True))
+    recipients, failed, errors = _summarize(outcomes)
+    return recipients, failed, ([] if recipients else ["All sends failed"]) + ([] if router._options.v1_2 else errors)
 
 
 async def multicast(router: MessageRouter, message: Message, capability: str | None) -> Delivery:
-    """To every agent that the registry knows to have the capability, except this node."""
+    """Send to every agent that has the capability in the registry, except this node."""
     if not capability:
-        return Delivery(errors=["Capability required for multicast routing"])
+        return [], [], ["Capability required for multicast routing"]
     service = router.peer_service
-    endpoints = router._audience(capability)
+    endpoints = agents_with(router.registry, capability)
+    if not router._options.multicast_self:
+        endpoints.pop(getattr(service, "entity_id", ""), None)
     if not endpoints:
-        return Delivery(errors=[f"No agents found with capability: {capability}"])
+        return [], [], [f"No agents found with capability: {capability}"]
     if not service and endpoints.keys().isdisjoint(router._agents):
-        return Delivery(failed=list(endpoints))
-    peers = list(endpoints)
-    return _of_several(peers, await send_to_each(router, message, peers, endpoints))
+        return [], list(endpoints), []
+    outcomes = await _send_to_each(router, message, endpoints)
+    if outcomes.count(True) == len(outcomes):
+        return list(endpoints), [], []
+    return _summarize(dict(zip(endpoints, outcomes, strict=True)))
 
 
 async def anycast(router: MessageRouter, message: Message, target: str | None, capability: str | None) -> Delivery:
-    """To the target if it can be reached, else to one agent with the capability: the best first, then the next."""
+    """Send to the target if it is reachable, or else to one agent with the capability, trying the best first."""
+    options, service = router._options, router.peer_service
+    peers = getattr(service, "peers", ())
     notes = []
     if target:
-        if _is_reachable(router, target):
+        if target in peers or (not options.v1_2 and (target in router._agents or _route_to(router, target))):
             return await direct(router, message, target)
-        if not router._options.v1_2:
+        if not options.v1_2:
             notes = [f"Target not reachable: {target}"]
     candidates = {}
-    if capability and not (target and router._options.anycast_strict_target):
+    if capability and not (target and options.anycast_strict_target):
         candidates = agents_with(router.registry, capability)
     if not candidates:
-        return Delivery(errors=["No suitable peer found for anycast", *notes])
-    if router._options.anycast == FIRST:
-        delivery = await direct(router, message, *next(iter(candidates.items())))
-        return Delivery(delivery.recipients, delivery.failed, delivery.errors + notes)
-    if not router.peer_service and candidates.keys().isdisjoint(router._agents):
-        return Delivery(failed=[next(iter(candidates))], errors=[NO_SERVICE, *notes])
-    delivery = Delivery(errors=notes)
-    for peer in router._ranked(list(candidates), _reachable_peers(router))[:ANYCAST_TRIES]:
-        (reason,) = await send_to_each(router, message, [peer], candidates)
-        if reason is None:
-            delivery.recipients.append(peer)
-            return delivery
-        delivery.failed.append(peer)
-        delivery.errors.append(_failed(peer, reason))
-    delivery.errors.insert(0, "Send failed")
-    return delivery
+        return [], [], ["No suitable peer found for anycast", *notes]
+    if options.anycast == FIRST:
+        recipients, failed, errors = await direct(router, message, *next(iter(candidates.items())))
+        return recipients, failed, errors + notes
+    if not service and candidates.keys().isdisjoint(router._agents):
+        return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
+    reachable = {*peers, *router._agents} if router._agents else peers
+    outcomes: dict[str, Outcome] = {}
+    for peer in router._rank(tuple(candidates), reachable)[:_MAX_ANYCAST_ATTEMPTS]:
+        (outcomes[peer],) = await _send_to_each(router, message, {peer: candidates[peer]})
+        if outcomes[peer] is True:
+            break
+    recipients, failed, errors = _summarize(outcomes)
+    return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
 
 
-async def attempt(router: MessageRouter, peer: str, message: Message, endpoint: str | None = None) -> str | None:
-    """What `MessageRouter._send` does, where that does not do it natively."""
-    if router._options.v1_2:
-        endpoint = None
-    begun = time.monotonic()
-    try:
-        if peer in router._agents:
-            await router.request(peer, message)
-            return None
-        service = router.peer_service
-        with _introduced(service, peer, endpoint):
-            sent = service.send_message(_next_hop(router, peer), _type_of(message), message)
-            arrived = bool(await sent if inspect.isawaitable(sent) else sent)
-        reason = ""
-    except Exception as error:
-        if router._options.raise_transport_errors:
-            raise
-        arrived, reason = False, _text(error)
-    router._note(peer, arrived, begun)
-    return None if arrived else reason
-
-
-def _of_several(peers: list[str], reasons: list[str | None]) -> Delivery:
-    """Tell those who got it, whose reason is None, from the others."""
-    if reasons.count(None) == len(peers):
-        return Delivery(peers)
-    delivery = Delivery()
-    for peer, reason in zip(peers, reasons, strict=True):
-        if reason is None:
-            delivery.recipients.append(peer)
+def _summarize(outcomes: Mapping[str, Outcome]) -> Delivery:
+    recipients, failed, errors = [], [], []
+    for peer, outcome in outcomes.items():
+        if outcome is True:
+            recipients.append(peer)
         else:
-            delivery.failed.append(peer)
-            delivery.errors.append(_failed(peer, reason))
-    return delivery
+            failed.append(peer)
+            reason = f": {_describe(outcome)}" if isinstance(outcome, Exception) else ""
+            errors.append(f"Failed to send to {peer}{reason}")
+    return recipients, failed, errors
 
 
-def _failed(peer: str, reason: str) -> str:
-    return f"Failed to send to {peer}{': ' if reason else ''}{reason}"
-
-
-def _text(error: BaseException) -> str:
+def _describe(error: Exception) -> str:
     try:
         return f"{type(error).__name__}: {error}"
-    except Exception:  # it has no text of its own
+    except Exception:  # its __str__ raises
         return type(error).__name__
 
 
-def _type_of(message: Message) -> Any:
-    return message.get("msg_type", "message")
+def _route_to(router: MessageRouter, target: str) -> dict[str, Any] | None:
+    return router._routing_table.get(target) if router._options.use_routing_table else None
 
 
-# -- who can be reached
+# -- sending
 
 
-def _reachable_peers(router: MessageRouter) -> Any:
-    peers = getattr(router.peer_service, "peers", {})
-    return {*peers, *router._agents} if router._agents else peers
+async def _send_to_each(router: MessageRouter, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
+    """Send to each peer of `endpoints` (peer -> its address in the registry, or None), following those that moved."""
+    service = router._peer_service
+    unsettled = {} if router._options.v1_2 else addresses.sync(service, endpoints, router._agents)
+    outcomes = await _fan_out(router, message, list(endpoints), unsettled)
+    if not unsettled:
+        return outcomes
+
+    async def resend(peers: list[str]) -> list[bool]:
+        return [outcome is True for outcome in await _fan_out(router, message, peers, unsettled)]
+
+    results = dict(zip(endpoints, outcomes, strict=True))
+    failed = {peer: address for peer, address in unsettled.items() if results[peer] is not True}
+    results |= dict.fromkeys(await moves.resend(service, failed, resend), True)
+    addresses.remember(service, unsettled, router._registry_peers)
+    return list(results.values())
 
 
-def _is_reachable(router: MessageRouter, target: str) -> bool:
-    if target in getattr(router.peer_service, "peers", ()):
-        return True
-    options = router._options
-    return not options.v1_2 and (
-        target in router._agents or (options.use_routing_table and target in router._routing_table)
-    )
+async def _fan_out(
+    router: MessageRouter, message: Message, peers: list[str], unsettled: Mapping[str, str]
+) -> list[Outcome]:
+    """Send to `peers` and return the outcomes in their order.
+
+    The caller's own task sends for as long as no send has to wait; from then on, tasks share the rest. An exception
+    that is meant for the caller cancels them all.
+    """
+    outcomes: list[Outcome] = [False] * len(peers)
+    pending = iter(range(len(peers)))
+    tasks: list[asyncio.Task[None]] = []
+    yield_at = time.monotonic() + _MAX_BUSY_S
+
+    async def work(on_wait: Callable[[], None] | None) -> None:
+        nonlocal yield_at
+        for index in pending:
+            peer = peers[index]
+            next_hop = _next_hop(router, peer) if router._routing_table else peer
+            sending = router._send(peer, message, next_hop, on_wait)
+            outcomes[index] = await (
+                _introducing(router, peer, unsettled[peer], sending) if peer in unsettled else sending
+            )
+            if on_wait and tasks:
+                return
+            if time.monotonic() > yield_at and asyncio._get_running_loop() is not None:
+                await asyncio.sleep(0)
+                yield_at = time.monotonic() + _MAX_BUSY_S
+
+    def add_tasks() -> None:
+        if loop := asyncio._get_running_loop():  # under another async library the sends stay sequential
+            count = min(router._options.multicast_concurrency - 1, length_hint(pending))
+            tasks.extend(loop.create_task(work(None)) for _ in range(count))
+
+    try:
+        await work(add_tasks)
+        if tasks:
+            tasks.append(asyncio.create_task(work(None)))  # in the caller's place, which now watches for exceptions
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+            for task in done:
+                task.result()
+    except BaseException as error:
+        for task in tasks:
+            task.cancel()
+        if tasks and not isinstance(error, GeneratorExit):
+            await asyncio.gather(*tasks, return_exceptions=True)
+        raise
+    return outcomes
+
+
+async def _introducing(router: MessageRouter, peer: str, address: str, sending: Any) -> Outcome:
+    """Await the coroutine `sending` while the peer service knows the peer."""
+    try:
+        with addresses.introduced(router._peer_service, peer, address):
+            outcome: Outcome = await sending
+    except Exception as error:
+        sending.close()
+        if router._options.raise_transport_errors:
+            raise
+        return error
+    return outcome
 
 
 def _next_hop(router: MessageRouter, target: str) -> str:
-    """The peer that a message for `target` goes to: itself if it is a peer, or if no route says otherwise."""
-    route = router._routing_table.get(target) if router._options.use_routing_table else None
-    return target if route is None or target in router.peer_service.peers else route["next_hop"]
-
-
-class _Endpoint(str):
-    """A URL that a router has entered in `peers`, told by its type from an equal one that somebody else has entered."""
-
-    senders = 0
-
-
-@contextmanager
-def _introduced(service: Any, peer: str, endpoint: str | None) -> Iterator[None]:
-    """Let the peer service know an agent that only the registry knows, for as long as it is sent to (fault A-F7).
-
-    A `peercore.Node` is told by `add_peer`, and keeps it.
-    """
-    peers, own = service.peers, None
-    if endpoint and isinstance(peers, MutableMapping):
-        own = peers.setdefault(peer, _Endpoint(endpoint))
-        if isinstance(own, _Endpoint) and own != endpoint:  # it has moved while earlier sends are still under way
-            own = peers[peer] = _Endpoint(endpoint)
-    elif endpoint and peer not in peers and hasattr(service, "add_peer"):
-        service.add_peer(peer, endpoint)
-        if hasattr(type(service), "speaks_links"):
-            moves.follow(service, peer, endpoint)
-    if not isinstance(own, _Endpoint):
-        yield
-        return
-    own.senders += 1
-    try:
-        yield
-    finally:
-        own.senders -= 1
-        if not own.senders and peers.get(peer) is own:
-            del peers[peer]
+    route = _route_to(router, target)
+    return target if route is None or target in getattr(router._peer_service, "peers", ()) else route["next_hop"]

@@ -1,9 +1,10 @@
-"""The choices of the contract's part E that a message router takes, each checked."""
+"""The options of a MessageRouter."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
+from peercore.base.options import check_choice
 from peercore.compat import V1_2, check_compat
 
 RANKED = "ranked"
@@ -26,11 +27,10 @@ class RouterOptions:
     compat: str | None = None
 
     def resolved(self) -> RouterOptions:
-        """Return the options with every choice made. Raises ValueError naming the option."""
+        """Return the options that apply. Raises ValueError naming the option."""
         if check_compat(self.compat):
             return RouterOptions(True, None, 0, True, FIRST, False, True, 1, False, V1_2)
-        if self.anycast not in (RANKED, FIRST):
-            raise ValueError(f"anycast must be {RANKED!r} or {FIRST!r}, got {self.anycast!r}")
+        check_choice("anycast", self.anycast, (RANKED, FIRST))
         if self.dedup_ttl is not None and not self.dedup_ttl >= 0:
             raise ValueError(f"dedup_ttl must be None or at least 0, got {self.dedup_ttl!r}")
         for name in ("dedup_max_ids", "multicast_concurrency"):

@@ -1,4 +1,4 @@
-"""How a message can be routed, and what became of it (contract message_router, A1)."""
+"""Routing strategies and results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from peercore import _core
 
 
 class RoutingStrategy(Enum):
-    """To whom a message goes: the target, everybody, everybody who can do something, or one of those."""
+    """Where a message goes: to the target, to all peers, to all with a capability, or to one of those."""
 
     DIRECT = "direct"
     BROADCAST = "broadcast"
@@ -24,7 +24,7 @@ class RoutingStrategy(Enum):
 def as_strategy(value: Any) -> RoutingStrategy | None:
     """Return the strategy that `value` is or names; None for anything else.
 
-    A member of another copy of v1.2's module counts as the one of its value (fault A-F12).
+    A member of another copy of v1.2's module counts as the one of its value.
     """
     if value.__class__ is RoutingStrategy:
         return value
@@ -36,9 +36,9 @@ def as_strategy(value: Any) -> RoutingStrategy | None:
 
 @dataclass
 class RoutingResult(_core.RoutingResult):
-    """What became of a message: v1.2's dataclass with its six fields.
+    """The outcome of `route_message`: v1.2's dataclass with its six fields.
 
-    success: whether anybody got it. message_id: the id it was known by. recipients, failed_recipients: ids of peers.
+    success: whether at least one recipient has the message. recipients, failed_recipients: peer ids.
     timestamp: datetime in UTC. errors: reasons, v1.2's texts first.
     """
 
@@ -52,7 +52,7 @@ class RoutingResult(_core.RoutingResult):
     errors: List[str]  # noqa: UP006
 
     def __reduce_ex__(self, protocol: Any) -> Any:
-        """As with protocol 2 at least: the older ones know no classes with a base in C."""
+        """Use protocol 2 or later: the older ones cannot pickle a class with a native base."""
         return super().__reduce_ex__(max(2, protocol))
 
     def __getstate__(self) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """The other services of the stack that a router works with, found when they are needed.
 
-Only modules that somebody has imported are looked at: where nobody has, there is no service either.
+Only modules that are imported already are searched: a module that is not imported has no service yet.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""v1.2's `services.message_router`, native (contract message_router, part A).
+"""v1.2's `services.message_router`, native.
 
 Importing it configures no logging, opens no file and starts no thread; the peer service and the registry are looked for
 when they are needed.
@@ -28,7 +28,7 @@ def get_router() -> Optional[MessageRouter]:  # noqa: UP045
     return _router
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles record the module, so it has to be v1.2's.
 for _public in (MessageRouter, RoutingResult, RoutingStrategy):
     _public.__module__ = __name__
 del _public

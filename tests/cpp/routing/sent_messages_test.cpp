@@ -25,7 +25,6 @@ struct Name {
   [[nodiscard]] std::uint32_t hash() const {
     return static_cast<std::uint32_t>(std::hash<std::string>{}(text)&0xffff00ffU);
   }
-  void prefetch() const noexcept {}
   bool operator==(const Name&) const = default;
 };
 
@@ -83,7 +82,7 @@ TEST(SentMessages, AnIdBlocksForItsTimeOnly) {
   EXPECT_TRUE(blocks(sent, "a", kStart + Seconds{3599.0}));
   EXPECT_FALSE(blocks(sent, "a", kStart + Seconds{3600.0}));
   Limits for_good;
-  for_good.keep_for.reset();
+  for_good.keep_for = Seconds::max();
   sent.configure(for_good);
   send(sent, "a");
   EXPECT_TRUE(blocks(sent, "a", kStart + Seconds{1e9}));

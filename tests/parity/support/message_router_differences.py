@@ -1,4 +1,4 @@
-"""Where the native message router differs from v1.2 on purpose (contract message_router, parts D and E).
+"""Where the native message router differs from v1.2 on purpose.
 
 In the form of registry_differences.py.
 """

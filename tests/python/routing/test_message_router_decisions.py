@@ -1,4 +1,4 @@
-"""Both sides of every decision about the message router (contract message_router, part E)."""
+"""Both sides of every decision about the message router."""
 
 from __future__ import annotations
 

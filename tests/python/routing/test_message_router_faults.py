@@ -1,4 +1,4 @@
-"""The faults of v1.2's message router that are gone: contract message_router, part D, A-F1 to A-F14."""
+"""The faults of v1.2's message router that are gone."""
 
 from __future__ import annotations
 
@@ -133,6 +133,44 @@ async def test_a_node_reaches_agents_that_only_the_registry_knows(strategy: Any,
         router.registry.agents[0].endpoint = agent.addresses[0]
         assert (await router.route_message({"n": 1}, strategy, capability="cap")).recipients == [agent.peer_id]
         assert got == [{"n": 1}]
+
+
+@pytest.mark.parametrize("strategy", [RoutingStrategy.DIRECT, BROADCAST])
+async def test_an_address_from_the_registry_follows_the_registry(strategy: RoutingStrategy) -> None:
+    async def connect(peer: str) -> None:
+        if service.peers[peer] == "http://dead":
+            raise ConnectionError
+
+    service = Peers("configured", act=connect)
+    service.peers["c"] = "http://dead"
+    router = router_for(service, "configured", "c")
+    router.registry.find_by_id = {agent.entity_id: agent for agent in router.registry.agents}.get
+    assert (await router.route_message({}, MULTICAST, capability="cap")).recipients == ["configured", "c"]
+    for agent in router.registry.agents:
+        agent.endpoint = "http://moved"
+    assert (await router.route_message({}, strategy, "c")).success
+    await router.route_message({}, strategy, "configured")
+    assert service.peers == {"configured": "http://configured", "c": "http://moved"}
+    service.peers["c"] = "http://proxy"  # the user's choice from now on
+    router.registry.agents[1].endpoint = "http://moved-again"
+    await router.route_message({}, strategy, "c")
+    assert service.peers["c"] == "http://proxy"
+
+
+async def test_a_direct_message_of_a_node_follows_an_agent_that_has_moved(tmp_path: Any) -> None:
+    async with Node(identity(1)) as node:
+        router = MessageRouter(node)
+        router.registry = own_registry.ServiceRegistry(str(tmp_path), auto_save=False)
+        got: list[Any] = []
+        for strategy in (MULTICAST, RoutingStrategy.DIRECT, RoutingStrategy.DIRECT):
+            async with Node(identity(2)) as agent:
+                agent.on("message", lambda message: got.append(message.payload))
+                router.registry.register(agent.peer_id, "Agent", agent.addresses[0], ["cap"])
+                sending = router.route_message({"n": len(got)}, strategy, agent.peer_id, "cap")
+                assert (await asyncio.wait_for(sending, 10)).recipients == [agent.peer_id]
+            while agent.peer_id in node.links:  # a lost link has no event
+                await asyncio.sleep(0.005)
+        assert got == [{"n": 0}, {"n": 1}, {"n": 2}]
 
 
 async def test_a_slow_peer_of_a_multicast_delays_nobody() -> None:

@@ -37,6 +37,7 @@ WAYS: dict[str, tuple[Any, Send]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.rss
 @pytest.mark.parametrize("way", WAYS)
 def test_rss_is_flat(way: str) -> None:

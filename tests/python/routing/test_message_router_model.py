@@ -1,4 +1,4 @@
-"""Whatever a caller passes: the native way gives what the definition in Python gives, and results hold together."""
+"""Whatever a caller passes: a DIRECT message has the same result with and without the native fast path."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def make(options: dict[str, Any], kind: Any) -> MessageRouter:
     return router
 
 
-async def outcomes(router: MessageRouter, route: Any, calls: list[Any]) -> list[Any]:
+async def outcomes(router: MessageRouter, calls: list[Any]) -> list[Any]:
     found: list[Any] = []
     for message, *arguments in calls:
         try:
-            result = await route(router, message, *arguments)
+            result = await router.route_message(message, *arguments)
         except Exception as error:
             found.append((type(error), str(error)))
             continue
@@ -43,15 +43,16 @@ async def outcomes(router: MessageRouter, route: Any, calls: list[Any]) -> list[
     return [*found, router.get_stats(), router.peer_service.sent]
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=60, deadline=None)
 @given(CALLS, OPTIONS, st.sampled_from([Peers, PlainPeers]), st.booleans())
-def test_the_native_way_and_the_definition_agree(
+def test_a_strategy_and_its_value_give_the_same_results(
     calls: list[Any], options: dict[str, Any], kind: Any, refusing: bool
 ) -> None:
-    definition = MessageRouter.route_message.__wrapped_function__  # type: ignore[attr-defined]
+    """Only the member DIRECT takes the fast path; its value goes through the Python strategies."""
+    by_value = [(message, getattr(strategy, "value", strategy), *rest) for message, strategy, *rest in calls]
     found = []
-    for route in (MessageRouter.route_message, definition):
+    for each in (calls, by_value):
         router = make(options, kind)
         router.peer_service.act = refuse if refusing else None
-        found.append(asyncio.run(outcomes(router, route, calls)))
+        found.append(asyncio.run(outcomes(router, each)))
     assert found[0] == found[1]

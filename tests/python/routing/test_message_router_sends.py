@@ -411,11 +411,9 @@ async def test_the_recipients_of_a_broadcast_are_a_list_like_any_other(failed: i
 
 
 async def test_the_peer_service_sees_nothing_of_a_duplicate() -> None:
-    """Its coroutine is made before the id is looked up; left unawaited it would warn, which fails any test here."""
     service = Peers("b")
     router = router_for(service)
     results = [await router.route_message({"msg_id": "m"}, target="b") for _ in range(3)]
-    gc.collect()
     assert [result.errors for result in results] == [[], ["Duplicate message"], ["Duplicate message"]]
     assert service.targets == ["b"]
 

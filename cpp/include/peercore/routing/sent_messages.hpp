@@ -3,7 +3,6 @@
 #include <cmath>
 #include <cstddef>
 #include <cstdint>
-#include <optional>
 
 #include "peercore/base/clock.hpp"
 #include "peercore/base/fifo_table.hpp"
@@ -11,35 +10,33 @@
 namespace peercore::routing {
 
 struct SentMessagesLimits {
-  /// How long an id blocks after its message was begun; nothing: for good.
-  std::optional<Seconds> keep_for = Seconds{3600.0};
-  /// Most ids kept; the oldest go first.
+  /// How long an id blocks after its message was begun; may be infinite.
+  Seconds keep_for{3600.0};
+  /// Maximum number of ids; the oldest go first.
   std::size_t max_ids = 100'000;
   /// Whether a message that did not arrive blocks as well, as in v1.2.
   bool keep_failed = false;
 };
 
-/// Ids of the messages that are being sent or were sent, by which a second one is known as a duplicate.
+/// The ids of sent and in-flight messages, for detecting duplicates.
 ///
-/// An id blocks while its message is on its way, and after that if it arrived: a message that nobody got may be tried
-/// again. Ids are kept for a time and in a number that are both bounded; only messages on their way may exceed the
-/// number, since forgetting one would let its duplicate through. Each `begin` looks at two old ids at most, so none
-/// takes long. Times are one clock's, above 0, not going back. Not thread-safe.
+/// An id blocks while its message is in flight, and afterwards if it arrived: a failed message may be retried. Ids are
+/// bounded in age and number. Only in-flight messages may exceed the number, since forgetting one would let its
+/// duplicate through. Each `begin` evicts at most two ids. Times are monotonic and above 0. Not thread-safe.
 ///
-/// `Id` is a small value that names an id kept elsewhere. It has `==`, and `prefetch() const`, which starts loading
-/// what it names. Hashes are well mixed, and equal for equal ids.
+/// `Id` is a small handle with `==`. Hashes are well mixed, and equal for equal ids.
 template <class Id>
 class SentMessages {
  public:
   explicit SentMessages(SentMessagesLimits limits) : limits_(limits) {}
-  /// Holds from the next message on.
+  /// Applies from the next message on.
   void configure(SentMessagesLimits limits) noexcept { limits_ = limits; }
 
-  /// Notes that a message is on its way, and keeps `id`; or returns false, because it is a duplicate. A message that
+  /// Marks a message as in flight and stores `id`, or returns false for a duplicate. A message that
   /// was begun has to be given to `end` once.
   [[nodiscard]] bool begin(const Id& id, std::uint32_t hash, Seconds now) {
     if (Entry* const known = find(id, hash)) [[unlikely]] {
-      if (known->value.on_its_way() || !expired(known->value, now)) {
+      if (known->value.in_flight() || !expired(known->value, now)) {
         return false;
       }
       forget(*known);
@@ -51,7 +48,7 @@ class SentMessages {
     return true;
   }
 
-  /// `end` for a message that has arrived, if no other was begun after it: that takes no hash. Otherwise false.
+  /// `end` for a message that has arrived, if no other was begun after it: this needs no hash. Otherwise false.
   [[nodiscard]] bool end_newest(const Id& id) {
     const bool newest = !table_.empty() && table_.newest().value.id == id;
     if (newest) {
@@ -60,7 +57,7 @@ class SentMessages {
     return newest;
   }
 
-  /// `arrived`: whether anybody got it.
+  /// `arrived`: whether any recipient has it.
   void end(const Id& id, std::uint32_t hash, bool arrived) {
     Entry* const known = find(id, hash);
     if (known == nullptr) {
@@ -73,9 +70,6 @@ class SentMessages {
     }
   }
 
-  /// Starts loading the place at which `begin` will look for an id of this hash.
-  void prefetch(std::uint32_t hash) const noexcept { table_.prefetch(hash); }
-
   /// Calls `visit(id, begun)` for every id, the oldest first.
   template <class Visit>
   void each(Visit visit) const {
@@ -83,7 +77,7 @@ class SentMessages {
   }
   [[nodiscard]] std::size_t size() const noexcept { return table_.size(); }
 
-  /// Called with every id that is not kept any more. For callers that hold something for it.
+  /// Called with every id that leaves the table, so that the caller can release it.
   using OnForget = void (*)(void* context, const Id& id);
   void on_forget(OnForget callback, void* context) noexcept {
     on_forget_ = callback;
@@ -93,9 +87,9 @@ class SentMessages {
  private:
   struct Message {
     Id id;
-    double time;  // when it was begun; negative while it is on its way
+    double time;  // when it was begun; negative while it is in flight
 
-    [[nodiscard]] bool on_its_way() const noexcept { return time < 0.0; }
+    [[nodiscard]] bool in_flight() const noexcept { return time < 0.0; }
     [[nodiscard]] Seconds begun() const noexcept { return Seconds{std::abs(time)}; }
     void end() noexcept { time = std::abs(time); }
   };
@@ -106,32 +100,27 @@ class SentMessages {
   }
 
   [[nodiscard]] bool expired(const Message& message, Seconds now) const noexcept {
-    return limits_.keep_for && now - message.begun() >= *limits_.keep_for;
+    return now - message.begun() >= limits_.keep_for;
   }
 
   [[nodiscard]] bool oldest_is_due(Seconds now) noexcept {
     return !table_.empty() && (table_.size() >= limits_.max_ids || expired(table_.oldest().value, now));
   }
 
-  // Looks at two old ids for each new one. So their number shrinks to its bound again after many messages were on their
-  // way at once.
-  [[gnu::noinline]] void forget_old(Seconds now) {
+  // Two old ids for each new one, so that the table shrinks back to its bound after a burst of in-flight messages.
+  void forget_old(Seconds now) {
     for (int looked_at = 0; looked_at < 2 && oldest_is_due(now); ++looked_at) {
       Entry& oldest = table_.oldest();
-      if (oldest.value.on_its_way()) {  // to the end of the line, as if it had just been begun
+      if (oldest.value.in_flight()) {  // to the back of the queue, as if it had just been begun
         table_.push(oldest.hash, {oldest.value.id, -now.count()});
         table_.erase(table_.oldest());
       } else {
         forget(oldest);
       }
     }
-    if (!table_.empty()) {  // the next to go is in no cache any more
-      table_.oldest().value.id.prefetch();
-      prefetch(table_.oldest().hash);
-    }
   }
 
-  [[gnu::noinline]] void forget(Entry& entry) {
+  void forget(Entry& entry) {
     const Id id = entry.value.id;
     table_.erase(entry);
     if (on_forget_ != nullptr) {

@@ -1,0 +1,139 @@
+#include "routing/router_state.hpp"
+
+#include <cstring>
+#include <optional>
+#include <utility>
+#include <vector>
+
+namespace peercore::bindings {
+
+std::string_view RouterState::MessageId::bytes() const noexcept {
+  if (text == nullptr) {
+    return {reinterpret_cast<const char*>(&number), sizeof number};
+  }
+  return {static_cast<const char*>(PyUnicode_DATA(text)),
+          static_cast<std::size_t>(PyUnicode_GET_LENGTH(text)) * static_cast<std::size_t>(PyUnicode_KIND(text))};
+}
+
+bool RouterState::MessageId::operator==(const MessageId& other) const noexcept {
+  if (text == other.text) {
+    return number == other.number;
+  }
+  return text != nullptr && other.text != nullptr && PyUnicode_Compare(text, other.text) == 0;
+}
+
+RouterState::RouterState(const crypto::HashKey& key) : hash_key_(key) {
+  sent_.on_forget([](void* self, const MessageId& id) { static_cast<RouterState*>(self)->release(id); }, this);
+}
+
+RouterState::~RouterState() {
+  sent_.each([this](const MessageId& id, Seconds /*begun*/) { release(id); });
+}
+
+// Freeing a str runs no Python code. Other objects may, so they are freed by `settle`, outside the table.
+void RouterState::release(const MessageId& id) {
+  if (id.text != nullptr) {
+    Py_DECREF(id.text);
+  } else {
+    objects_.forget(id.object_key());
+  }
+}
+
+// `add`: whether an unknown object gets a number. False with a Python error set.
+bool RouterState::read_id(PyObject* object, bool add, MessageId& id) {
+  if (KeyRing::is_text(object)) [[likely]] {
+    id.text = object;
+    return PyUnicode_GetLength(object) >= 0;  // before CPython 3.12 this also readies a legacy str
+  }
+  KeyView view;
+  if (!(add ? objects_.resolve(object, view) : objects_.resolve_known(object, view))) {
+    return false;
+  }
+  std::memcpy(&id.number, view.text.data(), sizeof id.number);
+  return true;
+}
+
+std::uint32_t RouterState::hash(const MessageId& id) const noexcept {
+  return static_cast<std::uint32_t>(crypto::siphash13(hash_key_, id.bytes()));
+}
+
+RouterState::Begin RouterState::begin_message(PyObject* id) {
+  // An instance of a str subclass may refer to anything, so a plain copy is stored.
+  const Ref stored = KeyRing::is_text(id) ? Ref::steal(PyUnicode_FromObject(id)) : Ref::share(id);
+  MessageId key;
+  if (!stored || !read_id(stored.get(), true, key)) {
+    return Begin::raised;
+  }
+  const bool begun = sent_.begin(key, hash(key), SystemClock::coarse_monotonic());
+  if (begun) {
+    Py_XINCREF(key.text);
+  }
+  objects_.settle();
+  return begun ? Begin::begun : Begin::duplicate;
+}
+
+void RouterState::end_message(PyObject* id, bool arrived) {
+  if (arrived && PyUnicode_CheckExact(id) && sent_.end_newest({.text = id})) [[likely]] {
+    return;
+  }
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  if (MessageId key; read_id(id, false, key)) {
+    sent_.end(key, hash(key), arrived);
+  }
+  objects_.settle();
+  PyErr_Restore(type, value, traceback);
+}
+
+PyObject* RouterState::sent_ages() const {
+  const Seconds now = SystemClock().monotonic();
+  std::vector<std::pair<Ref, Seconds>> known;  // a copy, because an id's __hash__ may send messages
+  sent_.each([&](const MessageId& id, Seconds begun) {
+    known.emplace_back(id.text != nullptr ? Ref::share(id.text) : Ref::steal(objects_.to_object(id.object_key())),
+                       begun);
+  });
+  Ref ages = Ref::steal(PyDict_New());
+  for (const auto& [id, begun] : known) {
+    const Ref age = Ref::steal(PyFloat_FromDouble((now - begun).count()));
+    if (!ages || !age || !id || PyDict_SetItem(ages.get(), id.get(), age.get()) < 0) {
+      return nullptr;
+    }
+  }
+  return ages.release();
+}
+
+void RouterState::record_send(PyObject* peer, bool arrived, Seconds suspended_at) {
+  const bool waited = suspended_at != Seconds{0.0};
+  KeyView key;
+  if ((arrived && !waited && scores_.empty()) || !KeyRing::is_text(peer) || !objects_.resolve(peer, key)) {
+    return;
+  }
+  const Seconds now = SystemClock().monotonic();
+  if (arrived) {
+    scores_.arrived(key, now, waited ? std::optional(now - suspended_at) : std::nullopt);
+  } else {
+    scores_.failed(key, now);
+  }
+}
+
+PyObject* RouterState::rank(PyObject* peers, PyObject* reachable) {
+  std::vector<routing::PeerScores::Candidate> candidates;
+  for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(peers); ++i) {
+    PyObject* const peer = PyTuple_GET_ITEM(peers, i);
+    const int found = PySequence_Contains(reachable, peer);
+    KeyView key;
+    if (found < 0 || (KeyRing::is_text(peer) && !objects_.resolve(peer, key))) {
+      return nullptr;
+    }
+    candidates.push_back({key, found == 1});
+  }
+  Ref ranked = Ref::steal(PyList_New(0));
+  for (const std::uint32_t index : scores_.ranked(candidates, SystemClock().monotonic())) {
+    if (!ranked || PyList_Append(ranked.get(), PyTuple_GET_ITEM(peers, index)) < 0) {
+      return nullptr;
+    }
+  }
+  return ranked.release();
+}
+
+}  // namespace peercore::bindings

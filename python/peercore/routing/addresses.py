@@ -1,0 +1,89 @@
+"""Copies addresses from the registry to a peer service, and keeps the copies up to date."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Mapping, MutableMapping
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from peercore.registry import moves
+
+
+class _Temporary(str):
+    """An address that is in `peers` only while sends need it. Its type tells it from an equal one of the user's."""
+
+    senders = 0
+
+
+def _is_node(service: Any) -> bool:
+    return hasattr(type(service), "speaks_links")
+
+
+def _addresses(service: Any) -> Mapping[str, Any]:
+    peers = getattr(service, "peers", {})
+    return peers if type(peers) is dict or isinstance(peers, Mapping) else {}
+
+
+def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str]) -> dict[str, str]:
+    """Return those of `endpoints` that the peer service did not have for good, and tell a Node of the moved ones."""
+    known, is_node, unsettled = _addresses(service), _is_node(service), {}
+    for peer, endpoint in endpoints.items():
+        if endpoint and peer not in local:
+            address = known.get(peer)
+            if address != endpoint or type(address) is _Temporary:
+                unsettled[peer] = endpoint
+            if is_node and peer in known and isinstance(endpoint, str):
+                moves.follow(service, peer, endpoint)
+    return unsettled
+
+
+@contextmanager
+def introduced(service: Any, peer: str, endpoint: str) -> Iterator[None]:
+    """Let the peer service know a peer that only the registry knows, during a send. With `add_peer` it stays known."""
+    peers, own = service.peers, None
+    if isinstance(peers, MutableMapping):
+        own = peers.setdefault(peer, _Temporary(endpoint))
+        if isinstance(own, _Temporary) and own != endpoint:  # it has moved while earlier sends are in flight
+            own = peers[peer] = _Temporary(endpoint)
+    elif peer not in peers and hasattr(service, "add_peer"):
+        service.add_peer(peer, endpoint)
+        if _is_node(service):
+            moves.follow(service, peer, endpoint)
+    if not isinstance(own, _Temporary):
+        yield
+        return
+    own.senders += 1
+    try:
+        yield
+    finally:
+        own.senders -= 1
+        if not own.senders and peers.get(peer) is own:
+            del peers[peer]
+
+
+def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str]) -> None:
+    """Add to `copied` those of the registry's `endpoints` that the peer service has kept."""
+    known = _addresses(service)
+    for peer, endpoint in endpoints.items():
+        if known.get(peer) == endpoint and type(known[peer]) is not _Temporary:
+            copied[peer] = endpoint
+    if len(copied) > len(known):
+        for peer in copied.keys() - known.keys():
+            del copied[peer]
+
+
+def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> None:
+    """Replace a copied address with the registry's current one. An address that the user has set since then stays."""
+    before = copied.pop(peer)
+    entry = registry.find_by_id(peer) if hasattr(registry, "find_by_id") else None
+    listed = getattr(entry, "endpoint", None)
+    if isinstance(listed, str) and listed not in ("", before) and _addresses(service).get(peer) == before:
+        if _is_node(service):
+            moves.follow(service, peer, listed)
+        elif isinstance(service.peers, MutableMapping):
+            service.peers[peer] = listed
+        else:
+            with suppress(ValueError):  # a registry can hold anything
+                service.add_peer(peer, listed)
+    if (address := _addresses(service).get(peer)) and address in (before, listed):
+        copied[peer] = address
