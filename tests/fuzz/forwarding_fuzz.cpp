@@ -22,8 +22,8 @@ namespace {
 using routing::Arrival;
 using routing::Forwarding;
 using routing::ForwardingConfig;
-using routing::HopAnswer;
 using routing::HopMessage;
+using routing::HopResponse;
 using routing::HopStatus;
 using routing::Moment;
 
@@ -40,7 +40,7 @@ ForwardingConfig config(ByteReader& input) {
   const std::uint8_t shape = input.byte();
   config.max_queue_size = kMostHeld;
   config.default_ttl_s = 60;
-  config.most_remembered = 8;
+  config.max_remembered = 8;
   config.clamp_incoming = (shape & 1U) == 0;
   config.keep_forwarded = (shape & 2U) != 0;
   config.has_copies = (shape & 4U) != 0;
@@ -197,7 +197,7 @@ class Run {
     forwarding_.add_route(destination, std::move(route), now_);
   }
 
-  /// Some are answered now, some by somebody who was told of them, some never.
+  /// Some are responded now, some by somebody who was told of them, some never.
   void serve() {
     for (const std::string& hop : forwarding_.serve(now_)) {
       for (auto taken = forwarding_.take(hop, 2, 100, now_); !taken.empty();
@@ -214,7 +214,7 @@ class Run {
           break;
         }
         for (const Forwarding::Taken& each : taken) {
-          forwarding_.settle(hop, each.id, static_cast<HopAnswer>(input_.below(6)), now_);
+          forwarding_.settle(hop, each.id, static_cast<HopResponse>(input_.below(6)), now_);
         }
       }
     }

@@ -179,23 +179,23 @@ void HopNetwork::send(std::size_t index, std::size_t hop) {
   if (taken.empty()) {
     return;
   }
-  auto answers = std::make_shared<std::vector<std::pair<std::string, HopAnswer>>>();
+  auto answers = std::make_shared<std::vector<std::pair<std::string, HopResponse>>>();
   const bool reached = !cut(index, hop) && nodes_[hop].away_until <= now_ && !chance(trouble_.lost_requests);
-  const bool answered = reached && !chance(trouble_.lost_answers);
+  const bool responded = reached && !chance(trouble_.lost_answers);
   for (const Forwarding::Taken& each : taken) {
-    HopAnswer answer = HopAnswer::unreachable;
+    HopResponse answer = HopResponse::unreachable;
     if (reached) {
       const HopMessage& message = *node.core->find(each.id);
       std::vector<std::string_view> path(message.path.begin(), message.path.end());
       path.emplace_back(node.name);
       answer = arrive(index, hop, copy_of(message, id_in(each.wire), path));
     }
-    answers->emplace_back(each.id, answered ? answer : HopAnswer::unreachable);
+    answers->emplace_back(each.id, responded ? answer : HopResponse::unreachable);
   }
-  events_.push({now_ + (answered ? kLatency : kTimeOut), ++order_, index, std::move(answers), hop});
+  events_.push({now_ + (responded ? kLatency : kTimeOut), ++order_, index, std::move(answers), hop});
 }
 
-HopAnswer HopNetwork::arrive(std::size_t from, std::size_t to, HopMessage message) {
+HopResponse HopNetwork::arrive(std::size_t from, std::size_t to, HopMessage message) {
   Node& node = nodes_[to];
   if (nodes_[from].liar) {
     message.ttl_s = 1'000'000'000;
@@ -227,13 +227,13 @@ HopAnswer HopNetwork::arrive(std::size_t from, std::size_t to, HopMessage messag
   switch (arrival) {
     case Arrival::no_route:
     case Arrival::queue_full:
-      return HopAnswer::declined;
+      return HopResponse::declined;
     case Arrival::loop:
     case Arrival::ttl:
     case Arrival::hops:
-      return HopAnswer::refused;
+      return HopResponse::refused;
     default:
-      return HopAnswer::accepted_ex;
+      return HopResponse::accepted_ex;
   }
 }
 

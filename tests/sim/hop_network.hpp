@@ -63,7 +63,7 @@ class HopNetwork {
     double at;
     std::uint64_t order;
     std::size_t node;
-    std::shared_ptr<std::vector<std::pair<std::string, HopAnswer>>> answers;  // null: look at what is due
+    std::shared_ptr<std::vector<std::pair<std::string, HopResponse>>> answers;  // null: look at what is due
     std::size_t hop = 0;
     bool operator<(const Event& other) const noexcept { return at != other.at ? at > other.at : order > other.order; }
   };
@@ -78,7 +78,7 @@ class HopNetwork {
   void wake(std::size_t node, double at);
   void serve(std::size_t node);
   void send(std::size_t node, std::size_t hop);
-  [[nodiscard]] HopAnswer arrive(std::size_t from, std::size_t to, HopMessage message);
+  [[nodiscard]] HopResponse arrive(std::size_t from, std::size_t to, HopMessage message);
   void take_confirmations(Node& node);
 
   std::mt19937_64 random_;

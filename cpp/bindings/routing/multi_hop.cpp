@@ -1,4 +1,4 @@
-// peercore._core.HopForwarding: what MultiHopRouter asks of its decider, beside the hot calls of multi_hop_router.cpp.
+// peercore._core.HopForwarding. The two hot calls are in multi_hop_router.cpp.
 #include "routing/multi_hop.hpp"
 
 #include <algorithm>
@@ -19,21 +19,13 @@ namespace py = pybind11;
 using routing::Arrival;
 using routing::Forwarding;
 using routing::ForwardingConfig;
-using routing::HopAnswer;
 using routing::HopMessage;
+using routing::HopResponse;
 using routing::HopStatus;
 using routing::Moment;
 using routing::Route;
 
 constexpr double kUsPerS = 1e6;
-
-crypto::HashKey new_key() {
-  const Result<crypto::HashKey> key = crypto::random_hash_key();
-  if (!key) {
-    throw std::runtime_error("no random bytes");
-  }
-  return key.value();
-}
 
 Arrival arrival_of(std::string_view name) {
   for (std::size_t i = 0; i < routing::kArrivals; ++i) {
@@ -53,13 +45,13 @@ HopStatus status_of(std::string_view name) {
   return HopStatus::pending;
 }
 
-HopAnswer answer_of(std::string_view name) {
-  return name == "accepted"      ? HopAnswer::accepted
-         : name == "accepted_ex" ? HopAnswer::accepted_ex
-         : name == "declined"    ? HopAnswer::declined
-         : name == "refused"     ? HopAnswer::refused
-         : name == "unsent"      ? HopAnswer::unsent
-                                 : HopAnswer::unreachable;
+HopResponse response_of(std::string_view name) {
+  return name == "accepted"      ? HopResponse::accepted
+         : name == "accepted_ex" ? HopResponse::accepted_ex
+         : name == "declined"    ? HopResponse::declined
+         : name == "refused"     ? HopResponse::refused
+         : name == "unsent"      ? HopResponse::unsent
+                                 : HopResponse::unreachable;
 }
 
 py::tuple route_of(const std::string& destination, const Route& route) {
@@ -107,23 +99,23 @@ bool read_relayed(HopForwarding& self, PyObject* data, bool over_link, ReadMessa
          self.read_wire({PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))}, message);
 }
 
-// Behind one that is not read here none is taken: it would overtake that one.
+// Stops at the first message that it cannot read, so that no later one overtakes it.
 py::list pass_on(HopForwarding& self, const py::list& messages, bool over_link) {
   const Moment now = self.received_at();
   py::list results;
-  bool goes_on = true;
+  bool readable = true;
   for (std::size_t i = 0; i < messages.size(); ++i) {  // reading a payload may run code that changes the list
     const py::object data = messages[i];
     ReadMessage message;
-    goes_on = goes_on && read_relayed(self, data.ptr(), over_link, message);
-    const bool relayed = goes_on && message.final_destination != self.core().own_id();
-    // It needs no sender: that is the last node on its path.
+    readable = readable && read_relayed(self, data.ptr(), over_link, message);
+    const bool relayed = readable && message.final_destination != self.core().own_id();
+    // The sender is the last node of the path.
     results.append(relayed ? routing::name_of(self.core().receive(message, {}, now)) : std::string_view(""));
   }
   return results;
 }
 
-// An entry of the storage file, whose times and status it has beside the wire's fields.
+// An entry of the storage file: the wire's fields, plus status, creation time and retries.
 bool restore(HopForwarding& self, const py::dict& wire, std::string_view status, std::int64_t created_us,
              std::int32_t retry_count, std::int32_t max_retries) {
   const Moment now = self.now();
@@ -142,20 +134,20 @@ bool restore(HopForwarding& self, const py::dict& wire, std::string_view status,
   return true;
 }
 
-py::tuple take(HopForwarding& self, std::string_view hop, std::size_t most, std::size_t most_bytes) {
+py::tuple take(HopForwarding& self, std::string_view hop, std::size_t max_count, std::size_t max_bytes) {
   py::list ids;
   py::list texts;
-  for (const Forwarding::Taken& each : self.core().take(hop, most, most_bytes, self.now())) {
+  for (const Forwarding::Taken& each : self.core().take(hop, max_count, max_bytes, self.now())) {
     ids.append(py::str(each.id));
     texts.append(py::bytes(each.wire));
   }
   return py::make_tuple(ids, texts);
 }
 
-void settle(HopForwarding& self, std::string_view hop, const py::list& ids, const py::list& answers) {
+void settle(HopForwarding& self, std::string_view hop, const py::list& ids, const py::list& responses) {
   const Moment now = self.now();
-  for (std::size_t i = 0; i < std::min(ids.size(), answers.size()); ++i) {
-    self.core().settle(hop, utf8_of(ids[i].ptr()), answer_of(utf8_of(answers[i].ptr())), now);
+  for (std::size_t i = 0; i < std::min(ids.size(), responses.size()); ++i) {
+    self.core().settle(hop, utf8_of(ids[i].ptr()), response_of(utf8_of(responses[i].ptr())), now);
   }
 }
 
@@ -183,8 +175,8 @@ py::object route(HopForwarding& self, const py::str& to) {
 
 py::list routes_of(HopForwarding& self) {
   py::list found;
-  for (const auto& [destination, ways] : self.core().routes().all()) {
-    found.append(route_of(destination, ways.front()));
+  for (const auto& [destination, routes] : self.core().routes().all()) {
+    found.append(route_of(destination, routes.front()));
   }
   return found;
 }
@@ -267,17 +259,17 @@ ForwardingConfig config_of(const py::dict& given) {
   read("clamp_incoming", config.clamp_incoming);
   read("keep_forwarded", config.keep_forwarded);
   read("has_copies", config.has_copies);
-  read("report_answers", config.report_answers);
+  read("sign_confirmations", config.sign_confirmations);
   read("v1_2", config.v1_2);
   read_seconds("confirm_timeout", config.confirm_timeout);
   read_seconds("route_max_age", config.route_max_age);
   read_seconds("remember", config.remember);
-  config.hash_key = new_key();
+  config.hash_key = value_or_raise(crypto::random_hash_key());
   return config;
 }
 
-// The clock may be a method of whoever has the router: the garbage collector has to see it.
-void show_clock(PyHeapTypeObject* made) {
+// The clock may be a bound method of the router's owner, so the garbage collector has to see it.
+void traverse_clock(PyHeapTypeObject* made) {
   PyTypeObject& type = made->ht_type;
   type.tp_flags |= Py_TPFLAGS_HAVE_GC;
   type.tp_traverse = [](PyObject* object, visitproc visit, void* arg) {
@@ -314,7 +306,7 @@ Moment HopForwarding::received_at() const {
 }
 
 [[gnu::noinline]] void HopForwarding::rekey() {
-  core_.rekey(new_key());
+  core_.rekey(value_or_raise(crypto::random_hash_key()));
   guard_ = net::ForkGuard();
 }
 
@@ -342,20 +334,19 @@ void register_multi_hop(py::module_& module) {
         const routing::ConfirmedId parts = routing::split_id(utf8_of(id.ptr()));
         return parts.confirmed ? py::str(parts.base.data(), parts.base.size()) : id;
       },
-      "Return the id that a message was given, without the `~n` that counts how often it was sent anew.");
+      "Return the id that a message was given, without the `~n` that counts how often it was resent.");
   using Self = HopForwarding;
-  // A method of the decider that takes an id and the time.
+  // Binds a method of the core that takes an id and the time.
   const auto timed = [](auto method) {
     return [method](Self& self, std::string_view id) { return method(self.core(), id, self.now()); };
   };
-  py::class_<Self>(module, "HopForwarding", py::custom_type_setup(show_clock),
+  py::class_<Self>(module, "HopForwarding", py::custom_type_setup(traverse_clock),
                    "One node's part in store-and-forward delivery over several hops.")
       .def(py::init([](std::string own_id, const py::dict& config, const py::object& clock,
                        std::size_t max_payload_bytes) {
         return std::make_unique<Self>(std::move(own_id), config_of(config), Ref::share(clock.ptr()), max_payload_bytes);
       }))
-      .def_readwrite("direct", &Self::direct,
-                     "Whether HopRouter may send and take messages natively, since no Python code has to see them.")
+      .def_readwrite("direct", &Self::direct, "Whether messages may bypass Python.")
       .def_property(
           "max_queue_size", [](Self& self) { return self.core().config().max_queue_size; },
           [](Self& self, std::int64_t size) { self.core().set_max_queue_size(size); })
@@ -363,38 +354,37 @@ void register_multi_hop(py::module_& module) {
                     [](Self& self, std::int64_t seconds) { self.core().set_default_ttl(seconds); })
       // Messages of the application.
       .def(
-          "refusal",
-          [](Self& self, const py::str& to, std::int64_t ttl) { return self.core().refusal(utf8_of(to.ptr()), ttl); },
-          R"(Return why a message would be refused: "no_route", "queue_full" or "ttl"; "" if it would not. )"
-          "Counts refusals.")
-      .def(
           "submit",
-          [](Self& self, std::string_view to, std::string_view payload, std::int64_t ttl, bool confirm) {
-            if (!can_be_read(payload)) {
+          [](Self& self, const py::str& to, const py::object& payload, std::int64_t ttl, bool confirm) {
+            const auto submitted = self.submit(utf8_of(to.ptr()), payload.ptr(), ttl, confirm);
+            if (!submitted) {
               throw py::error_already_set();
             }
-            return std::string(self.core().submit(to, payload, ttl, confirm, self.now()).id);
+            return std::pair(std::string(submitted->id), std::string(submitted->refusal));
           },
-          "Take a message, its payload as a JSON text, and return its id. confirm: `confirmations` will tell its end.")
+          R"(Queue a message. Return (id, ""), or ("", why it is refused). confirm: report its end in `confirmations`.)")
+      .def(
+          "count_refused", [](Self& self) { self.core().count_refused(); },
+          "Count a message that the disk queue refused.")
       .def(
           "sign", [](Self& self, std::string_view id, std::string text) { self.core().sign(id, std::move(text)); },
-          "Add the sender's signature to a message that was submitted just now, or is one of `answers`.")
-      .def("restore", &restore, "Take back a stored message; False if it is none.")
+          "Add the sender's signature to a message that was submitted just now, or is one of `unsigned_confirmations`.")
+      .def("restore", &restore, "Load a stored message; False if it is invalid.")
       .def(
           "withdraw", [](Self& self, std::string_view id) { self.core().withdraw(id); },
-          "Give up a message that could not be copied. It may come again.")
+          "Drop a message that could not be stored. It may be received again.")
       .def("copied", timed([](Forwarding& self, std::string_view id, Moment now) { self.copied(id, now); }),
            "Let a message be sent, now that there is a copy of it on disk.")
       // Messages of other nodes.
       .def("receive", &receive, py::arg("sender"), py::arg("data"), py::arg("over_link") = false,
-           "Take any object as a message. Return what became of it, as `stats` names it, and its id. over_link: the "
+           "Receive any object as a message. Return its outcome, as `stats` names it, and its id. over_link: the "
            "payload may be a JSON text in bytes.")
       .def("pass_on", &pass_on, py::arg("messages"), py::arg("over_link"),
-           R"(As `receive` for those that are for other nodes. Return what became of each; "" for all that it left. )"
+           R"(As `receive` for those that are for other nodes. Return each one's outcome; "" for all that it left. )"
            "over_link: they are JSON texts in bytes.")
       .def(
           "count", [](Self& self, std::string_view arrival) { self.core().count(arrival_of(arrival)); },
-          "Count what became of a message that was not given to `receive`.")
+          "Count the outcome of a message that was not given to `receive`.")
       .def(
           "handled",
           [](Self& self, std::string_view id, std::string_view how) {
@@ -408,7 +398,7 @@ void register_multi_hop(py::module_& module) {
           },
           "Note that the node `by` has a message of this node's application; False if there is no such message.")
       .def(
-          "answers", [](Self& self) { return self.core().answers(); },
+          "unsigned_confirmations", [](Self& self) { return self.core().unsigned_confirmations(); },
           "Return the ids of the confirmations that this node has made since the last call, to sign them.")
       // Next hops.
       .def(
@@ -421,21 +411,20 @@ void register_multi_hop(py::module_& module) {
             return (self.core().next_due(now) - now.steady).count();
           },
           "Return the seconds until `serve` or `tick` has something to do.")
-      .def(
-          "take", &take,
-          "Return the next messages of a hop: their ids, and their JSON texts in bytes. Empty lists give the hop back.")
+      .def("take", &take,
+           "Return the next messages of a hop: their ids, and their JSON texts in bytes. Empty lists release the hop.")
       .def("first_waiting",
            timed([](Forwarding& self, std::string_view hop, Moment now) { return self.first_waiting(hop, now); }),
-           "Return the id of the message that `take` would begin with. None gives the hop back.")
-      .def("take_one", &take_one, "Return (next hop, JSON text in bytes) of a message out of its turn, or None.")
+           "Return the id of the message that `take` would begin with. None releases the hop.")
+      .def("take_one", &take_one, "Return (next hop, JSON text in bytes) of one message, out of order, or None.")
       .def("settle", &settle,
-           R"(Note what a hop said to each of some messages: "accepted", "accepted_ex" (by a native node), "declined" )"
-           R"((for now), "refused", "unreachable", or "unsent" if the sending was given up: that is no attempt.)")
+           R"(Record a hop's response to each message: "accepted", "accepted_ex" (by a native node), "declined" )"
+           R"((for now), "refused", "unreachable", or "unsent" if it was cancelled, which is not an attempt.)")
       .def("release", timed([](Forwarding& self, std::string_view hop, Moment now) { self.release(hop, now); }),
-           "Give a hop back whose answer will not come: its messages are sent again.")
+           "Release a hop whose response will not come: its messages are sent again.")
       .def(
           "release_all", [](Self& self) { self.core().release_all(self.now()); },
-          "Give back every hop: whoever served them is gone.")
+          "Release every hop, because the tasks that served them are gone.")
       .def(
           "tick", [](Self& self) { self.core().tick(self.now()); },
           "Let messages expire, and send those again that were not confirmed in time.")
@@ -447,7 +436,7 @@ void register_multi_hop(py::module_& module) {
            "Return the best route to a destination, or None: (destination, next hop, metric, path, microseconds since "
            "the epoch at which it was added, whether the next hop is the destination).")
       .def("routes", &routes_of, "Return the best route to each destination, as `route` does.")
-      // What there is.
+      // State.
       .def("messages", &messages_of,
            "Return the fields of v1.2's QueuedMessage for each message, the oldest first. The payload is a JSON text, "
            "times are microseconds since the epoch.")
@@ -457,7 +446,8 @@ void register_multi_hop(py::module_& module) {
       .def("passed", &passed, "Return a dict: id -> epoch seconds at which the message passed.")
       .def("confirmations", &confirmations,
            "Return (id, delivered, reason) of the messages that have ended since the last call.")
-      .def("gone", &gone, "Return (id, status) of the copied messages that have gone on or ended since the last call.")
+      .def("gone", &gone,
+           "Return (id, status) of the copied messages that were forwarded or ended since the last call.")
       .def("stats", &stats_of)
       .def(
           "version", [](Self& self) { return self.core().version(); },

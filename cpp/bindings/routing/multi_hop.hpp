@@ -12,7 +12,7 @@
 
 namespace peercore::bindings {
 
-/// What is looked at first in an incoming message, which may be any object. Borrowed; null where missing.
+/// The fields of an incoming message that the duplicate check needs. Borrowed; null where missing.
 struct HopParts {
   explicit HopParts(PyObject* message);
 
@@ -20,10 +20,9 @@ struct HopParts {
   PyObject* forward = nullptr;  ///< null unless it is a dict
 };
 
-/// A message that was read from Python objects. It points into them, and is good until Python code runs, which a clock
-/// may be, or until another one is read.
+/// A message that points into Python objects. Valid until Python code runs (a clock callable too), or the next `read`.
 struct ReadMessage : routing::HopMessage {
-  std::string spill;  ///< for `payload_text`
+  std::string spill;  ///< holds a payload that is too large for the shared buffer
 };
 
 /// peercore._core.HopForwarding: a node's forwarding, for MultiHopRouter. Thread safety: the GIL.
@@ -33,9 +32,9 @@ class HopForwarding {
   HopForwarding(std::string own_id, const routing::ForwardingConfig& config, Ref clock, std::size_t max_payload_bytes);
 
   [[nodiscard]] routing::Moment now() const;
-  /// The same, for messages that come in: much cheaper, and late by a tick of the kernel's clock at most.
+  /// A cheaper `now` for incoming messages, at most one kernel tick late.
   [[nodiscard]] routing::Moment received_at() const;
-  /// The decider. After a fork the child gets ids of its own.
+  /// In a forked child this first draws a new key, so that the parent's message ids are not repeated.
   [[nodiscard]] routing::Forwarding& core() {
     if (guard_.forked()) [[unlikely]] {
       rekey();
@@ -43,7 +42,15 @@ class HopForwarding {
     return core_;
   }
 
-  /// Whether a message of this id has passed, which is counted.
+  struct Submitted {
+    std::string_view id;       ///< valid until the core changes
+    std::string_view refusal;  ///< empty, or "no_route", "queue_full", "ttl", "malformed" or "too_large"
+  };
+  /// Queues a message of this node's application. Nothing, with a Python error set, if the payload is not JSON.
+  [[nodiscard]] std::optional<Submitted> submit(std::string_view destination, PyObject* payload, std::int64_t ttl_s,
+                                                bool confirm);
+
+  /// Whether this id has been seen; if so, counts a duplicate.
   [[nodiscard]] bool drops_as_duplicate(std::string_view id) noexcept {
     const bool seen = core_.seen(id);
     if (seen) {
@@ -55,7 +62,7 @@ class HopForwarding {
   enum class From : std::uint8_t {
     anywhere,
     link,  ///< its payload may be the JSON text that `read_json_around` has left
-    file,  ///< this node had taken it before, whatever its size
+    file,  ///< this node accepted it earlier, so no size limit applies
   };
   /// Reads an incoming message into a new `message`. False when it is malformed; no Python error is set then.
   [[nodiscard]] bool read(PyObject* sender, PyObject* data, ReadMessage& message, From from = From::anywhere);
@@ -65,9 +72,8 @@ class HopForwarding {
   [[nodiscard]] PyObject* clock() const noexcept { return clock_.get(); }
   void forget_clock() noexcept { clock_ = Ref::share(Py_None); }
   [[nodiscard]] std::int64_t default_ttl_s() const noexcept { return core_.config().default_ttl_s; }
-  [[nodiscard]] std::size_t max_payload_bytes() const noexcept { return max_payload_bytes_; }
 
-  /// Whether messages may be sent and taken natively, since no Python code has to see them.
+  /// Whether messages may bypass Python: no option (signatures, tracing, a disk queue) needs to see them.
   bool direct = false;
 
  private:
@@ -94,21 +100,13 @@ class HopForwarding {
   return {characters, static_cast<std::size_t>(size)};
 }
 
-/// A payload's JSON, as json.dumps writes it; or nothing, with the error set of json.dumps or of `can_be_read`. Good
-/// until Python code runs or the next call. A long or unusual one lies in `spill`, which is empty before.
-[[nodiscard]] std::optional<std::string_view> payload_text(PyObject* payload, std::string& spill);
-/// Whether every node on the way can read a payload, inside whatever it lies in there. False with a ValueError set.
-[[nodiscard]] bool can_be_read(std::string_view payload);
-
 void intern_hop_fields();
-/// Starts loading what `read` will look at, side by side: it would wait for each piece in turn. Both are dicts.
-void expect_parts(PyObject* message, PyObject* forward) noexcept;
-/// Whom a message is for, by its `forward`. Borrowed; null where missing.
+/// `forward["final_destination"]`. Borrowed; null where missing.
 [[nodiscard]] PyObject* destination_of(PyObject* forward);
 
-/// The raw base type of MultiHopRouter, with what is done natively from the call to the answer.
+/// The raw base type of MultiHopRouter.
 [[nodiscard]] bool register_hop_router(PyObject* module);
-/// The decider in a Python object; null if that is none.
+/// Null unless `object` is a HopForwarding.
 [[nodiscard]] HopForwarding* forwarding_of(PyObject* object);
 
 }  // namespace peercore::bindings

@@ -1,4 +1,4 @@
-// Incoming messages of other nodes: dicts of any content (contract message_router, B3; faults B-F15, B-F16).
+// Converts Python objects to messages. Incoming ones are untrusted dicts of any content.
 #include <algorithm>
 #include <array>
 #include <optional>
@@ -6,7 +6,6 @@
 
 #include "base/dict_items.hpp"
 #include "peercore/base/iso_time.hpp"
-#include "peercore/base/prefetch.hpp"
 #include "peercore/queue/json_text.hpp"
 #include "peercore/routing/wire_reader.hpp"
 #include "routing/multi_hop.hpp"
@@ -18,7 +17,7 @@ namespace {
 using routing::Forwarding;
 using routing::HopMessage;
 
-// Interned and kept for good, in the order in which nodes write them.
+// Interned, in the order in which nodes write them.
 std::array<PyObject*, 3> part_names_{};
 std::array<PyObject*, 9> forward_names_{};
 
@@ -27,23 +26,15 @@ auto interned(Texts... texts) {
   return std::array{PyUnicode_InternFromString(texts)...};
 }
 
-// The first test answers nearly always, without a look into the type.
-bool is_dict(PyObject* object) noexcept {
-  if (PyDict_CheckExact(object)) [[likely]] {
-    return true;
-  }
-  return PyDict_Check(object);
-}
-
 // Empty unless it is a str of an acceptable length.
-std::string_view text_of(PyObject* value, std::size_t longest = Forwarding::kLongestId) {
+std::string_view text_of(PyObject* value, std::size_t max_length = Forwarding::kMaxIdBytes) {
   const std::string_view text = value != nullptr ? utf8_of(value) : std::string_view();
-  return text.size() <= longest ? text : std::string_view();
+  return text.size() <= max_length ? text : std::string_view();
 }
 
 template <class Text>
-bool read_text(PyObject* value, Text& text, std::size_t longest = Forwarding::kLongestId) {
-  text = text_of(value, longest);
+bool read_text(PyObject* value, Text& text, std::size_t max_length = Forwarding::kMaxIdBytes) {
+  text = text_of(value, max_length);
   return !text.empty();
 }
 
@@ -55,20 +46,20 @@ bool read_integer(PyObject* value, Integer& number) {
   if (!PyLong_Check(value) || PyBool_Check(value)) {
     return false;
   }
-  constexpr std::int64_t kMost = std::numeric_limits<Integer>::max();
+  constexpr std::int64_t kMax = std::numeric_limits<Integer>::max();
   std::int64_t read = 0;
   if (!integer_of(value, read)) {
     int sign = 0;
     static_cast<void>(PyLong_AsLongLongAndOverflow(value, &sign));
-    read = sign * kMost;
+    read = sign * kMax;
   }
-  number = static_cast<Integer>(std::clamp(read, -kMost, kMost));
+  number = static_cast<Integer>(std::clamp(read, -kMax, kMax));
   return true;
 }
 
 template <class Text>
-bool read_names(PyObject* value, std::vector<Text>& names, std::size_t max_count = Forwarding::kLongestPath,
-                std::size_t max_length = Forwarding::kLongestId) {
+bool read_names(PyObject* value, std::vector<Text>& names, std::size_t max_count = Forwarding::kMaxPathLength,
+                std::size_t max_length = Forwarding::kMaxIdBytes) {
   names.clear();
   if (value == nullptr) {
     return true;
@@ -93,17 +84,41 @@ bool read_names(PyObject* value, std::vector<Text>& names, std::size_t max_count
 [[gnu::noinline]] bool read_extension(PyObject* via, PyObject* signature, HopMessage& message) {
   message.extension = std::make_unique<routing::HopExtension>();
   return read_names(via, message.extension->via) &&
-         (signature == nullptr || read_text(signature, message.extension->signature, Forwarding::kLongestSignature));
+         (signature == nullptr || read_text(signature, message.extension->signature, Forwarding::kMaxSignatureBytes));
 }
 
-bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_bytes, ReadMessage& message) {
+// A payload's JSON as json.dumps writes it, valid until Python code runs or the next call. A large or unusual one is
+// written to the empty `spill`. Nothing, with a Python error set, unless every node on the path can read it.
+std::optional<std::string_view> payload_text(PyObject* payload, std::string& spill) {
+  constexpr std::size_t kMaxBufferBytes = 1 << 17;
+  static std::string buffer;  // used under the GIL, by nothing that runs Python code
+  const auto written = write_json_over(buffer, payload, false);
+  if (buffer.capacity() > kMaxBufferBytes) [[unlikely]] {
+    spill.swap(buffer);  // the characters stay where they are
+  }
+  if (written) [[likely]] {
+    return written;
+  }
+  spill.clear();
+  if (!append_json(spill, payload)) {
+    return std::nullopt;
+  }
+  if (!queue::is_json(spill)) {
+    PyErr_Format(PyExc_ValueError, "payload is nested deeper than %zu, or has a number too long to read",
+                 queue::kMaxJsonDepth);
+    return std::nullopt;
+  }
+  return spill;
+}
+
+bool read_payload(PyObject* value, HopForwarding::From from, std::size_t max_bytes, ReadMessage& message) {
   if (value == nullptr) {
     message.payload = "{}";
     return true;
   }
   if (from == HopForwarding::From::link && PyBytes_Check(value)) {
     message.payload = {PyBytes_AS_STRING(value), static_cast<std::size_t>(PyBytes_GET_SIZE(value))};
-    return message.payload.starts_with('{') && message.payload.size() <= most_bytes;
+    return message.payload.starts_with('{') && message.payload.size() <= max_bytes;
   }
   if (!PyDict_Check(value)) {
     return false;
@@ -114,32 +129,27 @@ bool read_payload(PyObject* value, HopForwarding::From from, std::size_t most_by
     return false;
   }
   message.payload = *text;
-  return text->size() <= most_bytes;
+  return text->size() <= max_bytes;
 }
 
 }  // namespace
 
-[[gnu::noinline]] std::optional<std::string_view> payload_text(PyObject* payload, std::string& spill) {
-  constexpr std::size_t kMostSpare = 1 << 17;
-  static std::string room;  // used under the GIL, by nothing that runs Python code
-  const auto written = write_json_over(room, payload, false);
-  if (room.capacity() > kMostSpare) [[unlikely]] {
-    spill.swap(room);  // the characters stay where they are
+std::optional<HopForwarding::Submitted> HopForwarding::submit(std::string_view destination, PyObject* payload,
+                                                              std::int64_t ttl_s, bool confirm) {
+  if (const std::string_view refusal = core().refusal(destination, ttl_s); !refusal.empty()) {
+    return Submitted{{}, refusal};
   }
-  if (written) [[likely]] {
-    return written;
+  const routing::Moment time = now();  // first, because a clock callable would invalidate the payload's text
+  std::string spill;
+  const std::optional<std::string_view> text = payload_text(payload, spill);
+  if (!text) {
+    return std::nullopt;
   }
-  spill.clear();
-  return append_json(spill, payload) && can_be_read(spill) ? std::optional<std::string_view>(spill) : std::nullopt;
-}
-
-bool can_be_read(std::string_view payload) {
-  if (queue::is_json(payload)) {
-    return true;
+  if (!PyDict_Check(payload) || text->size() > max_payload_bytes_) {
+    core_.count_refused();
+    return Submitted{{}, PyDict_Check(payload) ? "too_large" : "malformed"};
   }
-  PyErr_Format(PyExc_ValueError, "payload is nested deeper than %zu, or has a number too long to read",
-               queue::kMaxJsonDepth);
-  return false;
+  return Submitted{core_.submit(destination, *text, ttl_s, confirm, time).id, {}};
 }
 
 void intern_hop_fields() {
@@ -149,25 +159,11 @@ void intern_hop_fields() {
 }
 
 HopParts::HopParts(PyObject* message) {
-  if (is_dict(message)) [[likely]] {
-    expect_items(message, part_names_.size());
+  if (PyDict_Check(message)) [[likely]] {
     const auto [its_id, its_forward] = items_named(message, std::array{part_names_[0], part_names_[1]});
     id = its_id;
-    forward = its_forward != nullptr && is_dict(its_forward) ? its_forward : nullptr;
+    forward = its_forward != nullptr && PyDict_Check(its_forward) ? its_forward : nullptr;
   }
-}
-
-void expect_parts(PyObject* message, PyObject* forward) noexcept {
-  constexpr std::size_t kFirstItems = 6;
-  expect_items(forward, kFirstItems);
-  PyObject* const payload = items_named(message, part_names_).back();
-  if (payload != nullptr && PyDict_CheckExact(payload)) {
-    expect_items(payload, kFirstItems);
-  }
-  static_cast<void>(all_items(forward, [](PyObject* /*name*/, PyObject* value) {
-    prefetch(value, sizeof(PyListObject));
-    return true;
-  }));
 }
 
 PyObject* destination_of(PyObject* forward) {
@@ -176,9 +172,9 @@ PyObject* destination_of(PyObject* forward) {
 
 // The payload comes first: writing it may run Python code, after which nothing that was borrowed could be relied on.
 [[gnu::flatten]] bool HopForwarding::read(PyObject* sender, PyObject* data, ReadMessage& message, From from) {
-  // The limits are for others' messages. The file also holds this node's own, and paths that end with this node.
-  const auto limit = [from](std::size_t of_others) { return from == From::file ? std::string::npos : of_others; };
-  const std::size_t max_id = limit(Forwarding::kLongestId);
+  // The limits apply to incoming messages. The file also holds this node's own, and paths that end with this node.
+  const auto limit = [from](std::size_t incoming) { return from == From::file ? std::string::npos : incoming; };
+  const std::size_t max_id = limit(Forwarding::kMaxIdBytes);
   if (!PyDict_Check(data) ||
       !read_payload(items_named(data, part_names_).back(), from, limit(max_payload_bytes_), message)) {
     return false;
@@ -189,7 +185,7 @@ PyObject* destination_of(PyObject* forward) {
   }
   const auto [original_sender, destination, path, hop_count, max_hops, ttl, expires_at, via, signature] =
       items_named(parts.forward, forward_names_);
-  if (!read_names(path, path_, limit(Forwarding::kLongestPath), max_id)) {
+  if (!read_names(path, path_, limit(Forwarding::kMaxPathLength), max_id)) {
     return false;
   }
   message.path = path_;

@@ -1,4 +1,4 @@
-// peercore._core.HopRouter: base of MultiHopRouter, with the calls that are done natively from end to end.
+// peercore._core.HopRouter: base of MultiHopRouter. Its two hot calls skip Python while no option needs it.
 #include "routing/multi_hop.hpp"
 
 #include <structmember.h>
@@ -25,16 +25,15 @@ struct HopRouterObject {
 };
 
 PyTypeObject* type_ = nullptr;
-PyObject* warn_refused_ = nullptr;
 PyObject* wake_ = nullptr;
-OverrideGuard routes_;     // watches MultiHopRouter.get_route, which v1.2 asks through self
+OverrideGuard routes_;     // watches MultiHopRouter.get_route, which v1.2 calls through self
 OverrideGuard transport_;  // watches MultiHopRouter._send_to_peer, by which v1.2 sends
 
 PyTypeObject* router_type() noexcept { return type_; }
 HopRouterObject* as_router(PyObject* object) noexcept { return reinterpret_cast<HopRouterObject*>(object); }
 
 // Null when Python code has to see the messages.
-HopForwarding* short_cut(PyObject* object) {
+HopForwarding* fast_path(PyObject* object) {
   HopRouterObject* self = as_router(object);
   if (self->native == nullptr || !self->native->direct || !routes_.pristine(Py_TYPE(object), self->dict)) [[unlikely]] {
     return nullptr;
@@ -42,51 +41,37 @@ HopForwarding* short_cut(PyObject* object) {
   return self->native;
 }
 
-// Lets the sending begin, if it does not go on already. The caller's own transport needs no `start`, so that whoever
-// served it may be gone, with a loop that has ended: `_wake` sees that.
+// Wakes the dispatcher if it has work earlier than it expects. An overridden `_send_to_peer` needs no `start`, so its
+// event loop may have ended meanwhile, which only `_wake` can tell.
 bool wake(PyObject* self, HopForwarding& native) {
-  const bool goes_on = !native.core().wants_service() && transport_.pristine(Py_TYPE(self), as_router(self)->dict);
-  return goes_on || Ref::steal(PyObject_CallMethodNoArgs(self, wake_));
+  const bool on_schedule = !native.core().wants_service() && transport_.pristine(Py_TYPE(self), as_router(self)->dict);
+  return on_schedule || Ref::steal(PyObject_CallMethodNoArgs(self, wake_));
 }
 
 Step run_send(PyObject* const* arguments, PyObject** result) {
-  HopForwarding* native = short_cut(arguments[0]);
+  HopForwarding* native = fast_path(arguments[0]);
   PyObject* const ttl = arguments[3];
   const std::string_view destination = utf8_of(arguments[1]);
-  if (native == nullptr || destination.empty() || !PyDict_Check(arguments[2]) || (ttl != nullptr && ttl != Py_None)) {
+  if (native == nullptr || destination.empty() || (ttl != nullptr && ttl != Py_None)) {
     return Step::delegate;
   }
-  if (const std::string_view reason = native->core().refusal(destination, native->default_ttl_s()); !reason.empty()) {
-    const Ref text = Ref::steal(PyUnicode_FromStringAndSize(reason.data(), static_cast<Py_ssize_t>(reason.size())));
-    if (!text ||
-        !Ref::steal(PyObject_CallMethodObjArgs(arguments[0], warn_refused_, arguments[1], text.get(), nullptr))) {
-      return Step::raised;
-    }
-    *result = Py_NewRef(Py_None);
-    return Step::returned;
-  }
-  const routing::Moment now = native->now();
-  std::string spill;
-  const std::optional<std::string_view> payload = payload_text(arguments[2], spill);
-  if (!payload) {
+  const auto submitted = native->submit(destination, arguments[2], native->default_ttl_s(), false);
+  if (!submitted) {
     return Step::raised;
   }
-  if (payload->size() > native->max_payload_bytes()) {
-    return Step::delegate;
+  if (const std::string_view reason = submitted->refusal; !reason.empty()) {
+    *result = PyObject_CallMethod(arguments[0], "_warn_refused", "Os#", arguments[1], reason.data(),
+                                  static_cast<Py_ssize_t>(reason.size()));  // returns None
+  } else {
+    Ref id =
+        Ref::steal(PyUnicode_FromStringAndSize(submitted->id.data(), static_cast<Py_ssize_t>(submitted->id.size())));
+    *result = id && wake(arguments[0], *native) ? id.release() : nullptr;
   }
-  const std::string_view id = native->core().submit(destination, *payload, native->default_ttl_s(), false, now).id;
-  const Ref text = Ref::steal(PyUnicode_FromStringAndSize(id.data(), static_cast<Py_ssize_t>(id.size())));
-  if (!text || !wake(arguments[0], *native)) {
-    return Step::raised;
-  }
-  *result = Py_NewRef(text.get());
-  return Step::returned;
+  return *result != nullptr ? Step::returned : Step::raised;
 }
 
-// A new message, unless it is for this node: a handler has to see that one.
-[[gnu::noinline]] Step take_in(HopForwarding& native, PyObject* const* arguments, PyObject* forward,
-                               PyObject** result) {
-  expect_parts(arguments[2], forward);
+// Queues a message for its next hop. One for this node goes to Python, which calls the handler.
+[[gnu::noinline]] Step relay(HopForwarding& native, PyObject* const* arguments, PyObject* forward, PyObject** result) {
   PyObject* const destination = destination_of(forward);
   if (destination == nullptr || same_text(utf8_of(destination), native.core().own_id())) {
     return Step::delegate;
@@ -105,7 +90,7 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
 }
 
 [[gnu::flatten]] Step run_incoming(PyObject* const* arguments, PyObject** result) {
-  HopForwarding* native = short_cut(arguments[0]);
+  HopForwarding* native = fast_path(arguments[0]);
   if (native == nullptr) [[unlikely]] {
     return Step::delegate;
   }
@@ -117,7 +102,7 @@ Step run_send(PyObject* const* arguments, PyObject** result) {
     *result = Py_NewRef(Py_True);
     return Step::returned;
   }
-  return take_in(*native, arguments, parts.forward, result);
+  return relay(*native, arguments, parts.forward, result);
 }
 
 constexpr NativeOperation kSend{
@@ -185,7 +170,7 @@ PyObject* get_forwarding(PyObject* object, void* /*unused*/) {
 int set_forwarding(PyObject* object, PyObject* value, void* /*unused*/) {
   HopForwarding* const given = value != nullptr ? forwarding_of(value) : nullptr;
   if (given == nullptr) {
-    PyErr_SetString(PyExc_TypeError, "_forwarding is a HopForwarding");
+    PyErr_SetString(PyExc_TypeError, "_forwarding must be a HopForwarding");
     return -1;
   }
   HopRouterObject* self = as_router(object);
@@ -209,11 +194,12 @@ PyMemberDef members[] = {
     {"__weaklistoffset__", T_PYSSIZET, offsetof(HopRouterObject, weak_references), READONLY, nullptr},
     {nullptr, 0, 0, 0, nullptr}};
 
-PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
-                         {"_forwarding", get_forwarding, set_forwarding, "HopForwarding: the decider.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+PyGetSetDef getters[] = {
+    {"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
+    {"_forwarding", get_forwarding, set_forwarding, "HopForwarding: the forwarding state.", nullptr},
+    {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
-PyMethodDef methods[] = {{"_bind", bind, METH_NOARGS | METH_CLASS, "Note what get_route and _send_to_peer mean."},
+PyMethodDef methods[] = {{"_bind", bind, METH_NOARGS | METH_CLASS, "Record the original get_route and _send_to_peer."},
                          {nullptr, nullptr, 0, nullptr}};
 
 PyType_Slot slots[] = {{Py_tp_new, slot(router_new)},
@@ -232,7 +218,6 @@ PyType_Spec spec = {"peercore._core.HopRouter", sizeof(HopRouterObject), 0,
 
 bool register_hop_router(PyObject* module) {
   wake_ = PyUnicode_InternFromString("_wake");
-  warn_refused_ = PyUnicode_InternFromString("_warn_refused");
   add_operation(kSend);
   add_operation(kIncoming);
   return add_type(module, spec, type_);

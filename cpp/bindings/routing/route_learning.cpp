@@ -1,4 +1,4 @@
-// peercore._core.RouteLearner: routes that neighbours tell of, put into a HopForwarding's table.
+// peercore._core.RouteLearner: routes that neighbours advertise, added to a HopForwarding's table.
 #include "peercore/routing/route_learning.hpp"
 
 #include <cmath>
@@ -25,33 +25,33 @@ class RouteLearner {
 
   void exchanged(std::string_view neighbour, std::optional<double> seconds) {
     core_.exchanged(neighbour, seconds ? std::optional(Seconds{*seconds}) : std::nullopt, now());
-    pass_on();
+    apply_changes();
   }
 
   bool receive(const py::str& neighbour, const py::handle& payload) {
     const std::string_view name = utf8_of(neighbour.ptr());
-    Advertisement said;
-    const bool taken = !name.empty() && read(payload, said) && core_.receive(name, said, now());
-    pass_on();
+    Advertisement advertised;
+    const bool taken = !name.empty() && read(payload, advertised) && core_.receive(name, advertised, now());
+    apply_changes();
     return taken;
   }
 
   py::dict advertisement(std::string_view neighbour) {
-    const Advertisement said = core_.advertise(neighbour, now());
+    const Advertisement advertised = core_.advertise(neighbour, now());
     py::list routes;
-    for (const AdvertisedRoute& route : said.routes) {
+    for (const AdvertisedRoute& route : advertised.routes) {
       const py::object metric = std::isinf(route.metric) ? py::object(py::none()) : py::float_(route.metric);
       routes.append(py::make_tuple(route.destination, route.sequence, metric));
     }
     py::dict payload;
     payload["routes"] = std::move(routes);
-    payload["wanted"] = py::cast(said.wanted);
+    payload["wanted"] = py::cast(advertised.wanted);
     return payload;
   }
 
   void tick() {
     core_.tick(now());
-    pass_on();
+    apply_changes();
   }
 
   [[nodiscard]] bool urgent() noexcept { return core_.urgent(); }
@@ -67,10 +67,10 @@ class RouteLearner {
  private:
   [[nodiscard]] Seconds now() const { return forwarding_.now().steady; }
 
-  void pass_on() { forwarding_.core().learn(core_.changes(), forwarding_.now()); }
+  void apply_changes() { forwarding_.core().learn(core_.changes(), forwarding_.now()); }
 
-  // Whoever sends may send anything: whatever is not as `advertisement` has it makes the whole of it malformed.
-  [[nodiscard]] static bool read(const py::handle& payload, Advertisement& said) {
+  // The payload is untrusted: one field of the wrong shape rejects all of it.
+  [[nodiscard]] static bool read(const py::handle& payload, Advertisement& advertised) {
     if (!py::isinstance<py::dict>(payload)) {
       return false;
     }
@@ -80,11 +80,11 @@ class RouteLearner {
         for (const py::handle row : fields["routes"].cast<std::vector<py::object>>()) {
           const auto [destination, sequence, metric] =
               py::cast<std::tuple<std::string, std::uint64_t, std::optional<double>>>(row);
-          said.routes.push_back({destination, sequence, metric.value_or(routing::kUnreachable)});
+          advertised.routes.push_back({destination, sequence, metric.value_or(routing::kUnreachable)});
         }
       }
       if (fields.contains("wanted")) {
-        said.wanted = py::cast<std::vector<std::pair<std::string, std::uint64_t>>>(fields["wanted"]);
+        advertised.wanted = py::cast<std::vector<std::pair<std::string, std::uint64_t>>>(fields["wanted"]);
       }
     } catch (const py::cast_error&) {
       return false;
@@ -99,15 +99,16 @@ class RouteLearner {
 }  // namespace
 
 void register_route_learning(py::module_& module) {
-  py::class_<RouteLearner>(module, "RouteLearner", "Routes that neighbours tell of, put into a HopForwarding's table.")
+  py::class_<RouteLearner>(module, "RouteLearner",
+                           "Routes that neighbours advertise, added to a HopForwarding's table.")
       .def(py::init<HopForwarding&, double>(), py::arg("forwarding"), py::arg("hold"), py::keep_alive<1, 2>(),
-           "hold: seconds that a neighbour's word is good for.")
+           "hold: seconds for which an advertisement is valid.")
       .def("exchanged", &RouteLearner::exchanged,
-           "A neighbour took an advertisement after so many seconds, or did not: None.")
-      .def("receive", &RouteLearner::receive, "Take in a neighbour's advertisement; False when it is malformed.")
-      .def("advertisement", &RouteLearner::advertisement, "Return the payload of what a neighbour is to be told.")
-      .def("tick", &RouteLearner::tick, "Forget what was not heard again in time.")
-      .def("urgent", &RouteLearner::urgent, "Whether neighbours ought to hear of a change at once. True once.")
+           "Record the round trip of an advertisement in seconds, or None if it failed.")
+      .def("receive", &RouteLearner::receive, "Apply a neighbour's advertisement; False when it is malformed.")
+      .def("advertisement", &RouteLearner::advertisement, "Return the payload of the advertisement for a neighbour.")
+      .def("tick", &RouteLearner::tick, "Expire advertisements that were not renewed.")
+      .def("urgent", &RouteLearner::urgent, "Whether a change should be advertised at once. True once.")
       .def("stats", &RouteLearner::stats);
 }
 

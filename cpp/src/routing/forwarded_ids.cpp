@@ -6,7 +6,7 @@ bool ForwardedIds::add(const HashedId& id, Seconds now) {
   if (contains(id)) {
     return false;
   }
-  while (!ids_.empty() && (ids_.size() >= most_ || texts_.full())) {
+  while (!ids_.empty() && (ids_.size() >= max_ids_ || texts_.full())) {
     erase(ids_.oldest());
   }
   const TextPool::Handle handle = texts_.store(id.text, 0);

@@ -15,12 +15,12 @@ constexpr double kUsPerS = 1e6;
 constexpr Seconds kShown{60.0};  // how long v1.2 lists a message that has ended
 
 std::int64_t us_of(double seconds) noexcept {
-  constexpr double kMost = 1e10;  // beyond any calendar, far from an overflow
-  return static_cast<std::int64_t>(std::min(seconds, kMost) * kUsPerS);
+  constexpr double kMaxSeconds = 1e10;  // beyond any calendar, far from an overflow
+  return static_cast<std::int64_t>(std::min(seconds, kMaxSeconds) * kUsPerS);
 }
 
 /// Seconds that a message still has, by what its sender says of it. 0: none.
-double time_left(const HopMessage& message, bool clamp, std::int64_t longest_s, Moment now) noexcept {
+double time_left(const HopMessage& message, bool clamp, std::int64_t max_s, Moment now) noexcept {
   if (message.ttl_s <= 0) {
     return 0.0;
   }
@@ -28,7 +28,7 @@ double time_left(const HopMessage& message, bool clamp, std::int64_t longest_s, 
   if (message.expires_us != 0) {
     left = static_cast<double>(message.expires_us - now.wall_us) / kUsPerS;
   }
-  return std::max(0.0, clamp ? std::min(left, static_cast<double>(longest_s)) : left);
+  return std::max(0.0, clamp ? std::min(left, static_cast<double>(max_s)) : left);
 }
 
 }  // namespace
@@ -45,7 +45,7 @@ Forwarding::Forwarding(std::string own_id, const ForwardingConfig& config)
       config_(config),
       routes_(config.route_max_age, config.v1_2),
       table_key_{crypto::siphash24(config.hash_key, "table 0"), crypto::siphash24(config.hash_key, "table 1")},
-      passed_(config.remember, config.most_remembered) {}
+      passed_(config.remember, config.max_remembered) {}
 
 // ---- messages of the application
 
@@ -121,7 +121,7 @@ void Forwarding::sign(std::string_view id, std::string signature) {
   }
 }
 
-// ---- messages of others
+// ---- incoming messages
 
 Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment now) {
   const auto decide = [&] {
@@ -130,13 +130,13 @@ Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment
     held_.expect(id);
     if (passed_.contains(id)) {
       if (const Held* const first = held_.find(id); first != nullptr && first->lane == &uncopied_) {
-        return Arrival::queue_full;  // its sender must not give it up before it is safe here
+        return Arrival::queue_full;  // the sender must keep it until it is on disk here
       }
       if (local && split_id(message.id).confirmed) {
-        passed_.forget(id);  // so that its time begins anew: it comes until its sender has the confirmation
+        passed_.forget(id);  // restarts its age: it is resent until the sender has the confirmation
         passed_.add(id, now.steady);
         if (!handling_.contains(id.text)) {  // the confirmation was lost
-          acknowledge(id.text, own_id_, answerable(message), now);
+          acknowledge(id.text, own_id_, confirm_to(message), now);
         }
       }
       return Arrival::duplicate;
@@ -191,7 +191,7 @@ Arrival Forwarding::receive_own(HopMessage& message, Moment now) {
     if (static_cast<std::int64_t>(handling_.size()) >= std::max<std::int64_t>(config_.max_queue_size, 1)) {
       return Arrival::queue_full;
     }
-    handling_.emplace(id.base, answerable(message));
+    handling_.emplace(id.base, confirm_to(message));
   }
   passed_.add(key(id.base), now.steady);
   return Arrival::local;
@@ -208,7 +208,7 @@ void Forwarding::handled(std::string_view id, Arrival how, Moment now) {
   } else {
     count(how);
     if (found != handling_.end() || how == Arrival::queue_full) {
-      passed_.forget(key(base));  // its sender sends it anew, and it gets another chance
+      passed_.forget(key(base));  // so that the sender's retry is accepted
     }
   }
   if (found != handling_.end()) {
@@ -216,8 +216,8 @@ void Forwarding::handled(std::string_view id, Arrival how, Moment now) {
   }
 }
 
-Forwarding::Answerable Forwarding::answerable(const HopMessage& message) {
-  Answerable found{std::string(message.original_sender), {message.path.rbegin(), message.path.rend()}};
+Forwarding::ConfirmTo Forwarding::confirm_to(const HopMessage& message) {
+  ConfirmTo found{std::string(message.original_sender), {message.path.rbegin(), message.path.rend()}};
   if (found.via.empty()) {
     found.via.push_back(found.original_sender);
   }
@@ -226,7 +226,7 @@ Forwarding::Answerable Forwarding::answerable(const HopMessage& message) {
 
 // A confirmation is a message as any other, so that v1.2 nodes forward it; the payload says what it is. `by`: the node
 // that has the message, which cannot say so itself if it is a v1.2 one.
-void Forwarding::acknowledge(std::string_view id, std::string_view by, Answerable to, Moment now) {
+void Forwarding::acknowledge(std::string_view id, std::string_view by, ConfirmTo to, Moment now) {
   if (full(kConfirmationsBeyond)) {
     return;  // its sender asks again
   }
@@ -235,8 +235,8 @@ void Forwarding::acknowledge(std::string_view id, std::string_view by, Answerabl
   const std::string payload = R"({"type": "multi_hop_confirmation", "message_id": ")" + std::string(id) + "\"}";
   Held& held = begin(by, to.original_sender, payload, std::min<std::int64_t>(config_.default_ttl_s, 600), now);
   held.message.extension = std::move(extension);
-  if (config_.report_answers && by == own_id_) {
-    answers_.emplace_back(held.message.id);
+  if (config_.sign_confirmations && by == own_id_) {
+    unsigned_confirmations_.emplace_back(held.message.id);
   }
   place(held, now);
 }
@@ -271,7 +271,7 @@ void Forwarding::remove_route(std::string_view destination, Moment now) {
 }
 
 void Forwarding::learn(const std::vector<LearntRoute>& changes, Moment now) {
-  std::set<std::string_view> changed;  // one neighbour may tell of thousands: the messages are gone through once
+  std::set<std::string_view> changed;  // one neighbour may advertise thousands, so the messages are scanned only once
   for (const LearntRoute& learnt : changes) {
     Route route;
     route.next_hop = learnt.next_hop;
@@ -288,7 +288,7 @@ void Forwarding::learn(const std::vector<LearntRoute>& changes, Moment now) {
   }
 }
 
-// ---- what there is
+// ---- state
 
 const HopMessage* Forwarding::find(std::string_view id) const {
   const Held* const held = this->held(id);
@@ -310,7 +310,7 @@ void Forwarding::append_message(std::string_view id, std::string& out) const {
   }
 }
 
-// ---- inside
+// ---- internals
 
 std::string Forwarding::wire_id(const Held& held) {
   constexpr std::uint32_t kNumbers = 10'000;  // those that `split_id` knows
@@ -340,7 +340,7 @@ Held& Forwarding::begin(std::string_view sender, std::string_view destination, s
   do {
     digits = new_id(now);
     id = key({digits.data(), digits.size()});
-  } while (held_.find(id) != nullptr);  // others choose ids, too
+  } while (held_.find(id) != nullptr);  // peers choose ids too
   HopMessage message;
   message.id = id.text;
   message.original_sender = sender;

@@ -1,8 +1,9 @@
-// Which way a message goes, when, and what the next hop's answer makes of it.
+// Choosing the next hop, sending, and handling the response.
 #include <algorithm>
 #include <cmath>
 #include <utility>
 
+#include "peercore/base/backoff.hpp"
 #include "peercore/base/short_text.hpp"
 #include "peercore/routing/forwarding.hpp"
 
@@ -134,12 +135,12 @@ Forwarding::Taken Forwarding::start(Held& held, Moment now) {
   const std::string id = wire_id(held);
   append_wire(message, own_id_, id, taken.wire);
   if (held.own) {
-    passed_.add(key(id), now.steady);  // whoever sends it back, with whatever path, does not start a loop
+    passed_.add(key(id), now.steady);  // so that it cannot loop, even if it comes back with a forged path
   }
   return taken;
 }
 
-std::vector<Forwarding::Taken> Forwarding::take(std::string_view hop, std::size_t most, std::size_t most_bytes,
+std::vector<Forwarding::Taken> Forwarding::take(std::string_view hop, std::size_t max_count, std::size_t max_bytes,
                                                 Moment now) {
   std::vector<Taken> taken;
   HopLane& lane = this->lane(hop);
@@ -147,7 +148,7 @@ std::vector<Forwarding::Taken> Forwarding::take(std::string_view hop, std::size_
   std::size_t bytes = 0;
   for (Held *held = lane.first(), *next = nullptr; held != nullptr && !lane.resting(now.steady); held = next) {
     next = held->next;
-    if (taken.size() >= most || (bytes > 0 && bytes + held->message.payload.size() > most_bytes)) {
+    if (taken.size() >= max_count || (bytes > 0 && bytes + held->message.payload.size() > max_bytes)) {
       due = now.steady;
       break;
     }
@@ -197,7 +198,7 @@ std::optional<Forwarding::Taken> Forwarding::take_one(std::string_view id, std::
   }
   hop = next_hop(held.message, {}, now);
   if (hop.empty()) {
-    if (held.message.status == HopStatus::pending) {  // what was sent is sent anew in its time
+    if (held.message.status == HopStatus::pending) {  // a sent one is resent when it is due
       stranded_.join(held);
     }
     return std::nullopt;
@@ -206,10 +207,10 @@ std::optional<Forwarding::Taken> Forwarding::take_one(std::string_view id, std::
   return start(held, now);
 }
 
-// ---- answers
+// ---- responses
 
-void Forwarding::settle(std::string_view hop, std::string_view id, HopAnswer answer, Moment now) {
-  if (answer == HopAnswer::unsent) {
+void Forwarding::settle(std::string_view hop, std::string_view id, HopResponse response, Moment now) {
+  if (response == HopResponse::unsent) {
     if (Held* const held = this->held(id); held != nullptr && held->message.status == HopStatus::forwarding) {
       put_back(*held);
       place(*held, now);
@@ -217,20 +218,20 @@ void Forwarding::settle(std::string_view hop, std::string_view id, HopAnswer ans
     return;
   }
   HopLane& lane = this->lane(hop);
-  if (answer != HopAnswer::unreachable) {
-    lane.answered();
+  if (response != HopResponse::unreachable) {
+    lane.responded();
   } else if (!lane.resting(now.steady)) {  // once for all that were sent together
-    lane.rest(now.steady, config_.first_delay, config_.longest_delay);
+    lane.rest(now.steady, config_.first_delay, config_.max_delay);
     place_again(lane, now);
   }
   Held* const held = this->held(id);
   if (held == nullptr || held->message.status != HopStatus::forwarding) {
     return;  // confirmed or expired in the meantime
   }
-  if (answer == HopAnswer::accepted || answer == HopAnswer::accepted_ex) {
-    accepted(*held, hop, answer == HopAnswer::accepted_ex, now);
+  if (response == HopResponse::accepted || response == HopResponse::accepted_ex) {
+    accepted(*held, hop, response == HopResponse::accepted_ex, now);
   } else {
-    failed(*held, answer, now);
+    failed(*held, response, now);
   }
 }
 
@@ -245,7 +246,7 @@ void Forwarding::accepted(Held& held, std::string_view hop, bool native, Moment 
   }
   ++(arrived ? counters_.delivered : counters_.forwarded);
   if (arrived && !native && !held.own && split_id(message.id).confirmed) {
-    acknowledge(split_id(message.id).base, message.final_destination, answerable(message), now);
+    acknowledge(split_id(message.id).base, message.final_destination, confirm_to(message), now);
   }
   if (arrived || !config_.keep_forwarded) {
     finish(held, HopStatus::delivered, {}, now);
@@ -255,11 +256,11 @@ void Forwarding::accepted(Held& held, std::string_view hop, bool native, Moment 
   }
 }
 
-void Forwarding::failed(Held& held, HopAnswer answer, Moment now) {
+void Forwarding::failed(Held& held, HopResponse response, Moment now) {
   HopMessage& message = held.message;
-  if (answer == HopAnswer::refused || message.retry_count >= message.max_retries) {
+  if (response == HopResponse::refused || message.retry_count >= message.max_retries) {
     ++counters_.failed;
-    finish(held, HopStatus::failed, answer == HopAnswer::refused ? "refused" : "failed", now);
+    finish(held, HopStatus::failed, response == HopResponse::refused ? "refused" : "failed", now);
     return;
   }
   if (config_.v1_2) {  // no second attempt
@@ -268,9 +269,8 @@ void Forwarding::failed(Held& held, HopAnswer answer, Moment now) {
   }
   message.status = HopStatus::pending;
   ++version_;
-  if (answer == HopAnswer::declined) {
-    const Seconds delay = config_.first_delay * std::ldexp(1.0, std::min(message.retry_count - 1, 30));
-    held.due = now.steady + std::min(delay, config_.longest_delay);
+  if (response == HopResponse::declined) {
+    held.due = now.steady + backoff_delay(message.retry_count - 1, config_.first_delay, config_.max_delay);
   }
   place(held, now);
 }
@@ -316,7 +316,7 @@ void Forwarding::expire(Held& held, Moment now) {
   finish(held, HopStatus::expired, "expired", now);
 }
 
-void Forwarding::send_anew(Held& held, Moment now) {
+void Forwarding::resend(Held& held, Moment now) {
   if (held.message.retry_count >= held.message.max_retries) {
     ++counters_.failed;
     finish(held, HopStatus::failed, "unconfirmed", now);
@@ -355,7 +355,7 @@ void Forwarding::tick(Moment now) {
     } else if (held->deadline <= now.steady) {
       expire(*held, now);
     } else {
-      send_anew(*held, now);
+      resend(*held, now);
     }
   }
 }

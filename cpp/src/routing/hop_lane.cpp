@@ -1,7 +1,8 @@
 #include "peercore/routing/hop_lane.hpp"
 
 #include <algorithm>
-#include <cmath>
+
+#include "peercore/base/backoff.hpp"
 
 namespace peercore::routing {
 
@@ -11,7 +12,7 @@ void HopLane::join(Held& held) noexcept {
   }
   leave(held);
   Held* before = last_;
-  if (last_ != nullptr && last_->sequence > held.sequence) {  // hardly ever: nearly always the newest comes last
+  if (last_ != nullptr && last_->sequence > held.sequence) {  // rare: usually the newest comes last
     before = joined_ != nullptr ? joined_ : last_;
     while (before->next != nullptr && before->next->sequence < held.sequence) {
       before = before->next;
@@ -42,8 +43,8 @@ void HopLane::leave(Held& held) noexcept {
   held.previous = held.next = nullptr;
 }
 
-void HopLane::rest(Seconds now, Seconds first, Seconds longest) noexcept {
-  rests_until_ = now + std::min(first * std::ldexp(1.0, failures_), longest);
+void HopLane::rest(Seconds now, Seconds first, Seconds max) noexcept {
+  rests_until_ = now + backoff_delay(failures_, first, max);
   failures_ = std::min(failures_ + 1, 30);
 }
 

@@ -11,7 +11,7 @@ namespace peercore::routing {
 namespace {
 
 constexpr std::size_t kBaseDigits = 16;  // v1.2's ids, and ours
-constexpr std::size_t kMostSuffix = 5;   // "~" and the number
+constexpr std::size_t kMaxSuffix = 5;    // "~" and the number
 
 bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
 bool is_hex(char c) noexcept { return is_digit(c) || (c >= 'a' && c <= 'f'); }
@@ -73,7 +73,7 @@ void append_quoted(std::string_view text, std::string& out) {
 }
 
 ConfirmedId split_id(std::string_view id) noexcept {
-  if (id.size() < kBaseDigits + 2 || id.size() > kBaseDigits + kMostSuffix || id[kBaseDigits] != '~' ||
+  if (id.size() < kBaseDigits + 2 || id.size() > kBaseDigits + kMaxSuffix || id[kBaseDigits] != '~' ||
       !std::all_of(id.begin(), id.begin() + kBaseDigits, is_hex) ||
       !std::all_of(id.begin() + kBaseDigits + 1, id.end(), is_digit)) {
     return {id, false};

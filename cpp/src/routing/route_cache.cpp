@@ -33,11 +33,11 @@ bool RouteCache::add(std::string_view destination, Route route, Moment now) {
   });
   const auto place = std::upper_bound(ways.begin(), ways.end(), route.metric,
                                       [](double metric, const Route& known) { return metric < known.metric; });
-  if (static_cast<std::size_t>(place - ways.begin()) == kMostWays) {
+  if (static_cast<std::size_t>(place - ways.begin()) == kMaxRoutes) {
     return false;
   }
   ways.insert(place, std::move(route));
-  if (ways.size() > kMostWays) {
+  if (ways.size() > kMaxRoutes) {
     ways.pop_back();
   }
   return true;

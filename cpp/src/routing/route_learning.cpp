@@ -13,8 +13,8 @@ constexpr double kNoticeable = 0.25;
 /// Weight of the newest exchange in the averages of time and loss. A single one hardly ever makes a noticeable change.
 constexpr double kNewest = 0.1;
 constexpr int kFailuresToGiveUp = 3;
-/// Ids of destinations that cannot be reached are remembered this many times `hold`, longer than any word of them
-/// lives.
+/// Ids of destinations that cannot be reached are remembered this many times `hold`, longer than any advertisement of
+/// them is valid.
 constexpr double kForgetAfter = 5.0;
 
 [[nodiscard]] bool is_noticeable(double before, double after) noexcept {
@@ -26,7 +26,7 @@ constexpr double kForgetAfter = 5.0;
 RouteLearning::Neighbour* RouteLearning::neighbour(std::string_view id, Seconds now) {
   auto found = neighbours_.find(id);
   if (found == neighbours_.end()) {
-    if (id.empty() || id.size() > kLongestId || id == own_id_ || neighbours_.size() >= config_.most_neighbours) {
+    if (id.empty() || id.size() > kMaxIdBytes || id == own_id_ || neighbours_.size() >= config_.max_neighbours) {
       return nullptr;
     }
     found = neighbours_.emplace(id, Neighbour{}).first;
@@ -36,7 +36,7 @@ RouteLearning::Neighbour* RouteLearning::neighbour(std::string_view id, Seconds 
 }
 
 void RouteLearning::exchanged(std::string_view id, std::optional<Seconds> round_trip, Seconds now) {
-  // One that cannot be reached is no neighbour: it would be found anew, and given up, time and again.
+  // One that cannot be reached is no neighbour: it would be added and dropped in a cycle.
   Neighbour* const known = round_trip || neighbours_.contains(id) ? neighbour(id, now) : nullptr;
   if (known == nullptr) {
     return;
@@ -53,10 +53,10 @@ void RouteLearning::exchanged(std::string_view id, std::optional<Seconds> round_
     give_up(id, now);
     return;
   }
-  reckon(id, *known, now);
+  update_cost(id, *known, now);
 }
 
-void RouteLearning::reckon(std::string_view id, Neighbour& known, Seconds now) {
+void RouteLearning::update_cost(std::string_view id, Neighbour& known, Seconds now) {
   const double cost = known.round_trip_ms / std::max(1 - known.loss, 0.05) + kHopMs;
   if (!is_noticeable(known.cost, cost)) {
     return;
@@ -102,7 +102,7 @@ void RouteLearning::take(std::string_view id, const AdvertisedRoute& route, Seco
   if (route.destination == own_id_) {
     return;
   }
-  if (route.destination.empty() || route.destination.size() > kLongestId || route.sequence > kLastSequence ||
+  if (route.destination.empty() || route.destination.size() > kMaxIdBytes || route.sequence > kLastSequence ||
       !(route.metric >= 0)) {
     ++refused_;
     return;
@@ -112,7 +112,7 @@ void RouteLearning::take(std::string_view id, const AdvertisedRoute& route, Seco
     if (std::isinf(route.metric)) {
       return;
     }
-    if (destinations_.size() >= config_.most_destinations) {
+    if (destinations_.size() >= config_.max_destinations) {
       ++refused_;
       return;
     }
@@ -186,11 +186,11 @@ void RouteLearning::choose(const std::string& name, Destination& destination, Se
   const auto chosen = destination.offers.find(destination.next_hop);
   if (destination.wanted != 0 && chosen != destination.offers.end() && chosen->second.sequence >= destination.wanted) {
     destination.wanted = 0;
-    urgent_ = true;  // whoever asked waits for it
+    urgent_ = true;  // the requester is waiting for it
   }
   if (doubtful < metric && is_noticeable(doubtful, metric) &&
       (destination.wanted <= destination.told_sequence || destination.wanted_until <= now)) {
-    // Only the destination can say that its word is newer than what went round.
+    // Only the destination can issue a newer sequence number.
     destination.wanted = destination.told_sequence + 1;
     destination.wanted_until = now + config_.hold / 3;
     urgent_ = true;

@@ -16,7 +16,7 @@
 namespace peercore::routing {
 namespace {
 
-// Takes things from the beginning of a text. Each answers whether it was there.
+// Consumes tokens from the start of a text. Each method returns whether its token was there.
 class Cursor {
  public:
   explicit Cursor(std::string_view text) noexcept : rest_(text) {}
@@ -28,7 +28,7 @@ class Cursor {
   }
 
   template <class Text>
-  bool name(Text& out, std::size_t longest = Forwarding::kLongestId) {
+  bool name(Text& out, std::size_t longest = Forwarding::kMaxIdBytes) {
     out = quoted();
     return !out.empty() && out.size() <= longest;
   }
@@ -37,7 +37,7 @@ class Cursor {
   bool names(std::vector<Text>& out) {
     out.clear();
     bool more = literal("[");
-    while (more && out.size() < Forwarding::kLongestPath && name(out.emplace_back())) {
+    while (more && out.size() < Forwarding::kMaxPathLength && name(out.emplace_back())) {
       if (literal("]")) {
         return true;
       }
@@ -74,7 +74,7 @@ class Cursor {
   }
 
  private:
-  // Empty unless all of it stands for itself.
+  // Empty if it has escapes or non-ASCII characters.
   std::string_view quoted() noexcept {
     if (!literal("\"")) {
       return {};
@@ -90,7 +90,7 @@ class Cursor {
 bool read_extension(Cursor& at, HopMessage& message) {
   HopExtension found;
   if ((at.literal(R"(, "via": )") && !at.names(found.via)) ||
-      (at.literal(R"(, "signature": )") && !at.name(found.signature, Forwarding::kLongestSignature))) {
+      (at.literal(R"(, "signature": )") && !at.name(found.signature, Forwarding::kMaxSignatureBytes))) {
     return false;
   }
   if (!found.via.empty() || !found.signature.empty()) {

@@ -1,4 +1,4 @@
-"""The router's messages in a PersistentOfflineQueue: on disk before anybody is told that they were taken."""
+"""The router's messages in a PersistentOfflineQueue: on disk before they are acknowledged."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.queue.errors import MessageIdConflict
+from peercore.queue.errors import MessageIdConflict, QueueFull
 from peercore.queue.records import pages
 from peercore.routing.multi_hop_dispatch import HopDispatcher
-from peercore.routing.multi_hop_stored import restore
+from peercore.routing.multi_hop_types import restore
 
 logger = get_logger("services.multi_hop_router")
 
@@ -21,11 +21,11 @@ MESSAGE_TYPE = "multi_hop"
 _BATCH = 500
 _DELIVERED, _FAILED, _CANCELLED = "delivered", "failed", "cancelled"
 _SECONDS_PER_HOUR = 3600
-_AGAIN_S = 1.0
+_RETRY_S = 1.0
 
 
 class Backlog:
-    """Keeps a copy of what the decider holds. The queue's file shows it as messages of type "multi_hop"."""
+    """Keeps a copy of the router's messages. The queue's file shows it as messages of type "multi_hop"."""
 
     def __init__(self, queue: Any, forwarding: _core.HopForwarding) -> None:
         self._queue = queue
@@ -36,10 +36,10 @@ class Backlog:
         self._loading = False
 
     async def keep(self, message_id: str) -> bool:
-        """Store a message that was taken just now: only then may it be sent.
+        """Store a message that was just queued: only then may it be sent.
 
-        False if it has come before, and gone on: this node has forgotten that in a restart, the queue has not. The
-        message is given up then, and when the queue raises anything, which this does too.
+        Returns False if it was forwarded before a restart, which only the queue remembers. The message is then
+        dropped, as it is when the queue raises; that exception propagates.
         """
         try:
             kept = await self._store(message_id)
@@ -54,6 +54,21 @@ class Backlog:
         else:
             self._forwarding.withdraw(message_id)
         return kept
+
+    async def keep_incoming(self, message_id: str) -> str:
+        """Store a relayed message before it is acknowledged. Return "queued", "duplicate" or "queue_full"."""
+        try:
+            if await self.keep(message_id):
+                return "queued"
+            outcome = "duplicate"
+        except Exception as error:
+            outcome = "queue_full"
+            if not isinstance(error, QueueFull):
+                logger.exception(
+                    "Message %s cannot be stored and is refused", message_id, extra={"message_id": message_id}
+                )
+        self._forwarding.count(outcome)
+        return outcome
 
     async def _store(self, message_id: str) -> bool:
         stored = json.loads(self._forwarding.stored_message(message_id))
@@ -82,7 +97,7 @@ class Backlog:
         return known.status.value if known is not None and known.message_type == MESSAGE_TYPE else None
 
     async def load(self, max_retries: int) -> None:
-        """Take back what was stored and has not gone on."""
+        """Load the stored messages that were not forwarded yet."""
         self._loading = True
         try:
             async for rows in pages(self._queue, status="pending"):
@@ -102,17 +117,17 @@ class Backlog:
             )
 
     def release(self, dispatcher: HopDispatcher) -> None:
-        """Note in the background which messages have gone on or ended."""
+        """Note in the background which messages were forwarded or ended."""
         self._gone.update(self._forwarding.gone())
-        if self._gone and not dispatcher.goes_on(self._settling):
+        if self._gone and not dispatcher.owns(self._settling):
             self._settling = dispatcher.own(self._settle_in_time())
 
     async def _settle_in_time(self) -> None:
         while not await self.settle():  # noqa: ASYNC110  # a disk has no event
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_S)
 
     async def settle(self) -> bool:
-        """Note in the queue which messages have gone on or ended; False if its file cannot be written now.
+        """Note in the queue which messages were forwarded or ended; False if its file cannot be written now.
 
         Those that are not noted are sent again after a restart. Nothing is forgotten while `load` runs: it may have
         read the rows before they were changed.

@@ -1,4 +1,4 @@
-"""Runs the sending: a task for each next hop that messages wait for, and one timer for all."""
+"""Runs a task for each next hop that has messages waiting, and one timer for all."""
 
 from __future__ import annotations
 
@@ -17,10 +17,7 @@ Serve = Callable[[str], Coroutine[Any, Any, None]]
 
 
 class HopDispatcher:
-    """Has a task send each lane, the messages for one next hop, on the loop that started it.
-
-    Every task is kept until it ends (fault B-F22).
-    """
+    """Owns a router's tasks, on the loop that started it. A lane is the messages for one next hop."""
 
     def __init__(self, forwarding: _core.HopForwarding) -> None:
         self._forwarding = forwarding
@@ -39,7 +36,7 @@ class HopDispatcher:
     def start(self, serve: Serve, after: Callable[[], None]) -> None:
         """Begin on the running loop. serve: sends what waits for a next hop. after: called after each `tick`."""
         if not self.running:
-            # Tasks of the last run may not have given their lanes back: they were lost with their loop, or cancelled
+            # Tasks of the last run may not have released their lanes: they were lost with their loop, or cancelled
             # before their first step.
             self._forget_lost_tasks()
             self._forwarding.release_all()
@@ -86,7 +83,7 @@ class HopDispatcher:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def goes_on(self, task: asyncio.Task[Any] | None) -> bool:
+    def owns(self, task: asyncio.Task[Any] | None) -> bool:
         """Whether a task is one of those that `stop` would end."""
         return task is not None and task in self._tasks and not task.done()
 
@@ -97,7 +94,7 @@ class HopDispatcher:
             raise
         except BaseException as error:
             self._forwarding.release(hop)
-            asyncio.get_running_loop().call_later(1.0, self.wake)  # an error that lasts must not fill the log
+            asyncio.get_running_loop().call_later(1.0, self.wake)  # a persistent error must not flood the log
             if not isinstance(error, Exception):
                 raise  # `stop` has cancelled this task, or the caller's own method raises CancelledError
             logger.exception("Sending to next hop %s failed", hop, extra={"peer_id": hop})
@@ -106,7 +103,7 @@ class HopDispatcher:
 
     def _set_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         due = loop.time() + max(self._forwarding.next_due(), 0.001)
-        if self._timer is None or due < self._timer.when():  # one that is too early is set anew when its time has come
+        if self._timer is None or due < self._timer.when():  # one that is too early is set again when it fires
             self._end_timer()
             self._timer = loop.call_at(due, self._on_time)
 
@@ -130,7 +127,7 @@ class HopDispatcher:
         self._tasks.difference_update([task for task in self._tasks if forked or task.get_loop().is_closed()])
 
     async def stop(self) -> None:
-        """End every task and wait for them (fault B-F21)."""
+        """End every task and wait for them."""
         self._loop = self._serve = self._after = None  # so that the router can be freed
         self._end_timer()
         self._forget_lost_tasks()

@@ -1,7 +1,7 @@
-"""The queue's JSON file, in v1.2's layout (contract B4): read with care, written off the loop, replaced as a whole.
+"""The queue's JSON file, in v1.2's layout: validated on reading, and replaced atomically off the event loop.
 
 Beside it lie `<name>.bak`, the version before, which is read when the file itself is damaged, and a lock file. A
-damaged file is kept as `<name>.corrupt-<time>` (fault B-F19).
+damaged file is kept as `<name>.corrupt-<time>`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from peercore import _core
 from peercore.base.json_stream import JsonStream
 from peercore.base.logs import get_logger
 from peercore.registry.registry_file import RegistryFile
-from peercore.routing.multi_hop_stored import restore
+from peercore.routing.multi_hop_types import restore
 
 logger = get_logger("services.multi_hop_router")
 
@@ -42,7 +42,7 @@ class HopFile:
         self._damage: str | None = None
         self._saved: int | None = None
         self._direct, forwarding.direct = forwarding.direct, False  # new messages wait for the stored ones
-        self._reading = threading.Lock()  # metrics ask from threads of their own
+        self._reading = threading.Lock()  # metrics read from other threads
         self._steps = self._restore_all(max_retries)
         self.loaded = False
         self.load_now(math.inf if asyncio._get_running_loop() is None else 4 * _SLICE_S)
@@ -50,12 +50,12 @@ class HopFile:
     # -- reading
 
     async def load(self) -> None:
-        """Take back what is still unread, and let the loop run in between."""
+        """Load the rest of the file, yielding to the event loop between slices."""
         while not self.load_now(_SLICE_S):  # noqa: ASYNC110  # work, not polling
             await asyncio.sleep(0)
 
     def load_now(self, seconds: float = math.inf) -> bool:
-        """Take back what is still unread, for at most so much processor time; return whether that was all."""
+        """Load more of the file, for at most `seconds` of CPU time; return whether it is complete."""
         if not self.loaded:
             end = time.thread_time() + seconds
             with self._reading:

@@ -1,4 +1,4 @@
-"""The choices of contract message_router part E that concern the multi-hop router, each checked."""
+"""The options of a MultiHopRouter."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from peercore.compat import V1_2, check_compat, side
 
 NO_RETRY_LIMIT = 2**31 - 1
 DEFAULT_MAX_PAYLOAD_BYTES = 4 * 2**20
-_LONGEST_PRIVATE = 2_000_000
-"""Most bytes of a payload that fits into what goes over relays at once, with the ids that travel with it."""
+_MAX_ONION_PAYLOAD_BYTES = 2_000_000
+"""Leaves room in one onion request for the ids that travel with the payload."""
 _REMEMBERED_S, _SIGNED_REMEMBERED_S = 3600, 7 * 86400
 """How long a router remembers the ids of messages that have passed, if none lives longer: 100,000 of them at most."""
 
 Resolver = Callable[[str], "str | Awaitable[str | None] | None"]
-"""Peer id -> URL that `/message` is appended to, or None while nobody knows."""
+"""Peer id -> URL that `/message` is appended to, or None if it is unknown."""
 
 
 class Signer(Protocol):
@@ -33,7 +33,7 @@ Verifier = Callable[[str, bytes, bytes], "bool | Awaitable[bool]"]
 
 @dataclass(frozen=True)
 class HopOptions:
-    """Every option of a MultiHopRouter that v1.2 does not have. None stands for the default side, or for v1.2's under
+    """Every option of a MultiHopRouter that v1.2 does not have. None selects the default, or v1.2's behaviour under
     `compat="v1.2"`."""
 
     transport: Any = None
@@ -60,23 +60,23 @@ class HopOptions:
 
     @property
     def v1_2(self) -> bool:
-        """Whether v1.2's side of the decisions was chosen. For resolved options."""
+        """Whether v1.2's behaviour was chosen. For resolved options."""
         return self.compat == V1_2
 
     @property
     def watched(self) -> bool:
-        """Whether Python code has to see every message: the native short cuts do not apply then."""
+        """Whether Python code has to see every message: the native fast path is off then."""
         return any((self.privacy, self.queue, self.signer, self.verifier, self.last_result, self.trace))
 
     def resolved(self) -> HopOptions:
-        """Return the options with every choice made. Raises ValueError naming the option."""
+        """Return the options that apply. Raises ValueError naming the option."""
         v1_2 = check_compat(self.compat)
         if self.privacy not in (None, "onion"):
             raise ValueError(f"privacy must be 'onion' or None, got {self.privacy!r}")
         if self.privacy is not None and not hasattr(self.transport, "onion"):
             raise ValueError("privacy='onion' needs a peercore.Node as the transport")
         if self.privacy is not None and self.learn_routes is not None:
-            raise ValueError("privacy and learn_routes exclude each other: neighbours would learn who speaks to whom")
+            raise ValueError("privacy and learn_routes exclude each other: neighbours would learn the destinations")
         if self.resolver is not None and self.endpoint is not None:
             raise ValueError("resolver and endpoint exclude each other")
         for name in ("confirm_timeout", "route_max_age", "save_delay", "max_payload_bytes"):
@@ -88,7 +88,9 @@ class HopOptions:
             raise ValueError(f"max_retries must be at least 1, got {self.max_retries!r}")
         # In a queue on disk, a message for an unreachable hop waits until it expires, however many attempts that takes.
         retries = NO_RETRY_LIMIT if self.queue is not None else 3
-        longest = min(self.max_payload_bytes, _LONGEST_PRIVATE) if self.privacy else self.max_payload_bytes
+        max_payload_bytes = (
+            min(self.max_payload_bytes, _MAX_ONION_PAYLOAD_BYTES) if self.privacy else self.max_payload_bytes
+        )
         one_for_all = v1_2 and self.resolver is None and self.transport is None  # a node knows where its peers are
         return replace(
             self,
@@ -97,7 +99,7 @@ class HopOptions:
             clamp_incoming=not v1_2 if self.clamp_incoming is None else self.clamp_incoming,
             keep_forwarded=v1_2 if self.keep_forwarded is None else self.keep_forwarded,
             save_on_stop_only=v1_2 if self.save_on_stop_only is None else self.save_on_stop_only,
-            max_payload_bytes=longest,
+            max_payload_bytes=max_payload_bytes,
             compat=side(v1_2),
         )
 
@@ -112,7 +114,7 @@ class HopOptions:
             "clamp_incoming": self.clamp_incoming,
             "keep_forwarded": self.keep_forwarded,
             "has_copies": self.queue is not None,
-            "report_answers": self.signer is not None,
+            "sign_confirmations": self.signer is not None,
             # A signature is good until the message's own deadline, which a replay keeps.
             "remember": max(_SIGNED_REMEMBERED_S if self.verifier is not None else _REMEMBERED_S, default_ttl),
             "v1_2": self.v1_2,

@@ -1,10 +1,13 @@
-"""MultiHopRouter: v1.2's store-and-forward over several hops on the native decider (contract, part B)."""
+"""MultiHopRouter: store-and-forward delivery over several hops, driving the native HopForwarding."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
+import inspect
+import json
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
@@ -17,14 +20,12 @@ from peercore.routing.multi_hop_arrivals import HopArrivals
 from peercore.routing.multi_hop_asgi import HopApplication, OnMessage
 from peercore.routing.multi_hop_backlog import Backlog
 from peercore.routing.multi_hop_dispatch import HopDispatcher
-from peercore.routing.multi_hop_endpoints import Endpoints
-from peercore.routing.multi_hop_learning import RouteLearner
+from peercore.routing.multi_hop_learning import ADVERTISEMENT, RouteLearner
 from peercore.routing.multi_hop_links import HopLinks, PrivateHops
 from peercore.routing.multi_hop_options import HopOptions
-from peercore.routing.multi_hop_sending import HopSending
 from peercore.routing.multi_hop_signatures import Signatures
 from peercore.routing.multi_hop_trace import HopTrace
-from peercore.routing.multi_hop_transport import HopTransport
+from peercore.routing.multi_hop_transport import MOST_BYTES, Endpoints, HopTransport
 from peercore.routing.multi_hop_types import (
     DeliveryConfirmation,
     QueuedMessage,
@@ -43,33 +44,63 @@ logger = get_logger("services.multi_hop_router")
 
 Handler = Callable[[Dict[str, Any]], "Awaitable[Any] | Any"]  # noqa: UP006
 
-_LONGEST_TTL = 10**10  # seconds; beyond any calendar
+_MAX_TTL_S = 10**10  # keeps deadlines within the range of datetime
+_CONFIRMATION = "multi_hop_confirmation"
+"""`payload["type"]` of a confirmation. The destination sends it or, for a v1.2 destination, the last native node."""
+_HANDLER_GRACE_S = 1.0
+"""How long the response to the sender waits for handlers. They go on after it."""
+_ACCEPTED = ("accepted", "accepted_ex")
 
 
 class MultiHopRouter(_core.HopRouter):
     """Sends messages to peers that only other peers can reach, and forwards those of others.
 
-    storage_path: JSON file of the queue, read here (a large one, on a running loop, by `start` in slices) and saved
-    while the router runs. default_ttl: seconds, also the longest life that others' messages are granted.
+    Parameters
+    ----------
+    storage_path
+        JSON file of the queue. It is read here (a large one, on a running loop, by `start`) and saved while running.
+    default_ttl
+        Seconds; also the maximum for incoming messages.
+    transport
+        A `peercore.Node` whose peer id is `entity_id`. Next hops without a link to it are reached by HTTP.
+    privacy
+        "onion" sends every message over onion relays, without routes. The node must know the destination's card; the
+        destination needs this option too, and this node's card to confirm anything.
+    resolver, endpoint
+        A plain or async callable, peer id -> URL or None; or one URL for all hops. By default the peer service's
+        `peers` are searched, then the registry.
+    queue
+        A PersistentOfflineQueue. Messages are on disk before `send_message` returns.
+    max_retries
+        Maximum number of sends of a message: 3 by default, unlimited with `queue`.
+    confirm_timeout, route_max_age
+        Seconds after which an unconfirmed message is resent, and after which an unused route yields to any other.
+    clamp_incoming
+        Cut the TTL and hop limit of incoming messages to this node's.
+    keep_forwarded
+        Forwarded messages stay in the queue, as in v1.2.
+    save_on_stop_only, save_delay
+        When the file is written; the delay is in seconds.
+    max_payload_bytes
+        Limit of a payload's JSON, sent or received; at most 2 MB with `privacy`.
+    signer, verifier
+        See `multi_hop_signatures`. With a verifier, unsigned messages and advertisements are dropped.
+    learn_routes, neighbours
+        Seconds between route advertisements (default: none are sent or accepted), and a callable that returns the ids
+        to send them to (default: the peers of `transport` and every known next hop).
+    last_result
+        Called with (message id, outcome) for each incoming message.
+    trace
+        Number of recent messages that `trace` knows.
+    clock
+        Returns epoch seconds.
+    compat
+        "v1.2" selects v1.2's behaviour for these options.
 
-    transport: a `peercore.Node`, whose links carry the messages to the next hops that it has links with; `entity_id` is
-    its peer id. The others are reached by HTTP. privacy: "onion" sends every message over relays that do not know both
-    ends, to destinations whose onion card the node knows, which need the option too, and this node's card to confirm
-    anything; no routes are needed. resolver: plain or async callable, peer id -> URL or None (default: the peer
-    service's `peers`, then the registry); endpoint: one URL for all instead. queue: a PersistentOfflineQueue that keeps
-    the messages, on disk before `send_message` returns; one for an unreachable hop then waits until it expires.
-    max_retries: most sends of a message (default 3; with `queue`: no limit). confirm_timeout: seconds after which an
-    unconfirmed message is sent anew. route_max_age: seconds after which a route that is not used gives way to any
-    other. clamp_incoming: others' ttl and hop limits are cut to this node's. keep_forwarded: what was handed over stays
-    in the queue, as in v1.2. save_on_stop_only, save_delay (seconds): when the file is written. max_payload_bytes: of a
-    payload's JSON, this node's and others'; at most 2 MB with `privacy`. signer, verifier: see `multi_hop_signatures`;
-    with a verifier unsigned messages and routes are dropped.
-    learn_routes: seconds between advertisements of routes to and from neighbours (default: none are sent or believed);
-    neighbours: callable giving the ids of those (default: the peers of `transport` and every next hop that is known).
-    last_result: called with (message id, what became of it) for each incoming message. trace: number of messages whose
-    way `trace(id)` tells. clock: callable giving epoch seconds. compat: "v1.2" selects v1.2's side of these decisions.
-
-    Raises ValueError for options out of range. Source: contract parts B, D, E.
+    Raises
+    ------
+    ValueError
+        For an option out of range.
     """
 
     def __init__(
@@ -96,11 +127,12 @@ class MultiHopRouter(_core.HopRouter):
         self._file: HopFile | None = None
         self._transport: HopTransport | HopLinks | PrivateHops | None = None
         self._dispatcher = HopDispatcher(self._forwarding)
-        self._learner = None if chosen.learn_routes is None else RouteLearner(self, chosen.learn_routes)
-        self._life: tuple[asyncio.AbstractEventLoop, asyncio.Lock] | None = None
+        self._learner: RouteLearner | None = None
+        if chosen.learn_routes is not None:
+            self._learner = RouteLearner(entity_id, self._forwarding, chosen, self._send_advertisement, self._wake)
+        self._start_stop_lock: tuple[asyncio.AbstractEventLoop, asyncio.Lock] | None = None
         self._ending: asyncio.Task[None] | None = None
         self._stopped = False
-        self._refused = 0
         self._handling = 0
         if storage_path:  # few routers have one, and pathlib is slow to import
             from peercore.routing.multi_hop_file import HopFile
@@ -108,11 +140,11 @@ class MultiHopRouter(_core.HopRouter):
             self._file = HopFile(storage_path, self._forwarding, chosen.max_retries or 1)
             self.storage_path = self._file.path
 
-    # -- life
+    # -- start and stop
 
     async def start(self) -> None:
-        """Begin to send, on the running loop. A second call does nothing but wait for the first (fault B-F21)."""
-        async with self._one_at_a_time():
+        """Begin to send, on the running loop. A second call does nothing but wait for the first."""
+        async with self._lifecycle_lock():
             if self._transport is None or not self._dispatcher.running:
                 self._stopped = False
                 if self._file is not None:
@@ -125,38 +157,38 @@ class MultiHopRouter(_core.HopRouter):
     def _begin(self) -> None:
         node = self._options.transport
         if self._options.privacy is not None:
-            self._transport = PrivateHops(node, HopArrivals(self))
+            self._transport = PrivateHops(node, self._arrivals(over_link=False))
         else:
             http = HopTransport(Endpoints(self._options))
-            self._transport = http if node is None else HopLinks(node, HopArrivals(self, over_link=True), http)
-        self._dispatcher.start(HopSending(self).serve, self._settled)
+            self._transport = http if node is None else HopLinks(node, self._arrivals(over_link=True), http)
+        self._dispatcher.start(self._serve_hop, self._settled)
         if self._learner is not None:
-            self._dispatcher.own(self._learner.run())
+            self._dispatcher.own(self._learner.run(self._dispatcher))
         if self._file is not None and not self._options.save_on_stop_only:
             self._dispatcher.own(self._file.keep_saved(self._options.save_delay))
 
     async def stop(self) -> None:
-        """End what `start` began and wait for it; save the queue. Whoever waits for a confirmation gets False.
+        """End what `start` began and wait for it; save the queue. Pending confirmations become False.
 
         What is sent afterwards waits in the queue for another `start`.
         """
         self._stopped = True
-        if self._dispatcher.goes_on(asyncio.current_task()):
+        if self._dispatcher.owns(asyncio.current_task()):
             await self._end()  # another `stop` may be waiting for this handler
         else:
-            turn = self._one_at_a_time()
-            await turn.acquire()
-            # Whoever waits may be cancelled, even by this: on CPython 3.11 a handler's `wait_for` has its own task.
+            lock = self._lifecycle_lock()
+            await lock.acquire()
+            # The caller may be cancelled, even by this: on CPython 3.11 a handler's `wait_for` has its own task.
             self._ending = asyncio.ensure_future(self._end())
-            self._ending.add_done_callback(lambda _: turn.release())
+            self._ending.add_done_callback(lambda _: lock.release())
             await asyncio.shield(self._ending)
 
-    def _one_at_a_time(self) -> asyncio.Lock:
+    def _lifecycle_lock(self) -> asyncio.Lock:
         """Return the lock that `start` and `stop` take: a new one for a new event loop, as asyncio wants it."""
         loop = asyncio.get_running_loop()
-        if self._life is None or self._life[0] is not loop:
-            self._life = loop, asyncio.Lock()
-        return self._life[1]
+        if self._start_stop_lock is None or self._start_stop_lock[0] is not loop:
+            self._start_stop_lock = loop, asyncio.Lock()
+        return self._start_stop_lock[1]
 
     async def _end(self) -> None:
         await self._dispatcher.stop()
@@ -164,7 +196,7 @@ class MultiHopRouter(_core.HopRouter):
             await self._transport.close()
             self._transport = None
         self._settled()
-        self._give_up_waiting()
+        self._fail_confirmations()
         if self._backlog is not None:
             await self._backlog.settle()
         if self._file is not None:
@@ -180,15 +212,15 @@ class MultiHopRouter(_core.HopRouter):
         path: List[str],  # noqa: UP006
         is_direct: bool = False,
     ) -> None:
-        """Learn a route. The next hop's newest word replaces its older one; others must be strictly better (B-F9).
+        """Add a route. It replaces an older one over the same next hop, and becomes the best only if strictly better.
 
-        Worse ones are kept as alternatives, for when the best hop does not answer or has had the message already.
+        Worse ones are kept as alternatives, for when the best hop does not respond or has had the message already.
         """
         self._forwarding.add_route(destination, next_hop, metric, list(path), is_direct)
         self._wake()
 
     def remove_route(self, destination: str) -> None:
-        """Forget every route to a destination. Messages for it wait for another one (fault B-F7)."""
+        """Forget every route to a destination. Messages for it wait for another one."""
         self._forwarding.remove_route(destination)
 
     def get_route(self, destination: str) -> Optional[RoutingEntry]:  # noqa: UP045
@@ -205,12 +237,24 @@ class MultiHopRouter(_core.HopRouter):
         payload: Dict,  # type: ignore[type-arg]  # noqa: UP006
         ttl: Optional[int] = None,  # noqa: UP045
     ) -> Optional[str]:  # noqa: UP045
-        """Queue a message and return its id; None without a route or room, or for what no hop would take.
+        """Queue a message.
 
-        payload: dict that JSON can hold, in `max_payload_bytes`; `payload["type"]` selects the destination's handler.
-        ttl: seconds, more than 0; None for `default_ttl`. Raises TypeError for a payload that is no JSON, ValueError if
-        it is nested deeper than 500, and with `queue` the errors of its `enqueue`, but for QueueFull. Source: contract
-        B2.
+        Parameters
+        ----------
+        payload
+            A JSON-serializable dict of at most `max_payload_bytes`. `payload["type"]` selects the handler.
+        ttl
+            Seconds, more than 0; None for `default_ttl`.
+
+        Returns
+        -------
+        str or None
+            The message's id; None if there is no route, the queue is full, or payload or TTL are unacceptable.
+
+        Raises
+        ------
+        TypeError, ValueError
+            For a payload that is not JSON, or nested deeper than 500. Errors of `queue` other than QueueFull propagate.
         """
         message_id, _ = await self._submit(destination, payload, ttl, None)
         return message_id
@@ -221,17 +265,18 @@ class MultiHopRouter(_core.HopRouter):
         payload: Dict,  # type: ignore[type-arg]  # noqa: UP006
         ttl: Optional[int] = None,  # noqa: UP045
     ) -> SendOutcome:
-        """`send_message` that says why not, and whose `confirmation` can be awaited: True once the destination has it.
+        """Like `send_message`, with the reason for a refusal; the outcome's
+        `confirmation` can be awaited: True once the destination has it.
 
-        Until then the message is sent again, under ids by which the destination knows it, so that a hop that dies with
-        it loses nothing. After `stop` nobody sends it, and the confirmation is False at once.
+        Until then the message is resent, and the destination drops the duplicates, so a hop that crashes loses
+        nothing. After `stop` the confirmation is False at once.
         """
         confirmation = DeliveryConfirmation()
         message_id, reason = await self._submit(destination, payload, ttl, confirmation)
         if message_id is None:
             confirmation.settle(False, reason)
         elif self._stopped and not self._dispatcher.running:
-            self._give_up_waiting()
+            self._fail_confirmations()
         return SendOutcome(message_id, reason, confirmation)
 
     async def _submit(
@@ -240,21 +285,13 @@ class MultiHopRouter(_core.HopRouter):
         if self._file is not None:
             await self._file.load()
         given = ttl if ttl is not None and (ttl or not self._options.v1_2) else self.default_ttl
-        seconds = max(min(math.ceil(given), _LONGEST_TTL), 0)
-        reason, text = "no_route", b""
+        seconds = max(min(math.ceil(given), _MAX_TTL_S), 0)
+        message_id, reason = "", "no_route"
         if isinstance(destination, str) and self._ask_for_route(destination):
-            reason = self._forwarding.refusal(destination, seconds)
-        if not reason:
-            text = _core.json_body(payload)
-            if not isinstance(payload, dict):
-                reason = "malformed"
-            elif len(text) > self._options.max_payload_bytes:
-                reason = "too_large"
-            self._refused += bool(reason)
+            message_id, reason = self._forwarding.submit(destination, payload, seconds, confirmation is not None)
         if reason:
             self._warn_refused(destination, reason)
             return None, reason
-        message_id: str = self._forwarding.submit(destination, text.decode(), seconds, confirmation is not None)
         if confirmation is not None:
             self._confirmations[message_id] = confirmation
         self._trace.note(message_id, "submitted", destination)
@@ -267,7 +304,7 @@ class MultiHopRouter(_core.HopRouter):
             self._forwarding.withdraw(message_id)
             self._confirmations.pop(message_id, None)
             if isinstance(error, QueueFull):
-                self._refused += 1
+                self._forwarding.count_refused()
                 self._warn_refused(destination, "queue_full")
                 return None, "queue_full"
             raise
@@ -280,14 +317,13 @@ class MultiHopRouter(_core.HopRouter):
         sender: str,
         message_data: Dict,  # type: ignore[type-arg]  # noqa: UP006
     ) -> bool:
-        """Deliver a forwarded message, or queue it for its next hop. False if it is none, or malformed.
+        """Deliver a forwarded message, or queue it for its next hop. False if it is not one, or malformed.
 
-        True also for what is dropped; `get_stats` counts the reasons (fault B-F6). Raises nothing for any content.
-        Source: contract B3.
+        True also for a dropped message; `get_stats` counts those by reason. No content makes it raise.
         """
         if self._file is not None:
             await self._file.load()
-        return await HopArrivals(self).receive(sender, message_data) not in ("", "malformed")
+        return await self._receive_one(sender, message_data) not in ("", "malformed")
 
     def register_handler(self, message_type: str, handler: Handler) -> None:
         """Have `handler(payload)`, plain or async, take the messages for this node whose payload has that type.
@@ -296,22 +332,21 @@ class MultiHopRouter(_core.HopRouter):
         """
         self._message_handlers[message_type] = handler
 
-    # -- what it tells
+    # -- statistics
 
     def get_stats(self) -> Dict[str, Any]:  # noqa: UP006
         """Return v1.2's numbers, `messages_refused`, and `dropped_<reason>` for every reason.
 
-        With `learn_routes` also `learning`: a dict with the numbers of neighbours, of destinations that they told of,
-        and of lines that were refused.
+        With `learn_routes` also `learning`: a dict with the numbers of neighbours, of advertised destinations,
+        and of rejected entries.
         """
         stats: dict[str, Any] = self._loaded().stats()
-        stats["messages_refused"] += self._refused
         if self._learner is not None:
             stats["learning"] = self._learner.stats()
         return stats
 
     def trace(self, message_id: str) -> list[tuple[datetime, str, str]]:
-        """Return the way of a message to this node, and what happened to it here. Needs the option `trace`.
+        """Return the path of a message to this node, and what happened to it here. Needs the option `trace`.
 
         Each event is (time, event, peer). The nodes before the last hop are "passed", at the time of the arrival here:
         at its destination the peers are the whole path.
@@ -322,62 +357,243 @@ class MultiHopRouter(_core.HopRouter):
         stats = self._forwarding.stats()
         return f"<{type(self).__name__} {self.entity_id!r} queued={stats['queue_size']}>"
 
-    # -- the receiving side
+    # -- receiving
 
     def asgi_app(self, app: Any = None, *, on_message: OnMessage | None = None, **limits: int) -> HopApplication:
-        """Return an ASGI application that answers `POST /message` as v1.2 peers expect.
+        """Return an ASGI application that serves `POST /message` as v1.2 peers expect.
 
         app: application that gets all other requests, and messages that are not forwarded ones unless `on_message`, a
         plain or async callable, takes their JSON. limits: `max_body_bytes` (default 16 MiB).
         """
-        return HopApplication(HopArrivals(self), app, on_message, **limits)
+        return HopApplication(self._receive_batch, self._receive_advertisement, app, on_message, **limits)
 
     def add_to(self, app: Any, *, on_message: OnMessage | None = None, **limits: int) -> None:
-        """Let a FastAPI or Starlette application answer `POST /message`, before its other routes."""
+        """Let a FastAPI or Starlette application serve `POST /message`, before its other routes."""
         from starlette.routing import Route
 
-        endpoint = HopApplication(HopArrivals(self), None, on_message, **limits)
+        endpoint = HopApplication(self._receive_batch, self._receive_advertisement, None, on_message, **limits)
         app.router.routes.insert(0, Route("/message", endpoint=endpoint, methods=["POST"]))
 
-    # -- v1.2's private methods, which callers override
+    def _arrivals(self, *, over_link: bool) -> HopArrivals:
+        return HopArrivals(functools.partial(self._receive_batch, over_link=over_link), self._decode)
+
+    def _decode(self, text: bytes) -> Any:
+        """Decode a message from a link. One that is only relayed keeps its payload as bytes."""
+        if self._signatures.required:
+            return _core.read_json_body(text)
+        data = _core.read_hop_message(text)
+        payload = data.get("payload") if isinstance(data, dict) else None
+        if isinstance(payload, bytes) and (not data.get("forward") or _destination(data) == self.entity_id):
+            data["payload"] = _core.read_json_body(payload)
+        return data
+
+    async def _receive_batch(
+        self, messages: list[Any], decode: Callable[[Any], Any] = lambda data: data, *, over_link: bool = False
+    ) -> list[str]:
+        """Receive messages in order and return their outcomes. A slow handler delays neither the rest nor the response.
+
+        `decode` is applied to those that Python has to see; its exceptions propagate.
+        """
+        results = [""] * len(messages)
+        if self._forwarding.direct and not self._stopped and not self._overrides("get_route"):
+            results = self._forwarding.pass_on(messages, over_link)
+
+        async def receive(index: int, data: Any) -> None:
+            results[index] = await self._process_incoming(_last_hop(data), data, over_link) or "malformed"
+
+        handlers = []
+        try:
+            left = {index: decode(messages[index]) for index, result in enumerate(results) if not result}
+            for index, data in left.items():
+                if _destination(data) != self.entity_id:
+                    await receive(index, data)
+                    continue
+                results[index] = "local"  # unless its handler ends in time
+                if not (task := self._dispatcher.begin(receive, index, data)).done():
+                    task.add_done_callback(self._after_handler)
+                    handlers.append(task)
+        finally:
+            self._after_receive()
+        if handlers:
+            await asyncio.wait(handlers, timeout=_HANDLER_GRACE_S)
+        return list(results)
+
+    async def _receive_one(self, sender: Any, data: Any) -> str:
+        """Return a message's outcome, as the counters name it; "" if it is not meant for a router."""
+        outcome = await self._process_incoming(sender, data, False)
+        self._after_receive()
+        return outcome
+
+    async def _receive_advertisement(self, sender: Any, data: Any) -> str:
+        """Return the outcome; "" if `data` is no route advertisement, or this router learns no routes."""
+        learner = self._learner
+        if learner is None or not isinstance(data, dict) or data.get("type") != ADVERTISEMENT:
+            return ""
+        signatures = self._signatures
+        if signatures.required and not (await signatures.valid(data, self.entity_id) and learner.is_fresh(data)):
+            self._forwarding.count("unauthenticated")
+            return "unauthenticated"
+        return "learnt" if learner.receive(sender, data) else "malformed"
+
+    def _after_handler(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():  # by `stop`
+            self._after_receive()
+
+    def _after_receive(self) -> None:
+        self._settled()
+        self._wake()
+
+    async def _process_incoming(self, sender: Any, data: Any, over_link: bool) -> str:
+        forwarding = self._forwarding
+        if isinstance(data, dict) and not data.get("forward"):
+            return await self._receive_advertisement(sender, data)
+        message_id = ""
+        if self._signatures.required and not await self._signatures.valid(data, self.entity_id):
+            outcome = "unauthenticated"
+            forwarding.count(outcome)
+        elif self._stopped and _destination(data) != self.entity_id and not self._relays_when_stopped():
+            outcome = "queue_full"  # so that the sender keeps it: here it would be neither sent nor saved
+            forwarding.count(outcome)
+        else:
+            if self._overrides("get_route"):
+                self._ask_for_route(_destination(data))
+            outcome, message_id = forwarding.receive(sender, data, over_link)
+        if outcome == "local":
+            outcome = await self._run_handler(message_id, data)
+        elif outcome == "queued" and self._backlog is not None:
+            outcome = await self._backlog.keep_incoming(message_id)
+        if not forwarding.direct:
+            self._report_incoming(message_id, outcome, sender, data)
+        return outcome
+
+    def _report_incoming(self, message_id: str, outcome: str, sender: Any, data: Any) -> None:
+        if message_id:  # so it is well-formed
+            for node in data["forward"].get("path", ()):
+                if node != sender:
+                    self._trace.note(message_id, "passed", node)
+        self._trace.note(message_id, outcome, str(sender))
+        if self._options.last_result is not None:
+            try:
+                self._options.last_result(message_id, outcome)
+            except Exception:
+                logger.exception("last_result failed for %s", message_id, extra={"message_id": message_id})
+
+    async def _run_handler(self, message_id: str, data: dict[str, Any]) -> str:
+        """Pass a message to its handler, plain or async. It counts as delivered only afterwards."""
+        forwarding = self._forwarding
+        payload = data.get("payload", {})
+        kind = payload.get("type", "default")
+        if kind == _CONFIRMATION:
+            forwarding.confirm(str(payload.get("message_id")), str(data["forward"].get("original_sender")))
+            forwarding.handled(message_id, "confirmed")
+            return "confirmed"
+        if self._handling >= max(self.max_queue_size, 1):
+            forwarding.handled(message_id, "queue_full")
+            return "queue_full"
+        self._handling += 1
+        outcome = "handler_error"  # also when it is cancelled
+        extra = {"message_id": message_id, "message_type": kind}
+        try:
+            handler = self._message_handlers.get(kind) if isinstance(kind, Hashable) else None
+            if handler is None:
+                logger.warning("No handler for messages of type %r", kind, extra=extra)
+                outcome = "no_handler"
+            else:
+                result = handler(payload)
+                if result is not None and inspect.isawaitable(result):
+                    await result
+                outcome = "local"
+        except Exception:
+            logger.exception("The handler of %r failed for message %s", kind, message_id, extra=extra)
+        finally:
+            self._handling -= 1
+            forwarding.handled(message_id, outcome)
+        return outcome
+
+    # -- sending. `_forward_message` and `_send_to_peer` are v1.2's names, and callers override them.
+
+    async def _serve_hop(self, hop: str) -> None:
+        """Send to a next hop until nothing is left that is due."""
+        forwarding = self._forwarding
+        if self._overrides("_send_to_peer", "_forward_message"):  # these see the messages one by one, as in v1.2
+            while (message_id := forwarding.first_waiting(hop)) is not None:
+                accepted = await self._forward_message(message_id)
+                if forwarding.first_waiting(hop) == message_id and forwarding.take_one(message_id) is not None:
+                    # The override has sent it without calling the original.
+                    self._record_responses(hop, [message_id], ["accepted" if accepted else "unreachable"])
+            return
+        while (transport := self._transport) is not None:
+            ids, texts = forwarding.take(hop, transport.most(hop), MOST_BYTES)
+            if not ids:
+                return
+            self._record_responses(hop, ids, await transport.send(hop, texts))
+        await asyncio.sleep(1.0)  # an override of `_send_to_peer` was removed, and `start` has not been called
+        forwarding.release(hop)
 
     async def _forward_message(self, message_id: str) -> bool:
-        """Send one message now, out of its turn; whether the next hop took it (contract B4)."""
-        return await HopSending(self).forward(message_id)
+        """Send one message now, out of order; return whether the next hop accepted it."""
+        taken = self._forwarding.take_one(message_id)
+        if taken is None:
+            self._settled()
+            return False
+        hop, text = taken
+        try:
+            if self._overrides("_send_to_peer"):
+                response = "accepted" if await self._send_to_peer(hop, json.loads(text)) else "unreachable"
+            else:
+                response = await self._transmit(hop, text)
+        except (Exception, asyncio.CancelledError) as error:
+            self._record_responses(hop, [message_id], ["unreachable" if isinstance(error, Exception) else "unsent"])
+            raise
+        self._record_responses(hop, [message_id], [response])
+        return response in _ACCEPTED
 
     async def _send_to_peer(self, peer_id: str, message: Dict) -> bool:  # type: ignore[type-arg]  # noqa: UP006
         """Send a message to a peer; False for every error, and before `start`."""
-        if self._transport is None:
-            return False
-        (answer,) = await self._transport.send(peer_id, [_core.json_body(message)])
-        return answer in ("accepted", "accepted_ex")
+        return self._transport is not None and await self._transmit(peer_id, _core.json_body(message)) in _ACCEPTED
 
-    # -- inside
+    async def _send_advertisement(self, neighbour: str, message: dict[str, Any]) -> bool:
+        if self._overrides("_send_to_peer"):
+            return await self._send_to_peer(neighbour, message)
+        return await self._transmit(neighbour, _core.json_body(message)) != "unreachable"
+
+    async def _transmit(self, hop: str, text: bytes) -> str:
+        return "unreachable" if self._transport is None else (await self._transport.send(hop, [text]))[0]
+
+    def _record_responses(self, hop: str, ids: list[str], responses: list[str]) -> None:
+        self._forwarding.settle(hop, ids, responses)
+        if self._options.trace:
+            for message_id, response in zip(ids, responses, strict=False):
+                self._trace.note(message_id, response, hop)
+        self._settled()
+        self._dispatcher.wake()
+
+    # -- internals
 
     def _loaded(self) -> _core.HopForwarding:
-        """Return the decider with all of the storage file in it, for callers that cannot wait."""
+        """Return the forwarding state once the storage file is loaded, for callers that cannot await."""
         if self._file is not None:
             self._file.load_now()
         return self._forwarding
 
     def _warn_refused(self, destination: str, reason: str) -> None:
-        """Log that a message of this node's own was not taken. Also called by the native methods."""
+        """Log that an outgoing message was refused. Also called by the native methods."""
         logger.warning(
             "Message to %s not taken: %s", destination, reason, extra={"peer_id": destination, "reason": reason}
         )
 
     def _wake(self) -> None:
-        """Let the sending begin. Also called by the native methods."""
+        """Start sending what is due. Also called by the native methods."""
         may_start = not self._dispatcher.running and asyncio._get_running_loop() is not None
         if may_start and self._overrides("_send_to_peer"):
-            self._dispatcher.start(HopSending(self).serve, self._settled)  # the caller's own transport needs no `start`
+            self._dispatcher.start(self._serve_hop, self._settled)  # the caller's own transport needs no `start`
             if self._file is not None and not self._file.loaded:
                 self._dispatcher.own(self._file.load()).add_done_callback(lambda _: self._dispatcher.wake())
         self._dispatcher.wake()
 
     def _settled(self) -> None:
-        """Tell those who wait for a confirmation, and the lasting queue, what has ended; sign own confirmations."""
-        self._signatures.sign_answers(self._forwarding)
+        """Resolve finished confirmations, update the disk queue, and sign this node's own confirmations."""
+        self._signatures.sign_confirmations(self._forwarding)
         for message_id, delivered, reason in self._forwarding.confirmations():
             confirmation = self._confirmations.pop(message_id, None)
             if confirmation is not None:
@@ -386,17 +602,17 @@ class MultiHopRouter(_core.HopRouter):
         if self._backlog is not None and self._dispatcher.running:
             self._backlog.release(self._dispatcher)
 
-    def _keeps_on(self) -> bool:
+    def _relays_when_stopped(self) -> bool:
         """Whether messages that come after `stop` are kept for the next `start`, or are sent all the same."""
         return self._backlog is not None or self._overrides("_send_to_peer")
 
-    def _give_up_waiting(self) -> None:
+    def _fail_confirmations(self) -> None:
         for confirmation in self._confirmations.values():
             confirmation.settle(False, "stopped")
         self._confirmations.clear()
 
     def _overrides(self, *names: str) -> bool:
-        """Whether somebody has put a method of his own in the place of one of these."""
+        """Whether one of these methods is overridden or patched."""
         return _METHODS.overridden(self, *names)
 
     def _ask_for_route(self, destination: str) -> bool:
@@ -420,7 +636,7 @@ class MultiHopRouter(_core.HopRouter):
 
     @property
     def max_queue_size(self) -> int:
-        """Most messages in the queue."""
+        """Maximum number of queued messages."""
         return self._forwarding.max_queue_size
 
     @max_queue_size.setter
@@ -448,6 +664,18 @@ class MultiHopRouter(_core.HopRouter):
     def _forwarded_messages(self) -> dict[str, datetime]:
         passed = self._loaded().passed()
         return {message_id: datetime.fromtimestamp(at, timezone.utc) for message_id, at in passed.items()}
+
+
+def _last_hop(data: Any) -> str:
+    forward = data.get("forward") if isinstance(data, dict) else None
+    path = forward.get("path") if isinstance(forward, dict) else None
+    return str(path[-1]) if isinstance(path, list) and path else ""
+
+
+def _destination(data: Any) -> str:
+    forward = data.get("forward") if isinstance(data, dict) else None
+    destination = forward.get("final_destination") if isinstance(forward, dict) else None
+    return destination if isinstance(destination, str) else ""
 
 
 _METHODS = Originals(MultiHopRouter, "_send_to_peer", "_forward_message", "get_route")

@@ -1,4 +1,4 @@
-"""Who sent a message: a signature of its original sender that every node on the way can check (fault B-F13).
+"""Signatures of a message's original sender, which every node on the path can verify.
 
 Signed is the JSON text `[id, sender, destination, deadline, digest]`: `expires_at` as it travels, and the SHA-256 of
 the payload's JSON with sorted keys and no spaces. v1.2 nodes do not pass signatures on.
@@ -42,13 +42,13 @@ class Signatures:
             text = signed_text(message_id, sender, destination, message["expires_at"], message["payload"])
             forwarding.sign(message_id, base64.b64encode(self._signer.sign(text)).decode())
 
-    def sign_answers(self, forwarding: _core.HopForwarding) -> None:
+    def sign_confirmations(self, forwarding: _core.HopForwarding) -> None:
         """Sign the confirmations that this node has made since the last call."""
-        for message_id in forwarding.answers():
+        for message_id in forwarding.unsigned_confirmations():
             self.sign(forwarding, message_id)
 
     def sign_advertisement(self, message: dict[str, Any], to: str) -> None:
-        """Sign what neighbour `to` is told of routes."""
+        """Sign a route advertisement for the neighbour `to`."""
         if self._signer is not None:
             message["signature"] = base64.b64encode(self._signer.sign(_advertised_text(message, to))).decode()
 
@@ -64,8 +64,8 @@ class Signatures:
         except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
             return False
         try:
-            answer = self._verifier(sender, text, signature)
-            return bool(await answer if inspect.isawaitable(answer) else answer)
+            verdict = self._verifier(sender, text, signature)
+            return bool(await verdict if inspect.isawaitable(verdict) else verdict)
         except KeyError:  # it does not know the sender
             return False
         except Exception:

@@ -1,4 +1,4 @@
-"""The way of single messages through a node, for people who look for a fault in their routes."""
+"""Records what happened to recent messages at this node, for debugging routes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import datetime, timezone
 
 from peercore import _core
 
-_MOST_EVENTS = 100
+_MAX_EVENTS = 100
 
 
 class HopTrace:
@@ -26,7 +26,7 @@ class HopTrace:
         base = _core.base_message_id(message_id)
         events = self._events.setdefault(base, [])
         self._events.move_to_end(base)
-        if len(events) < _MOST_EVENTS:
+        if len(events) < _MAX_EVENTS:
             events.append((datetime.fromtimestamp(self._clock(), timezone.utc), event, peer))
         while len(self._events) > self._size:
             self._events.popitem(last=False)

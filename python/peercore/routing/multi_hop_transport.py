@@ -1,18 +1,21 @@
 """Sends messages to the next hop by HTTP: `POST /message` over kept connections.
 
-One message goes as v1.2 sends it. A native node's answer says how many it takes at once; from then on those that wait
-for it travel together, as `{"bundle": [message, …]}`.
+One message goes as v1.2 sends it. A native node's response says how many it accepts at once; from then on its
+messages are batched, as `{"bundle": [message, …]}`.
 """
 
 from __future__ import annotations
 
+import inspect
 import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from peercore.asgi import PATH
 from peercore.base.logs import get_logger
-from peercore.routing.multi_hop_endpoints import Endpoints
+from peercore.registry import moves
+from peercore.routing.multi_hop_options import HopOptions, Resolver
+from peercore.routing.stack import find_peer_service, find_registry
 
 if TYPE_CHECKING:
     from peercore.pool.manager import PooledConnectionManager
@@ -20,13 +23,13 @@ if TYPE_CHECKING:
 logger = get_logger("services.multi_hop_router")
 
 MOST_TOGETHER = 64
-"""Messages that a native node takes in one request."""
+"""Maximum number of messages in one request to a native node."""
 MOST_BYTES = 2**20
-"""Most bytes of a request that has several messages."""
+"""Maximum size of a request with several messages."""
 
 _SETTINGS = {
     "max_connections": 100,  # a hop has one request at a time, but all of them may have the same URL
-    "max_retries": 1,  # the decider tries again, and has a hop rest that does not answer: a breaker is not needed
+    "max_retries": 1,  # the core retries and backs off, so the pool's retries and breaker are off
     "failure_threshold": 10**9,
     "total_timeout": 30,
     "connect_timeout": 10,
@@ -37,45 +40,98 @@ _TAKEN = frozenset({"queued", "local", "confirmed", "duplicate", "no_handler", "
 _LATER = frozenset({"no_route", "queue_full"})
 
 
+class Endpoints:
+    """Finds the URL of a next hop: the fixed one, the caller's resolver, or what the stack's other services know.
+
+    fixed: the URL of all hops, or None.
+    """
+
+    def __init__(self, options: HopOptions) -> None:
+        self.fixed = options.endpoint
+        self._node = options.transport
+        self._peers = getattr(options.transport, "peers", {})
+        self._resolver: Resolver = options.resolver or self._known
+        self._has_resolver = options.resolver is not None
+        self._moved: set[str] = set()  # peers that are tried at the registry's endpoint
+
+    async def url_of(self, peer_id: str) -> str | None:
+        """Return the URL that `/message` is appended to, or None. An error of the resolver is logged, and is None."""
+        if self.fixed is not None:
+            return self.fixed
+        try:
+            found = self._resolver(peer_id)
+            url = await found if inspect.isawaitable(found) else found
+        except Exception:
+            logger.exception("The resolver failed for %s", peer_id, extra={"peer_id": peer_id})
+            return None
+        return url if isinstance(url, str) and url else None
+
+    def note_unreachable(self, peer_id: str) -> None:
+        """The peer may have moved: try it in turn at the registry's endpoint and at its configured address."""
+        if self.fixed is not None or self._has_resolver:
+            return
+        address = _registered(peer_id, create=False)
+        if peer_id in self._moved or not isinstance(address, str):
+            self._moved.discard(peer_id)
+        elif address.startswith(moves.LINK_SCHEMES):
+            if self._node is not None:
+                moves.follow(self._node, peer_id, address)
+        elif self._configured(peer_id):
+            self._moved.add(peer_id)
+
+    def _known(self, peer_id: str) -> str | None:
+        if peer_id in self._moved:
+            return _registered(peer_id) or self._configured(peer_id)
+        return self._configured(peer_id) or _registered(peer_id)
+
+    def _configured(self, peer_id: str) -> str | None:
+        return self._peers.get(peer_id) or getattr(find_peer_service(), "peers", {}).get(peer_id)
+
+
+def _registered(peer_id: str, *, create: bool = True) -> str | None:
+    registry = find_registry(create=create)
+    return None if registry is None else getattr(registry.find_by_id(peer_id), "endpoint", None)
+
+
 class HopTransport:
-    """Sends to next hops and reads their answers. What is sent again, and when, is for the decider to say."""
+    """Sends to next hops and reads their responses. Retries are up to HopForwarding."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         self.endpoints = endpoints
         self._pool: PooledConnectionManager | None = None
         self._urls: dict[str, str] = {}
-        self._together: dict[str, int] = {}
+        self._batch_sizes: dict[str, int] = {}
 
     def most(self, hop: str) -> int:
         """How many messages the hop takes at once."""
-        return self._together.get(self._peer(hop), 1)
+        return self._batch_sizes.get(self._peer(hop), 1)
 
     def _peer(self, hop: str) -> str:
-        """Return what the pool knows a hop as. With one URL for all they are one: strangers can invent hops."""
+        """Return a hop's name in the pool. With one URL for all they share a name, since peers can invent hops."""
         return self.endpoints.fixed or hop
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
-        """Send messages (JSON texts); the hop's answer to each, as `HopForwarding.settle` takes it.
+        """Send messages (JSON texts); return the hop's response to each, as `HopForwarding.settle` takes it.
 
-        They go in one request, and then one by one if the hop's answer does not say what became of each.
+        They go in one request, and then one by one if the response has no result for each.
         """
         body = messages[0] if len(messages) == 1 else b'{"bundle": [' + b", ".join(messages) + b"]}"
         try:
-            answer = await self._post(hop, body)
-        except Exception as error:  # of the network, of HTTP, or of what the resolver said
+            response = await self._post(hop, body)
+        except Exception as error:  # of the network, of HTTP, or of what the resolver body
             warn_not_taken(hop, len(messages), error)
-            answer = None
-        if answer is None:
-            self._together.pop(self._peer(hop), None)  # whatever node answers there next may take fewer
+            response = None
+        if response is None:
+            self._batch_sizes.pop(self._peer(hop), None)  # the next node at that address may accept fewer
             self.endpoints.note_unreachable(hop)
             return ["unreachable"] * len(messages)
-        return self._read(hop, answer, len(messages)) or await self._send_one_by_one(hop, messages)
+        return self._read(hop, response, len(messages)) or await self._send_one_by_one(hop, messages)
 
     async def _send_one_by_one(self, hop: str, messages: Sequence[bytes]) -> list[str]:
-        answers: list[str] = []
-        while len(answers) < len(messages) and "unreachable" not in answers:
-            answers += await self.send(hop, [messages[len(answers)]])
-        return answers + ["unreachable"] * (len(messages) - len(answers))
+        responses: list[str] = []
+        while len(responses) < len(messages) and "unreachable" not in responses:
+            responses += await self.send(hop, [messages[len(responses)]])
+        return responses + ["unreachable"] * (len(messages) - len(responses))
 
     async def _post(self, hop: str, body: bytes) -> Any:
         url = await self.endpoints.url_of(hop)
@@ -92,23 +148,23 @@ class HopTransport:
             self._urls[peer] = url
         return await self._pool.request_full(peer, "POST", PATH, data=body, headers=_HEADERS, allow_redirects=False)
 
-    def _read(self, hop: str, answer: Any, count: int) -> list[str]:
-        """Return what the hop says of each message: nothing, if it does not know several in one request."""
+    def _read(self, hop: str, response: Any, count: int) -> list[str]:
+        """Return the response to each message; empty if the hop does not support batches."""
         results = None
         try:
-            said = json.loads(answer.content)
-            results = said["results"]
-            self._together[self._peer(hop)] = max(1, min(int(said["together"]), MOST_TOGETHER))
+            body = json.loads(response.content)
+            results = body["results"]
+            self._batch_sizes[self._peer(hop)] = max(1, min(int(body["together"]), MOST_TOGETHER))
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):  # a v1.2 node
-            self._together.pop(self._peer(hop), None)
+            self._batch_sizes.pop(self._peer(hop), None)
         if isinstance(results, list) and len(results) == count:
             return [answer_of(result) for result in results]
-        return ["accepted" if answer.status == _OK else "declined"] if count == 1 else []
+        return ["accepted" if response.status == _OK else "declined"] if count == 1 else []
 
     async def close(self) -> None:
         """End the connections."""
         self._urls.clear()
-        self._together.clear()
+        self._batch_sizes.clear()
         if self._pool is not None:
             await self._pool.stop()
 
@@ -125,7 +181,7 @@ def warn_not_taken(hop: str, count: int, error: Exception) -> None:
 
 
 def answer_of(result: Any) -> str:
-    """Return the answer that `HopForwarding.settle` takes, from what a native node says became of a message."""
+    """Convert a native node's result for a message to the response that `HopForwarding.settle` takes."""
     if not isinstance(result, str):
         return "declined"
     return "accepted_ex" if result in _TAKEN else "declined" if result in _LATER else "refused"

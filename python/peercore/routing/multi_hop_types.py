@@ -1,4 +1,4 @@
-"""What the multi-hop router hands out: v1.2's types (contract message_router, B1) and the outcome of a send."""
+"""The multi-hop router's public types, and conversions of routes and stored messages."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from enum import Enum
 from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
+
+from peercore import _core
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -85,7 +87,7 @@ class DeliveryConfirmation:
             self.delivered, self.reason = delivered, reason
             waiting, self._waiting = self._waiting, []
             for future in waiting:
-                with contextlib.suppress(RuntimeError):  # a loop that has closed: nobody waits there any more
+                with contextlib.suppress(RuntimeError):  # the waiter's loop has closed
                     future.get_loop().call_soon_threadsafe(_resolve, future, delivered)
 
     def __await__(self) -> Generator[Any, None, bool]:
@@ -96,7 +98,7 @@ class DeliveryConfirmation:
                 if self.delivered is None:  # not settled by another thread meanwhile
                     yield from future
             finally:
-                if future in self._waiting:  # whoever waited has given up
+                if future in self._waiting:  # the waiter was cancelled
                     self._waiting.remove(future)
         return bool(self.delivered)
 
@@ -106,7 +108,7 @@ class DeliveryConfirmation:
 
 @dataclass(frozen=True)
 class SendOutcome:
-    """What `send_message_ex` says: the id, or None and the reason.
+    """The result of `send_message_ex`: the id, or None and the reason.
 
     reason: "no_route", "queue_full", "ttl", "malformed" (the payload is no dict) or "too_large".
     """
@@ -129,13 +131,15 @@ def time_of(microseconds: int) -> datetime:
 def entry_of(route: tuple[str, str, float, list[str], int, bool]) -> RoutingEntry:
     """Return a route as v1.2 shows it."""
     destination, next_hop, metric, path, updated, direct = route
-    shown: Any = int(metric) if metric.is_integer() else metric  # whoever adds a fraction gets it back
+    shown: Any = int(metric) if metric.is_integer() else metric  # a fractional metric stays one
     return RoutingEntry(destination, next_hop, shown, len(path), path, time_of(updated), direct)
 
 
 def message_of(fields: tuple[Any, ...]) -> QueuedMessage:
     """Return a queued message as v1.2 shows it: a copy."""
-    (message_id, sender, destination, payload, path, hop_count, max_hops, ttl, *times, status, tries, most) = fields
+    (message_id, sender, destination, payload, path, hop_count, max_hops, ttl, *times, status, tries, max_tries) = (
+        fields
+    )
     created, expires, attempt = times
     return QueuedMessage(
         message_id,
@@ -151,6 +155,34 @@ def message_of(fields: tuple[Any, ...]) -> QueuedMessage:
         last_attempt=time_of(attempt) if attempt else None,
         status=MessageStatus(status),
         retry_count=tries,
-        max_retries=most,
+        max_retries=max_tries,
         delivery_confirmed=status == MessageStatus.DELIVERED.value,
     )
+
+
+def restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> bool:
+    """Load a stored message, given as a dict or as JSON text; False if it is invalid."""
+    try:
+        return _restore(forwarding, json.loads(stored) if isinstance(stored, str) else stored, max_retries)
+    except (KeyError, TypeError, AttributeError, ValueError, OverflowError, RecursionError):
+        return False
+
+
+def _restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> bool:
+    forward = {
+        "original_sender": stored["original_sender"],
+        "final_destination": stored["final_destination"],
+        "path": stored.get("path", []),
+        "hop_count": stored.get("hop_count", 0),
+        "max_hops": stored.get("max_hops", 10),
+        "ttl": stored.get("ttl", 3600),
+        "expires_at": stored["expires_at"],
+    }
+    if "signature" in stored:
+        forward["signature"] = stored["signature"]
+    wire = {"message_id": stored["message_id"], "forward": forward, "payload": stored["payload"]}
+    created = datetime.fromisoformat(stored["created_at"].replace("Z", "+00:00"))
+    created = created if created.tzinfo else created.replace(tzinfo=timezone.utc)
+    created_us = int(created.timestamp() * 1_000_000)
+    status, retries = stored.get("status", "pending"), stored.get("retry_count", 0)
+    return bool(forwarding.restore(wire, status, created_us, retries, max_retries))

@@ -1,4 +1,4 @@
-"""v1.2's `services.multi_hop_router`, native package's version (contract: message_router, part B).
+"""v1.2's `services.multi_hop_router`, native.
 
 Importing it configures no logging, opens no file and starts no thread.
 """
@@ -50,7 +50,7 @@ def get_multi_hop_router() -> Optional[MultiHopRouter]:  # noqa: UP045
     return _multi_hop_router
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles record the module, so it has to be v1.2's.
 for _public in (DeliveryConfirmation, MessageStatus, MultiHopRouter, QueuedMessage, RoutingEntry, SendOutcome):
     _public.__module__ = __name__
 MultiHopRouter._bind()

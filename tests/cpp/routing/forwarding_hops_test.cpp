@@ -32,8 +32,8 @@ TEST(ForwardingHops, WhatWasHandedOverLeavesTheQueue) {
   node.way("c", "c");
   const std::string far = node.send(0), near = node.send(0, false, "c");
   EXPECT_THAT(node.taken("c", 0), ElementsAre(far, near));
-  node.settle("c", far, HopAnswer::accepted, at(0));
-  node.settle("c", near, HopAnswer::accepted, at(0));
+  node.settle("c", far, HopResponse::accepted, at(0));
+  node.settle("c", near, HopResponse::accepted, at(0));
   EXPECT_EQ(node.counters().forwarded, 1U);
   EXPECT_EQ(node.counters().delivered, 1U);
   EXPECT_EQ(node.size(), 0U);
@@ -45,7 +45,7 @@ TEST(ForwardingHops, AHopThatDoesNotAnswerIsTriedAgainLaterAndLater) {
   double now = 0;
   for (const double pause : {1.0, 2.0}) {
     EXPECT_THAT(node.taken("c", now), ElementsAre(id));
-    node.settle("c", id, HopAnswer::unreachable, at(now));
+    node.settle("c", id, HopResponse::unreachable, at(now));
     EXPECT_THAT(node.taken("c", now), IsEmpty());
     EXPECT_THAT(node.serve(at(now + pause - 0.1)), IsEmpty());
     now += pause;
@@ -54,7 +54,7 @@ TEST(ForwardingHops, AHopThatDoesNotAnswerIsTriedAgainLaterAndLater) {
     EXPECT_THAT(node.serve(at(now)), ElementsAre("c"));
   }
   EXPECT_THAT(node.taken("c", now), ElementsAre(id));
-  node.settle("c", id, HopAnswer::unreachable, at(now));
+  node.settle("c", id, HopResponse::unreachable, at(now));
   EXPECT_EQ(node.counters().failed, 1U) << "after max_retries sends";
   EXPECT_EQ(node.size(), 0U);
 }
@@ -64,7 +64,7 @@ TEST(ForwardingHops, TellsWhenAHopThatRestsHasSomethingAgain) {
   const std::string id = node.send(0);
   for (const double now : {0.0, 1.0, 3.0}) {
     EXPECT_THAT(node.taken("c", now), ElementsAre(id));
-    node.settle("c", id, HopAnswer::unreachable, at(now));
+    node.settle("c", id, HopResponse::unreachable, at(now));
   }
   EXPECT_THAT(node.taken("c", 3), IsEmpty()) << "given up";
   EXPECT_THAT(node.serve(at(3)), IsEmpty());
@@ -82,8 +82,8 @@ TEST(ForwardingHops, MessagesKeepTheirOrderThroughAnOutage) {
   Node node;
   const std::string first = node.send(0), second = node.send(0), third = node.send(0);
   EXPECT_THAT(node.taken("c", 0, 2), ElementsAre(first, second));
-  node.settle("c", first, HopAnswer::unreachable, at(0));
-  node.settle("c", second, HopAnswer::unreachable, at(0));
+  node.settle("c", first, HopResponse::unreachable, at(0));
+  node.settle("c", second, HopResponse::unreachable, at(0));
   EXPECT_THAT(node.taken("c", 1), ElementsAre(first, second, third));
 }
 
@@ -91,13 +91,13 @@ TEST(ForwardingHops, AMessageThatIsDeclinedHoldsUpNoOther) {
   Node node;
   const std::string first = node.send(0), second = node.send(0);
   static_cast<void>(node.taken("c", 0, 1));
-  node.settle("c", first, HopAnswer::declined, at(0));
+  node.settle("c", first, HopResponse::declined, at(0));
   EXPECT_THAT(node.taken("c", 0), ElementsAre(second));
   EXPECT_THAT(node.taken("c", 0.5), IsEmpty());
   EXPECT_THAT(node.serve(at(0.5)), IsEmpty());
   EXPECT_THAT(node.serve(at(1)), ElementsAre("c"));
   EXPECT_THAT(node.taken("c", 1), ElementsAre(first));
-  node.settle("c", first, HopAnswer::refused, at(1));
+  node.settle("c", first, HopResponse::refused, at(1));
   EXPECT_EQ(node.counters().failed, 1U);
 }
 
@@ -106,7 +106,7 @@ TEST(ForwardingHops, GoesRoundAHopThatDoesNotAnswerAndBackOnceItDoes) {
   node.way("d", "x", 5);
   const std::string id = node.send(0);
   static_cast<void>(node.taken("c", 0));
-  node.settle("c", id, HopAnswer::unreachable, at(0));
+  node.settle("c", id, HopResponse::unreachable, at(0));
   EXPECT_THAT(node.taken("x", 0), ElementsAre(id));
   const std::string later = node.send(2);
   EXPECT_THAT(node.taken("c", 2), ElementsAre(later));
@@ -117,7 +117,7 @@ TEST(ForwardingHops, WhatWaitsForAHopThatDoesNotAnswerGoesRoundItToo) {
   node.way("d", "x", 5);
   const std::string first = node.send(0), second = node.send(0), third = node.send(0);
   static_cast<void>(node.taken("c", 0, 1));
-  node.settle("c", first, HopAnswer::unreachable, at(0));
+  node.settle("c", first, HopResponse::unreachable, at(0));
   EXPECT_THAT(node.taken("x", 0), ElementsAre(first, second, third));
 }
 
@@ -125,7 +125,7 @@ TEST(ForwardingHops, AWayThatIsAddedWhileTheBestHopRestsIsTaken) {
   Node node;
   const std::string first = node.send(0), second = node.send(0);
   static_cast<void>(node.taken("c", 0, 1));
-  node.settle("c", first, HopAnswer::unreachable, at(0));
+  node.settle("c", first, HopResponse::unreachable, at(0));
   node.way("d", "x", 5, 0.5);
   EXPECT_THAT(node.taken("x", 0.5), ElementsAre(first, second));
 }
@@ -135,11 +135,11 @@ TEST(ForwardingHops, WhereEveryHopRestsTheFirstToBeTriedAgainIsTaken) {
   const std::string id = node.send(0);
   for (const double now : {0.0, 1.0, 3.0}) {
     EXPECT_THAT(node.taken("c", now), ElementsAre(id));
-    node.settle("c", id, HopAnswer::unreachable, at(now));
+    node.settle("c", id, HopResponse::unreachable, at(now));
   }
   node.way("d", "x", 5, 3);
   EXPECT_THAT(node.taken("x", 3), ElementsAre(id));
-  node.settle("x", id, HopAnswer::unreachable, at(3));
+  node.settle("x", id, HopResponse::unreachable, at(3));
   EXPECT_THAT(node.taken("x", 4), ElementsAre(id)) << "c rests until 7";
 }
 
@@ -171,12 +171,12 @@ TEST(ForwardingHops, AnUnconfirmedMessageIsSentAnewUnderAnotherId) {
   Node node({.max_retries = 2});
   const std::string id = node.send(0, true);
   EXPECT_NE(node.take("c", 1, 1000, at(0)).at(0).wire.find(id + "~0"), std::string::npos);
-  node.settle("c", id, HopAnswer::accepted_ex, at(0));
+  node.settle("c", id, HopResponse::accepted_ex, at(0));
   node.tick(at(29));
   EXPECT_THAT(node.taken("c", 29), IsEmpty());
   node.tick(at(30));
   EXPECT_NE(node.take("c", 1, 1000, at(30)).at(0).wire.find(id + "~1"), std::string::npos);
-  node.settle("c", id, HopAnswer::accepted_ex, at(30));
+  node.settle("c", id, HopResponse::accepted_ex, at(30));
   node.tick(at(60));
   EXPECT_EQ(node.confirmations().at(0).reason, "unconfirmed");
   EXPECT_EQ(node.size(), 0U);
@@ -187,7 +187,7 @@ TEST(ForwardingHops, AnAnswerOfAV12DestinationIsItsConfirmation) {
   node.way("c", "c");
   const std::string id = node.send(0, true, "c");
   static_cast<void>(node.taken("c", 0));
-  node.settle("c", id, HopAnswer::accepted, at(0));
+  node.settle("c", id, HopResponse::accepted, at(0));
   EXPECT_TRUE(node.confirmations().at(0).delivered);
 }
 
@@ -197,7 +197,7 @@ TEST(ForwardingHops, TheLastNativeNodeConfirmsForAV12Destination) {
   HopMessage message = from_a("00000000000000aa~0", "c");
   EXPECT_EQ(node.receive(message, "a", at(0)), Arrival::queued);
   static_cast<void>(node.taken("c", 0));
-  node.settle("c", "00000000000000aa~0", HopAnswer::accepted, at(0));
+  node.settle("c", "00000000000000aa~0", HopResponse::accepted, at(0));
   const auto confirmation = node.take("a", 1, 1000, at(0));
   ASSERT_THAT(confirmation, SizeIs(1));
   EXPECT_NE(confirmation[0].wire.find(R"("original_sender": "c")"), std::string::npos);
@@ -244,7 +244,7 @@ TEST(ForwardingHops, ShowsWhatComesNext) {
   std::string hop;
   EXPECT_TRUE(node.take_one(first, hop, at(0)));
   EXPECT_EQ(node.first_waiting("c", at(0)), second);
-  node.settle("c", first, HopAnswer::unreachable, at(0));
+  node.settle("c", first, HopResponse::unreachable, at(0));
   EXPECT_EQ(node.first_waiting("c", at(0)), std::nullopt);
   EXPECT_THAT(node.serve(at(1)), ElementsAre("c")) << "the lane was given back";
 }
@@ -268,7 +268,7 @@ TEST(ForwardingHops, WhatWasSentIsSentAnewThoughItWasAskedForWhileNoRouteWasTher
   std::string hop;
   const std::string id = node.send(0, true);
   EXPECT_THAT(node.taken("c", 0), ElementsAre(id));
-  node.settle("c", id, HopAnswer::accepted_ex, at(0));
+  node.settle("c", id, HopResponse::accepted_ex, at(0));
   node.remove_route("d", at(1));
   EXPECT_FALSE(node.take_one(id, hop, at(1)));
   node.way("d", "c", 1, 2);
@@ -293,8 +293,8 @@ TEST(ForwardingHops, V12TriesOnceAndKeepsWhatItSent) {
   Node node({.keep_forwarded = true, .v1_2 = true});
   const std::string sent = node.send(0), lost = node.send(0);
   static_cast<void>(node.taken("c", 0));
-  node.settle("c", sent, HopAnswer::accepted, at(0));
-  node.settle("c", lost, HopAnswer::unreachable, at(0));
+  node.settle("c", sent, HopResponse::accepted, at(0));
+  node.settle("c", lost, HopResponse::unreachable, at(0));
   node.tick(at(100));
   EXPECT_THAT(node.taken("c", 100), IsEmpty());
   EXPECT_EQ(node.find(sent)->status, HopStatus::forwarding);
@@ -308,7 +308,7 @@ TEST(ForwardingHops, ASendThatWasGivenUpCountsAsNoAttempt) {
   const std::string id = node.send(0);
   for (int i = 0; i < 3; ++i) {
     EXPECT_THAT(node.taken("c", 0), ElementsAre(id));
-    node.settle("c", id, HopAnswer::unsent, at(0));
+    node.settle("c", id, HopResponse::unsent, at(0));
   }
   EXPECT_EQ(node.find(id)->retry_count, 0);
 }

@@ -75,7 +75,7 @@ TEST(Forwarding, KnowsItsOwnMessagesWhateverPathTheyShow) {
   const std::string waiting = node.send(0);
   EXPECT_EQ(arrive(node, from_a(waiting)), Arrival::duplicate);
   static_cast<void>(node.taken("c", 0));
-  node.settle("c", waiting, HopAnswer::accepted, at(0));
+  node.settle("c", waiting, HopResponse::accepted, at(0));
   EXPECT_EQ(arrive(node, from_a(waiting)), Arrival::duplicate);
   EXPECT_EQ(node.size(), 0U);
 }
@@ -133,13 +133,13 @@ TEST(Forwarding, RemembersAMessageAsLongAsItComesAgain) {
 }
 
 TEST(Forwarding, TellsOfConfirmationsThatAreToBeSigned) {
-  Node node({.report_answers = true});
+  Node node({.sign_confirmations = true});
   node.way("x", "a");
   arrive(node, from_a("00000000000000aa~0", "b"));
   node.handled("00000000000000aa~0", Arrival::local, at(0));
-  const std::vector<std::string> answers = node.answers();
+  const std::vector<std::string> answers = node.unsigned_confirmations();
   ASSERT_THAT(answers, SizeIs(1));
-  EXPECT_THAT(node.answers(), IsEmpty());
+  EXPECT_THAT(node.unsigned_confirmations(), IsEmpty());
   node.sign(answers[0], "sealed");
   const auto taken = node.take("a", 1, 1000, at(0));
   ASSERT_THAT(taken, SizeIs(1)) << "it still knows its way back";
@@ -181,8 +181,8 @@ TEST(Forwarding, ConfirmationsFindALittleMoreRoom) {
   for (int n = 0; n < 100; ++n) {
     EXPECT_EQ(arrive(node, from_a("00000000000000aa~1", "b")), Arrival::duplicate);
   }
-  constexpr std::size_t kMost = 1 + Forwarding::kConfirmationsBeyond;
-  EXPECT_EQ(node.size(), kMost);
+  constexpr std::size_t kMax = 1 + Forwarding::kConfirmationsBeyond;
+  EXPECT_EQ(node.size(), kMax);
   static_cast<void>(node.taken("a", 0, 1));
   HopMessage returning = from_a("1");
   returning.extension = std::make_unique<HopExtension>(HopExtension{{"c"}, ""});
@@ -242,7 +242,7 @@ TEST(Forwarding, AMessageIsSentOnceThereIsACopyWhichIsOfNoUseWhenItHasGoneOn) {
     EXPECT_THAT(node.serve(at(1)), ElementsAre("e"));
     EXPECT_THAT(node.taken("e", 1), ElementsAre(second));
     EXPECT_THAT(node.gone(), IsEmpty());
-    node.settle("e", second, HopAnswer::accepted, at(1));
+    node.settle("e", second, HopResponse::accepted, at(1));
     EXPECT_THAT(node.gone(), ElementsAre(Pair(second, HopStatus::delivered)));
     node.tick(at(4000));
     node.copied(first, at(4000));

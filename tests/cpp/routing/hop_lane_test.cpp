@@ -62,7 +62,7 @@ TEST(HopLane, RestsTwiceAsLongAfterEachFailureUpToABound) {
     EXPECT_EQ(lane.rests_until(), Seconds{100 + expected});
   }
   EXPECT_TRUE(lane.resting(Seconds{104}));
-  lane.answered();
+  lane.responded();
   EXPECT_FALSE(lane.resting(Seconds{104}));
   lane.rest(Seconds{200}, Seconds{1}, Seconds{5});
   EXPECT_EQ(lane.rests_until(), Seconds{201});

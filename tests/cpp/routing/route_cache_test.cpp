@@ -72,10 +72,10 @@ TEST(RouteCache, KeepsAsManyWaysAsItMay) {
   RouteCache routes;
   for (int i = 0; i < 6; ++i) {
     EXPECT_EQ(routes.add("d", way(std::string("hop").append(std::to_string(i)), i), at(0)),
-              i < static_cast<int>(RouteCache::kMostWays));
+              i < static_cast<int>(RouteCache::kMaxRoutes));
   }
   EXPECT_TRUE(routes.add("d", way("best", -1), at(0)));
-  EXPECT_EQ(routes.all().at("d").size(), RouteCache::kMostWays);
+  EXPECT_EQ(routes.all().at("d").size(), RouteCache::kMaxRoutes);
 }
 
 TEST(RouteCache, V12ReplacesByStrictlyBetterOnesOnly) {

@@ -188,13 +188,13 @@ TEST(RouteLearning, ANeighbourThatWasWaitedForOnceIsNoLongWay) {
 }
 
 TEST(RouteLearning, RefusesWhatCannotBe) {
-  RouteLearning node("a", {.most_destinations = 2, .most_neighbours = 1});
+  RouteLearning node("a", {.max_destinations = 2, .max_neighbours = 1});
   EXPECT_FALSE(node.receive("", says({}), Seconds{0}));
   EXPECT_FALSE(node.receive("a", says({}), Seconds{0})) << "nobody is his own neighbour";
-  EXPECT_FALSE(node.receive(std::string(RouteLearning::kLongestId + 1, 'x'), says({}), Seconds{0}));
+  EXPECT_FALSE(node.receive(std::string(RouteLearning::kMaxIdBytes + 1, 'x'), says({}), Seconds{0}));
   EXPECT_TRUE(node.receive("b",
                            says({{"", 1, 1},
-                                 {std::string(RouteLearning::kLongestId + 1, 'x'), 1, 1},
+                                 {std::string(RouteLearning::kMaxIdBytes + 1, 'x'), 1, 1},
                                  {"d", RouteLearning::kLastSequence + 1, 1},
                                  {"d", 1, -1},
                                  {"d", 1, std::nan("")},

@@ -1,4 +1,4 @@
-"""The multi-hop router, as the tests of the general contract (G1-G10) need it."""
+"""The multi-hop router, as the tests that all services share need it."""
 
 from __future__ import annotations
 

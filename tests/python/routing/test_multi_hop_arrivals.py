@@ -12,7 +12,6 @@ import pytest
 from hop_nodes import collector, forwarded
 from waiting import until
 
-from peercore.routing.multi_hop_arrivals import HopArrivals
 from peercore.services.multi_hop_router import MultiHopRouter
 
 SURROGATE = json.loads(r'"\ud800"')
@@ -25,7 +24,7 @@ async def test_confirmations_of_ids_that_are_no_text_leave_nothing_behind() -> N
         payload = {"type": "multi_hop_confirmation", "message_id": SURROGATE}
         message = {**forwarded(f"{number:016x}~0"), "payload": payload}
         assert await router.handle_incoming_message("a", message)
-    assert await HopArrivals(router).receive("a", forwarded("f" * 16 + "~0")) == "local"
+    assert await router._receive_one("a", forwarded("f" * 16 + "~0")) == "local"
 
 
 async def test_names_that_are_no_text_are_those_of_nobody() -> None:
@@ -40,7 +39,8 @@ async def test_names_that_are_no_text_are_those_of_nobody() -> None:
     assert await router.send_message(SURROGATE, {}) is None
 
 
-async def test_no_more_handlers_run_than_messages_may_wait() -> None:
+async def test_no_more_handlers_run_than_messages_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peercore.routing.multi_hop_router._HANDLER_GRACE_S", 0.01)
     router, free, got = MultiHopRouter("d", max_queue_size=2), asyncio.Event(), []
 
     async def take(payload: Any) -> None:
@@ -48,7 +48,7 @@ async def test_no_more_handlers_run_than_messages_may_wait() -> None:
         got.append(payload)
 
     router.register_handler("default", take)
-    arrivals = HopArrivals(router)
+    arrivals = router._arrivals(over_link=False)
     messages = [forwarded(f"m{number}") for number in range(4)]
     assert await arrivals.take(messages) == ["local", "local", "queue_full", "queue_full"]
     free.set()
@@ -109,7 +109,7 @@ async def test_what_is_passed_on_natively_fares_as_if_python_had_seen_it(odd: An
     async def fate(**options: Any) -> Any:
         router = MultiHopRouter("b", max_payload_bytes=1000, clock=lambda: 1.8e9, **options)
         router.add_route("d", "c", 1, ["c", "d"])
-        arrivals = HopArrivals(router, over_link=over_link)
+        arrivals = router._arrivals(over_link=over_link)
         messages = [as_nodes_write_it("first"), odd, as_nodes_write_it("last")]
         if over_link:
             results = await arrivals.take([json.dumps(message).encode() for message in messages], arrivals.read)
@@ -129,7 +129,7 @@ async def test_a_relay_builds_no_objects_for_what_native_nodes_send() -> None:
     await first.send_message("d", {"text": "ü"})
     await first.send_message_ex("d", {})
     _, texts = first._forwarding.take("b", 64, 10**6)
-    assert await HopArrivals(relay, over_link=True).take(texts, pytest.fail) == ["queued", "queued"]
+    assert await relay._arrivals(over_link=True).take(texts, pytest.fail) == ["queued", "queued"]
 
 
 @pytest.mark.parametrize("characters", [10, 100_000])

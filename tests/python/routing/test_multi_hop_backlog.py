@@ -11,7 +11,6 @@ import pytest
 from hop_nodes import Nodes, collector, forwarded
 from waiting import until
 
-from peercore.routing.multi_hop_arrivals import HopArrivals
 from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -79,8 +78,8 @@ async def test_a_stranger_cannot_touch_the_applications_own_messages(tmp_path: P
         await queue.enqueue("me", "shop", "order", {}, message_id="order-17")
         relay = await nodes.add("b", queue=queue)
         relay.add_route("d", "d", 1, [], True)
-        assert await HopArrivals(relay).receive("a", forwarded("order-17")) == "queue_full"
-        cancelled = asyncio.ensure_future(HopArrivals(relay).receive("a", forwarded("order-17")))
+        assert await relay._receive_one("a", forwarded("order-17")) == "queue_full"
+        cancelled = asyncio.ensure_future(relay._receive_one("a", forwarded("order-17")))
         await asyncio.sleep(0)
         cancelled.cancel()
         await relay.stop()
@@ -126,10 +125,10 @@ async def test_a_message_whose_storing_was_cancelled_is_taken_when_it_comes_agai
         relay.add_route("d", "d", 1, [], True)
         for message_id, noted in (("m1", True), ("m2", False)):
             with pytest.raises(asyncio.CancelledError):
-                await HopArrivals(relay).receive("a", forwarded(message_id))
+                await relay._receive_one("a", forwarded(message_id))
             if noted:
                 await relay._backlog.settle()
-            assert await HopArrivals(relay).receive("a", forwarded(message_id)) == "queued"
+            assert await relay._receive_one("a", forwarded(message_id)) == "queued"
         await until(lambda: len(got) == 2)
         await relay.stop()
         assert (await queue.get_stats()).delivered == 2

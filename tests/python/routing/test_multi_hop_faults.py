@@ -1,4 +1,4 @@
-"""The faults B-F1 to B-F24 of v1.2's multi-hop router (contract message_router, part D): none is inherited."""
+"""The faults of v1.2's multi-hop router: none is inherited."""
 
 from __future__ import annotations
 

@@ -56,6 +56,7 @@ async def test_a_peer_without_a_card_is_not_written_to_in_another_way():
         assert outcome.reason == "no_route"
 
 
+@pytest.mark.slow
 async def test_a_router_that_is_not_private_takes_nothing_that_it_would_answer_openly():
     async with network(5) as nodes, private_routers(nodes[:1]) as (mine,):
         open_router = MultiHopRouter(nodes[1].peer_id, transport=nodes[1])

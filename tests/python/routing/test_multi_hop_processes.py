@@ -29,7 +29,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, HopNod
         yield started
 
 
-@pytest.mark.parametrize("shape", LINKS)
+@pytest.mark.parametrize("shape", ["line", *(pytest.param(each, marks=pytest.mark.slow) for each in ("ring", "grid"))])
 def test_messages_cross_nodes_of_both_kinds_both_ways(nodes: dict[str, HopNode], shape: str) -> None:
     connect(nodes, LINKS[shape])
     for node in nodes.values():
@@ -43,6 +43,7 @@ def test_messages_cross_nodes_of_both_kinds_both_ways(nodes: dict[str, HopNode],
         assert sorted(nodes[receiver].wait_for(numbers)["received"]) == numbers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "killed", "other"), [("line", "b", "h"), ("line", "c", "e"), ("ring", "b", "d"), ("grid", "c", "d")]
 )

@@ -16,7 +16,6 @@ import virtual_time
 from hop_nodes import Nodes, Wire, collector, forwarded
 from waiting import until
 
-from peercore.routing.multi_hop_arrivals import HopArrivals
 from peercore.routing.multi_hop_file import HopFile
 from peercore.services.multi_hop_router import DeliveryConfirmation, MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
@@ -174,6 +173,7 @@ def test_a_cancelled_error_of_an_overriding_transport_does_not_hold_up_its_hop()
     in_virtual_time(scenario)
 
 
+@pytest.mark.slow
 async def test_what_is_sent_after_an_overriding_transport_was_taken_away_waits_for_a_start() -> None:
     async with Nodes() as nodes:
         a, b = await nodes.line("a", "b")
@@ -204,7 +204,7 @@ def test_a_handler_may_stop_its_router() -> None:
                 stopped.set()
 
         b.register_handler("default", stop)
-        b._dispatcher.own(HopArrivals(b).receive("a", forwarded(to="b")))
+        b._dispatcher.own(b._receive_one("a", forwarded(to="b")))
         await asyncio.sleep(0.1)
         await asyncio.wait_for(b.stop(), 5)
         assert stopped.is_set()
@@ -243,7 +243,7 @@ def test_a_stop_ends_everything_though_whoever_waits_for_it_is_cancelled(tmp_pat
             await asyncio.wait_for(b.stop(), 5)
 
         b.register_handler("default", stop)
-        await asyncio.wait([b._dispatcher.own(HopArrivals(b).receive("a", forwarded(to="b")))])
+        await asyncio.wait([b._dispatcher.own(b._receive_one("a", forwarded(to="b")))])
         await b.start()
         assert (tmp_path / "hops.json").exists()
         transport, closed = b._transport, asyncio.Event()
@@ -327,7 +327,7 @@ def test_a_relay_knows_after_a_restart_what_it_handed_on(tmp_path: Path) -> None
             for _ in range(2):
                 b = await nodes.add("b", queue=queue)
                 b.add_route("d", "d", 1, [], True)
-                results.append(await HopArrivals(b).receive("a", forwarded()))
+                results.append(await b._receive_one("a", forwarded()))
                 await asyncio.sleep(0.1)
                 await b.stop()
                 assert (await queue.get_stats()).delivered == 1
@@ -342,10 +342,10 @@ def test_what_comes_for_others_after_the_end_stays_with_its_sender() -> None:
         b, c = await nodes.line("b", "c")
         got = collector(c)
         await b.stop()
-        assert await HopArrivals(b).receive("a", forwarded(to="c")) == "queue_full"
+        assert await b._receive_one("a", forwarded(to="c")) == "queue_full"
         assert b.get_stats()["queue_size"] == 0
         await start_again(nodes, "b")
-        assert await HopArrivals(b).receive("a", forwarded(to="c")) == "queued"
+        assert await b._receive_one("a", forwarded(to="c")) == "queued"
         await asyncio.sleep(0.1)
         assert got == [{"n": 1}]
 

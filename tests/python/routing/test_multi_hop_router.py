@@ -17,10 +17,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from peercore.identity import Identity
-from peercore.routing.multi_hop_arrivals import HopArrivals
-from peercore.routing.multi_hop_endpoints import Endpoints
 from peercore.routing.multi_hop_options import HopOptions
-from peercore.routing.multi_hop_transport import HopTransport
+from peercore.routing.multi_hop_transport import Endpoints, HopTransport
 from peercore.services.multi_hop_router import MultiHopRouter, get_multi_hop_router, init_multi_hop_router
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -162,7 +160,7 @@ def test_a_message_that_was_sent_in_vain_out_of_its_turn_is_soon_sent_again() ->
         got = collector(b)
         nodes.wires["a"].away.add("b")
         await asyncio.sleep(0.1)
-        message_id = a._forwarding.submit("b", "{}", 60, False)
+        message_id, _ = a._forwarding.submit("b", {}, 60, False)
         assert await a._forward_message(message_id) is False
         nodes.wires["a"].away.clear()
         await asyncio.sleep(1.1)
@@ -192,8 +190,8 @@ def test_confirmations_that_nobody_asked_for_leave_nothing_behind() -> None:
         for number in range(3):
             message = forwarded(f"{number:016x}~0")
             message["payload"] = {"type": "multi_hop_confirmation", "message_id": "0" * 16}
-            assert await HopArrivals(router).receive("a", message) == "confirmed"
-        assert await HopArrivals(router).receive("a", forwarded("f" * 16 + "~0")) == "local"
+            assert await router._receive_one("a", message) == "confirmed"
+        assert await router._receive_one("a", forwarded("f" * 16 + "~0")) == "local"
 
     asyncio.run(main())
 
@@ -241,7 +239,7 @@ def test_what_no_hop_would_take_is_refused(payload: Any, reason: str | None) -> 
         assert a.get_stats()["messages_refused"] == (0 if reason is None else 2)
         await asyncio.sleep(1)
         assert got == ([payload] * 2 if reason is None else [])
-        assert await HopArrivals(b).receive("a", {**forwarded(to="b"), "payload": payload}) == (
+        assert await b._receive_one("a", {**forwarded(to="b"), "payload": payload}) == (
             "local" if reason is None else "malformed"
         )
 
@@ -331,7 +329,7 @@ def test_what_has_gone_on_is_recorded_once_the_disk_has_room(
             await super().mark_delivered(message_id)
 
     async def main() -> None:
-        monkeypatch.setattr("peercore.routing.multi_hop_backlog._AGAIN_S", 0.01)
+        monkeypatch.setattr("peercore.routing.multi_hop_backlog._RETRY_S", 0.01)
         async with Full(str(tmp_path / "hops.db")) as queue, Nodes() as nodes:
             await nodes.add("b")
             a = await nodes.add("a", queue=queue)

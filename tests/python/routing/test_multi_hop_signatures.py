@@ -12,7 +12,6 @@ from hop_nodes import Nodes, collector, forwarded
 
 from peercore import _core
 from peercore.identity import Identity
-from peercore.routing.multi_hop_arrivals import HopArrivals
 from peercore.routing.multi_hop_signatures import Signatures
 from peercore.services.multi_hop_router import MultiHopRouter
 
@@ -61,8 +60,8 @@ async def test_signatures_cut_ids_as_the_decider_does(message_id: str) -> None:
     router = MultiHopRouter("d")
     collector(router)
     first = message_id.rpartition("~")[0]
-    assert await HopArrivals(router).receive("a", forwarded(first)) == "local"
-    again = await HopArrivals(router).receive("a", forwarded(message_id))
+    assert await router._receive_one("a", forwarded(first)) == "local"
+    again = await router._receive_one("a", forwarded(message_id))
     assert again == ("duplicate" if _core.base_message_id(message_id) == first else "local")
 
 
@@ -100,13 +99,13 @@ def test_with_a_verifier_only_what_a_neighbour_signed_just_now_is_believed(chang
 def test_an_advertisement_is_for_one_node_and_for_a_minute() -> None:
     async def scenario(nodes: Nodes, told: dict[str, Any]) -> None:
         other = await nodes.add("c", verifier=verify, learn_routes=10)
-        assert await HopArrivals(other).receive("a", told) == "unauthenticated"
+        assert await other._receive_one("a", told) == "unauthenticated"
         nodes.wires["a"].away.add("b")
         await nodes.routers["b"].stop()
         for wait, result in ((0, "learnt"), (61, "unauthenticated")):
             await asyncio.sleep(wait)
             again = await nodes.add("b", verifier=verify, learn_routes=10)  # it knows of nothing that was said before
-            assert await HopArrivals(again).receive("a", told) == result
+            assert await again._receive_one("a", told) == result
             await again.stop()
 
     telling_of_routes(scenario)

@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 from hop_nodes import forwarded
 
-from peercore.routing.multi_hop_endpoints import Endpoints
 from peercore.routing.multi_hop_options import HopOptions
-from peercore.routing.multi_hop_transport import HopTransport
+from peercore.routing.multi_hop_transport import Endpoints, HopTransport
 from peercore.services.multi_hop_router import MultiHopRouter
 
 MESSAGES = [json.dumps(forwarded(f"m{number}")).encode() for number in range(5)]
@@ -31,7 +30,7 @@ class Hop:
     def register_peer(self, peer_id: str, *_: Any, **__: Any) -> None:
         self.peers.add(peer_id)
 
-    async def request_full(self, _peer_id: str, _method: str, _path: str, *, data: bytes, headers: Any) -> Any:
+    async def request_full(self, _peer_id: str, _method: str, _path: str, *, data: bytes, **_: Any) -> Any:
         if len(self.got) >= self.fails_after:
             raise ConnectionError
         if len(data) > self.longest:

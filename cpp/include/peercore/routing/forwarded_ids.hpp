@@ -17,7 +17,7 @@ namespace peercore::routing {
 /// goes first. Not thread-safe.
 class ForwardedIds {
  public:
-  ForwardedIds(Seconds keep, std::size_t most) : keep_(keep), most_(most) {}
+  ForwardedIds(Seconds keep, std::size_t max_ids) : keep_(keep), max_ids_(max_ids) {}
 
   [[nodiscard]] bool contains(const HashedId& id) const noexcept { return find(id) != nullptr; }
   /// False if it is there already; its age stays.
@@ -48,7 +48,7 @@ class ForwardedIds {
   void erase(Entry& entry) noexcept;
 
   Seconds keep_;
-  std::size_t most_;
+  std::size_t max_ids_;
   TextPool texts_;
   FifoTable<Passed> ids_;
 };

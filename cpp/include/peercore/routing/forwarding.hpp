@@ -22,27 +22,27 @@
 
 namespace peercore::routing {
 
-/// How a node forwards. Defaults are the contract's (message_router, parts B and E).
+/// How a node forwards.
 struct ForwardingConfig {
   std::int64_t max_queue_size = 1000;
-  std::int64_t default_ttl_s = 3600;  ///< also the longest life that an incoming message is granted
-  std::int32_t max_hops = 10;         ///< also the most that an incoming message is granted
-  std::int32_t max_retries = 3;       ///< most sends of a message
+  std::int64_t default_ttl_s = 3600;  ///< also the maximum for incoming messages
+  std::int32_t max_hops = 10;         ///< also the maximum for incoming messages
+  std::int32_t max_retries = 3;       ///< maximum number of sends of a message
   Seconds first_delay{1.0};           ///< after the first failure; doubled by each further one
-  Seconds longest_delay{60.0};
-  Seconds confirm_timeout{30.0};  ///< after which a message that is not confirmed is sent anew
-  Seconds remember{3600.0};       ///< how long ids of messages that passed are known
-  std::size_t most_remembered = 100'000;
+  Seconds max_delay{60.0};
+  Seconds confirm_timeout{30.0};  ///< after which a message that is not confirmed is resent
+  Seconds remember{3600.0};       ///< how long the ids of seen messages are kept
+  std::size_t max_remembered = 100'000;
   Seconds route_max_age{3600.0};
-  bool clamp_incoming = true;   ///< false: an incoming message's own ttl and max_hops hold, whatever they are
-  bool has_copies = false;      ///< a message is sent once it is `copied`; `gone` tells when its copy is of no use
-  bool report_answers = false;  ///< `answers` tells which confirmations this node has made, for whoever signs them
-  bool keep_forwarded = false;  ///< messages handed over stay in the queue until they expire, as in v1.2
-  bool v1_2 = false;            ///< one attempt, no retry; routes replaced by strictly better ones only
+  bool clamp_incoming = true;       ///< false: an incoming message's own ttl and max_hops hold, whatever they are
+  bool has_copies = false;          ///< a message is sent once it is `copied`; `gone` reports when the copy can go
+  bool sign_confirmations = false;  ///< list this node's confirmations in `unsigned_confirmations`
+  bool keep_forwarded = false;      ///< messages handed over stay in the queue until they expire, as in v1.2
+  bool v1_2 = false;                ///< one attempt, no retry; routes replaced by strictly better ones only
   crypto::HashKey hash_key{};
 };
 
-/// What became of an incoming message. All but the first three are drops, each with a counter.
+/// The outcome of an incoming message. All but the first three are drops, each with a counter.
 enum class Arrival : std::uint8_t {
   queued,     ///< goes on to the next hop
   local,      ///< is for this node: hand it to its handler, then call `handled`
@@ -61,14 +61,14 @@ enum class Arrival : std::uint8_t {
 inline constexpr std::size_t kArrivals = static_cast<std::size_t>(Arrival::unauthenticated) + 1;
 [[nodiscard]] std::string_view name_of(Arrival arrival) noexcept;
 
-/// What the next hop said to a message.
-enum class HopAnswer : std::uint8_t {
+/// The next hop's response to a message.
+enum class HopResponse : std::uint8_t {
   accepted,     ///< a v1.2 node took it
-  accepted_ex,  ///< a native node took it, which will see to a confirmation
+  accepted_ex,  ///< a native node took it, and will send a confirmation
   declined,     ///< not now: no route there, or its queue is full
   refused,      ///< never
-  unreachable,  ///< no answer
-  unsent,       ///< nothing: the sending was given up, and counts as no attempt
+  unreachable,  ///< no response
+  unsent,       ///< the send was cancelled, which does not count as an attempt
 };
 
 /// How a message of ours ended whose sender waits for a confirmation.
@@ -78,22 +78,22 @@ struct Confirmation {
   std::string_view reason;  ///< why not: "expired", "failed", "unconfirmed" or "refused"
 };
 
-/// One node's part in store-and-forward delivery over several hops: the decider behind MultiHopRouter.
+/// One node's part in store-and-forward delivery over several hops: the state machine behind MultiHopRouter.
 ///
-/// Messages, answers of next hops and time come in; what is to be sent, to whom, comes out (`serve`, `take`). Each next
-/// hop has a lane of its own, in order, so that one that does not answer holds up nobody else (fault B-F18). Whoever
-/// performs the sending serves a lane from `serve` until `take` gives nothing. Not thread-safe.
+/// Messages, responses and time come in; `serve` and `take` say what to send to whom. Each next hop has its own FIFO
+/// lane, so an unreachable one delays no other. The driver owns a lane from `serve` until `take` returns nothing. Not
+/// thread-safe.
 ///
-/// Differences from v1.2: a failed send is repeated (B-F1), what was handed over leaves the queue (B-F2), a message has
-/// an absolute deadline and a separate hop limit (B-F11), hops it has visited are not chosen again (B-F10), and one
-/// whose route has gone waits for another (B-F7).
+/// Differences from v1.2: a failed send is retried, a forwarded message leaves the queue, a message has an absolute
+/// deadline and a separate hop limit, visited hops are not chosen again, and a message that loses its route waits for
+/// another.
 class Forwarding {
  public:
-  /// Most elements of a path, and bytes of an id or a signature, that are taken from others.
-  static constexpr std::size_t kLongestPath = 64;
-  static constexpr std::size_t kLongestId = 512;
-  static constexpr std::size_t kLongestSignature = 1024;
-  /// Confirmations that find room beyond `max_queue_size`: without them what has arrived would be sent anew.
+  /// Limits for incoming messages: elements of a path, bytes of an id and of a signature.
+  static constexpr std::size_t kMaxPathLength = 64;
+  static constexpr std::size_t kMaxIdBytes = 512;
+  static constexpr std::size_t kMaxSignatureBytes = 1024;
+  /// Extra room for confirmations beyond `max_queue_size`; without it, delivered messages would be resent.
   static constexpr std::int64_t kConfirmationsBeyond = 64;
 
   struct Counters {
@@ -101,7 +101,7 @@ class Forwarding {
     std::uint64_t delivered = 0;
     std::uint64_t failed = 0;
     std::uint64_t expired = 0;
-    std::uint64_t refused = 0;  ///< of the application's own: no route, queue full, ttl
+    std::uint64_t refused = 0;  ///< messages of the application that were not queued
     std::array<std::uint64_t, kArrivals> arrivals{};
   };
 
@@ -114,26 +114,28 @@ class Forwarding {
 
   /// Why a message would not be taken: "no_route", "queue_full", "ttl"; empty when it would. Counts refusals.
   [[nodiscard]] std::string_view refusal(std::string_view destination, std::int64_t ttl_s);
-  /// Takes a message. `payload`: JSON text. `confirm`: its end is told in `confirmations`.
+  /// Counts a refusal for a reason of the caller's.
+  void count_refused() noexcept { ++counters_.refused; }
+  /// Queues a message. `payload`: JSON text. `confirm`: its end is reported in `confirmations`.
   const HopMessage& submit(std::string_view destination, std::string_view payload, std::int64_t ttl_s, bool confirm,
                            Moment now);
-  /// Takes back a message that was stored. One that was under way is sent again (B-F20).
+  /// Loads a stored message. One that was in flight is sent again.
   void restore(HopMessage message, Moment now);
-  /// Somebody has a copy of a message that was taken, on a disk: from now on it may be sent (`has_copies`).
+  /// A queued message is on disk now, so it may be sent (`has_copies`).
   void copied(std::string_view id, Moment now);
-  /// Gives up a message that could not be copied; it may come again.
+  /// Drops a message that could not be stored; it may be received again.
   void withdraw(std::string_view id);
-  /// Signs a message that was submitted just now, or is one of `answers`.
+  /// Signs a message that was submitted just now, or is one of `unsigned_confirmations`.
   void sign(std::string_view id, std::string signature);
 
-  // -- messages of others
+  // -- incoming messages
 
   /// Whether a message of this id has passed: the quickest check, before anything else of it is read.
   [[nodiscard]] bool seen(std::string_view id) const noexcept { return passed_.contains(key(id)); }
   /// `message`: as it came, with the path that it had; `expires_us` 0 when it told none. It is moved from only when it
   /// is `queued`.
   Arrival receive(HopMessage& message, std::string_view sender, Moment now);
-  /// The handler of a `local` message is through. Anything but `local` is why it was not: it may come again.
+  /// The handler of a `local` message has ended. `how`: `local`, or why it failed; then it may be received again.
   void handled(std::string_view id, Arrival how, Moment now);
   /// A confirmation has come: `by` is the node that has the message. False when none of ours is meant.
   bool confirm(std::string_view id, std::string_view by, Moment now);
@@ -141,7 +143,7 @@ class Forwarding {
 
   // -- next hops
 
-  /// True, once, when a message can be sent earlier than `next_due` said last: whoever sends has to be woken.
+  /// True, once, when a message can be sent earlier than `next_due` said last: the driver has to wake up.
   [[nodiscard]] bool wants_service() noexcept { return std::exchange(wants_service_, false); }
   /// Lanes that have something to send now. Each is the caller's until `take` gives nothing.
   [[nodiscard]] std::vector<std::string> serve(Moment now);
@@ -152,37 +154,37 @@ class Forwarding {
     std::string id;    ///< for `settle`
     std::string wire;  ///< JSON text
   };
-  /// The next messages for a hop, at most `most` with together about `most_bytes`. Nothing: the lane is given back.
-  [[nodiscard]] std::vector<Taken> take(std::string_view hop, std::size_t most, std::size_t most_bytes, Moment now);
-  /// The message that `take` would begin with; nothing: the lane is given back.
+  /// The next messages for a hop, up to `max_count` and about `max_bytes`. None: the lane is released.
+  [[nodiscard]] std::vector<Taken> take(std::string_view hop, std::size_t max_count, std::size_t max_bytes, Moment now);
+  /// The message that `take` would begin with; nothing: the lane is released.
   [[nodiscard]] std::optional<std::string> first_waiting(std::string_view hop, Moment now);
-  /// Takes one message out of its turn, whose next hop is then in `hop`; nothing if it cannot be sent.
+  /// Takes one message out of order, whose next hop is then in `hop`; nothing if it cannot be sent.
   [[nodiscard]] std::optional<Taken> take_one(std::string_view id, std::string& hop, Moment now);
-  void settle(std::string_view hop, std::string_view id, HopAnswer answer, Moment now);
-  /// Ends the service of a lane that was left without an answer, by cancellation: its messages go again.
+  void settle(std::string_view hop, std::string_view id, HopResponse response, Moment now);
+  /// Releases a lane whose send was cancelled: its messages are sent again.
   void release(std::string_view hop, Moment now);
-  /// The same for every lane: whoever served them is gone.
+  /// The same for every lane.
   void release_all(Moment now);
-  /// Has new ids made with another key: a forked child must not repeat its parent's.
+  /// Changes the key of new ids: a forked child must not repeat its parent's.
   void rekey(const crypto::HashKey& key) noexcept { config_.hash_key = key; }
-  /// Lets messages expire, has unconfirmed ones sent anew, and forgets old ids and routes.
+  /// Expires messages, resends unconfirmed ones, and forgets old ids and routes.
   void tick(Moment now);
 
   // -- routes
 
   bool add_route(std::string_view destination, Route route, Moment now);
   void remove_route(std::string_view destination, Moment now);
-  /// Takes in, or gives up, routes that neighbours told of. Those that were added stay.
+  /// Adds or withdraws advertised routes. Routes that the application added stay.
   void learn(const std::vector<LearntRoute>& changes, Moment now);
   [[nodiscard]] const RouteCache& routes() const noexcept { return routes_; }
 
-  // -- what there is
+  // -- state
 
   [[nodiscard]] std::vector<Confirmation> confirmations() { return std::exchange(confirmations_, {}); }
-  /// Copied messages that have gone on or ended since the last call, and how (`has_copies`).
+  /// Copied messages that were forwarded or ended since the last call, and how (`has_copies`).
   [[nodiscard]] std::vector<std::pair<std::string, HopStatus>> gone() { return std::exchange(gone_, {}); }
-  /// Ids of the confirmations that were made since the last call (`report_answers`).
-  [[nodiscard]] std::vector<std::string> answers() { return std::exchange(answers_, {}); }
+  /// Ids of the confirmations that were made since the last call (`sign_confirmations`).
+  [[nodiscard]] std::vector<std::string> unsigned_confirmations() { return std::exchange(unsigned_confirmations_, {}); }
   [[nodiscard]] const HopMessage* find(std::string_view id) const;
   /// In the order in which they came.
   [[nodiscard]] std::vector<const HopMessage*> messages() const;
@@ -199,7 +201,7 @@ class Forwarding {
   [[nodiscard]] std::uint64_t version() const noexcept { return version_; }
 
  private:
-  struct Answerable {  // a message whose sender wants to know that it has arrived
+  struct ConfirmTo {  // a message whose sender wants to know that it has arrived
     std::string original_sender;
     std::vector<std::string> via;  // the way back
   };
@@ -222,8 +224,8 @@ class Forwarding {
   void give_up_copy(Held& held, HopStatus how);
   void finish(Held& held, HopStatus status, std::string_view reason, Moment now);
   [[nodiscard]] Arrival receive_own(HopMessage& message, Moment now);
-  [[nodiscard]] static Answerable answerable(const HopMessage& message);
-  void acknowledge(std::string_view id, std::string_view by, Answerable to, Moment now);
+  [[nodiscard]] static ConfirmTo confirm_to(const HopMessage& message);
+  void acknowledge(std::string_view id, std::string_view by, ConfirmTo to, Moment now);
   using NewId = std::array<char, 16>;
   [[nodiscard]] NewId new_id(Moment now) noexcept;
   /// Empty when there is none. Valid until a route changes or the message goes.
@@ -238,9 +240,9 @@ class Forwarding {
   void make_due(HopLane& lane, Seconds when) noexcept;
   [[nodiscard]] Taken start(Held& held, Moment now);
   void accepted(Held& held, std::string_view hop, bool native, Moment now);
-  void failed(Held& held, HopAnswer answer, Moment now);
+  void failed(Held& held, HopResponse response, Moment now);
   void put_back(Held& held) noexcept;
-  void send_anew(Held& held, Moment now);
+  void resend(Held& held, Moment now);
   void expire(Held& held, Moment now);
   void move_until(Held& held, HopLane& lane, Seconds due) noexcept;
 
@@ -253,13 +255,13 @@ class Forwarding {
   std::map<std::string, HopLane, std::less<>> lanes_;
   // Messages that are in no next hop's lane.
   HopLane uncopied_;     // not to be sent before they are `copied`
-  HopLane stranded_;     // no route leads on at present
+  HopLane stranded_;     // no route at present
   HopLane unconfirmed_;  // sent; when `due`, they are sent again unless a confirmation has come
   HopLane listed_;       // over; `keep_forwarded` has them listed until they are `due`
-  std::map<std::string, Answerable, std::less<>> handling_;  // local ones whose handlers run
+  std::map<std::string, ConfirmTo, std::less<>> handling_;  // local ones whose handlers run
   std::vector<Confirmation> confirmations_;
   std::vector<std::pair<std::string, HopStatus>> gone_;
-  std::vector<std::string> answers_;
+  std::vector<std::string> unsigned_confirmations_;
   Counters counters_;
   std::uint64_t sequence_ = 0;
   std::uint64_t version_ = 0;

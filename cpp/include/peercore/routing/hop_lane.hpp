@@ -20,12 +20,12 @@ struct Held {
 
   HopMessage message;
   Seconds deadline{0.0};       ///< when it expires
-  Seconds due{0.0};            ///< when it may be sent, is sent anew or dropped, by the lane that it is in
+  Seconds due{0.0};            ///< when it may be sent, is resent or is dropped, depending on its lane
   std::uint64_t sequence = 0;  ///< order of arrival
-  std::uint32_t begun = 0;     ///< counts the times it is sent anew; part of its id on the wire
+  std::uint32_t begun = 0;     ///< counts resends; part of its id on the wire
   bool own = false;            ///< this node's application sent it
   bool confirm = false;        ///< and waits for a confirmation
-  bool copied = false;         ///< whoever has a copy is to be told when it has gone
+  bool copied = false;         ///< it is on disk, so its end is reported in `gone`
   HopLane* lane = nullptr;
   Held* previous = nullptr;
   Held* next = nullptr;
@@ -33,8 +33,8 @@ struct Held {
   std::uint32_t id_hash = 0;
 };
 
-/// The messages for one next hop, in order of arrival, and how that hop is doing. Links only: somebody else owns the
-/// messages. Not thread-safe.
+/// The messages for one next hop, in order of arrival, and how that hop is doing. An intrusive list: it does
+/// not own the messages. Not thread-safe.
 class HopLane {
  public:
   HopLane() = default;
@@ -42,24 +42,24 @@ class HopLane {
   HopLane& operator=(const HopLane&) = delete;
   ~HopLane() = default;
 
-  /// Puts a message where its turn is, out of the lane in which it was.
+  /// Moves a message here from its previous lane, keeping the order of arrival.
   void join(Held& held) noexcept;
   static void leave(Held& held) noexcept;
 
   [[nodiscard]] Held* first() const noexcept { return first_; }
   [[nodiscard]] bool empty() const noexcept { return first_ == nullptr; }
 
-  /// Whether the hop does not answer at present.
+  /// Whether the hop is in back-off.
   [[nodiscard]] bool resting(Seconds now) const noexcept { return now < rests_until_; }
   [[nodiscard]] Seconds rests_until() const noexcept { return rests_until_; }
-  /// It did not answer: the wait doubles from `first` up to `longest`.
-  void rest(Seconds now, Seconds first, Seconds longest) noexcept;
-  void answered() noexcept {
+  /// The hop did not respond: the back-off doubles from `first` up to `max`.
+  void rest(Seconds now, Seconds first, Seconds max) noexcept;
+  void responded() noexcept {
     failures_ = 0;
     rests_until_ = Seconds{0.0};
   }
 
-  bool served = false;  ///< somebody sends its messages now
+  bool served = false;  ///< the driver is sending its messages
   Seconds due{kNever};  ///< when it wants to be served next
 
  private:

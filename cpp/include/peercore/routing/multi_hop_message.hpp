@@ -19,7 +19,7 @@ struct Moment {
   std::int64_t wall_us = 0;
 };
 
-/// An id as the tables of messages take it. Others choose ids, so the hash has to be a keyed one.
+/// An id as the tables of messages take it. Peers choose ids, so the hash has to be a keyed one.
 struct HashedId {
   std::string_view text;
   std::uint32_t hash = 0;
@@ -36,7 +36,7 @@ struct HopExtension {
   std::string signature;
 };
 
-/// A message on its way over several hops (contract message_router, B1).
+/// A message on its way over several hops.
 ///
 /// Its texts are views. One that comes in points into what was read, so that nothing is copied of one that is dropped;
 /// one in a node's queue points into the queue's own copy (`HeldMessages`).
@@ -56,7 +56,7 @@ struct HopMessage {
   std::int32_t hop_count = 0;
   std::int32_t max_hops = 0;
   std::int32_t retry_count = 0;  ///< how often it was sent
-  std::int32_t max_retries = 0;  ///< most sends
+  std::int32_t max_retries = 0;  ///< maximum number of sends
   HopStatus status = HopStatus::pending;
   std::unique_ptr<HopExtension> extension;  ///< null: nothing
 
@@ -70,8 +70,8 @@ struct HopMessage {
   }
 };
 
-/// Ids of messages whose sender waits for a confirmation end in `~n`, n counting the times it began anew. The id is all
-/// that v1.2 relays pass on unchanged, so that the destination knows a message again, and whom to answer, behind them.
+/// Ids of messages whose sender waits for a confirmation end in `~n`, n counting its resends. The id is all
+/// that v1.2 relays pass on unchanged, so this is how a destination behind them knows to deduplicate and confirm.
 struct ConfirmedId {
   std::string_view base;   ///< what the application knows it by
   bool confirmed = false;  ///< the sender waits for a confirmation
@@ -82,7 +82,7 @@ struct ConfirmedId {
 /// `own_id`: this node, the last of the path. `id`: what stands as `message_id`.
 void append_wire(const HopMessage& message, std::string_view own_id, std::string_view id, std::string& out);
 
-/// Appends an entry of the storage file (contract B4).
+/// Appends an entry of the storage file.
 void append_stored(const HopMessage& message, std::string_view own_id, std::string_view id, std::string& out);
 
 /// Appends a JSON string. `text` is UTF-8 and stays so.

@@ -11,18 +11,18 @@
 
 namespace peercore::routing {
 
-/// How recent sends to each peer went, and the order in which to try several that will do.
+/// How recent sends to each peer went, and the order in which to try anycast candidates.
 ///
 /// Reachable ones first, then those with the fewest recent failures, then the quickest, then in the order given. A peer
 /// that was never timed counts as quick, so that each gets its chance. Times are one clock's, any epoch. Not
 /// thread-safe.
 class PeerScores {
  public:
-  /// Most peers remembered; the least recently used go first.
+  /// Maximum number of peers; the least recently used go first.
   static constexpr std::size_t kMaxPeers = 10'000;
-  /// A failure counts for so long; each message that arrives takes one off.
+  /// How long a failure counts. Each successful send cancels one.
   static constexpr Seconds kFailureCounts{60.0};
-  /// Weight of the newest answer in the average, as TCP has it (RFC 6298).
+  /// Weight of the newest sample in the latency average, as in TCP (RFC 6298).
   static constexpr double kNewest = 0.125;
 
   void arrived(const KeyView& peer, Seconds now, std::optional<Seconds> took);
@@ -35,7 +35,7 @@ class PeerScores {
   /// Positions in `candidates`, the best first.
   [[nodiscard]] std::vector<std::uint32_t> ranked(std::span<const Candidate> candidates, Seconds now) const;
 
-  /// Whether nothing is known that a message which arrived at once could change.
+  /// If true, an immediate success changes nothing and need not be recorded.
   [[nodiscard]] bool empty() const noexcept { return table_.size() == 0; }
 
  private:

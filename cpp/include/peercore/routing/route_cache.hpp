@@ -13,28 +13,27 @@
 
 namespace peercore::routing {
 
-/// One way to a destination.
+/// One route to a destination.
 struct Route {
   std::string next_hop;
   double metric = 1.0;            ///< the smaller, the better
-  std::vector<std::string> path;  ///< as whoever added it told; informational
+  std::vector<std::string> path;  ///< as given; informational
   bool direct = false;            ///< the next hop is the destination itself
-  bool learnt = false;            ///< from a neighbour's advertisement, which can take it back
+  bool learnt = false;            ///< from a neighbour's advertisement, which can withdraw it
   std::int64_t updated_us = 0;    ///< when it was added last
   Seconds good_at{0.0};           ///< when it was added, or a message last went over it
 };
 
-/// The ways to each destination, the best first. Not thread-safe; time comes in as an argument.
+/// The routes to each destination, best first. Not thread-safe; time comes in as an argument.
 ///
-/// v1.2 keeps one route and replaces it only by a strictly better one, so that a stale route lives for ever (fault
-/// B-F9). Here a next hop's newest word replaces its older one, other next hops are kept as alternatives, and a route
-/// that was neither added nor used for `max_age` gives way to any other, whatever its metric. The only way to a
-/// destination is not dropped for its age: whoever adds routes once, at the start, keeps them. Nor is one that was
-/// learnt: it is good until it is withdrawn.
+/// v1.2 keeps one route and replaces it only by a strictly better one, so a stale route never goes. Here a next hop's
+/// newest route replaces its older one, other next hops are kept as alternatives, and a route that was neither added
+/// nor used for `max_age` yields to any other, whatever its metric. The only route to a destination never ages out, so
+/// routes added once at start-up stay. A learnt route is valid until it is withdrawn.
 class RouteCache {
  public:
-  /// Most ways kept for one destination.
-  static constexpr std::size_t kMostWays = 4;
+  /// Maximum number of routes to one destination.
+  static constexpr std::size_t kMaxRoutes = 4;
 
   /// `keep_first`: v1.2's rule, one route, replaced by a strictly better one only.
   explicit RouteCache(Seconds max_age = Seconds{3600.0}, bool keep_first = false)
@@ -43,14 +42,14 @@ class RouteCache {
   /// False when nothing changed: it is worse than all that are kept.
   bool add(std::string_view destination, Route route, Moment now);
   bool remove(std::string_view destination);
-  /// Drops the way over a next hop if it was learnt. Routes that the application added are its own.
+  /// Drops the route over a next hop if it was learnt. Routes that the application added are its own.
   bool withdraw(std::string_view destination, std::string_view next_hop);
-  /// A message has gone over this way.
+  /// A message has gone over this route.
   void confirm(std::string_view destination, std::string_view next_hop, Moment now) noexcept;
-  /// Drops aged ways that have an alternative.
+  /// Drops aged routes that have an alternative.
   void age(Moment now);
 
-  /// The best way, or null. Valid until the next change.
+  /// The best route, or null. Valid until the next change.
   [[nodiscard]] const Route* find(std::string_view destination) const noexcept;
   /// The best of those that are usable, or null.
   template <class Usable>

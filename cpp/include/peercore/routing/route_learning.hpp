@@ -18,17 +18,17 @@ namespace peercore::routing {
 /// Metric of a destination that cannot be reached.
 inline constexpr double kUnreachable = std::numeric_limits<double>::infinity();
 
-/// One line of an advertisement: how far a destination is from whoever says so.
+/// One entry of an advertisement: the advertiser's distance to a destination.
 struct AdvertisedRoute {
   std::string destination;
   std::uint64_t sequence = 0;  ///< given out by the destination alone; the larger, the newer
-  double metric = 0;           ///< milliseconds, lost messages reckoned in; kUnreachable withdraws
+  double metric = 0;           ///< milliseconds, weighted by loss; kUnreachable withdraws
 };
 
 /// What a node tells a neighbour.
 struct Advertisement {
   std::vector<AdvertisedRoute> routes;
-  /// Destinations whose newer sequence number somebody needs, and which one. They travel to the destination.
+  /// Sequence number requests (destination, number), which are forwarded to the destination.
   std::vector<std::pair<std::string, std::uint64_t>> wanted;
 };
 
@@ -40,12 +40,12 @@ struct LearntRoute {
 };
 
 struct LearningConfig {
-  Seconds hold{35.0};  ///< what a neighbour said is good for; three and a half intervals between advertisements
-  std::size_t most_destinations = 10'000;
-  std::size_t most_neighbours = 256;
+  Seconds hold{35.0};  ///< how long an advertisement is valid: 3.5 intervals
+  std::size_t max_destinations = 10'000;
+  std::size_t max_neighbours = 256;
 };
 
-/// Learns routes from neighbours and tells them its own: a distance-vector decider without lasting or passing loops.
+/// Learns routes from neighbours and tells them its own: a loop-free distance-vector protocol.
 ///
 /// It follows Babel (RFC 8966): an offer is taken only when it is nearer than anything this node has itself told others
 /// since the destination's last sequence number (section 2.4), so no neighbour can be offering this node's own route
@@ -58,7 +58,7 @@ struct LearningConfig {
 /// itself as every distance vector lets it.
 class RouteLearning {
  public:
-  static constexpr std::size_t kLongestId = 512;
+  static constexpr std::size_t kMaxIdBytes = 512;
   /// JSON readers everywhere keep integers up to here.
   static constexpr std::uint64_t kLastSequence = (std::uint64_t{1} << 53U) - 1;
 
@@ -68,21 +68,21 @@ class RouteLearning {
   /// An advertisement was taken by the neighbour after that time; nothing: it was not. The third failure in a row gives
   /// the neighbour up until it is heard of again.
   void exchanged(std::string_view neighbour, std::optional<Seconds> round_trip, Seconds now);
-  /// Takes in what a neighbour tells. False when it is one neighbour too many, or its id is too long.
+  /// Applies a neighbour's advertisement. False when it is one neighbour too many, or its id is too long.
   bool receive(std::string_view neighbour, const Advertisement& said, Seconds now);
   /// What is to be told to a neighbour now.
   [[nodiscard]] Advertisement advertise(std::string_view neighbour, Seconds now);
-  /// Forgets what was not heard again in time.
+  /// Expires advertisements that were not renewed.
   void tick(Seconds now);
 
   /// What has changed since the last call, in order.
   [[nodiscard]] std::vector<LearntRoute> changes() { return std::exchange(changes_, {}); }
-  /// Whether neighbours ought to hear of a change now rather than at the next interval. True once.
+  /// Whether a change should be advertised now rather than at the next interval. True once.
   [[nodiscard]] bool urgent() noexcept { return std::exchange(urgent_, false); }
 
   [[nodiscard]] std::size_t destinations() const noexcept { return destinations_.size(); }
   [[nodiscard]] std::size_t neighbours() const noexcept { return neighbours_.size(); }
-  /// Lines that were not taken: too many destinations, or not a metric or number that there can be.
+  /// Rejected entries: too many destinations, or an invalid metric or sequence number.
   [[nodiscard]] std::uint64_t refused() const noexcept { return refused_; }
 
  private:
@@ -90,7 +90,7 @@ class RouteLearning {
     double round_trip_ms = 10;  // a guess, until one is measured
     bool measured = false;
     double loss = 0;
-    double cost = 11;  // what routes are reckoned with: follows the two above in steps
+    double cost = 11;  // the link's metric: follows the two above in steps
     int failures = 0;
     Seconds heard{0.0};
   };
@@ -117,7 +117,7 @@ class RouteLearning {
   using Destinations = std::map<std::string, Destination, std::less<>>;
 
   [[nodiscard]] Neighbour* neighbour(std::string_view id, Seconds now);
-  void reckon(std::string_view id, Neighbour& neighbour, Seconds now);
+  void update_cost(std::string_view id, Neighbour& neighbour, Seconds now);
   void take(std::string_view neighbour, const AdvertisedRoute& route, Seconds now);
   void ask(std::string_view destination, std::uint64_t sequence, Seconds now);
   void choose(const std::string& name, Destination& destination, Seconds now);
