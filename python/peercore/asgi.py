@@ -1,4 +1,4 @@
-"""ASGI applications that answer a few requests themselves; `POST /message` above all, where v1.2's peers send to."""
+"""ASGI applications that serve a few routes themselves, mainly `POST /message`, which v1.2 peers call."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 
 class Application(ABC):
-    """Answers the requests that `serves` names; all others are those of `app`, or not found."""
+    """Serves the requests that `serves` selects; all others go to `app`, or get a 404."""
 
     def __init__(self, app: Any = None) -> None:
         self._app = app
@@ -27,7 +27,7 @@ class Application(ABC):
 
     @abstractmethod
     async def serve(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
-        """Answer one of them."""
+        """Respond to such a request."""
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and self.serves(scope["method"], _path(scope)):
@@ -35,14 +35,14 @@ class Application(ABC):
         elif self._app is not None:
             await self._app(scope, receive, send)
         elif scope["type"] == "lifespan":
-            await _live(receive, send)
+            await _serve_lifespan(receive, send)
         elif scope["type"] == "http":
             await self._answer(send, 404, {"detail": "Not Found"})
         else:
             raise RuntimeError(f"{type(self).__name__} does not serve {scope['type']}")
 
     async def _answer(self, send: Send, status: int, value: Any, content_type: str = "") -> None:
-        """Send a whole answer. value: whatever has a JSON form; with a content type the body's bytes."""
+        """Send a whole response. `value` is sent as JSON; with a content type it is the body's bytes."""
         body = value if content_type else _core.json_body(value)
         kind = (content_type or "application/json").encode()
         headers = [(b"content-type", kind), (b"content-length", b"%d" % len(body))]
@@ -51,10 +51,9 @@ class Application(ABC):
 
 
 class MessageApplication(Application):
-    """Answers `POST /message`.
+    """Serves `POST /message`.
 
-    A subclass says in `take` what becomes of a message. Bodies beyond `max_body_bytes` are answered with 413 and not
-    kept.
+    A subclass handles the message in `take`. A body beyond `max_body_bytes` gets a 413.
     """
 
     def __init__(self, app: Any = None, max_body_bytes: int = DEFAULT_MAX_BODY_BYTES) -> None:
@@ -63,14 +62,14 @@ class MessageApplication(Application):
 
     @abstractmethod
     async def take(self, data: Any) -> tuple[int, Any] | None:
-        """Take the JSON of a message; return status and JSON of the answer, or None if it is not for this one."""
+        """Handle a decoded message; return the response's status and JSON, or None to pass it to `app`."""
 
     def serves(self, method: str, path: str) -> bool:
-        """As Application says."""
+        """See Application."""
         return method == "POST" and path == PATH
 
     async def serve(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
-        """As Application says."""
+        """See Application."""
         body = await self._read(receive, send)
         if body is None:
             return
@@ -83,12 +82,12 @@ class MessageApplication(Application):
         if taken is not None:
             await self._answer(send, *taken)
         elif self._app is not None:
-            await self._app(scope, _again(body, receive), send)
+            await self._app(scope, _replaying(body, receive), send)
         else:
             await self._answer(send, 400, {"detail": "Not a message for this application"})
 
     async def _read(self, receive: Receive, send: Send) -> bytes | None:
-        """Return the whole body; None when it is too long, which is answered, or the client went before its end."""
+        """Return the whole body; None after sending a 413, or if the client disconnected."""
         parts, size = [], 0
         while True:
             event = await receive()
@@ -110,7 +109,7 @@ def _path(scope: MutableMapping[str, Any]) -> str:
     return below if below.startswith("/") else path
 
 
-def _again(body: bytes, receive: Receive) -> Receive:
+def _replaying(body: bytes, receive: Receive) -> Receive:
     """Return a `receive` that gives a body that was read already."""
     events: list[MutableMapping[str, Any]] = [{"type": "http.request", "body": body, "more_body": False}]
 
@@ -120,7 +119,7 @@ def _again(body: bytes, receive: Receive) -> Receive:
     return replay
 
 
-async def _live(receive: Receive, send: Send) -> None:
+async def _serve_lifespan(receive: Receive, send: Send) -> None:
     while (await receive())["type"] != "lifespan.shutdown":
         await send({"type": "lifespan.startup.complete"})
     await send({"type": "lifespan.shutdown.complete"})

@@ -32,7 +32,7 @@ def register(registry: Any = None, /, **components: Any) -> Monitor:
     monitor._registry = REGISTRY if registry is None else registry
     try:
         monitor._registry.register(monitor)
-    except ValueError:  # in whose text stand the names of all metrics
+    except ValueError:  # its text lists every metric
         raise ValueError(
             "this registry has a monitor already: give the components to its `add`, or register(CollectorRegistry(), …)"
         ) from None

@@ -25,7 +25,7 @@ Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
 
 _EXPOSITIONS = ("text/plain", "application/openmetrics-text")
-_OF_THE_BODY = (b"content-length", b"content-type", b"content-encoding", b"transfer-encoding", b"etag", b"allow")
+_BODY_HEADERS = (b"content-length", b"content-type", b"content-encoding", b"transfer-encoding", b"etag", b"allow")
 
 
 @dataclass
@@ -37,23 +37,23 @@ class _Response:
     def replace(self, status: int, body: bytes, content_type: str = "application/json") -> None:
         """Set another body. The other header fields stay: those of CORS, for one."""
         self.status, self.body = status, body
-        self.headers = [each for each in self.headers if each[0].lower() not in _OF_THE_BODY]
+        self.headers = [each for each in self.headers if each[0].lower() not in _BODY_HEADERS]
         self.headers += [(b"content-type", content_type.encode()), (b"content-length", b"%d" % len(body))]
 
 
 class MonitorApplication(Application):
-    """Answers for one monitor. Components are asked in a thread: a slow disk does not hold the event loop up."""
+    """Serves one monitor. Components are read in a thread, so that a slow disk does not block the event loop."""
 
     def __init__(self, monitor: Monitor, app: Any = None) -> None:
         super().__init__(app)
         self._monitor = monitor
 
     def serves(self, method: str, path: str) -> bool:
-        """As Application says."""
+        """See Application."""
         return path.removesuffix("/") in (HEALTH, METRICS)
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """As Application says."""
+        """See Application."""
         path = HEALTH if scope["path"].removesuffix("/").endswith(HEALTH) else METRICS
         if scope["method"] == "HEAD":
             scope, send = {**scope, "method": "GET"}, _without_body(send)

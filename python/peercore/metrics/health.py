@@ -1,4 +1,4 @@
-"""When a component is not well: rules over its figures, each of which says why in a sentence.
+"""Health rules over each component's figures. Each yields its reasons as sentences.
 
 `docs/operations.md` has them as a table, which a test compares with the rules here.
 """
@@ -14,7 +14,7 @@ STATES = (HEALTHY, DEGRADED, UNHEALTHY)
 """From good to bad."""
 
 NEARLY_FULL = 0.8
-"""Share of a limit from which on it is worth a word."""
+"""Fraction of a limit at which a component counts as degraded."""
 
 _SPAN_S = 60.0
 
@@ -83,9 +83,9 @@ def reasons(kind: str, figures: Mapping[str, Any], growth: Growth) -> Iterator[t
                 yield rule.status, sentence
 
 
-def _nearly_full(what: str, count: int, most: int | None) -> Iterator[str]:
-    if most and count >= NEARLY_FULL * most:
-        yield f"{count} {what}, {most} may"
+def _nearly_full(what: str, count: int, limit: int | None) -> Iterator[str]:
+    if limit and count >= NEARLY_FULL * limit:
+        yield f"{count} {what}, {limit} may"
 
 
 @_rule(DEGRADED, "rate_limiter")
@@ -108,7 +108,7 @@ def _long_backlog(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 
 @_rule(DEGRADED, "queue")
-def _turned_away(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+def _rejected_when_full(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """messages were refused or deleted because it was full, lately"""
     lost = growth.of("refused_full", figures) + growth.of("dropped_oldest", figures)
     if lost:
@@ -137,13 +137,13 @@ def _failing_file(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 
 @_rule(DEGRADED, "message_queue")
-def _long_line(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+def _long_queue(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """waiting messages reach 80 % of `max_queue_size`"""
     yield from _nearly_full("messages wait", figures["waiting"], figures["max_queue_size"])
 
 
 @_rule(DEGRADED, "message_queue", "multi_hop")
-def _nobody_sends(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+def _not_started(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """messages wait, and nothing was started that would send them"""
     waiting = figures["waiting"] if "waiting" in figures else figures["queue_size"]
     if waiting and not figures["running"]:
@@ -173,7 +173,7 @@ def _silent(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 
 @_rule(DEGRADED, "registry")
-def _unheard(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+def _gossip_dropped(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """callbacks did not get messages to other nodes done, lately"""
     if dropped := growth.of("dropped_messages", figures):
         yield f"{dropped} messages to other nodes were dropped {growth.span}"

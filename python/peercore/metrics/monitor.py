@@ -1,4 +1,4 @@
-"""Monitor: the components of a process, for Prometheus, for a health check, and for whoever asks from outside."""
+"""Monitor: the components of a process, for Prometheus, health checks and remote status requests."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ class _Watched:
 
     @property
     def is_gone(self) -> bool:
-        """Whether nobody has it any more."""
+        """Whether the component has been garbage collected."""
         return self._owner() is None
 
     @property
     def thing(self) -> Any:
-        """What is asked; None while there is none."""
+        """The object that is read; None while there is none."""
         owner = self._owner()
         return getattr(owner, self.component.part) if self.component.part and owner is not None else owner
 
@@ -70,8 +70,8 @@ class _Watched:
 class Monitor:
     """Watches components, each under the name that it is given: ``Monitor(orders=queue, api=limiter, node=node)``.
 
-    They are asked when somebody wants to know, and pay nothing between. Those that are dropped elsewhere are forgotten
-    here; closed ones count as down. May be used from any thread, without an event loop.
+    Components are read on demand and cost nothing in between. They are held by weak reference; closed ones count as
+    down. May be used from any thread, without an event loop.
 
     It is a collector: ``prometheus_client.REGISTRY.register(monitor)``, or `peercore.metrics.register` in one go.
     Raises TypeError for an object that is no component of peercore.
@@ -85,7 +85,7 @@ class Monitor:
         self.add(**components)
 
     def add(self, /, **components: Any) -> None:
-        """Watch these as well, in the place of those that had their names. Errors as there."""
+        """Watch these as well, in the place of those that had their names. Errors as in the constructor."""
         others = [watched for watched in self._watched.values() if watched.name not in components]
         new = [_Watched(kind, name, thing) for name, thing in components.items() for kind in kinds_of(thing)]
         self._watched = {watched.title: watched for watched in [*others, *new]}
@@ -102,7 +102,7 @@ class Monitor:
         """
         components: dict[str, Any] = {}
         for watched, thing in self._alive():
-            components[watched.title] = _judged(watched, thing)
+            components[watched.title] = _report(watched, thing)
         return {
             "status": _worst(each["status"] for each in components.values()),
             "reasons": [
@@ -126,7 +126,7 @@ class Monitor:
         yield from families(())
 
     def asgi_app(self, app: Any = None) -> MonitorApplication:
-        """Return an ASGI application that answers ``GET /health`` and ``GET /metrics``.
+        """Return an ASGI application that serves ``GET /health`` and ``GET /metrics``.
 
         /health is what `health` returns, with status 200, or 503 when that is "unhealthy". /metrics is the text that
         Prometheus scrapes, with what else is in the registry. Both take HEAD too.
@@ -136,14 +136,14 @@ class Monitor:
         app
             Gets all requests, these two included, so its middleware and authentication apply to them. Where it has a
             /health or /metrics of its own, the monitor's keys and metrics are added to that response. Without an
-            application, whoever reaches the port may ask.
+            application, there is no authentication.
         """
         from peercore.metrics.asgi import MonitorApplication
 
         return MonitorApplication(self, app)
 
     def answer_to(self, *peer_ids: str) -> Handler:
-        """Return a handler that tells these peers, and nobody else, what `health` returns.
+        """Return a handler that returns `health` to these peers only.
 
         ``node.on("status", monitor.answer_to(peer_id))`` is what ``python -m peercore status`` asks. Others get None.
         """
@@ -172,7 +172,7 @@ def _figures_or_none(watched: _Watched, thing: Any) -> dict[str, Any] | None:
         return None
 
 
-def _judged(watched: _Watched, thing: Any) -> dict[str, Any]:
+def _report(watched: _Watched, thing: Any) -> dict[str, Any]:
     report: dict[str, Any] = {"component": watched.kind, "status": HEALTHY, "reasons": [], "figures": {}}
     try:
         figures = watched.figures(thing, probe=True)

@@ -8,18 +8,18 @@ from typing import Any
 
 from peercore.queue.answers import Question
 
-_PATIENCE_S = 0.5
-"""For a large file to be counted, and as long for other processes to give their locks back."""
+_TIMEOUT_S = 0.5
+"""For a large file to be counted, and as long for other processes to release their locks."""
 _SLOW_S = 0.1
-_REST = 10
+_PAUSE_FACTOR = 10
 """A slow count is followed by a pause of so many times its length."""
 
 
 class FileCounts:
     """The numbers of messages in one queue's file, as they were counted last.
 
-    Counting a million takes half a second of one of the engine's threads. Whoever asks waits no longer than that: a
-    longer count goes on, and the next one who asks gets it. While somebody waits, others get the numbers before.
+    Counting a million takes half a second of one of the engine's threads. A caller waits no longer than that: a
+    slower count goes on, and the next caller gets its result. While one caller waits, others get the previous numbers.
     """
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class FileCounts:
             self._asked_at = time.monotonic()
             self._question = Question(queue._engine, "stats", queue._factory)
         try:
-            found = self._question.answer(_PATIENCE_S)
+            found = self._question.answer(_TIMEOUT_S)
         except TimeoutError:
             return self._last
         except BaseException:
@@ -52,7 +52,7 @@ class FileCounts:
             raise
         self._question = None
         took = time.monotonic() - self._asked_at
-        self._again_at = time.monotonic() + _REST * took if took > _SLOW_S else 0.0
+        self._again_at = time.monotonic() + _PAUSE_FACTOR * took if took > _SLOW_S else 0.0
         self._last = {"pending": found.pending, "delivered": found.delivered, "failed": found.failed}
         return self._last
 
@@ -63,8 +63,8 @@ def write_error(queue: Any) -> str:
         return ""
     question = Question(queue._engine, "open")
     try:
-        question.answer(_PATIENCE_S)
-    except Exception as error:  # sqlite3's, and that nobody answers
+        question.answer(_TIMEOUT_S)
+    except Exception as error:  # sqlite3's, or a timeout
         question.withdraw()
         return str(error) or type(error).__name__
     return ""

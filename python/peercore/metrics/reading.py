@@ -19,9 +19,9 @@ from peercore.pool.pool_metrics import SupportsSnapshot
 Figures = dict[str, Any]
 
 _file_counts: weakref.WeakKeyDictionary[Any, FileCounts] = weakref.WeakKeyDictionary()
-_MOST_LINKS = 100
+_MAX_LINKS = 100
 _BREAKER_STATES = ("closed", "open", "half_open")
-_OF_CONNECTIONS = ("in_use", "idle", "waiting", "opened", "reused", "waited")
+_CONNECTION_COUNTERS = ("in_use", "idle", "waiting", "opened", "reused", "waited")
 """Counters of a pool's connections that have metrics of their own; others are its events."""
 
 
@@ -117,7 +117,9 @@ def websocket_pool(pool: SupportsSnapshot) -> dict[str, Figures]:
 def _of_peer(figures: Mapping[str, Any]) -> Figures:
     found = {**figures, "breaker_state": {state: figures["circuit_state"] == state for state in _BREAKER_STATES}}
     if events := dict(found.pop("connections", {})):
-        found |= {name: events.pop(name, 0) for name in _OF_CONNECTIONS}  # a peer without a request has none of them
+        found |= {
+            name: events.pop(name, 0) for name in _CONNECTION_COUNTERS
+        }  # a peer without a request has none of them
         found |= {"evicted": events.pop("evicted", {}), "events": events}
     return found
 
@@ -143,7 +145,7 @@ def node(node: Any) -> Figures:
     """Of a Node. `round_trip_seconds`: of its links, by quantile. `links`: as `Node.links`, the hundred slowest."""
     stats = node.get_stats()
     round_trips = {"0.5": stats["round_trip_us"] / 1e6, "1": stats["longest_round_trip_us"] / 1e6}
-    links = dict(heapq.nlargest(_MOST_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
+    links = dict(heapq.nlargest(_MAX_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
     return {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}
 
 
