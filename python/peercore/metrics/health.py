@@ -35,7 +35,7 @@ class Growth:
     def of(self, counter: str, figures: Mapping[str, Any]) -> int:
         """How many more there are of what `counter` counts; of all it counts, if that is a mapping."""
         grown = _total(figures.get(counter, 0)) - _total(self._marks[0][1].get(counter, 0))
-        return max(grown, 0)  # a component that was started anew begins at 0
+        return max(grown, 0)  # a component that was restarted begins at 0
 
     @property
     def span(self) -> str:

@@ -135,7 +135,7 @@ class _Limit:
 
 
 _limits: weakref.WeakValueDictionary[tuple[int, str], _Limit] = weakref.WeakValueDictionary()
-"""By limiter and name. A function that is gone frees its name, so one that is defined anew keeps its buckets."""
+"""By limiter and name. A function that is gone frees its name, so one that is redefined keeps its buckets."""
 
 
 def _enforce(connection: Any, allowed: bool, info: dict[str, Any]) -> None:

@@ -33,6 +33,8 @@ class EndpointRateLimiter:
         Passed to TokenBucketRateLimiter: `max_buckets`, `clock`, `compat` and so on.
     """
 
+    __slots__ = ("__dict__", "__weakref__", "_endpoint_configs", "_rate_limiter", "default_config")
+
     _has_templates = False
 
     def __init__(self, default_rpm: int = 60, default_burst: int = 10, **options: Any) -> None:

@@ -52,7 +52,7 @@ class _LiveState(RateLimitState):
 
 class BucketsView(MutableMapping[Any, RateLimitState]):
     """key -> RateLimitState, in order of creation. Setting an item replaces the bucket's state; deleting one drops the
-    bucket, which the next check makes anew and full."""
+    bucket, which the next check recreates full."""
 
     __slots__ = ("_limiter",)
     __hash__ = None  # type: ignore[assignment]

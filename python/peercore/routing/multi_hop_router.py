@@ -25,7 +25,7 @@ from peercore.routing.multi_hop_links import HopLinks, PrivateHops
 from peercore.routing.multi_hop_options import HopOptions
 from peercore.routing.multi_hop_signatures import Signatures
 from peercore.routing.multi_hop_trace import HopTrace
-from peercore.routing.multi_hop_transport import MOST_BYTES, Endpoints, HopTransport
+from peercore.routing.multi_hop_transport import MAX_BATCH_BYTES, Endpoints, HopTransport
 from peercore.routing.multi_hop_types import (
     DeliveryConfirmation,
     QueuedMessage,
@@ -523,7 +523,7 @@ class MultiHopRouter(_core.HopRouter):
                     self._record_responses(hop, [message_id], ["accepted" if accepted else "unreachable"])
             return
         while (transport := self._transport) is not None:
-            ids, texts = forwarding.take(hop, transport.most(hop), MOST_BYTES)
+            ids, texts = forwarding.take(hop, transport.most(hop), MAX_BATCH_BYTES)
             if not ids:
                 return
             self._record_responses(hop, ids, await transport.send(hop, texts))

@@ -24,7 +24,7 @@ logger = get_logger("services.multi_hop_router")
 
 MOST_TOGETHER = 64
 """Maximum number of messages in one request to a native node."""
-MOST_BYTES = 2**20
+MAX_BATCH_BYTES = 2**20
 """Maximum size of a request with several messages."""
 
 _SETTINGS = {

@@ -106,8 +106,18 @@ RATE_LIMITER = Service(
     ),
     self_calls=(
         SelfCall("TokenBucketRateLimiter", _CHECK, "", "get_config", _config_of_three, _shows_333),
-        SelfCall("EndpointRateLimiter", _ENDPOINT_CHECK, "", "get_limit", _config_of_three, _shows_333),
-        SelfCall("EndpointRateLimiter", _ENDPOINT_CHECK, "_rate_limiter", "check_rate_limit", _refuse_all, _shows_333),
+        SelfCall(
+            "EndpointRateLimiter", _ENDPOINT_CHECK, "", "get_limit", _config_of_three, _shows_333, is_native=False
+        ),
+        SelfCall(
+            "EndpointRateLimiter",
+            _ENDPOINT_CHECK,
+            "_rate_limiter",
+            "check_rate_limit",
+            _refuse_all,
+            _shows_333,
+            is_native=False,
+        ),
     ),
     suspending=Suspending(
         _suspending_check, "check_rate_limit", lambda result: type(result) is tuple and result[0] is True
