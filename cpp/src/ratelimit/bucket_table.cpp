@@ -171,7 +171,7 @@ Result<BucketTable::Slot> BucketTable::slot_for(const KeyView& key, const Bucket
 
 Result<BucketTable::Slot> BucketTable::add(const KeyView& key, const BucketConfig& config, Seconds now) {
   if (key.text.size() > std::min(limits_.max_key_bytes, TextPool::kMaxText)) {
-    return Error{Errc::key_too_long, "key of " + std::to_string(key.text.size()) + " bytes: at max_slots " +
+    return Error{Errc::key_too_long, "key of " + std::to_string(key.text.size()) + " bytes: at most " +
                                          std::to_string(std::min(limits_.max_key_bytes, TextPool::kMaxText)) +
                                          " are kept"};
   }
