@@ -72,11 +72,11 @@ bool BucketTable::admit_early(const KeyView& key, const BucketConfig& config, Se
 }
 
 Result<Seconds> BucketTable::take(const KeyView& key, const BucketConfig& config, Seconds now, double cost) {
-  const double max_slots = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
-  if (cost > max_slots) {
+  const double max_cost = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
+  if (cost > max_cost) {
     return Error{Errc::invalid_argument, "cost " + std::to_string(static_cast<long>(cost)) +
                                              " is more than a full bucket holds or a window admits (" +
-                                             std::to_string(static_cast<long>(max_slots)) + ")"};
+                                             std::to_string(static_cast<long>(max_cost)) + ")"};
   }
   const Result<Slot> slot = slot_for(key, config, now);
   if (!slot) {

@@ -118,7 +118,7 @@ class HopTransport:
         body = messages[0] if len(messages) == 1 else b'{"bundle": [' + b", ".join(messages) + b"]}"
         try:
             response = await self._post(hop, body)
-        except Exception as error:  # of the network, of HTTP, or of what the resolver body
+        except Exception as error:  # of the network, of HTTP, or from a bad URL
             warn_not_taken(hop, len(messages), error)
             response = None
         if response is None:
