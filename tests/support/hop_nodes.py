@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from peercore.routing.multi_hop_arrivals import HopArrivals
 from peercore.services.multi_hop_router import MultiHopRouter
 
 
@@ -40,7 +39,7 @@ class Wire:
     async def _deliver(self, node: Any, message: dict[str, Any]) -> str:
         if not isinstance(node, MultiHopRouter):
             return "accepted" if await node.handle_incoming_message(self.owner, message) else "refused"
-        result = await HopArrivals(node).receive(self.owner, message)
+        result = await node._receive_one(self.owner, message)
         if result in ("no_route", "queue_full"):
             return "declined"
         return "refused" if result in ("malformed", "loop", "ttl", "hops", "unauthenticated") else "accepted_ex"

@@ -24,7 +24,6 @@ namespace peercore::bindings {
 [[nodiscard]] bool register_cbor(PyObject* module);
 [[nodiscard]] bool register_circuit_breaker(PyObject* module);
 [[nodiscard]] bool register_distributed_registry(PyObject* module);
-[[nodiscard]] bool register_endpoint_limiter(PyObject* module);
 [[nodiscard]] bool register_entry_verifier(PyObject* module);
 [[nodiscard]] bool register_errors(PyObject* module);
 [[nodiscard]] bool register_http_exchange(PyObject* module);

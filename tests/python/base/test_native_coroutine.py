@@ -82,7 +82,6 @@ def test_native_methods_make_native_coroutines(limiter):
         lambda: limiter.check_rate_limit("k"),
         lambda: limiter.allow("k"),
         lambda: limiter.check_many(["k"]),
-        lambda: EndpointRateLimiter().check("c", "/p"),
     ):
         coroutine = make()
         assert type(coroutine) is _core.NativeCoroutine

@@ -19,12 +19,11 @@ ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = Path(peercore.__file__).parent
 VERSION = re.search(r'^version = "(.+)"$', (ROOT / "pyproject.toml").read_text(encoding="utf-8"), re.MULTILINE)[1]
 # What stubtest cannot see. The getters that make the first two pass for a coroutine and a function answer with another
-# class on purpose, while stubtest reads the attribute from the type, where it is `type`. The third is a C slot, which
-# shows only (*args, **kwargs). The classes have pybind11's own metaclass, for which there is no stub.
+# class on purpose, while stubtest reads the attribute from the type, where it is `type`. The classes have
+# pybind11's own metaclass, for which there is no stub.
 ALLOWED = """
 peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
-peercore._core.RateLimiter.__init__
 peercore._core.CompletionInbox
 peercore._core.MessageFactory
 peercore._core.QueueEngine
