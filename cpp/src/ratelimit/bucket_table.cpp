@@ -72,11 +72,11 @@ bool BucketTable::admit_early(const KeyView& key, const BucketConfig& config, Se
 }
 
 Result<Seconds> BucketTable::take(const KeyView& key, const BucketConfig& config, Seconds now, double cost) {
-  const double most = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
-  if (cost > most) {
+  const double max_cost = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
+  if (cost > max_cost) {
     return Error{Errc::invalid_argument, "cost " + std::to_string(static_cast<long>(cost)) +
                                              " is more than a full bucket holds or a window admits (" +
-                                             std::to_string(static_cast<long>(most)) + ")"};
+                                             std::to_string(static_cast<long>(max_cost)) + ")"};
   }
   const Result<Slot> slot = slot_for(key, config, now);
   if (!slot) {
@@ -137,9 +137,9 @@ void BucketTable::clear() {
   table_.clear();
 }
 
-std::optional<BucketTable::Slot> BucketTable::sweep(Slot from, std::uint32_t most, Seconds now, Seconds idle) {
+std::optional<BucketTable::Slot> BucketTable::sweep(Slot from, std::uint32_t max_slots, Seconds now, Seconds idle) {
   const Slot end = table_.slot_end();
-  const Slot stop = end - std::min(from, end) > most ? from + most : end;
+  const Slot stop = end - std::min(from, end) > max_slots ? from + max_slots : end;
   for (Slot slot = from; slot < stop; ++slot) {
     if (table_.occupied(slot)) {
       const Bucket& bucket = table_.value(slot);
