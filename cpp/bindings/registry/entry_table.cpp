@@ -223,7 +223,6 @@ std::unique_ptr<crdt::Entry> EntryTable::outgoing(Slot slot) {
 // The slot's entry was replaced as a whole.
 void EntryTable::part_with(Slot slot, std::unique_ptr<crdt::Entry> before) {
   if (before != nullptr) {
-    ++unrest_;
     const Ref object = Ref::steal(std::exchange(objects_[slot], nullptr));
     if (has_parts(*as_entry(object.get()))) {
       forget_object(*as_entry(object.get()));
@@ -237,7 +236,6 @@ Registry::Merged EntryTable::merge_read(EntryReader& reader, std::int64_t now) {
   if (!loose_.empty() && known < objects_.size() && objects_[known] != nullptr &&
       has_parts(*as_entry(objects_[known]))) {
     reader.hold();  // taking over what was changed in them may run Python code
-    ++unrest_;
     sync(*as_entry(Ref::share(objects_[known]).get()));
     known = registry_.find(reader.id());
   }
@@ -276,53 +274,17 @@ int EntryTable::merge(PyObject* object, std::int64_t now) {
   return changed;
 }
 
-// Starts loading what a merge will look at, while the values are read.
-EntryTable::Slot EntryTable::prefetch(PyObject* const* values) const {
-  for (std::size_t field = 0; field < kEntryFields; ++field) {
-    peercore::prefetch(values[field]);
-  }
-  PyObject* id = values[field_entity_id];
-  return id != nullptr && PyUnicode_CheckExact(id) ? prefetch(static_cast<std::uint64_t>(PyUnicode_Type.tp_hash(id)))
-                                                   : Registry::kNone;
-}
-
-EntryTable::Slot EntryTable::prefetch(std::uint64_t id_hash) const {
-  const Slot guess = registry_.prefetch(id_hash);
-  if (guess < objects_.size()) {
-    peercore::prefetch(&objects_[guess]);
-    peercore::prefetch(&lent_[guess]);
-  }
-  return guess;
-}
-
-void EntryTable::prefetch_rest(Slot guess) const {
-  if (guess < objects_.size()) {
-    peercore::prefetch(objects_[guess]);
-  }
-  if (guess != Registry::kNone) {
-    registry_.prefetch_entry(guess);
-  }
-}
-
 // What the core has read already, as `from_dict` leaves it.
 Registry::Merged EntryTable::merge_own(const EntryObject& entry, std::int64_t now) {
   const crdt::EntryView view = entry.own->view();
   const KeyView id{view.entity_id, entry.id_hash};
-  prefetch_rest(prefetch(id.hash));
   return merge_at(registry_.find(id), id, view, now);
 }
 
 int EntryTable::merge(PyObject* object, EntryReader& reader, std::int64_t now) {
   EntryObject* entry = is_entry(object) ? as_entry(object) : nullptr;
-  Refusal refusal = Refusal::none;
-  if (entry != nullptr && entry->values != nullptr) {
-    const Slot guess = prefetch(entry->values);
-    refusal = reader.begin(entry->values);
-    prefetch_rest(guess);
-    refusal = refusal == Refusal::none ? reader.finish() : refusal;
-  } else {
-    refusal = reader.read_object(object);
-  }
+  const Refusal refusal =
+      entry != nullptr && entry->values != nullptr ? reader.read_values(entry->values) : reader.read_object(object);
   if (refusal != Refusal::none) {
     registry_.count_refusal(refusal);
     return 0;

@@ -107,9 +107,6 @@ class EntryTable {
   [[nodiscard]] registry::Registry::Merged merge_at(Slot known, const KeyView& id, const crdt::EntryView& view,
                                                     std::int64_t now);
   [[nodiscard]] int merge(PyObject* object, EntryReader& reader, std::int64_t now);
-  [[nodiscard]] Slot prefetch(PyObject* const* values) const;
-  [[nodiscard]] Slot prefetch(std::uint64_t id_hash) const;
-  void prefetch_rest(Slot guess) const;
   void on_entries(PyObject* entries, std::int64_t now);
   [[nodiscard]] PyObject* on_digest(const std::string& from, PyObject* message, std::int64_t now);
   [[nodiscard]] PyObject* digest_message(const registry::Gossip::Effect& effect, std::int64_t now);
@@ -120,7 +117,6 @@ class EntryTable {
   std::int64_t looked_for_silent_ = 0;  ///< microseconds since the epoch
   EntryReader reader_;
   bool reading_ = false;            ///< `reader_` is in use
-  std::uint64_t unrest_ = 0;        ///< grows when a merge may have run Python code
   std::vector<PyObject*> objects_;  ///< by slot, owned
   std::vector<std::uint8_t> lent_;  ///< by slot: 0 when nobody else has its object, so that it need not be looked at
   std::vector<PyObject*> ids_;      ///< by slot, owned: the id as a str, made when needed

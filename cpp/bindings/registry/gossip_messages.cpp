@@ -3,7 +3,6 @@
 #include <charconv>
 
 #include "base/dict_items.hpp"
-#include "registry/entries_ahead.hpp"
 #include "registry/entry_table.hpp"
 
 namespace peercore::bindings {
@@ -207,7 +206,6 @@ PyObject* EntryTable::on_gossip(PyObject* from, PyObject* message, std::int64_t 
 
 void EntryTable::on_entries(PyObject* entries, std::int64_t now) {
   EntryReader reader(options_.naive);
-  EntriesAhead ahead(registry_, lent_);
   const auto most = static_cast<Py_ssize_t>(options_.registry.limits.max_message_entries);
   // By index and with a fresh look at the size: reading an entry may run Python code that changes the list.
   for (Py_ssize_t i = 0; i < PyList_GET_SIZE(entries); ++i) {
@@ -215,16 +213,11 @@ void EntryTable::on_entries(PyObject* entries, std::int64_t now) {
       registry_.count_refusal(Refusal::too_many_entries);
       return;
     }
-    const std::uint64_t unrest = unrest_;
-    const EntryValues* values = ahead.at(reader, entries, i);
-    const Refusal refusal = values != nullptr ? reader.read_values(values->data()) : Refusal::not_a_mapping;
+    const Refusal refusal = reader.read_wire(PyList_GET_ITEM(entries, i));
     if (refusal != Refusal::none) {
       registry_.count_refusal(refusal);
     } else {
       static_cast<void>(merge_read(reader, now));
-    }
-    if (reader.is_holding() || unrest != unrest_) {
-      ahead.start_again(i + 1);
     }
   }
 }
