@@ -1,4 +1,4 @@
-"""Entry signatures are those of v1.2: the same test on the baseline and on ours (contract section 5).
+"""Entry signatures are those of v1.2: the same test on the baseline and on ours.
 
 What differs on purpose is in entry_validator_differences.py and nowhere else. The baseline signs with the package
 ``ed25519`` or what stands in for it: its results are those of v1.2 where the package is installed.
@@ -95,7 +95,7 @@ def test_methods(registry: Side, name: str, method: str) -> None:
 # -- signing
 
 
-def test_the_contracts_vector(registry: Side) -> None:
+def test_the_reference_vector(registry: Side) -> None:
     entry = registry.signed_entry()
     assert (entry.signature, entry.public_key) == (SIGNATURE, PUBLIC_KEY)
     assert registry.validator().validate_entry(entry) == registry.signatures.ValidationResult(True)

@@ -1,4 +1,4 @@
-"""The native distributed registry answers as v1.2 does: the same test on the baseline and on ours (contract 3 and 6).
+"""The native distributed registry answers as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in registry_differences.py and nowhere else. Gossip is in test_registry_parity_gossip.py.
 """
@@ -321,7 +321,7 @@ async def test_get_stats(registry: Side) -> None:
     assert made.get_stats()["total_entries"] == 4
 
 
-# -- private attributes that callers touch (contract section 6)
+# -- private attributes that callers touch
 
 
 def test_entries_is_a_mutable_mapping(registry: Side) -> None:

@@ -1,4 +1,4 @@
-"""The native registry's messages are those of v1.2: the same test on the baseline and on ours (contract 3.1).
+"""The native registry's messages are those of v1.2: the same test on the baseline and on ours.
 
 What differs on purpose is in registry_differences.py and nowhere else.
 """
@@ -178,7 +178,7 @@ def test_registry_sync_of_a_peer_service(registry: Side) -> None:
     assert ids(made.get_entries_since({})) == ["x", "y"]
 
 
-# -- through self: an override is honoured (general contract G5)
+# -- through self: an override is honoured
 
 
 # -- clusters of both
@@ -215,7 +215,7 @@ async def test_a_newer_entry_gets_to_the_other_side(registry: Side, theirs: str)
 
 
 def test_each_side_reads_the_others_entries() -> None:
-    """Wire dicts are equal, whoever writes them and whoever reads them (contract section 2)."""
+    """Wire dicts are equal, whoever writes them and whoever reads them."""
     baseline, native = (Side(name, None) for name in (SIDES[0], NATIVE))  # type: ignore[arg-type]
     data = baseline.entry(signature="s", vector_clock=baseline.clock(a=1), hlc=(5, 6), version=3).to_dict()
     for side in (baseline, native):

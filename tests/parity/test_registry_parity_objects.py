@@ -1,4 +1,4 @@
-"""What callers do with entries and registries as Python objects: the same test on the baseline and on ours (G5, G6).
+"""What callers do with entries and registries as Python objects: the same test on the baseline and on ours.
 
 What differs on purpose is in registry_differences.py and nowhere else.
 """

@@ -1,4 +1,4 @@
-"""Entries, statuses and vector clocks are those of v1.2: the same test on the baseline and on ours (contract 2).
+"""Entries, statuses and vector clocks are those of v1.2: the same test on the baseline and on ours.
 
 What differs on purpose is in registry_differences.py and nowhere else.
 """

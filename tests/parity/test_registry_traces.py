@@ -1,4 +1,4 @@
-"""Random operations on a registry end as in v1.2, step by step: the baseline and ours do the same (contract 3).
+"""Random operations on a registry end as in v1.2, step by step: the baseline and ours do the same.
 
 With v1.2's merging the stamps are arbitrary. Otherwise they are such as a cluster makes, where the hybrid clocks and
 the vector clocks agree: there the winner rules have to.
@@ -52,7 +52,7 @@ class Trace:
     async def run(self) -> list[Any]:
         actions = [self._register, self._merge, self._merge, self._gossip, self._inject]
         actions += [self._backdate, self._delete, self._digest, self._cleanup]
-        if self.stamps is _arbitrary:  # how ours counts on after heartbeats is fault F7's, see registry_differences.py
+        if self.stamps is _arbitrary:  # how ours counts on after heartbeats differs, see registry_differences.py
             actions.append(self._heartbeat)
         for step in range(_STEPS):
             action = self.chance.choice(actions)
@@ -114,7 +114,7 @@ class Trace:
 
     async def _digest(self, step: int) -> Any:
         self.recorder.sent.clear()
-        # No larger versions than here: those ours answers too, see fault F7 in registry_differences.py.
+        # No larger versions than here: those ours answers too, see registry_differences.py.
         digest = {each: self.chance.randint(0, self._version(each)) for each in self.chance.sample(_IDS, 3)}
         self.registry.on_gossip("there", {"type": "gossip_digest", "digest": digest, "round": step})
         await settle()

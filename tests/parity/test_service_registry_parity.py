@@ -1,4 +1,4 @@
-"""The service registry and its file are those of v1.2: the same test on the baseline and on ours (contract section 4).
+"""The service registry and its file are those of v1.2: the same test on the baseline and on ours.
 
 What differs on purpose is in service_registry_differences.py and nowhere else.
 """

@@ -64,7 +64,7 @@ class Cluster {
   /// What broke a promise so far.
   [[nodiscard]] const std::vector<std::string>& faults() const noexcept { return faults_; }
   /// Ways in which nodes disagree about entries that none of their clocks lets expire. Nodes that speak only v1.2's
-  /// messages compare versions, so they cannot tell the states of two lives of a node apart (fault F7): what restarted
+  /// messages compare versions, so they cannot tell the states of two lives of a node apart: what restarted
   /// nodes own is not asked of them, neither here nor below.
   [[nodiscard]] std::vector<std::string> disagreements();
   /// Nodes that do not have the owner's latest state of an entity.

@@ -100,7 +100,7 @@ TEST_P(Convergence, AllAgreeSoonAfterTheLastChange) {
 
 INSTANTIATE_TEST_SUITE_P(Seeds, Convergence, ::testing::Range(std::uint64_t{0}, kBlocks));
 
-// F13: what was deleted stays so while the tombstones go, also where an old copy sat on the far side of a partition.
+// What was deleted stays so while the tombstones go, also where an old copy sat on the far side of a partition.
 TEST(Deletion, NothingComesBackUntilTombstonesAreGone) {
   for (const std::uint64_t seed : seeds_of(0)) {
     SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));

@@ -15,8 +15,9 @@ namespace {
 
 struct RegistryObject {
   PyObject_HEAD
-  PyObject* table;  ///< an EntryTable, or null before __init__
-  char direct;      ///< nothing stands between `merge_entry` and the table: no validator, no clock of the caller's
+  PyObject* table;   ///< an EntryTable, or null before __init__
+  EntryTable* core;  ///< of `table`
+  char direct;       ///< no validator and no custom clock, so `merge_entry` can call the table
 };
 
 PyTypeObject* type_ = nullptr;
@@ -29,10 +30,9 @@ Step merge_entry(PyObject* const* arguments, PyObject** result) {
   if (self.direct == 0 || self.table == nullptr) {
     return Step::delegate;
   }
-  // What depends on the time are bounds of seconds: a tick more or less does not matter.
-  const int changed = table_of(self.table).merge(arguments[1], SystemClock::coarse_wall().count());
-  *result = changed < 0 ? nullptr : PyBool_FromLong(changed);
-  return changed < 0 ? Step::raised : Step::returned;
+  // The coarse clock is enough: merges compare the time with bounds of many seconds.
+  *result = Py_NewRef(self.core->merge(arguments[1], SystemClock::coarse_wall().count()) ? Py_True : Py_False);
+  return Step::returned;
 }
 
 constexpr NativeOperation kMerge{
@@ -46,12 +46,13 @@ constexpr NativeOperation kMerge{
 };
 
 int set_table(PyObject* self, PyObject* value, void*) {
-  if (value == nullptr || !is_table(value)) {
+  EntryTable* const core = value != nullptr ? table_of(value) : nullptr;
+  if (core == nullptr) {
     PyErr_SetString(PyExc_TypeError, "_table must be an EntryTable");
     return -1;
   }
-  Py_INCREF(value);
-  Py_XSETREF(as_registry(self)->table, value);
+  as_registry(self)->core = core;
+  Py_XSETREF(as_registry(self)->table, Py_NewRef(value));
   return 0;
 }
 
@@ -95,7 +96,7 @@ bool register_distributed_registry(PyObject* module) {
                                               {Py_tp_clear, slot(clear)},
                                               {Py_tp_members, members.data()},
                                               {Py_tp_getset, attributes.data()},
-                                              {Py_tp_doc, const_cast<char*>("What native methods need to find.")},
+                                              {Py_tp_doc, const_cast<char*>("Native base of DistributedRegistry.")},
                                               {0, nullptr}}};
   static PyType_Spec spec = {"peercore._core.DistributedRegistry", sizeof(RegistryObject), 0,
                              Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC, slots.data()};

@@ -4,9 +4,6 @@
 
 #include <algorithm>
 #include <chrono>
-#include <cstring>
-
-#include "base/dict_items.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -22,12 +19,10 @@ Names names_{};
 
 // Which field a key names, tried first with the one that is expected; kEntryFields for none.
 std::size_t field_of(PyObject* key, std::size_t expected) noexcept {
-  std::string_view text;
   if (!PyUnicode_Check(key) || !PyUnicode_IS_COMPACT_ASCII(key)) {
     return kEntryFields;
   }
-  text = {reinterpret_cast<const char*>(PyUnicode_1BYTE_DATA(key)),
-          static_cast<std::size_t>(PyUnicode_GET_LENGTH(key))};
+  const std::string_view text = ascii_of(key);
   if (expected < kEntryFields && text == kFieldNames[expected]) [[likely]] {
     return expected;
   }
@@ -35,19 +30,21 @@ std::size_t field_of(PyObject* key, std::size_t expected) noexcept {
   return static_cast<std::size_t>(found - kFieldNames.begin());
 }
 
-// With a length that the compiler knows, so that no function is called for the comparison.
-template <std::size_t Size>
-bool is_just(std::string_view text, const char (&wanted)[Size]) noexcept {
-  return text.size() == Size - 1 && std::memcmp(text.data(), wanted, Size - 1) == 0;
+// Where to write `more` bytes after the first `used`. The buffer only grows: it is reused for each entry.
+char* room_in(std::string& buffer, std::size_t used, std::size_t more) {
+  if (used + more > buffer.size()) [[unlikely]] {
+    buffer.resize(2 * (used + more));
+  }
+  return buffer.data() + used;
 }
 
-// No Python error is left behind: what a value raises is the value's fault.
+// An exception that a value raises only makes that value invalid.
 Refusal refused(Refusal refusal) noexcept {
   PyErr_Clear();
   return refusal;
 }
 
-// A whole number from 0 to 2^63 - 1. A bool is none.
+// An int from 0 to 2^63 - 1, but no bool.
 Refusal number_of(PyObject* value, std::int64_t& out) {
   if (!PyLong_Check(value) || PyBool_Check(value)) {
     return Refusal::wrong_type;
@@ -135,7 +132,7 @@ void EntryReader::hold() noexcept {
 void EntryReader::release() noexcept {
   clock_dict_ = Ref();
   if (std::exchange(held_, false)) {
-    const EntryValues held = values_;
+    const auto held = values_;
     for (PyObject* value : held) {
       Py_XDECREF(value);
     }
@@ -144,61 +141,32 @@ void EntryReader::release() noexcept {
 
 Refusal EntryReader::read_wire(PyObject* mapping) {
   release();
-  if (!gather(mapping, values_)) {
+  if (!PyDict_Check(mapping)) {
     return Refusal::not_a_mapping;
   }
-  const Refusal refusal = read_first();
-  return refusal == Refusal::none ? finish() : refusal;
-}
-
-bool EntryReader::gather(PyObject* mapping, EntryValues& out) {
-  if (!PyDict_Check(mapping)) {
-    return false;
-  }
-  // In the order of `to_dict` each key is the one that is expected, and in one message it is the very str of the entry
-  // before: json.loads makes one for all dicts of a text.
-  const auto size = static_cast<std::size_t>(PyDict_GET_SIZE(mapping));
+  // The keys usually come in the order of `to_dict`, and json.loads shares their strs among the dicts of a message.
+  values_ = {};
   PyObject* key = nullptr;
-  Py_ssize_t at = 0;
-  std::size_t field = 0;
-  for (; field < std::min(size, kEntryFields); ++field) {
-    static_cast<void>(next_item(mapping, at, key, out[field]));
-    if (key != keys_[field].get()) [[unlikely]] {
-      PyObject* const value = out[field];
-      std::fill(out.begin() + field, out.end(), nullptr);
-      gather_from(field, mapping, at, key, value, out);
-      return true;
-    }
-  }
-  std::fill(out.begin() + field, out.end(), nullptr);
-  return true;
-}
-
-// The rest, from an item on that is not the one expected, in any order. `at` is behind that item; what may be absent is
-// null already.
-void EntryReader::gather_from(std::size_t expected, PyObject* mapping, Py_ssize_t at, PyObject* key, PyObject* value,
-                              EntryValues& out) {
-  do {
-    const std::size_t field = field_of(key, expected);
+  PyObject* value = nullptr;
+  std::size_t expected = 0;
+  for (Py_ssize_t at = 0; PyDict_Next(mapping, &at, &key, &value) != 0;) {
+    const bool same_key = expected < kEntryFields && key == keys_[expected].get();
+    const std::size_t field = same_key ? expected : field_of(key, expected);
     if (field < kEntryFields) {
-      out[field] = value;
-      if (PyUnicode_CheckExact(key)) {  // letting go of one runs no Python code
+      values_[field] = value;
+      expected = field + 1;
+      if (!same_key && PyUnicode_CheckExact(key)) {  // releasing a plain str runs no Python code
         keys_[field] = Ref::share(key);
       }
-      expected = field + 1;
     }
-  } while (next_item(mapping, at, key, value));
-}
-
-Refusal EntryReader::begin(PyObject* const* values) {
-  release();
-  std::copy(values, values + kEntryFields, values_.begin());
-  return read_first();
+  }
+  return read_all();
 }
 
 Refusal EntryReader::read_values(PyObject* const* values) {
-  const Refusal refusal = begin(values);
-  return refusal == Refusal::none ? finish() : refusal;
+  release();
+  std::copy(values, values + kEntryFields, values_.begin());
+  return read_all();
 }
 
 Refusal EntryReader::read_object(PyObject* object) {
@@ -208,13 +176,11 @@ Refusal EntryReader::read_object(PyObject* object) {
     values_[i] = PyObject_GetAttr(object, field_name(i));
     PyErr_Clear();
   }
-  const Refusal refusal = read_first();
-  return refusal == Refusal::none ? finish() : refusal;
+  return read_all();
 }
 
-// What may run Python code comes first and holds the values. In `finish` nothing runs, so that the texts' bytes stay.
-Refusal EntryReader::read_first() {
-  // What may be absent. One assignment of an empty view would cost more, and `a = b = {}` waits for b to be written.
+// Steps that may run Python code come first and hold the values; views of texts are taken after them.
+Refusal EntryReader::read_all() {
   view_.node_id = {};
   view_.signature = {};
   view_.public_key = {};
@@ -236,11 +202,12 @@ Refusal EntryReader::read_first() {
   if (refusal == Refusal::none) {
     refusal = read_status();
   }
-  return refusal == Refusal::none ? unwrap_clock() : refusal;
-}
-
-Refusal EntryReader::finish() {
-  Refusal refusal = read_numbers();
+  if (refusal == Refusal::none) {
+    refusal = unwrap_clock();
+  }
+  if (refusal == Refusal::none) {
+    refusal = read_numbers();
+  }
   if (refusal == Refusal::none) {
     refusal = read_capabilities(values_[field_capabilities]);
   }
@@ -354,7 +321,8 @@ Refusal EntryReader::read_status() {
   Ref member;
   if (!PyUnicode_Check(value)) {
     hold();
-    member = Ref::steal(PyObject_GetAttr(value, names_.value));  // a member of somebody else's EntryStatus
+    member =
+        Ref::steal(PyObject_GetAttr(value, names_.value));  // a member of another EntryStatus class, such as v1.2's
     PyErr_Clear();
     value = member.get();
   }
@@ -362,11 +330,11 @@ Refusal EntryReader::read_status() {
   if (value == nullptr || !view_of_text(value, text)) {
     return Refusal::wrong_type;
   }
-  if (is_just(text, "active")) {
+  if (text == "active") {
     return Refusal::none;
   }
   view_.status = crdt::Status::tombstone;
-  return is_just(text, "tombstone") ? Refusal::none : Refusal::invalid_status;
+  return text == "tombstone" ? Refusal::none : Refusal::invalid_status;
 }
 
 Refusal EntryReader::read_numbers() {
@@ -403,10 +371,10 @@ Refusal EntryReader::read_capabilities(PyObject* list) {
       return PyUnicode_Check(item) ? Refusal::not_text : Refusal::wrong_type;
     }
     const std::size_t bytes = crdt::TextList::size_of(text);
-    crdt::TextList::write(capabilities_.room(used, bytes), text);
+    crdt::TextList::write(room_in(capabilities_, used, bytes), text);
     used += bytes;
   }
-  view_.capabilities = {capabilities_.first(used), static_cast<std::uint32_t>(size)};
+  view_.capabilities = {{capabilities_.data(), used}, static_cast<std::uint32_t>(size)};
   return Refusal::none;
 }
 
@@ -417,7 +385,7 @@ Refusal EntryReader::read_clock(PyObject* dict) {
   }
   PyObject* node = nullptr;
   PyObject* count = nullptr;
-  for (Py_ssize_t at = 0; next_item(dict, at, node, count);) {
+  for (Py_ssize_t at = 0; PyDict_Next(dict, &at, &node, &count) != 0;) {
     crdt::ClockView::Item& item = clock_items_.emplace_back();
     if (const Refusal refusal = number_of(count, item.count); refusal != Refusal::none) {
       return refusal;
@@ -435,10 +403,10 @@ Refusal EntryReader::read_clock(PyObject* dict) {
   std::size_t used = 0;
   for (const auto& item : clock_items_) {
     const std::size_t bytes = crdt::ClockView::size_of(item);
-    crdt::ClockView::write(clock_.room(used, bytes), item);
+    crdt::ClockView::write(room_in(clock_, used, bytes), item);
     used += bytes;
   }
-  view_.clock = {clock_.first(used), static_cast<std::uint32_t>(clock_items_.size())};
+  view_.clock = {{clock_.data(), used}, static_cast<std::uint32_t>(clock_items_.size())};
   return Refusal::none;
 }
 

@@ -3,11 +3,9 @@
 #include <algorithm>
 
 #include "base/datetime.hpp"
-#include "base/errors.hpp"
 
 namespace peercore::bindings {
 
-using registry::OrderedSlots;
 using registry::Refusal;
 using registry::Registry;
 
@@ -25,7 +23,6 @@ int EntryTable::traverse(visitproc visit, void* arg) const {
 
 void EntryTable::clear() noexcept {
   loose_.clear();
-  wires_.clear();
   lent_.clear();
   const std::vector<PyObject*> objects = std::exchange(objects_, {});
   for (std::size_t slot = 0; slot < objects.size(); ++slot) {
@@ -36,23 +33,17 @@ void EntryTable::clear() noexcept {
       Py_DECREF(objects[slot]);
     }
   }
-  for (PyObject* id : std::exchange(ids_, {})) {
-    Py_XDECREF(id);
-  }
 }
 
 // ---- objects of entries
 
+EntryTable::Slot EntryTable::slot_of(PyObject* id) const {
+  KeyView key;
+  return key_of_text(id, key) ? registry_.find(key) : Registry::kNone;
+}
+
 Ref EntryTable::object_of(Slot slot) {
-  if (options_.copy_on_read) {
-    auto content = std::make_unique<crdt::Entry>(registry_.entry(slot).view());
-    Ref copy = Ref::steal(new_entry());
-    if (copy) {
-      detach(*as_entry(copy.get()), std::move(content));
-    }
-    return copy;
-  }
-  return live_object_of(slot);
+  return options_.copy_on_read ? Ref::steal(new_entry(registry_.entry(slot).view())) : live_object_of(slot);
 }
 
 Ref EntryTable::live_object_of(Slot slot) {
@@ -78,26 +69,12 @@ void EntryTable::keep_object(Slot slot, PyObject* object) {
   lent_[slot] = 1;
   const Ref old = Ref::steal(std::exchange(objects_[slot], Py_NewRef(object)));
   if (old) {
-    if (has_parts(*as_entry(old.get()))) {
-      forget_object(*as_entry(old.get()));
-    }
-    detach(*as_entry(old.get()), nullptr);
+    detach_object(old.get(), nullptr);
   }
 }
 
 bool EntryTable::still_there(const Found& found) const noexcept {
   return registry_.occupied(found.slot) && registry_.order(found.slot) == found.order;
-}
-
-std::vector<EntryTable::Found> EntryTable::collect(const OrderedSlots& slots) const {
-  std::vector<Found> found;
-  found.reserve(slots.size());
-  for (const OrderedSlots::Item& item : slots.items()) {
-    if (item.slot != OrderedSlots::kErased) {
-      found.push_back({item.slot, item.order});
-    }
-  }
-  return found;
 }
 
 PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
@@ -126,36 +103,19 @@ PyObject* EntryTable::list_of_objects(const std::vector<Found>& found) {
   return list.release();
 }
 
-PyObject* EntryTable::id_object(Slot slot) {
-  if (slot >= ids_.size()) {
-    ids_.resize(std::max<std::size_t>(slot + 1, 2 * ids_.size()));
+void EntryTable::detach_object(PyObject* object, std::unique_ptr<crdt::Entry> content) noexcept {
+  if (has_parts(*as_entry(object))) {
+    std::erase(loose_, as_entry(object));
   }
-  if (ids_[slot] == nullptr) {
-    PyObject* id = text_of(registry_.key(slot).text);
-    if (id != nullptr) {
-      PyUnicode_Type.tp_hash(id);
-    }
-    ids_[slot] = id;
-  }
-  return ids_[slot];
+  detach(*as_entry(object), std::move(content));
 }
 
-void EntryTable::forget_object(EntryObject& entry) noexcept {
-  loose_.erase(std::remove(loose_.begin(), loose_.end(), &entry), loose_.end());
-}
-
-// The slot's entry is gone; `content` is what it was. Returns its object, if there is one: when that goes Python code
-// may run, which must find no other object without an entry.
-Ref EntryTable::let_go(Slot slot, std::unique_ptr<crdt::Entry> content) {
-  drop_from_digest(slot);
-  Ref id = Ref::steal(slot < ids_.size() ? std::exchange(ids_[slot], nullptr) : nullptr);
+// Detaches the slot's object, if it has one, which keeps `content`. Releasing the result may run Python code, so the
+// caller does that only when every other object has an entry again.
+Ref EntryTable::take_object(Slot slot, std::unique_ptr<crdt::Entry> content) {
   Ref object = Ref::steal(slot < objects_.size() ? std::exchange(objects_[slot], nullptr) : nullptr);
   if (object) {
-    EntryObject& entry = *as_entry(object.get());
-    if (has_parts(entry)) {
-      forget_object(entry);
-    }
-    detach(entry, std::move(content));
+    detach_object(object.get(), std::move(content));
   }
   return object;
 }
@@ -195,7 +155,7 @@ void EntryTable::sync(EntryObject& entry) {
 }
 
 // Python code changed what an entry says. An own one gets a new stamp, or the change would lose to older copies. The
-// node's clock does not follow one that somebody has put far ahead.
+// node's clock does not follow one that the caller has set far ahead.
 void EntryTable::replace(Slot slot, crdt::EntryView view) {
   const registry::Config& config = options_.registry;
   const bool stamped = view.hlc != registry_.entry(slot).hlc();
@@ -207,9 +167,9 @@ void EntryTable::replace(Slot slot, crdt::EntryView view) {
 
 // ---- changes
 
-// What the object of an entry says before the entry is replaced, if anybody but the table has it: v1.2 stores another
-// object then, and the one that is out keeps what it said. Null when nobody will notice.
-std::unique_ptr<crdt::Entry> EntryTable::outgoing(Slot slot) {
+// A copy of an entry that is about to be replaced, or null if only the table references its object. v1.2 stores another
+// object then, so the one that a caller holds keeps its content.
+std::unique_ptr<crdt::Entry> EntryTable::copy_if_referenced(Slot slot) {
   if (slot == Registry::kNone || slot >= lent_.size() || lent_[slot] == 0) {
     return nullptr;
   }
@@ -220,85 +180,69 @@ std::unique_ptr<crdt::Entry> EntryTable::outgoing(Slot slot) {
   return std::make_unique<crdt::Entry>(registry_.entry(slot).view());
 }
 
-// The slot's entry was replaced as a whole.
-void EntryTable::part_with(Slot slot, std::unique_ptr<crdt::Entry> before) {
-  if (before != nullptr) {
-    const Ref object = Ref::steal(std::exchange(objects_[slot], nullptr));
-    if (has_parts(*as_entry(object.get()))) {
-      forget_object(*as_entry(object.get()));
-    }
-    detach(*as_entry(object.get()), std::move(before));
-  }
-}
-
 Registry::Merged EntryTable::merge_read(EntryReader& reader, std::int64_t now) {
   Slot known = registry_.find(reader.id());
   if (!loose_.empty() && known < objects_.size() && objects_[known] != nullptr &&
       has_parts(*as_entry(objects_[known]))) {
-    reader.hold();  // taking over what was changed in them may run Python code
+    reader.hold();  // syncing the parts may run Python code
     sync(*as_entry(Ref::share(objects_[known]).get()));
     known = registry_.find(reader.id());
   }
   return merge_at(known, reader.id(), reader.view(), now);
 }
 
-// `known` is what `find(id)` says. Runs no Python code but that of objects that nobody holds any more, at the end.
+// `known` is what `find(id)` says. Runs no Python code except finalizers, at the end.
 Registry::Merged EntryTable::merge_at(Slot known, const KeyView& id, const crdt::EntryView& view, std::int64_t now) {
-  auto before = outgoing(known);
+  auto before = copy_if_referenced(known);
   const Registry::Merged merged = registry_.merge(known, id, view, now);
   if (merged.refusal == Refusal::none) {
     gossip_.note_owner(view.node_id);
   }
-  if (merged.replaced) {
-    part_with(merged.slot, std::move(before));
+  if (merged.replaced && before != nullptr) {
+    const Ref former = take_object(merged.slot, std::move(before));
   }
   return merged;
 }
 
-int EntryTable::merge(PyObject* object, std::int64_t now) {
+bool EntryTable::merge(PyObject* object, std::int64_t now) {
   EntryObject* entry = is_entry(object) ? as_entry(object) : nullptr;
   if (entry != nullptr && entry->table == this) {
     // v1.2: of equal stamps the incoming one wins.
-    return options_.registry.merge_policy == registry::MergePolicy::v1_2 ? 1 : 0;
+    return options_.registry.merge_policy == registry::MergePolicy::v1_2;
   }
   if (entry != nullptr && entry->own != nullptr && entry->id_hash != 0 && !has_parts(*entry) && loose_.empty()) {
-    return adopt(entry, merge_own(*entry, now));
+    const crdt::EntryView view = entry->own->view();  // already read by `from_dict`
+    const KeyView id{view.entity_id, entry->id_hash};
+    return adopt(entry, merge_at(registry_.find(id), id, view, now));
   }
   if (reading_) {  // Python code that ran while an entry was read merges another one
     EntryReader reader(options_.naive);
     return merge(object, reader, now);
   }
   reading_ = true;
-  const int changed = merge(object, reader_, now);
+  const bool changed = merge(object, reader_, now);
   reading_ = false;
   return changed;
 }
 
-// What the core has read already, as `from_dict` leaves it.
-Registry::Merged EntryTable::merge_own(const EntryObject& entry, std::int64_t now) {
-  const crdt::EntryView view = entry.own->view();
-  const KeyView id{view.entity_id, entry.id_hash};
-  return merge_at(registry_.find(id), id, view, now);
-}
-
-int EntryTable::merge(PyObject* object, EntryReader& reader, std::int64_t now) {
+bool EntryTable::merge(PyObject* object, EntryReader& reader, std::int64_t now) {
   EntryObject* entry = is_entry(object) ? as_entry(object) : nullptr;
   const Refusal refusal =
       entry != nullptr && entry->values != nullptr ? reader.read_values(entry->values) : reader.read_object(object);
   if (refusal != Refusal::none) {
     registry_.count_refusal(refusal);
-    return 0;
+    return false;
   }
   return adopt(entry, merge_read(reader, now));
 }
 
-// What was taken whole becomes the slot's object, if it is one of ours. Tells whether anything changed.
-int EntryTable::adopt(EntryObject* entry, const Registry::Merged& merged) {
+// An entry that was stored whole becomes the slot's object, if it is of our class. Returns whether anything changed.
+bool EntryTable::adopt(EntryObject* entry, const Registry::Merged& merged) {
   const bool taken = merged.change == Registry::Change::added || merged.replaced;
   if (taken && entry != nullptr && entry->table == nullptr) {
     adopt(*entry, merged.slot);
   }
-  return merged.change == Registry::Change::added || merged.change == Registry::Change::changed ? 1 : 0;
+  return merged.change == Registry::Change::added || merged.change == Registry::Change::changed;
 }
 
 void EntryTable::adopt(EntryObject& entry, Slot slot) {
@@ -306,12 +250,8 @@ void EntryTable::adopt(EntryObject& entry, Slot slot) {
   attach(entry, *this, slot);
 }
 
-PyObject* EntryTable::register_local(PyObject* values, std::int64_t now) {
+PyObject* EntryTable::register_local(std::array<PyObject*, kEntryFields> fields, std::int64_t now) {
   sync();
-  std::array<PyObject*, kEntryFields> fields{};
-  for (const std::size_t field : {field_entity_id, field_entity_name, field_endpoint, field_capabilities}) {
-    fields[field] = PyTuple_GET_ITEM(values, static_cast<Py_ssize_t>(field));
-  }
   const Ref epoch = Ref::steal(make_datetime({now, 0}));
   if (!epoch) {
     return nullptr;
@@ -322,11 +262,11 @@ PyObject* EntryTable::register_local(PyObject* values, std::int64_t now) {
   refusal = refusal == Refusal::none ? registry::check(reader.view(), options_.registry.limits) : refusal;
   Registry::Merged merged;
   if (refusal == Refusal::none) {
-    auto before = outgoing(registry_.find(reader.id()));
+    auto before = copy_if_referenced(registry_.find(reader.id()));
     merged = registry_.register_local(reader.id(), reader.view(), now);
     refusal = merged.refusal;
-    if (merged.replaced) {
-      part_with(merged.slot, std::move(before));
+    if (merged.replaced && before != nullptr) {
+      const Ref former = take_object(merged.slot, std::move(before));
     }
   }
   if (refusal != Refusal::none) {
@@ -343,7 +283,7 @@ bool EntryTable::put(PyObject* id, PyObject* object) {
   refusal = refusal == Refusal::none ? registry::check(reader.view(), options_.registry.limits) : refusal;
   KeyView key;
   if (refusal == Refusal::none && (!key_of_text(id, key) || key.text != reader.id().text)) {
-    PyErr_Format(PyExc_ValueError, "the key %R is not the entry's id", id);
+    PyErr_Format(PyExc_ValueError, "the key %R must be the entry's entity_id", id);
     return false;
   }
   if (refusal != Refusal::none) {
@@ -356,7 +296,7 @@ bool EntryTable::put(PyObject* id, PyObject* object) {
   }
   Ref former;
   if (const Slot known = registry_.find(key); known != Registry::kNone) {
-    former = let_go(known, std::make_unique<crdt::Entry>(registry_.entry(known).view()));
+    former = take_object(known, std::make_unique<crdt::Entry>(registry_.entry(known).view()));
   }
   const Slot slot = registry_.put(key, reader.view());
   if (slot == Registry::kNone) {
@@ -369,14 +309,8 @@ bool EntryTable::put(PyObject* id, PyObject* object) {
   return true;
 }
 
-bool EntryTable::remove(const KeyView& id) {
-  const Slot slot = registry_.find(id);
-  if (slot == Registry::kNone) {
-    return false;
-  }
-  drop_from_digest(slot);
-  const Ref former = let_go(slot, std::make_unique<crdt::Entry>(registry_.erase(slot)));
-  return true;
+void EntryTable::remove(Slot slot) {
+  const Ref former = take_object(slot, std::make_unique<crdt::Entry>(registry_.erase(slot)));
 }
 
 std::size_t EntryTable::cleanup(std::int64_t now) {
@@ -389,12 +323,12 @@ std::size_t EntryTable::cleanup(std::int64_t now) {
   std::vector<Ref> former;
   former.reserve(gone.size());
   for (auto& [slot, content] : gone) {
-    former.push_back(let_go(slot, std::move(content)));
+    former.push_back(take_object(slot, std::move(content)));
   }
-  // That may go through all entries, for owners that have never been heard.
-  constexpr std::int64_t kLookAgain = 60'000'000;
-  if (!gone.empty() || now < looked_for_silent_ || now - looked_for_silent_ > kLookAgain) {
-    looked_for_silent_ = now;
+  // Forgetting silent nodes may scan all entries, so it is throttled.
+  constexpr std::int64_t kScanIntervalUs = 60'000'000;
+  if (!gone.empty() || now < last_silent_scan_ || now - last_silent_scan_ > kScanIntervalUs) {
+    last_silent_scan_ = now;
     gossip_.forget_silent(registry_, now);
   }
   return cleaned.expired;

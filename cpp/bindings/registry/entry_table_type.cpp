@@ -1,295 +1,343 @@
-// `peercore._core.EntryTable`: EntryTable as a Python type.
-#include <array>
+// `peercore._core.EntryTable`, and the functions behind the methods of RegistryEntry. `now` is in epoch seconds.
 #include <cmath>
-#include <functional>
-#include <new>
+#include <random>
 
-#include "base/bindings.hpp"
-#include "base/errors.hpp"
 #include "peercore/crypto/random.hpp"
-#include "registry/entry_json.hpp"
-#include "registry/entry_table_methods.hpp"
+#include "registry/gossip_messages.hpp"
 #include "wire/json_writer.hpp"
 
 namespace peercore::bindings {
 namespace {
 
+namespace py = pybind11;
+using registry::OrderedSlots;
 using registry::Refusal;
 using registry::Registry;
 
-struct TableObject {
-  PyObject_HEAD
-  EntryTable* table;
-};
-
-PyTypeObject* type_ = nullptr;
-
-// An answer to (argument, now).
-template <PyObject* (EntryTable::*Answer)(PyObject*, std::int64_t)>
-PyObject* ask(PyObject* self, Arguments arguments, Py_ssize_t count) {
-  std::int64_t now = 0;
-  return expect(count, 2) && to_us(arguments[1], now) ? (table_of(self).*Answer)(arguments[0], now) : nullptr;
-}
-
-// An answer to (now).
-template <PyObject* (EntryTable::*Answer)(std::int64_t)>
-PyObject* ask_now(PyObject* self, PyObject* seconds) {
-  std::int64_t now = 0;
-  return to_us(seconds, now) ? (table_of(self).*Answer)(now) : nullptr;
-}
-
-// An entry by its id.
-template <PyObject* (EntryTable::*Answer)(PyObject*)>
-PyObject* entry_of(PyObject* self, PyObject* id) {
-  PyObject* entry = (table_of(self).*Answer)(id);
-  if (entry == nullptr && PyErr_Occurred() == nullptr) {
-    PyErr_SetObject(PyExc_KeyError, id);
+std::int64_t to_us(double seconds) {
+  if (!(std::abs(seconds) < 1e12)) {
+    throw py::value_error("the clock must return epoch seconds below 1e12, got " + std::to_string(seconds));
   }
-  return entry;
+  return std::llround(seconds * 1e6);
 }
 
-PyObject* contains(PyObject* self, PyObject* id) {
-  KeyView key;
-  return PyBool_FromLong(key_of_text(id, key) && table_of(self).core().find(key) != Registry::kNone ? 1 : 0);
-}
-
-PyObject* size(PyObject* self, PyObject*) { return PyLong_FromSize_t(table_of(self).core().size()); }
-PyObject* ids(PyObject* self, PyObject*) { return table_of(self).ids(); }
-
-PyObject* merge(PyObject* self, Arguments arguments, Py_ssize_t count) {
-  std::int64_t now = 0;
-  if (!expect(count, 2) || !to_us(arguments[1], now)) {
-    return nullptr;
-  }
-  const int changed = table_of(self).merge(arguments[0], now);
-  return changed < 0 ? nullptr : PyBool_FromLong(changed);
-}
-
-PyObject* put(PyObject* self, Arguments arguments, Py_ssize_t count) {
-  if (!expect(count, 2) || !table_of(self).put(arguments[0], arguments[1])) {
-    return nullptr;
-  }
-  Py_RETURN_NONE;
-}
-
-PyObject* remove(PyObject* self, PyObject* id) {
-  KeyView key;
-  if (!to_key(id, key)) {
-    return nullptr;
-  }
-  if (!table_of(self).remove(key)) {
-    PyErr_SetObject(PyExc_KeyError, id);
-    return nullptr;
-  }
-  Py_RETURN_NONE;
-}
-
-PyObject* register_local(PyObject* self, Arguments arguments, Py_ssize_t count) {
-  std::int64_t now = 0;
-  if (!expect(count, 2) || !to_us(arguments[1], now)) {
-    return nullptr;
-  }
-  if (!PyTuple_Check(arguments[0]) || PyTuple_GET_SIZE(arguments[0]) != 4) {
-    PyErr_SetString(PyExc_TypeError, "the four fields must be a tuple");
-    return nullptr;
-  }
-  return table_of(self).register_local(arguments[0], now);
-}
-
-template <bool (Registry::*Change)(const KeyView&, std::int64_t)>
-PyObject* change(PyObject* self, Arguments arguments, Py_ssize_t count) {
-  std::int64_t now = 0;
-  if (!expect(count, 2) || !to_us(arguments[1], now)) {
-    return nullptr;
-  }
-  EntryTable& table = table_of(self);
-  table.sync();
-  KeyView key;
-  return PyBool_FromLong(key_of_text(arguments[0], key) && (table.core().*Change)(key, now) ? 1 : 0);
-}
-
-PyObject* cleanup(PyObject* self, PyObject* seconds) {
-  std::int64_t now = 0;
-  return to_us(seconds, now) ? PyLong_FromSize_t(table_of(self).cleanup(now)) : nullptr;
-}
-
-PyObject* stats(PyObject* self, PyObject* seconds) {
-  std::int64_t now = 0;
-  if (!to_us(seconds, now)) {
-    return nullptr;
-  }
-  table_of(self).sync();
-  const Registry::Stats stats = table_of(self).core().stats(now);
-  return Py_BuildValue("(nnnn)", static_cast<Py_ssize_t>(stats.total), static_cast<Py_ssize_t>(stats.local),
-                       static_cast<Py_ssize_t>(stats.expired), static_cast<Py_ssize_t>(stats.tombstones));
-}
-
-PyObject* rejected(PyObject* self, PyObject*) {
-  Ref counts = Ref::steal(PyDict_New());
-  for (std::size_t i = 1; counts && i < registry::kRefusals; ++i) {
-    const auto refusal = static_cast<Refusal>(i);
-    if (const std::uint64_t times = table_of(self).core().refused(refusal); times > 0) {
-      const Ref count = Ref::steal(PyLong_FromUnsignedLongLong(times));
-      if (!count || PyDict_SetItemString(counts.get(), registry::name_of(refusal), count.get()) < 0) {
-        return nullptr;
-      }
-    }
-  }
-  return counts.release();
-}
-
-PyObject* count_rejected(PyObject* self, PyObject* name) {
-  std::string_view text;
-  for (std::size_t i = 1; view_of_text(name, text) && i < registry::kRefusals; ++i) {
-    const auto refusal = static_cast<Refusal>(i);
-    if (text == registry::name_of(refusal)) {
-      table_of(self).core().count_refusal(refusal);
-      Py_RETURN_NONE;
-    }
-  }
-  PyErr_Format(PyExc_ValueError, "%R is no reason", name);
-  return nullptr;
-}
-
-// ---- the type
-
-double number_of(const pybind11::dict& options, const char* name) { return options[name].cast<double>(); }
-std::int64_t us_of(const pybind11::dict& options, const char* name) {
-  return std::llround(number_of(options, name) * 1e6);
-}
-bool flag_of(const pybind11::dict& options, const char* name) { return options[name].cast<bool>(); }
-
-void read_limits(const pybind11::dict& options, registry::Limits& limits) {
-  limits.max_bytes = options["max_bytes"].cast<std::size_t>();
-  limits.max_entries = options["max_entries"].cast<std::size_t>();
-  limits.max_message_entries = options["max_message_entries"].cast<std::size_t>();
-}
-
-EntryTable::Options options_of(const pybind11::dict& given) {
+std::unique_ptr<EntryTable> make_table(const py::dict& given) try {
+  const auto flag = [&](const char* name) { return given[name].cast<bool>(); };
+  const auto size = [&](const char* name) { return given[name].cast<std::size_t>(); };
+  const auto us = [&](const char* name) { return std::llround(given[name].cast<double>() * 1e6); };
   EntryTable::Options options;
   registry::Config& config = options.registry;
-  config.node_id = given["node_id"].cast<std::string>();
-  config.merge_policy = flag_of(given, "v1_2_merge") ? registry::MergePolicy::v1_2 : registry::MergePolicy::join;
-  config.expire_after_us = us_of(given, "expire_after");
-  config.max_drift_us = std::nullopt;
+  config.node_id = options.gossip.node_id = given["node_id"].cast<std::string>();
+  config.hash_key = options.gossip.hash_key = value_or_raise(crypto::random_hash_key());
+  config.merge_policy = flag("v1_2_merge") ? registry::MergePolicy::v1_2 : registry::MergePolicy::join;
+  config.max_drift_us.reset();
   if (!given["max_clock_drift"].is_none()) {
-    config.max_drift_us = us_of(given, "max_clock_drift");
+    config.max_drift_us = us("max_clock_drift");
   }
-  config.tombstone_ttl_us = us_of(given, "tombstone_ttl");
-  config.show_tombstones = flag_of(given, "show_tombstones");
-  config.keep_own_expired = flag_of(given, "keep_own_expired");
-  config.restart_safe = flag_of(given, "restart_safe");
-  read_limits(given, config.limits);
-  options.gossip.node_id = config.node_id;
-  options.gossip.max_gossip_peers = given["max_gossip_peers"].cast<std::size_t>();
-  options.gossip.extended_digest = flag_of(given, "extended_digest");
+  config.tombstone_ttl_us = us("tombstone_ttl");
+  config.show_tombstones = flag("show_tombstones");
+  config.keep_own_expired = flag("keep_own_expired");
+  config.restart_safe = flag("restart_safe");
+  config.limits.max_bytes = size("max_bytes");
+  config.limits.max_entries = size("max_entries");
+  config.limits.max_message_entries = size("max_message_entries");
+  options.gossip.max_gossip_peers = size("max_gossip_peers");
+  options.gossip.extended_digest = flag("extended_digest");
   options.gossip.bootstrap = given["bootstrap"].cast<std::vector<std::string>>();
-  options.naive = flag_of(given, "reject_naive") ? NaiveTime::refused : NaiveTime::as_utc;
-  options.copy_on_read = flag_of(given, "copy_on_read");
-  options.emit_public_key = flag_of(given, "emit_public_key");
-  return options;
+  options.naive = flag("reject_naive") ? NaiveTime::refused : NaiveTime::as_utc;
+  options.copy_on_read = flag("copy_on_read");
+  options.emit_public_key = flag("emit_public_key");
+  check(config.validate());
+  return std::make_unique<EntryTable>(std::move(options));
+} catch (const py::cast_error& error) {
+  throw py::type_error(error.what());
 }
 
-PyObject* make(PyTypeObject* type, PyObject* arguments, PyObject*) {
-  PyObject* given = nullptr;
-  if (PyArg_ParseTuple(arguments, "O!:EntryTable", &PyDict_Type, &given) == 0) {
-    return nullptr;
-  }
-  try {
-    EntryTable::Options options = options_of(pybind11::reinterpret_borrow<pybind11::dict>(given));
-    auto hash_key = crypto::random_hash_key();
-    auto valid = options.registry.validate();
-    if (!hash_key || !valid) {
-      return raise(hash_key ? valid.error() : hash_key.error());
+// Entries can reference their registry, so the collector has to see them.
+void support_gc(PyHeapTypeObject* heap_type) {
+  PyTypeObject& type = heap_type->ht_type;
+  type.tp_flags |= Py_TPFLAGS_HAVE_GC;
+  type.tp_traverse = [](PyObject* self, visitproc visit, void* arg) {
+    Py_VISIT(Py_TYPE(self));
+    return py::detail::is_holder_constructed(self) ? py::handle(self).cast<EntryTable&>().traverse(visit, arg) : 0;
+  };
+  type.tp_clear = [](PyObject* self) {
+    if (py::detail::is_holder_constructed(self)) {
+      py::handle(self).cast<EntryTable&>().clear();
     }
-    options.registry.hash_key = options.gossip.hash_key = hash_key.value();
-    auto table = std::make_unique<EntryTable>(std::move(options));
-    PyObject* self = type->tp_alloc(type, 0);
-    if (self != nullptr) {
-      reinterpret_cast<TableObject*>(self)->table = table.release();
+    return 0;
+  };
+}
+
+[[noreturn]] void throw_key_error(py::handle id) {
+  PyErr_SetObject(PyExc_KeyError, id.ptr());
+  throw py::error_already_set();
+}
+
+// ---- queries
+
+py::object get_visible(EntryTable& table, py::handle id, double seconds) {
+  const std::int64_t now = to_us(seconds);
+  const EntryTable::Slot slot = table.slot_of(id.ptr());
+  Ref object = slot != Registry::kNone && table.core().is_visible(slot, now) ? table.object_of(slot) : Ref();
+  return object || PyErr_Occurred() != nullptr ? steal_or_throw(object.release()) : py::none();
+}
+
+template <Ref (EntryTable::*ObjectOf)(EntryTable::Slot)>
+py::object get_stored(EntryTable& table, py::handle id) {
+  const EntryTable::Slot slot = table.slot_of(id.ptr());
+  Ref object = slot != Registry::kNone ? (table.*ObjectOf)(slot) : Ref();
+  if (!object && PyErr_Occurred() == nullptr) {
+    throw_key_error(id);
+  }
+  return steal_or_throw(object.release());
+}
+
+py::object visible_of(EntryTable& table, const OrderedSlots& slots, std::int64_t now) {
+  std::vector<EntryTable::Found> found;
+  found.reserve(slots.size());
+  for (const OrderedSlots::Item& item : slots.items()) {
+    if (item.slot != OrderedSlots::kErased && table.core().is_visible(item.slot, now)) {
+      found.push_back({item.slot, item.order});
     }
-    return self;
-  } catch (pybind11::error_already_set& error) {
-    error.restore();
-  } catch (const pybind11::cast_error& error) {
-    PyErr_SetString(PyExc_TypeError, error.what());
   }
-  return nullptr;
+  return steal_or_throw(table.list_of_objects(found));
 }
 
-int traverse(PyObject* self, visitproc visit, void* arg) {
-  Py_VISIT(Py_TYPE(self));
-  const EntryTable* table = reinterpret_cast<TableObject*>(self)->table;
-  return table != nullptr ? table->traverse(visit, arg) : 0;
+py::object find_capable(EntryTable& table, py::handle capability, double seconds) {
+  const std::int64_t now = to_us(seconds);
+  table.sync();
+  std::string_view text;
+  const OrderedSlots* slots = view_of_text(capability.ptr(), text) ? table.core().with_capability(text) : nullptr;
+  return slots != nullptr ? visible_of(table, *slots, now) : py::object(py::list());
 }
 
-int clear(PyObject* self) {
-  if (EntryTable* table = reinterpret_cast<TableObject*>(self)->table) {
-    table->clear();
+py::list stored_ids(EntryTable& table) {
+  py::list ids;
+  for (const OrderedSlots::Item& item : table.core().slots().items()) {  // strs never start a collection
+    if (item.slot != OrderedSlots::kErased) {
+      ids.append(table.core().entry(item.slot).entity_id());
+    }
   }
-  return 0;
+  return ids;
 }
 
-void dealloc(PyObject* self) {
-  PyTypeObject* type = Py_TYPE(self);
-  PyObject_GC_UnTrack(self);
-  delete std::exchange(reinterpret_cast<TableObject*>(self)->table, nullptr);
-  type->tp_free(self);
-  Py_DECREF(type);
+py::object newer_than(EntryTable& table, py::handle versions, double now) {
+  if (!PyDict_Check(versions.ptr())) {
+    throw py::type_error(std::string("versions must be a dict, not ") + Py_TYPE(versions.ptr())->tp_name);
+  }
+  std::vector<EntryTable::Found> found = unexpired(table, to_us(now));
+  std::erase_if(found, [&](const EntryTable::Found& each) {
+    if (!table.still_there(each)) {
+      return true;
+    }
+    const crdt::Entry& entry = table.core().entry(each.slot);
+    const std::int64_t ours = entry.version();
+    PyObject* known = PyDict_GetItemWithError(versions.ptr(), py::str(entry.entity_id()).ptr());
+    int overflow = 0;
+    const long long theirs = known != nullptr ? PyLong_AsLongLongAndOverflow(known, &overflow) : -1;
+    if (theirs == -1 && PyErr_Occurred() != nullptr) {
+      throw py::error_already_set();
+    }
+    return overflow > 0 || ours <= theirs;
+  });
+  return steal_or_throw(table.list_of_objects(found));
 }
 
-PyMethodDef* methods() {
-  static std::vector<PyMethodDef> table = {
-      many<ask<&EntryTable::get>>("get", "get(id, now): the visible entry, or None."),
-      many<ask<&EntryTable::find>>("find", "find(capability, now): visible entries in the order of insertion."),
-      one<ask_now<&EntryTable::all>>("all", "all(now): visible entries in the order of insertion."),
-      many<ask<&EntryTable::since>>("since", "since(versions, now): entries that are missing or older there."),
-      one<ask_now<&EntryTable::digest>>("digest", "digest(now): id -> version of all that are not expired."),
-      one<entry_of<&EntryTable::stored>>("stored", "stored(id): the entry in whatever state; KeyError."),
-      one<entry_of<&EntryTable::live>>("live", "live(id): the same, and what is assigned to it is always stored."),
-      one<contains>("contains", "contains(id): whether it is stored."),
-      one<size>("size", "Number of stored entries.", METH_NOARGS),
-      one<ids>("ids", "All stored ids in the order of insertion.", METH_NOARGS),
-      many<merge>("merge", "merge(entry, now): whether the stored state changed."),
-      many<put>("put", "put(id, entry): store as it is."),
-      one<remove>("remove", "remove(id): KeyError when it is not stored."),
-      many<register_local>("register", "register((id, name, endpoint, capabilities), now): the stored entry."),
-      many<change<&Registry::unregister_local>>("unregister", "unregister(id, now): whether it is a tombstone now."),
-      many<change<&Registry::heartbeat>>("heartbeat", "heartbeat(id, now): whether it is an own entry."),
-      one<cleanup>("cleanup", "cleanup(now): number of expired entries removed."),
-      one<stats>("stats", "stats(now): (total, local, expired, tombstones)."),
-      one<rejected>("rejected", "Reason -> number of refused entries and messages.", METH_NOARGS),
-      one<count_rejected>("count_rejected", "count_rejected(reason): one more.")};
-  const std::vector<PyMethodDef> more = entry_table_gossip_methods();
-  table.insert(table.end(), more.begin(), more.end());
-  table.push_back({nullptr, nullptr, 0, nullptr});
-  return table.data();
+py::dict refusal_counts(EntryTable& table) {
+  py::dict counts;
+  for (std::size_t i = 1; i < registry::kRefusals; ++i) {
+    if (const std::uint64_t times = table.core().refused(static_cast<Refusal>(i)); times > 0) {
+      counts[name_of(static_cast<Refusal>(i))] = times;
+    }
+  }
+  return counts;
+}
+
+void bind_queries(py::class_<EntryTable>& type) {
+  type.def("get", get_visible)
+      .def("stored", get_stored<&EntryTable::object_of>, "The entry in any state. Raises KeyError.")
+      .def("live", get_stored<&EntryTable::live_object_of>, "The same, but never a copy.")
+      .def("contains", [](EntryTable& table, py::handle id) { return table.slot_of(id.ptr()) != Registry::kNone; })
+      .def("size", [](EntryTable& table) { return table.core().size(); })
+      .def("ids", stored_ids)
+      .def("find", find_capable)
+      .def("all", [](EntryTable& table, double now) { return visible_of(table, table.core().slots(), to_us(now)); })
+      .def("since", newer_than)
+      .def("digest", [](EntryTable& table, double now) { return digest_of(table, to_us(now)); })
+      .def("wire",
+           [](EntryTable& table, double now) {
+             table.sync();
+             return wire_of(table, unexpired(table, to_us(now)));
+           })
+      .def("stats",
+           [](EntryTable& table, double now) {
+             table.sync();
+             const Registry::Stats stats = table.core().stats(to_us(now));
+             return py::make_tuple(stats.total, stats.local, stats.expired, stats.tombstones);
+           })
+      .def("rejected", refusal_counts)
+      .def("memory_bytes", [](EntryTable& table) { return table.core().memory_bytes(); });
+}
+
+// ---- changes
+
+template <bool (Registry::*Change)(const KeyView&, std::int64_t)>
+bool change_own(EntryTable& table, py::handle id, double seconds) {
+  const std::int64_t now = to_us(seconds);
+  table.sync();
+  KeyView key;
+  return key_of_text(id.ptr(), key) && (table.core().*Change)(key, now);
+}
+
+void count_rejected(EntryTable& table, const std::string& reason) {
+  for (std::size_t i = 1; i < registry::kRefusals; ++i) {
+    if (reason == name_of(static_cast<Refusal>(i))) {
+      table.core().count_refusal(static_cast<Refusal>(i));
+      return;
+    }
+  }
+  throw py::value_error("unknown reason for a rejection: " + reason);
+}
+
+void bind_changes(py::class_<EntryTable>& type) {
+  type.def("merge",
+           [](EntryTable& table, py::handle entry, double now) { return table.merge(entry.ptr(), to_us(now)); })
+      .def("put",
+           [](EntryTable& table, py::handle id, py::handle entry) {
+             if (!table.put(id.ptr(), entry.ptr())) {
+               throw py::error_already_set();
+             }
+           })
+      .def("remove",
+           [](EntryTable& table, py::handle id) {
+             const EntryTable::Slot slot = table.slot_of(id.ptr());
+             slot != Registry::kNone ? table.remove(slot) : throw_key_error(id);
+           })
+      .def("register",
+           [](EntryTable& table, const std::array<py::object, 4>& fields, double now) {
+             return steal_or_throw(table.register_local(
+                 {fields[0].ptr(), fields[1].ptr(), fields[2].ptr(), fields[3].ptr()}, to_us(now)));
+           })
+      .def("unregister", change_own<&Registry::unregister_local>)
+      .def("heartbeat", change_own<&Registry::heartbeat>)
+      .def("cleanup", [](EntryTable& table, double now) { return table.cleanup(to_us(now)); })
+      .def("sync", py::overload_cast<>(&EntryTable::sync))
+      .def("count_rejected", count_rejected);
+}
+
+// ---- gossip
+
+template <auto Method>
+py::list gossip_round(EntryTable& table, double now, std::uint64_t seed) {
+  table.sync();
+  const registry::Gossip::Random random = std::mt19937_64(seed);
+  return messages_of(table, (table.gossip().*Method)(table.core(), to_us(now), random), to_us(now));
+}
+
+void bind_gossip(py::class_<EntryTable>& type) {
+  type.def("on_gossip", [](EntryTable& table, py::handle from, py::handle message,
+                           double now) { return on_gossip(table, from, message, to_us(now)); })
+      .def("round", gossip_round<&registry::Gossip::round>)
+      .def("anti_entropy", gossip_round<&registry::Gossip::anti_entropy>)
+      .def("decode", decode_entries)
+      .def("nodes",
+           [](EntryTable& table) {
+             const auto& nodes = table.gossip().known_nodes();
+             return std::vector(nodes.begin(), nodes.end());
+           })
+      .def("note_node",
+           [](EntryTable& table, py::handle name, double now) {
+             if (std::string_view node; view_of_text(name.ptr(), node)) {
+               table.gossip().note_node(node, to_us(now));
+             }
+           })
+      .def("forget_node",
+           [](EntryTable& table, py::handle name) {
+             if (std::string_view node; view_of_text(name.ptr(), node)) {
+               table.gossip().forget_node(node);
+             }
+           })
+      .def("set_max_gossip_peers", [](EntryTable& table, py::handle peers) {
+        const std::size_t count = PyLong_AsSize_t(peers.ptr());
+        if (PyErr_Occurred() != nullptr) {
+          throw py::error_already_set();
+        }
+        table.gossip().set_max_gossip_peers(count);
+      });
+}
+
+// ---- this node's clocks
+
+std::pair<std::int64_t, std::int64_t> pair_of(const crdt::Hlc& stamp) { return {stamp.ms, stamp.counter}; }
+
+void set_vector_clock(EntryTable& table, py::handle clocks) {
+  EntryReader reader(NaiveTime::as_utc);
+  if (const Refusal refusal = reader.read_parts(nullptr, clocks.ptr(), {}); refusal != Refusal::none) {
+    throw py::value_error(std::string("invalid vector clock: ") + name_of(refusal));
+  }
+  table.core().set_vector_clock(reader.view().clock.bytes());
+}
+
+void bind_clocks(py::class_<EntryTable>& type) {
+  type.def("hlc", [](EntryTable& table) { return pair_of(table.core().clock().last()); })
+      .def("set_hlc",
+           [](EntryTable& table, std::int64_t ms, std::int64_t counter) {
+             table.core().clock().set({ms, counter});
+           })
+      .def("merge_hlc",
+           [](EntryTable& table, std::int64_t ms, std::int64_t counter) {
+             return pair_of(table.core().clock().merge_v1_2({ms, counter}));
+           })
+      .def("tick", [](EntryTable& table, double now) { return pair_of(table.core().clock().tick(to_us(now) / 1000)); })
+      .def("local_version", [](EntryTable& table) { return table.core().local_version(); })
+      .def("set_local_version",
+           [](EntryTable& table, std::int64_t version) { table.core().set_local_version(version); })
+      .def("vector_clock",
+           [](EntryTable& table) {
+             return steal_or_throw(dict_of({std::string(table.core().vector_clock()), 0}));
+           })
+      .def("set_vector_clock", set_vector_clock);
+}
+
+void bind_entry_functions(py::module_& module) {
+  module.def("_bind_registry", [](py::type entry, py::object vector_clock, py::object active, py::object tombstone) {
+    registry_types() = {reinterpret_cast<PyTypeObject*>(entry.release().ptr()), vector_clock.release().ptr(),
+                        active.release().ptr(), tombstone.release().ptr()};
+  });
+  module.def("entry_to_wire", [](py::handle entry, bool with_key) {
+    if (!is_entry(entry.ptr())) {
+      throw py::type_error(std::string("expected a RegistryEntry, not ") + Py_TYPE(entry.ptr())->tp_name);
+    }
+    return steal_or_throw(entry_to_wire(*as_entry(entry.ptr()), with_key));
+  });
+  module.def("entry_from_wire", [](py::handle wire) { return steal_or_throw(entry_from_wire(wire.ptr())); });
+  module.def("join_entries", [](py::handle first, py::handle second, bool v1_2) {
+    return steal_or_throw(join_entries(first.ptr(), second.ptr(), v1_2));
+  });
+  module.def(
+      "wire_json",
+      [](py::handle value) {
+        Ref text = json_text(value.ptr());
+        return text ? steal_or_throw(text.release()) : py::none();
+      },
+      "JSON text as json.dumps writes it; None for values that only Python's encoder knows.");
 }
 
 }  // namespace
 
-bool is_table(PyObject* object) noexcept { return Py_TYPE(object) == type_; }
-EntryTable& table_of(PyObject* object) noexcept { return *reinterpret_cast<TableObject*>(object)->table; }
+EntryTable* table_of(PyObject* object) {
+  return py::isinstance<EntryTable>(object) ? py::handle(object).cast<EntryTable*>() : nullptr;
+}
 
-void register_entry_table(pybind11::module_& module) {
-  static std::array<PyType_Slot, 7> slots = {{{Py_tp_new, slot(make)},
-                                              {Py_tp_dealloc, slot(dealloc)},
-                                              {Py_tp_traverse, slot(traverse)},
-                                              {Py_tp_clear, slot(clear)},
-                                              {Py_tp_methods, methods()},
-                                              {Py_tp_doc, const_cast<char*>("EntryTable(options): a registry's core.")},
-                                              {0, nullptr}}};
-  static PyType_Spec spec = {"peercore._core.EntryTable", sizeof(TableObject), 0,
-                             Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC, slots.data()};
-  PyObject* type = PyType_FromSpec(&spec);
-  if (type == nullptr) {
-    throw pybind11::error_already_set();
-  }
-  type_ = reinterpret_cast<PyTypeObject*>(type);
-  module.attr("EntryTable") = pybind11::reinterpret_borrow<pybind11::object>(type);
-  if (PyModule_AddFunctions(module.ptr(), entry_json_functions()) < 0) {
-    throw pybind11::error_already_set();
-  }
+void register_entry_table(py::module_& module) {
+  py::class_<EntryTable> type(module, "EntryTable", py::custom_type_setup(support_gc), py::is_final());
+  type.def(py::init(&make_table));
+  bind_queries(type);
+  bind_changes(type);
+  bind_gossip(type);
+  bind_clocks(type);
+  bind_entry_functions(module);
 }
 
 }  // namespace peercore::bindings

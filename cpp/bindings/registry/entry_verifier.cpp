@@ -1,293 +1,183 @@
-#include "registry/entry_verifier.hpp"
+// `peercore._core.EntryVerifier`: the bytes that an entry's signature covers, and a cache of checked signatures.
+#include <algorithm>
+#include <tuple>
 
-#include <array>
-
-#include "base/errors.hpp"
+#include "base/bindings.hpp"
+#include "base/datetime.hpp"
 #include "base/gil.hpp"
-#include "base/registration.hpp"
 #include "peercore/crypto/base64.hpp"
 #include "peercore/crypto/bytes.hpp"
+#include "peercore/crypto/ed25519.hpp"
 #include "peercore/crypto/random.hpp"
-#include "registry/entry_fields.hpp"
+#include "peercore/crypto/signed_entry.hpp"
+#include "peercore/crypto/verified_cache.hpp"
+#include "registry/registry_values.hpp"
 
 namespace peercore::bindings {
 namespace {
 
+namespace py = pybind11;
 using crypto::SignatureScheme;
 
-PyTypeObject* type_ = nullptr;
+/// The signed fields of any object with an entry's attributes, exactly as they are: unlike EntryReader it supplies no
+/// defaults and normalizes nothing. Raises what an attribute raises, and TypeError or ValueError naming the field.
+class SignedFields {
+ public:
+  SignedFields(py::handle entry, py::handle public_key, SignatureScheme scheme) : entry_(entry) {
+    fields_.public_key = text(field_public_key, public_key);
+    fields_.entity_id = text(field_entity_id);
+    fields_.endpoint = text(field_endpoint);
+    fields_.node_id = text(field_node_id);
+    const py::object time = attribute(field_registered_at);
+    expect(is_datetime(time.ptr()), field_registered_at, "a datetime", time);
+    fields_.registered_at = text(field_registered_at, time.attr("isoformat")());
+    fields_.version = number(field_version, attribute(field_version));
+    for (const py::handle capability : items(field_capabilities, "a list")) {
+      capabilities_.push_back(text(field_capabilities, capability));
+    }
+    fields_.capabilities = capabilities_;
+    if (scheme == SignatureScheme::v2) {
+      read_v2();
+    }
+    check(crypto::check_size(fields_));
+  }
 
-// `ValidationResult` and the values of its fields for each verdict; set once, when its module is imported.
-struct Results {
-  PyTypeObject* type = nullptr;
-  std::array<PyObject*, 3> names{};
-  PyObject* outcomes = nullptr;
-  PyObject* nothing = nullptr;  ///< an empty tuple
-};
-Results results_;
+  [[nodiscard]] const crypto::SignedEntry& get() const noexcept { return fields_; }
 
-// A dataclass of three fields without a call of its `__init__`, which takes as long as the rest of a known answer.
-PyObject* result_of(Verdict verdict) {
-  Ref result = Ref::steal(results_.type->tp_new(results_.type, results_.nothing, nullptr));
-  PyObject* outcome = PyTuple_GET_ITEM(results_.outcomes, static_cast<Py_ssize_t>(verdict));
-  for (std::size_t i = 0; result && i < results_.names.size(); ++i) {
-    if (PyObject_GenericSetAttr(result.get(), results_.names[i],
-                                PyTuple_GET_ITEM(outcome, static_cast<Py_ssize_t>(i))) < 0) {
-      return nullptr;
+ private:
+  void read_v2() {
+    fields_.entity_name = text(field_entity_name);
+    const py::object status = attribute(field_status);
+    fields_.status = text(field_status, PyUnicode_CheckExact(status.ptr()) ? status : py::object(status.attr("value")));
+    const py::tuple hlc = items(field_hlc, "a pair of ints");
+    expect(hlc.size() == 2, field_hlc, "a pair of ints", hlc);
+    fields_.hlc_ms = number(field_hlc, hlc[0]);
+    fields_.hlc_counter = number(field_hlc, hlc[1]);
+    const py::object clocks = attribute(field_vector_clock).attr("clocks");
+    expect(PyDict_Check(clocks.ptr()), field_vector_clock, "a dict", clocks);
+    for (const auto& [node, count] : py::dict(clocks)) {
+      clock_.push_back({text(field_vector_clock, node), number(field_vector_clock, count)});
+    }
+    std::erase_if(clock_, [](const auto& item) { return item.count == 0; });
+    std::sort(clock_.begin(), clock_.end(), [](const auto& a, const auto& b) { return a.node < b.node; });
+    fields_.clock = clock_;
+  }
+
+  static void expect(bool holds, EntryField field, const char* wanted, py::handle found) {
+    if (!holds) {
+      PyErr_Format(PyExc_TypeError, "%U must be %s, not %.200s", field_name(field), wanted,
+                   Py_TYPE(found.ptr())->tp_name);
+      throw py::error_already_set();
     }
   }
-  return result.release();
-}
 
-struct EntryVerifierObject {
-  PyObject_HEAD
-  std::shared_ptr<VerifierState> state;
+  // Exactly int: v1.2 signs True as "True".
+  static std::int64_t number(EntryField field, py::handle value) {
+    expect(PyLong_CheckExact(value.ptr()), field, "an int", value);
+    std::int64_t result = 0;
+    if (!integer_of(value.ptr(), result)) {
+      throw py::value_error(std::string(kFieldNames[field]) + " must fit into 64 bits");
+    }
+    return result;
+  }
+
+  [[nodiscard]] py::object attribute(EntryField field) const { return entry_.attr(field_name(field)); }
+
+  [[nodiscard]] py::tuple items(EntryField field, const char* wanted) const {
+    const py::object value = attribute(field);
+    expect(PyList_Check(value.ptr()) || PyTuple_Check(value.ptr()), field, wanted, value);
+    return value;
+  }
+
+  std::string_view text(EntryField field) { return text(field, attribute(field)); }
+  std::string_view text(EntryField field, py::handle value) {
+    expect(PyUnicode_Check(value.ptr()), field, "a str", value);
+    Py_ssize_t size = 0;
+    const char* bytes = PyUnicode_AsUTF8AndSize(value.ptr(), &size);
+    if (bytes == nullptr) {
+      throw py::error_already_set();
+    }
+    held_.push_back(Ref::share(value.ptr()));
+    return {bytes, static_cast<std::size_t>(size)};
+  }
+
+  py::handle entry_;
+  std::vector<Ref> held_;  ///< the strs that `fields_` points into
+  std::vector<std::string_view> capabilities_;
+  std::vector<crypto::ClockCount> clock_;
+  crypto::SignedEntry fields_;
 };
 
-VerifierState& state(PyObject* object) noexcept { return *reinterpret_cast<EntryVerifierObject*>(object)->state; }
+/// Thread-safe. `now`: seconds of any clock.
+class EntryVerifier {
+ public:
+  /// A signature to check: public key and signature in base64, the signed message, the cache's key.
+  using Check = std::tuple<std::string, std::string, std::string, std::string>;
 
-using Examined = std::optional<std::pair<Verdict, Question>>;
+  EntryVerifier(bool v2, std::size_t max_entries, std::size_t max_bytes, double ttl_s)
+      : scheme_(v2 ? SignatureScheme::v2 : SignatureScheme::v1),
+        cache_(value_or_raise(crypto::random_hash_key()), {max_entries, max_bytes, Seconds(ttl_s)}) {}
 
-Examined known(Verdict verdict) { return std::pair(verdict, Question{}); }
-
-// An entry that cannot be read is the sender's fault and has a verdict; running out of memory or Ctrl-C is neither.
-Examined unreadable() {
-  if (PyErr_ExceptionMatches(PyExc_Exception) == 0 || PyErr_ExceptionMatches(PyExc_MemoryError) != 0) {
-    return std::nullopt;
+  [[nodiscard]] py::bytes message(py::handle entry, py::handle public_key) const {
+    return value_or_raise(signed_message(SignedFields(entry, public_key, scheme_).get(), scheme_));
   }
-  PyErr_Clear();
-  return known(Verdict::malformed);
-}
 
-// 1 or 0, or -1 with a Python error set. No set or an empty one trusts every key.
-int is_trusted(PyObject* trusted, EntryFields& fields) {
-  const int restricted = trusted != Py_None ? PyObject_IsTrue(trusted) : 0;
-  if (restricted < 1) {
-    return restricted < 0 ? -1 : 1;
-  }
-  PyObject* public_key = fields.public_key_object();
-  return public_key != nullptr ? PySequence_Contains(trusted, public_key) : -1;
-}
-
-Examined look_up(VerifierState& state, const EntryFields& fields, Seconds now) {
-  if (!check_size(fields.entry())) {
-    return known(Verdict::malformed);
-  }
-  const KeyView key =
-      state.cache.key_of(write_content(fields.entry(), fields.signature(), state.scheme, state.scratch));
-  if (const std::optional<bool> valid = state.cache.find(key, now)) {
-    ++state.hits;
-    return known(*valid ? Verdict::known_valid : Verdict::known_invalid);
-  }
-  Result<std::string> message = signed_message(fields.entry(), state.scheme);
-  if (!message) {
-    return known(Verdict::ambiguous);
-  }
-  Question question;
-  if (!crypto::base64_decode(fields.signature(), question.signature) ||
-      !crypto::base64_decode(fields.public_key(), question.public_key)) {
-    return known(Verdict::invalid);
-  }
-  question.message = std::move(message).value();
-  question.content = key.text;
-  question.content_hash = key.hash;
-  return std::pair(Verdict::unverified, std::move(question));
-}
-
-// ---- methods
-
-PyObject* validate(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  Seconds now{0.0};
-  if (count != 3) {
-    PyErr_SetString(PyExc_TypeError, "validate() takes an entry, the trusted keys and the time");
-    return nullptr;
-  }
-  if (!to_seconds(args[2], now)) {
-    return nullptr;
-  }
-  const std::shared_ptr<VerifierState> kept = *state_of(object);  // Python code may run below, and drop the object
-  Examined found = examine(*kept, args[0], args[1], now);
-  if (!found) {
-    return nullptr;
-  }
-  auto& [verdict, question] = *found;
-  if (verdict == Verdict::unverified) {
-    const ReleasedGil released;
-    verdict = question.ask(*kept, now) ? Verdict::valid : Verdict::invalid;
-  }
-  return result_of(verdict);
-}
-
-PyObject* message(PyObject* object, PyObject* const* args, Py_ssize_t count) {
-  if (count != 2 || !PyUnicode_Check(args[1])) {
-    PyErr_SetString(PyExc_TypeError, "message() takes an entry and the text of the public key");
-    return nullptr;
-  }
-  EntryFields fields;
-  Py_ssize_t size = 0;
-  const char* public_key = PyUnicode_AsUTF8AndSize(args[1], &size);
-  const SignatureScheme scheme = state(object).scheme;
-  if (public_key == nullptr || !fields.read(args[0], scheme)) {
-    return nullptr;
-  }
-  crypto::SignedEntry entry = fields.entry();
-  entry.public_key = {public_key, static_cast<std::size_t>(size)};
-  if (const Result<void> fits = check_size(entry); !fits) {
-    return raise(fits.error());
-  }
-  const Result<std::string> made = signed_message(entry, scheme);
-  return made ? PyBytes_FromStringAndSize(made.value().data(), static_cast<Py_ssize_t>(made.value().size()))
-              : raise(made.error());
-}
-
-PyObject* clear(PyObject* object, PyObject* /*unused*/) {
-  state(object).cache.clear();
-  Py_RETURN_NONE;
-}
-
-PyObject* get_size(PyObject* object, void* /*unused*/) { return PyLong_FromSize_t(state(object).cache.size()); }
-PyObject* get_bytes(PyObject* object, void* /*unused*/) {
-  return PyLong_FromSize_t(state(object).cache.memory_bytes());
-}
-PyObject* get_validations(PyObject* object, void* /*unused*/) { return PyLong_FromLongLong(state(object).validations); }
-PyObject* get_hits(PyObject* object, void* /*unused*/) { return PyLong_FromLongLong(state(object).hits); }
-
-// ---- life
-
-PyObject* make(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
-  static const char* keywords[] = {"v2", "max_entries", "max_bytes", "ttl_s", nullptr};
-  int v2 = 0;
-  Py_ssize_t max_entries = 0, max_bytes = 0;
-  double ttl_s = 0.0;
-  if (PyArg_ParseTupleAndKeywords(args, kwargs, "pnnd:EntryVerifier", const_cast<char**>(keywords), &v2, &max_entries,
-                                  &max_bytes, &ttl_s) == 0) {
-    return nullptr;
-  }
-  const Result<crypto::HashKey> key = crypto::random_hash_key();
-  if (!key) {
-    return raise(key.error());
-  }
-  const auto at_least_zero = [](Py_ssize_t number) { return static_cast<std::size_t>(number > 0 ? number : 0); };
-  auto made = std::make_shared<VerifierState>(
-      v2 != 0 ? SignatureScheme::v2 : SignatureScheme::v1, key.value(),
-      crypto::VerifiedCache::Config{at_least_zero(max_entries), at_least_zero(max_bytes), Seconds(ttl_s)});
-  PyObject* object = type->tp_alloc(type, 0);
-  if (object != nullptr) {
-    new (&reinterpret_cast<EntryVerifierObject*>(object)->state) std::shared_ptr<VerifierState>(std::move(made));
-  }
-  return object;
-}
-
-void dealloc(PyObject* object) {
-  reinterpret_cast<EntryVerifierObject*>(object)->state.~shared_ptr();
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
-PyMethodDef methods[] = {
-    {"validate", method(Guarded<validate>::call), METH_FASTCALL, "validate(entry, trusted, now): a ValidationResult."},
-    {"message", method(Guarded<message>::call), METH_FASTCALL,
-     "message(entry, public_key): the bytes that are signed."},
-    {"clear", method(Guarded<clear>::call), METH_NOARGS, "Forget every answer."},
-    {nullptr, nullptr, 0, nullptr}};
-
-PyGetSetDef getters[] = {{"cache_size", get_size, nullptr, "int: answers kept.", nullptr},
-                         {"memory_bytes", get_bytes, nullptr, "int: bytes that they take.", nullptr},
-                         {"validations", get_validations, nullptr, "int: entries looked at.", nullptr},
-                         {"hits", get_hits, nullptr, "int: those whose answer was known.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<make>::call)},
-                       {Py_tp_dealloc, slot(dealloc)},
-                       {Py_tp_methods, methods},
-                       {Py_tp_getset, getters},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.EntryVerifier", sizeof(EntryVerifierObject), 0, Py_TPFLAGS_DEFAULT, slots};
-
-PyObject* bind(PyObject* /*module*/, PyObject* args) {
-  PyObject *type = nullptr, *fields = nullptr, *outcomes = nullptr;
-  if (PyArg_ParseTuple(args, "O!O!O!:_bind_validation", &PyType_Type, &type, &PyTuple_Type, &fields, &PyTuple_Type,
-                       &outcomes) == 0) {
-    return nullptr;
-  }
-  for (std::size_t i = 0; i < results_.names.size(); ++i) {
-    results_.names[i] = Py_NewRef(PyTuple_GET_ITEM(fields, static_cast<Py_ssize_t>(i)));
-  }
-  results_.nothing = PyTuple_New(0);
-  results_.outcomes = Py_NewRef(outcomes);
-  results_.type = reinterpret_cast<PyTypeObject*>(Py_NewRef(type));
-  Py_RETURN_NONE;
-}
-
-PyMethodDef functions[] = {{"_bind_validation", bind, METH_VARARGS,
-                            "Called once, with ValidationResult, its fields' names and their values by verdict."},
-                           {nullptr, nullptr, 0, nullptr}};
-
-Ref verdict_names() {
-  Ref names = Ref::steal(PyTuple_New(std::ssize(kVerdictNames)));
-  for (Py_ssize_t i = 0; names && i < std::ssize(kVerdictNames); ++i) {
-    PyObject* name = PyUnicode_InternFromString(kVerdictNames[i]);
-    if (name == nullptr) {
-      return {};
+  [[nodiscard]] py::object look_up(py::handle entry, py::handle public_key, std::string_view signature, double now) {
+    const SignedFields fields(entry, public_key, scheme_);
+    std::string buffer;
+    const std::string_view content = write_content(fields.get(), signature, scheme_, buffer);
+    if (const std::optional<bool> valid = cache_.find(content, Seconds(now))) {
+      return py::bool_(*valid);
     }
-    PyTuple_SET_ITEM(names.get(), i, name);
+    const Result<std::string> message = signed_message(fields.get(), scheme_);
+    if (!message) {
+      return py::none();
+    }
+    return py::make_tuple(public_key, signature, py::bytes(message.value()), py::bytes(content));
   }
-  return names;
-}
+
+  [[nodiscard]] std::vector<bool> verify(const std::vector<Check>& checks, double now) {
+    std::vector<bool> results;
+    results.reserve(checks.size());
+    for (const Check& each : checks) {
+      results.push_back(verify_one(each, Seconds(now)));
+    }
+    return results;
+  }
+
+  [[nodiscard]] std::size_t cache_size() const { return cache_.size(); }
+
+ private:
+  bool verify_one(const Check& check, Seconds now) {
+    const auto& [key_text, signature_text, message, content] = check;
+    crypto::PublicKey public_key{};
+    crypto::Signature signature{};
+    if (!crypto::base64_decode(signature_text, signature) || !crypto::base64_decode(key_text, public_key)) {
+      return false;
+    }
+    const KeyView key = cache_.key_of(content);
+    if (const std::optional<bool> known = cache_.find(key, now)) {
+      return *known;  // the same entry earlier in this batch, or in another thread
+    }
+    const bool valid = crypto::verify({crypto::view_of(public_key), message, crypto::view_of(signature)});
+    cache_.store(key, valid, now);
+    return valid;
+  }
+
+  const SignatureScheme scheme_;
+  crypto::VerifiedCache cache_;
+};
 
 }  // namespace
 
-bool Question::ask(VerifierState& state, Seconds now) const {
-  const KeyView key{content, content_hash};
-  if (const std::optional<bool> known = state.cache.find(key, now)) {
-    return *known;  // the same entry earlier in a batch, or in another thread
-  }
-  const bool valid = crypto::verify({crypto::view_of(public_key), message, crypto::view_of(signature)});
-  state.cache.store(key, valid, now);
-  return valid;
-}
-
-std::optional<std::pair<Verdict, Question>> examine(VerifierState& state, PyObject* entry, PyObject* trusted,
-                                                    Seconds now) {
-  ++state.validations;
-  EntryFields fields;
-  if (!fields.read_signature(entry, state.scheme)) {
-    return unreadable();
-  }
-  if (fields.signature().empty() || fields.public_key().empty()) {
-    return known(fields.signature().empty() ? Verdict::no_signature : Verdict::no_public_key);
-  }
-  const int accepted = is_trusted(trusted, fields);
-  if (accepted < 1) {
-    return accepted == 0 ? known(Verdict::untrusted) : std::nullopt;
-  }
-  return fields.read(entry, state.scheme) ? look_up(state, fields, now) : unreadable();
-}
-
-bool to_seconds(PyObject* now, Seconds& out) {
-  if (now == Py_None) {
-    out = SystemClock::coarse_monotonic();
-    return true;
-  }
-  out = Seconds(PyFloat_AsDouble(now));
-  return out.count() != -1.0 || PyErr_Occurred() == nullptr;
-}
-
-const std::shared_ptr<VerifierState>* state_of(PyObject* object) {
-  if (!Py_IS_TYPE(object, type_)) {
-    PyErr_Format(PyExc_TypeError, "an EntryVerifier is needed, not %.200s", Py_TYPE(object)->tp_name);
-    return nullptr;
-  }
-  return &reinterpret_cast<EntryVerifierObject*>(object)->state;
-}
-
-bool register_entry_verifier(PyObject* module) {
-  const Ref names = verdict_names();
-  return names && EntryFields::prepare() && add_type(module, spec, type_) &&
-         PyModule_AddObjectRef(module, "ENTRY_VERDICTS", names.get()) == 0 &&
-         PyModule_AddFunctions(module, functions) == 0;
+void register_entry_verifier(py::module_& module) {
+  py::class_<EntryVerifier>(module, "EntryVerifier", py::is_final())
+      .def(py::init<bool, std::size_t, std::size_t, double>())
+      .def("message", &EntryVerifier::message, "The bytes that are signed.")
+      .def("look_up", &EntryVerifier::look_up,
+           "The cached result; else a check for `verify`; None if a field contains the delimiter of scheme v1.")
+      .def("verify", &EntryVerifier::verify, py::call_guard<ReleasedGil>(), "Check and cache, without the GIL.")
+      .def_property_readonly("cache_size", &EntryVerifier::cache_size);
 }
 
 }  // namespace peercore::bindings

@@ -1,58 +1,25 @@
-// Gossip between its Python form, plain dicts (contract 3.1), and the core's.
-#include <algorithm>
-#include <charconv>
+// Converts gossip between plain dicts and the core's types.
+#include "registry/gossip_messages.hpp"
 
-#include "base/dict_items.hpp"
-#include "registry/entry_table.hpp"
+#include <charconv>
 
 namespace peercore::bindings {
 namespace {
 
+namespace py = pybind11;
+using namespace py::literals;
 using registry::Gossip;
 using registry::Refusal;
 
-struct Names {
-  PyObject* type = PyUnicode_InternFromString("type");
-  PyObject* gossip_digest = PyUnicode_InternFromString("gossip_digest");
-  PyObject* gossip_entries = PyUnicode_InternFromString("gossip_entries");
-  PyObject* digest = PyUnicode_InternFromString("digest");
-  PyObject* round = PyUnicode_InternFromString("round");
-  PyObject* entries = PyUnicode_InternFromString("entries");
-  PyObject* stamps = PyUnicode_InternFromString("stamps");
-  PyObject* reply = PyUnicode_InternFromString("reply");
-  PyObject* sketch = PyUnicode_InternFromString("sketch");
-  PyObject* want = PyUnicode_InternFromString("want");
-  PyObject* all = PyUnicode_InternFromString("all");
-};
-
-const Names& names() {
-  static const Names kNames;
-  return kNames;
-}
-
-// Borrowed; null when it is not there. No Python error is left behind.
-PyObject* item_of(PyObject* dict, PyObject* key) {
-  PyObject* value = PyDict_GetItemWithError(dict, key);
+// Null if it is absent. Neither a dict subclass nor a key whose comparison raises gets a say.
+py::object item_of(py::handle dict, const char* key) {
+  PyObject* value = PyDict_GetItemWithError(dict.ptr(), py::str(key).ptr());
   PyErr_Clear();
-  return value;
+  return py::reinterpret_borrow<py::object>(value);
 }
 
-bool is_text(PyObject* value, PyObject* text) {
-  return value != nullptr && PyUnicode_Check(value) && PyUnicode_Compare(value, text) == 0;
-}
-
-// ---- fingerprints travel as 16 hexadecimal digits: JSON of other languages has no 64-bit integers
-
+// Fingerprints travel as hexadecimal text: JSON in other languages has no 64-bit integers.
 constexpr std::size_t kHexDigits = 16;
-
-PyObject* hex_of(std::uint64_t number) {
-  std::array<char, kHexDigits> text;
-  text.fill('0');
-  std::array<char, kHexDigits> digits;
-  const auto end = std::to_chars(digits.data(), digits.data() + digits.size(), number, 16).ptr;
-  std::copy(digits.data(), end, text.data() + (digits.data() + digits.size() - end));
-  return text_of({text.data(), text.size()});
-}
 
 bool read_hex(PyObject* value, std::uint64_t& out) {
   std::string_view text;
@@ -63,193 +30,207 @@ bool read_hex(PyObject* value, std::uint64_t& out) {
   return error == std::errc() && end == text.data() + text.size();
 }
 
-// What the key `stamps` holds. False: nothing that this version could have sent.
-bool read_stamps(PyObject* stamps, Gossip::Digest& out) {
-  if (!PyDict_Check(stamps)) {
+// Reads the value of the key `stamps`; false if it is invalid. `sketch` keeps the text that `out` points to.
+bool read_stamps(py::handle stamps, Gossip::Digest& out, py::object& sketch) {
+  if (!PyDict_Check(stamps.ptr())) {
     return false;
   }
-  out.stamps = true;
-  if (PyObject* sketch = item_of(stamps, names().sketch); sketch != nullptr) {
-    std::string_view text;
-    if (!view_of_text(sketch, text)) {
-      return false;
-    }
-    out.sketch = text;
+  sketch = item_of(stamps, "sketch");
+  if (sketch && !view_of_text(sketch.ptr(), out.sketch.emplace())) {
+    return false;
   }
-  if (PyObject* want = item_of(stamps, names().want); want != nullptr) {
-    const std::size_t most = registry::Sketch::kSizes[registry::Sketch::kLevels - 1];
-    if (!PyList_Check(want) || static_cast<std::size_t>(PyList_GET_SIZE(want)) > most) {
+  if (const py::object want = item_of(stamps, "want")) {
+    constexpr std::size_t kMaxWanted = registry::Sketch::kSizes[registry::Sketch::kLevels - 1];
+    if (!PyList_Check(want.ptr()) || static_cast<std::size_t>(PyList_GET_SIZE(want.ptr())) > kMaxWanted) {
       return false;
     }
-    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(want); ++i) {
-      std::uint64_t fingerprint = 0;
-      if (!read_hex(PyList_GET_ITEM(want, i), fingerprint)) {
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(want.ptr()); ++i) {
+      if (!read_hex(PyList_GET_ITEM(want.ptr(), i), out.want.emplace_back())) {
         return false;
       }
-      out.want.push_back(fingerprint);
     }
   }
-  out.all = item_of(stamps, names().all) == Py_True;
+  out.all = item_of(stamps, "all").ptr() == Py_True;
   return true;
 }
 
-bool set_item(const Ref& dict, PyObject* key, PyObject* value) {
-  const Ref owned = Ref::steal(value);
-  return dict && owned && PyDict_SetItem(dict.get(), key, owned.get()) == 0;
-}
-
-PyObject* stamps_of(const Gossip::Effect& effect) {
-  const Ref stamps = Ref::steal(PyDict_New());
-  if (effect.sketch && !set_item(stamps, names().sketch, text_of(*effect.sketch))) {
-    return nullptr;
+py::dict stamps_of(const Gossip::Effect& effect) {
+  py::dict stamps;
+  if (effect.sketch) {
+    stamps["sketch"] = *effect.sketch;
   }
   if (!effect.want.empty()) {
-    Ref want = Ref::steal(PyList_New(0));
+    py::list want;
+    const py::object hex_of = py::str("{:016x}").attr("format");
     for (const std::uint64_t fingerprint : effect.want) {
-      const Ref text = Ref::steal(hex_of(fingerprint));
-      if (!want || !text || PyList_Append(want.get(), text.get()) < 0) {
-        return nullptr;
-      }
+      want.append(hex_of(fingerprint));
     }
-    if (!set_item(stamps, names().want, want.release())) {
-      return nullptr;
+    stamps["want"] = want;
+  }
+  if (effect.all) {
+    stamps["all"] = true;
+  }
+  return stamps;
+}
+
+py::dict digest_message(EntryTable& table, const Gossip::Effect& effect, std::int64_t now) {
+  py::dict message("type"_a = "gossip_digest", "digest"_a = effect.versions ? digest_of(table, now) : py::dict(),
+                   "round"_a = table.gossip().rounds());
+  if (effect.stamps) {
+    message["stamps"] = stamps_of(effect);
+  }
+  if (effect.reply) {
+    message["reply"] = true;
+  }
+  return message;
+}
+
+// The hash of an entry's first value, which is usually its id. Only a hint: a wrong one does no harm.
+std::uint64_t guess_id_hash(PyObject* entries, Py_ssize_t index) {
+  Py_ssize_t at = 0;
+  PyObject* id = nullptr;
+  PyObject* const entry = index < PyList_GET_SIZE(entries) ? PyList_GET_ITEM(entries, index) : Py_None;
+  const bool found = PyDict_Check(entry) && PyDict_Next(entry, &at, nullptr, &id) != 0;
+  return found && PyUnicode_CheckExact(id) ? static_cast<std::uint64_t>(PyObject_Hash(id)) : 0;
+}
+
+// Calls `take(reader)` for each entry of a message that can be read, and counts the others.
+template <class Take>
+void read_entries(EntryTable& table, PyObject* entries, Take&& take) {
+  EntryReader reader(table.options().naive);
+  const auto max_entries = static_cast<Py_ssize_t>(table.options().registry.limits.max_message_entries);
+  // The size is read anew each time: reading an entry may run Python code that changes the list.
+  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(entries); ++i) {
+    if (i >= max_entries) {
+      table.core().count_refusal(Refusal::too_many_entries);
+      return;
+    }
+    // In a large table each lookup would wait for memory twice: for the index, then for the entry.
+    table.core().prefetch_index(guess_id_hash(entries, i + 2));
+    table.core().prefetch(guess_id_hash(entries, i + 1));
+    if (const Refusal refusal = reader.read_wire(PyList_GET_ITEM(entries, i)); refusal != Refusal::none) {
+      table.core().count_refusal(refusal);
+    } else {
+      take(reader);
     }
   }
-  if (effect.all && !set_item(stamps, names().all, Py_NewRef(Py_True))) {
-    return nullptr;
+}
+
+py::list on_digest(EntryTable& table, const std::string& from, py::handle message, std::int64_t now) {
+  Gossip::Digest digest;
+  const py::object versions = item_of(message, "digest");
+  const py::object stamps = item_of(message, "stamps");
+  if (!versions || !PyDict_Check(versions.ptr())) {
+    table.core().count_refusal(Refusal::wrong_type);
+    return py::list();
   }
-  return Py_XNewRef(stamps.get());
+  py::object sketch;
+  const bool has_stamps = table.options().gossip.extended_digest && stamps;
+  if (has_stamps && !read_stamps(stamps, digest, sketch)) {
+    table.core().count_refusal(Refusal::invalid_sketch);
+    digest = {};
+  }
+  digest.stamps = has_stamps;  // even if invalid: without it the sender's registry would count as empty
+  digest.reply = item_of(message, "reply").ptr() == Py_True;
+  PyObject* id = nullptr;
+  PyObject* version = nullptr;
+  for (Py_ssize_t at = 0; PyDict_Next(versions.ptr(), &at, &id, &version) != 0;) {
+    Gossip::Digest::Version item{};
+    const bool number = PyLong_Check(version) && !PyBool_Check(version);
+    if (number && integer_of(version, item.version) && key_of_text(id, item.id)) {
+      digest.versions.push_back(item);
+    } else {
+      table.core().count_refusal(number ? Refusal::out_of_range : Refusal::wrong_type);
+    }
+  }
+  return messages_of(table, table.gossip().on_digest(table.core(), from, digest, now), now);
 }
 
 }  // namespace
 
-// ---- sending
-
-PyObject* EntryTable::digest_message(const Gossip::Effect& effect, std::int64_t now) {
-  const Ref message = Ref::steal(PyDict_New());
-  const bool made = set_item(message, names().type, Py_NewRef(names().gossip_digest)) &&
-                    set_item(message, names().digest, effect.versions ? digest(now) : PyDict_New()) &&
-                    set_item(message, names().round, PyLong_FromUnsignedLongLong(gossip_.rounds())) &&
-                    (!effect.stamps || set_item(message, names().stamps, stamps_of(effect))) &&
-                    (!effect.reply || set_item(message, names().reply, Py_NewRef(Py_True)));
-  return made ? Py_NewRef(message.get()) : nullptr;
-}
-
-PyObject* EntryTable::wire_of(const std::vector<Slot>& slots) {
-  std::vector<Found> found;
-  found.reserve(slots.size());
-  for (const Slot slot : slots) {
-    found.push_back({slot, registry_.order(slot)});
-  }
-  Ref list = Ref::steal(PyList_New(0));
-  for (const Found& each : found) {
-    if (!still_there(each)) {
-      continue;
-    }
-    // Making the dict may run Python code; the copy's bytes stay where they are.
-    const crdt::Entry entry(registry_.entry(each.slot).view());
-    const Ref dict = Ref::steal(wire_dict(entry.view(), nullptr, options_.emit_public_key));
-    if (!list || !dict || PyList_Append(list.get(), dict.get()) < 0) {
-      return nullptr;
+std::vector<EntryTable::Found> unexpired(EntryTable& table, std::int64_t now) {
+  std::vector<EntryTable::Found> found;
+  for (const auto& item : table.core().slots().items()) {
+    if (item.slot != registry::OrderedSlots::kErased && !table.core().is_expired(item.slot, now)) {
+      found.push_back({item.slot, item.order});
     }
   }
-  return list.release();
+  return found;
 }
 
-PyObject* EntryTable::messages(const std::vector<Gossip::Effect>& effects, std::int64_t now) {
-  Ref list = Ref::steal(PyList_New(0));
-  for (const Gossip::Effect& effect : effects) {
-    Ref message;
-    if (effect.kind == Gossip::Effect::Kind::digest) {
-      message = Ref::steal(digest_message(effect, now));
+py::dict digest_of(EntryTable& table, std::int64_t now) {
+  py::dict digest;
+  for (const EntryTable::Found& each : unexpired(table, now)) {  // strs and ints never start a collection
+    const crdt::Entry& entry = table.core().entry(each.slot);
+    digest[py::str(entry.entity_id())] = entry.version();
+  }
+  return digest;
+}
+
+py::list wire_of(EntryTable& table, const std::vector<EntryTable::Found>& found) {
+  py::list list;
+  for (const EntryTable::Found& each : found) {
+    if (table.still_there(each)) {
+      const crdt::Entry copy(table.core().entry(each.slot).view());
+      list.append(steal_or_throw(wire_dict(copy.view(), nullptr, table.options().emit_public_key)));
+    }
+  }
+  return list;
+}
+
+py::list decode_entries(EntryTable& table, const py::list& entries) {
+  py::list list;
+  read_entries(table, entries.ptr(), [&](const EntryReader& reader) {
+    if (const Refusal refusal = check(reader.view(), table.options().registry.limits); refusal != Refusal::none) {
+      table.core().count_refusal(refusal);
     } else {
-      message = Ref::steal(PyDict_New());
-      if (!set_item(message, names().type, Py_NewRef(names().gossip_entries)) ||
-          !set_item(message, names().entries, wire_of(effect.slots))) {
-        return nullptr;
-      }
+      list.append(steal_or_throw(new_entry(reader.view(), reader.id().hash)));
     }
-    const Ref to = Ref::steal(text_of(effect.to.empty() ? options_.registry.node_id : effect.to));
-    const Ref pair = Ref::steal(message && to ? PyTuple_Pack(2, to.get(), message.get()) : nullptr);
-    if (!list || !pair || PyList_Append(list.get(), pair.get()) < 0) {
-      return nullptr;
-    }
-  }
-  return list.release();
+  });
+  return list;
 }
 
-// ---- receiving
+py::list messages_of(EntryTable& table, const std::vector<Gossip::Effect>& effects, std::int64_t now) {
+  // All slots first: making a message may run Python code that removes entries.
+  std::vector<std::vector<EntryTable::Found>> found(effects.size());
+  for (std::size_t i = 0; i < effects.size(); ++i) {
+    for (const EntryTable::Slot slot : effects[i].slots) {
+      found[i].push_back({slot, table.core().order(slot)});
+    }
+  }
+  py::list list;
+  for (std::size_t i = 0; i < effects.size(); ++i) {
+    const Gossip::Effect& effect = effects[i];
+    const py::dict message = effect.kind == Gossip::Effect::Kind::digest
+                                 ? digest_message(table, effect, now)
+                                 : py::dict("type"_a = "gossip_entries", "entries"_a = wire_of(table, found[i]));
+    list.append(py::make_tuple(effect.to.empty() ? table.options().registry.node_id : effect.to, message));
+  }
+  return list;
+}
 
-PyObject* EntryTable::on_gossip(PyObject* from, PyObject* message, std::int64_t now) {
-  sync();
+py::list on_gossip(EntryTable& table, py::handle from, py::handle message, std::int64_t now) {
+  table.sync();
   std::string_view sender;
-  if (!PyDict_Check(message) || !view_of_text(from, sender)) {
-    registry_.count_refusal(Refusal::not_a_mapping);
-    return PyList_New(0);
+  if (!PyDict_Check(message.ptr()) || !view_of_text(from.ptr(), sender)) {
+    table.core().count_refusal(Refusal::not_a_mapping);
+    return py::list();
   }
-  const std::string name(sender);
-  const Ref type = Ref::share(item_of(message, names().type));
-  if (is_text(type.get(), names().gossip_entries)) {
-    gossip_.note_node(name, now);
-    const Ref entries = Ref::share(item_of(message, names().entries));
-    if (entries && PyList_Check(entries.get())) {
-      on_entries(entries.get(), now);
-    } else {
-      registry_.count_refusal(Refusal::wrong_type);
-    }
-  } else if (is_text(type.get(), names().gossip_digest)) {
-    gossip_.note_node(name, now);
-    return on_digest(name, message, now);
+  const py::object type = item_of(message, "type");
+  std::string_view kind;
+  if (!type || !view_of_text(type.ptr(), kind) || (kind != "gossip_entries" && kind != "gossip_digest")) {
+    return py::list();
   }
-  return PyList_New(0);
-}
-
-void EntryTable::on_entries(PyObject* entries, std::int64_t now) {
-  EntryReader reader(options_.naive);
-  const auto most = static_cast<Py_ssize_t>(options_.registry.limits.max_message_entries);
-  // By index and with a fresh look at the size: reading an entry may run Python code that changes the list.
-  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(entries); ++i) {
-    if (i >= most) {
-      registry_.count_refusal(Refusal::too_many_entries);
-      return;
-    }
-    const Refusal refusal = reader.read_wire(PyList_GET_ITEM(entries, i));
-    if (refusal != Refusal::none) {
-      registry_.count_refusal(refusal);
-    } else {
-      static_cast<void>(merge_read(reader, now));
-    }
+  table.gossip().note_node(sender, now);
+  if (kind == "gossip_digest") {
+    return on_digest(table, std::string(sender), message, now);
   }
-}
-
-PyObject* EntryTable::on_digest(const std::string& from, PyObject* message, std::int64_t now) {
-  Gossip::Digest digest;
-  const Ref versions = Ref::share(item_of(message, names().digest));
-  const Ref stamps = Ref::share(item_of(message, names().stamps));
-  if (!versions || !PyDict_Check(versions.get())) {
-    registry_.count_refusal(Refusal::wrong_type);
-    return PyList_New(0);
+  if (const py::object entries = item_of(message, "entries"); entries && PyList_Check(entries.ptr())) {
+    read_entries(table, entries.ptr(), [&](EntryReader& reader) { table.merge_read(reader, now); });
+  } else {
+    table.core().count_refusal(Refusal::wrong_type);
   }
-  if (options_.gossip.extended_digest && stamps && !read_stamps(stamps.get(), digest)) {
-    registry_.count_refusal(Refusal::invalid_sketch);
-    digest = {};
-    digest.stamps = true;  // a peer of ours all the same, and not one whose registry is empty
-  }
-  digest.reply = item_of(message, names().reply) == Py_True;
-  PyObject* id = nullptr;
-  PyObject* version = nullptr;
-  for (Py_ssize_t at = 0; next_item(versions.get(), at, id, version);) {
-    Gossip::Digest::Version item{};
-    int overflow = 0;
-    const bool number = PyLong_Check(version) && !PyBool_Check(version);
-    item.version = number ? PyLong_AsLongLongAndOverflow(version, &overflow) : 0;
-    if (!number || overflow != 0 || !key_of_text(id, item.id)) {
-      registry_.count_refusal(number ? Refusal::out_of_range : Refusal::wrong_type);
-      continue;
-    }
-    digest.versions.push_back(item);
-  }
-  return messages(gossip_.on_digest(registry_, from, digest, now), now);
+  return py::list();
 }
 
 }  // namespace peercore::bindings

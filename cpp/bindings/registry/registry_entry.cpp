@@ -1,6 +1,5 @@
 #include "registry/registry_entry.hpp"
 
-#include <algorithm>
 #include <array>
 #include <numeric>
 
@@ -14,7 +13,7 @@ namespace {
 
 PyTypeObject* base_type_ = nullptr;
 
-// What getters and setters are told: the address of the field's number.
+// The closure of a getter and setter: the address of the field's number.
 void* closure_of(std::size_t field) noexcept {
   static std::array<std::size_t, kEntryFields> numbers = [] {
     std::array<std::size_t, kEntryFields> all{};
@@ -46,7 +45,7 @@ bool unfold(EntryObject& entry) {
     return false;
   }
   if (entry.own != nullptr) {
-    const crdt::Entry content(entry.own->view());  // whose bytes stay where they are, whatever Python code runs
+    const crdt::Entry content(entry.own->view());  // a copy: Python code may change the original
     for (std::size_t i = 0; i < kEntryFields; ++i) {
       PyObject* held = i == field_capabilities ? entry.capabilities : i == field_vector_clock ? entry.clock : nullptr;
       values[i] = held != nullptr ? Py_NewRef(held) : value_of(content.view(), i);
@@ -55,7 +54,7 @@ bool unfold(EntryObject& entry) {
         return false;
       }
     }
-    if (entry.values != nullptr) {  // Python code ran and was here first
+    if (entry.values != nullptr) {  // Python code ran meanwhile and changed the entry
       free_values(values);
       return true;
     }
@@ -78,10 +77,10 @@ PyObject* held_part(EntryObject& entry, std::size_t field, const crdt::EntryView
   if (part == nullptr) {
     const bool first = !has_parts(entry);
     const std::uint64_t revision = revision_of(entry);
-    const crdt::Entry content(view);  // whose bytes stay where they are, whatever Python code runs
+    const crdt::Entry content(view);  // a copy: Python code may change the original
     PyObject* made = value_of(content.view(), field);
     if (made == nullptr || part != nullptr || !core_view(entry) || revision_of(entry) != revision) {
-      return made;  // Python code ran and was here first
+      return made;  // Python code ran meanwhile and changed the entry
     }
     part = made;
     if (first && entry.table != nullptr) {
@@ -127,98 +126,6 @@ int set_field(PyObject* self, PyObject* value, void* closure) {
   return 0;
 }
 
-// ---- methods
-
-// None: Python makes the dict, of values that the wire cannot carry unchanged.
-PyObject* plain_dict(PyObject* self) { return PyObject_CallMethod(self, "_plain_dict", nullptr); }
-
-bool read_with_key(PyObject* const* arguments, Py_ssize_t count, PyObject* keywords, bool& with_key) {
-  const Py_ssize_t named = keywords != nullptr ? PyTuple_GET_SIZE(keywords) : 0;
-  if (count > 0 || named > 1 ||
-      (named == 1 && PyUnicode_Compare(PyTuple_GET_ITEM(keywords, 0), field_name(field_public_key)) != 0)) {
-    PyErr_SetString(PyExc_TypeError, "to_dict() takes no argument but the keyword public_key");
-    return false;
-  }
-  const int truth = named == 1 ? PyObject_IsTrue(arguments[0]) : 1;
-  with_key = truth == 1;
-  return truth >= 0;
-}
-
-PyObject* to_dict(PyObject* self, PyObject* const* arguments, Py_ssize_t count, PyObject* keywords) {
-  EntryObject& entry = *as_entry(self);
-  bool with_key = true;
-  if (!read_with_key(arguments, count, keywords, with_key)) {
-    return nullptr;
-  }
-  if (entry.table != nullptr) {
-    entry.table->sync(entry);
-  }
-  if (entry.table == nullptr) {
-    EntryReader reader(NaiveTime::as_utc);
-    if (!core_view(entry) || !parts_agree(entry, *core_view(entry), reader)) {
-      const registry::Refusal refusal =
-          unfold(entry) ? reader.read_values(entry.values) : registry::Refusal::missing_field;
-      if (PyErr_Occurred() != nullptr) {
-        return nullptr;
-      }
-      if (refusal != registry::Refusal::none) {
-        return plain_dict(self);
-      }
-      reader.hold();
-      return wire_dict(reader.view(), entry.values[field_capabilities], with_key);
-    }
-  }
-  const Ref list = Ref::steal(entry.capabilities != nullptr ? Py_NewRef(entry.capabilities)
-                                                            : get_field(self, closure_of(field_capabilities)));
-  if (list && entry.table != nullptr && (with_key || !entry.table->core().entry(entry.slot).is_extended())) {
-    return entry.table->wire_form(entry, list.get());
-  }
-  const auto view = core_view(entry);
-  return list && view ? wire_dict(crdt::Entry(*view).view(), list.get(), with_key) : nullptr;
-}
-
-// None: Python makes the entry, of values that a core entry does not keep as they are.
-PyObject* read(PyObject*, PyObject* wire) {
-  EntryReader reader(NaiveTime::as_utc);
-  if (reader.read_wire(wire) != registry::Refusal::none || !reader.keeps_clock()) {
-    Py_RETURN_NONE;
-  }
-  auto content = std::make_unique<crdt::Entry>(reader.view());
-  const std::uint64_t id_hash = reader.id().hash;
-  PyObject* entry = new_entry();
-  if (entry != nullptr) {
-    detach(*as_entry(entry), std::move(content), id_hash);
-  }
-  return entry;
-}
-
-PyObject* merge(PyObject* self, PyObject* const* arguments, Py_ssize_t count) {
-  if (count != 2) {
-    PyErr_SetString(PyExc_TypeError, "_merge takes two arguments");
-    return nullptr;
-  }
-  EntryReader mine(NaiveTime::as_utc);
-  EntryReader theirs(NaiveTime::as_utc);
-  for (const auto& [reader, object] : {std::pair(&mine, self), std::pair(&theirs, arguments[0])}) {
-    if (const registry::Refusal refusal = reader->read_object(object); refusal != registry::Refusal::none) {
-      raise_refused(refusal, object);
-      return nullptr;
-    }
-  }
-  const bool v1_2 = PyObject_IsTrue(arguments[1]) == 1;
-  const crdt::Joined joined = crdt::join(mine.view(), theirs.view());
-  const crdt::Winner winner = v1_2 ? crdt::v1_2_winner(mine.view(), theirs.view()) : joined.winner;
-  if (winner != crdt::Winner::both) {
-    return Py_NewRef(winner == crdt::Winner::mine ? self : arguments[0]);
-  }
-  auto content = std::make_unique<crdt::Entry>(joined.view);
-  PyObject* entry = new_entry();
-  if (entry != nullptr) {
-    detach(*as_entry(entry), std::move(content));
-  }
-  return entry;
-}
-
 // ---- the type
 
 PyObject* make(PyTypeObject* type, PyObject*, PyObject*) {
@@ -260,7 +167,7 @@ int clear(PyObject* self) {
   return 0;
 }
 
-// A stored entry is kept by its table, so it comes here only when the table has let go.
+// A stored entry is kept by its table, so only detached ones come here.
 void dealloc(PyObject* self) {
   PyTypeObject* type = Py_TYPE(self);
   PyObject_GC_UnTrack(self);
@@ -273,23 +180,10 @@ void dealloc(PyObject* self) {
   Py_DECREF(type);
 }
 
-PyMethodDef methods[] = {
-    {"to_dict", method(Guarded<to_dict>::call), METH_FASTCALL | METH_KEYWORDS,
-     "to_dict($self, /, *, public_key=True)\n--\n\n"
-     "Return the wire form: v1.2's twelve keys in order, times as ISO 8601, then `public_key` and `signature_v2` if "
-     "there are any.\n\n"
-     "Source: contract section 2; section 8, \"wire format\"."},
-    {"_read", Guarded<read>::call, METH_O | METH_STATIC, "_read(wire): the entry that a dict says; None: ask Python."},
-    {"_merge", method(Guarded<merge>::call), METH_FASTCALL, "_merge(other, v1_2): the entry that holds."},
-    {nullptr, nullptr, 0, nullptr}};
-
 PyGetSetDef* fields() {
   static std::array<PyGetSetDef, kEntryFields + 1> table{};
-  static constexpr std::array<const char*, kEntryFields> kNames = {
-      "entity_id", "entity_name", "endpoint", "capabilities", "registered_at", "last_heartbeat", "version",
-      "node_id",   "signature",   "status",   "vector_clock", "hlc",           "public_key",     "signature_v2"};
   for (std::size_t i = 0; i < kEntryFields; ++i) {
-    table[i] = {kNames[i], Guarded<get_field>::call, Guarded<set_field, -1>::call, nullptr, closure_of(i)};
+    table[i] = {kFieldNames[i].data(), Guarded<get_field>::call, Guarded<set_field, -1>::call, nullptr, closure_of(i)};
   }
   return table.data();
 }
@@ -310,6 +204,15 @@ PyObject* new_entry() {
   return type->tp_alloc(type, 0);
 }
 
+PyObject* new_entry(const crdt::EntryView& view, std::uint64_t id_hash) {
+  auto content = std::make_unique<crdt::Entry>(view);  // first: allocating the object may run Python code
+  PyObject* entry = new_entry();
+  if (entry != nullptr) {
+    detach(*as_entry(entry), std::move(content), id_hash);
+  }
+  return entry;
+}
+
 void detach(EntryObject& entry, std::unique_ptr<crdt::Entry> own, std::uint64_t id_hash) noexcept {
   entry.table = nullptr;
   entry.own = own.release();
@@ -326,9 +229,8 @@ void attach(EntryObject& entry, EntryTable& table, std::uint32_t slot) {
   free_values(values);
 }
 
-namespace {
-
-bool same_texts(PyObject* list, const crdt::TextList& texts) {
+bool list_agrees(const EntryObject& entry, const crdt::TextList& texts) {
+  PyObject* const list = entry.capabilities;
   if (PyList_GET_SIZE(list) != static_cast<Py_ssize_t>(texts.size())) {
     return false;
   }
@@ -342,14 +244,8 @@ bool same_texts(PyObject* list, const crdt::TextList& texts) {
   return true;
 }
 
-}  // namespace
-
-bool list_agrees(const EntryObject& entry, const crdt::TextList& texts) {
-  return same_texts(entry.capabilities, texts);
-}
-
 bool parts_agree(const EntryObject& entry, const crdt::EntryView& view, EntryReader& reader) {
-  if (!has_parts(entry) || (entry.clock == nullptr && same_texts(entry.capabilities, view.capabilities))) {
+  if (!has_parts(entry) || (entry.clock == nullptr && list_agrees(entry, view.capabilities))) {
     return true;
   }
   return reader.read_parts(entry.capabilities, entry.clock, view) != registry::Refusal::none ||
@@ -371,34 +267,60 @@ bool drop_unshared_parts(EntryObject& entry) {
   return entry.capabilities == nullptr && entry.clock == nullptr;
 }
 
-namespace {
-
-PyObject* bind(PyObject* /*module*/, PyObject* args) {
-  PyObject *entry = nullptr, *vector_clock = nullptr, *active = nullptr, *tombstone = nullptr;
-  if (PyArg_ParseTuple(args, "O!OOO:_bind_registry", &PyType_Type, &entry, &vector_clock, &active, &tombstone) == 0) {
-    return nullptr;
+PyObject* entry_to_wire(EntryObject& entry, bool with_key) {
+  if (entry.table != nullptr) {
+    entry.table->sync(entry);
   }
-  RegistryTypes& types = registry_types();
-  types.entry = reinterpret_cast<PyTypeObject*>(Py_NewRef(entry));
-  types.vector_clock = Py_NewRef(vector_clock);
-  types.active = Py_NewRef(active);
-  types.tombstone = Py_NewRef(tombstone);
-  Py_RETURN_NONE;
+  EntryReader reader(NaiveTime::as_utc);
+  if (entry.table == nullptr && (!core_view(entry) || !parts_agree(entry, *core_view(entry), reader))) {
+    if (!unfold(entry)) {
+      return nullptr;
+    }
+    if (reader.read_values(entry.values) != registry::Refusal::none) {
+      Py_RETURN_NONE;
+    }
+    reader.hold();
+    return wire_dict(reader.view(), entry.values[field_capabilities], with_key);
+  }
+  const Ref list = Ref::steal(get_field(reinterpret_cast<PyObject*>(&entry), closure_of(field_capabilities)));
+  const auto view = core_view(entry);
+  if (list && !view) {  // a finalizer has assigned to the entry meanwhile
+    Py_RETURN_NONE;
+  }
+  return list && view ? wire_dict(crdt::Entry(*view).view(), list.get(), with_key) : nullptr;
 }
 
-PyMethodDef functions[] = {{"_bind_registry", bind, METH_VARARGS,
-                            "Called once, with RegistryEntry, VectorClock and the two statuses of an entry."},
-                           {nullptr, nullptr, 0, nullptr}};
+PyObject* entry_from_wire(PyObject* wire) {
+  EntryReader reader(NaiveTime::as_utc);
+  if (reader.read_wire(wire) != registry::Refusal::none || !reader.keeps_clock()) {
+    Py_RETURN_NONE;
+  }
+  return new_entry(reader.view(), reader.id().hash);
+}
 
-}  // namespace
+PyObject* join_entries(PyObject* first, PyObject* second, bool v1_2) {
+  EntryReader mine(NaiveTime::as_utc);
+  EntryReader theirs(NaiveTime::as_utc);
+  for (const auto& [reader, object] : {std::pair(&mine, first), std::pair(&theirs, second)}) {
+    if (const registry::Refusal refusal = reader->read_object(object); refusal != registry::Refusal::none) {
+      raise_refused(refusal, object);
+      return nullptr;
+    }
+  }
+  const crdt::Joined joined = crdt::join(mine.view(), theirs.view());
+  const crdt::Winner winner = v1_2 ? crdt::v1_2_winner(mine.view(), theirs.view()) : joined.winner;
+  if (winner == crdt::Winner::both) {
+    return new_entry(joined.view);
+  }
+  return Py_NewRef(winner == crdt::Winner::mine ? first : second);
+}
 
 bool register_registry_entry(PyObject* module) {
   intern_field_names();
-  static std::array<PyType_Slot, 9> slots = {{{Py_tp_new, slot(make)},
+  static std::array<PyType_Slot, 7> slots = {{{Py_tp_new, slot(make)},
                                               {Py_tp_dealloc, slot(dealloc)},
                                               {Py_tp_traverse, slot(traverse)},
                                               {Py_tp_clear, slot(clear)},
-                                              {Py_tp_methods, methods},
                                               {Py_tp_getset, fields()},
                                               {Py_tp_doc, const_cast<char*>("The fields of a registry's entry.")},
                                               {0, nullptr}}};
@@ -409,8 +331,7 @@ bool register_registry_entry(PyObject* module) {
     names[i] = PyUnicode_AsUTF8(field_name(i));
   }
   return prepare_entry_reader() && add_type(module, spec, base_type_) &&
-         set_descriptors_aside(module, "ENTRY_FIELDS", base_type_, names) &&
-         PyModule_AddFunctions(module, functions) == 0;
+         set_descriptors_aside(module, "ENTRY_FIELDS", base_type_, names);
 }
 
 }  // namespace peercore::bindings

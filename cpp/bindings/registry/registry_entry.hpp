@@ -14,16 +14,16 @@ class EntryTable;
 /// `peercore._core.RegistryEntry`, the base of v1.2's dataclass: its fields, wherever they are at the moment.
 ///
 /// An entry that Python made holds its Python values as v1.2's does. One that a registry stores has none: reading an
-/// attribute reads the registry, and writing one changes it there, so that every index stays true. What a registry let
-/// go of has a core entry of its own. A list or a vector clock that was handed out can be changed without a word; the
-/// registry compares those that somebody else still holds before it answers (EntryTable::sync).
+/// attribute reads the registry, and writing one changes it there, so that every index stays true. A removed entry has a
+/// core entry of its own. The "parts", a capability list or vector clock that was handed out, can be changed in place,
+/// so the registry compares those still referenced elsewhere before each query (EntryTable::sync).
 struct EntryObject {
   PyObject_HEAD
   PyObject** values;       ///< kEntryFields of them, or null
   crdt::Entry* own;        ///< or null
-  EntryTable* table;       ///< that stores it; not owned: it lets go before it ends
+  EntryTable* table;       ///< that stores it; not owned: it detaches its entries before it is destroyed
   std::uint32_t slot;      ///< there
-  std::uint64_t id_hash;   ///< what Python has as the hash of the id in `own`; 0: to be asked
+  std::uint64_t id_hash;   ///< Python's hash of the id in `own`; 0: unknown
   PyObject* capabilities;  ///< the list that was handed out, unless `values` are there
   PyObject* clock;         ///< the same for the vector clock
 };
@@ -44,17 +44,27 @@ struct EntryObject {
 
 /// A new object of the registered class without any state yet; the caller gives it one.
 [[nodiscard]] PyObject* new_entry();
+/// A new object with a copy of `view`, stored by no registry; null with a Python error set.
+[[nodiscard]] PyObject* new_entry(const crdt::EntryView& view, std::uint64_t id_hash = 0);
 /// Gives the object a state of its own, in place of the registry's if one stored it. Runs no Python code.
 void detach(EntryObject& entry, std::unique_ptr<crdt::Entry> own, std::uint64_t id_hash = 0) noexcept;
 /// What the entry holds besides the registry's state is dropped. May run Python code.
 void attach(EntryObject& entry, EntryTable& table, std::uint32_t slot);
 
 /// Whether the handed-out list and vector clock still say what `view` says. False: `reader` has what they say now.
-/// Such that cannot be read (a list of numbers, say) count as unchanged.
+/// Invalid parts, such as a list of numbers, count as unchanged.
 [[nodiscard]] bool parts_agree(const EntryObject& entry, const crdt::EntryView& view, EntryReader& reader);
-/// Whether the handed-out list still says what `texts` does. False when that cannot be told at a glance.
+/// Whether the handed-out list still says what `texts` does.
 [[nodiscard]] bool list_agrees(const EntryObject& entry, const crdt::TextList& texts);
-/// Drops those of the two that nobody else holds. True when none is left.
+/// Drops the parts that have no other reference. True when none is left.
 [[nodiscard]] bool drop_unshared_parts(EntryObject& entry);
+
+// For the Python class. New references, or null with a Python error set.
+/// The wire form; None if the entry has values that the wire cannot carry unchanged.
+[[nodiscard]] PyObject* entry_to_wire(EntryObject& entry, bool with_key);
+/// An entry of a wire form; None if the core cannot keep its values unchanged.
+[[nodiscard]] PyObject* entry_from_wire(PyObject* wire);
+/// The winner of two entries, or a new one that joins them.
+[[nodiscard]] PyObject* join_entries(PyObject* first, PyObject* second, bool v1_2);
 
 }  // namespace peercore::bindings

@@ -1,8 +1,5 @@
 #include "registry/registry_values.hpp"
 
-#include <algorithm>
-#include <cstring>
-
 #include "base/datetime.hpp"
 
 namespace peercore::bindings {
@@ -10,52 +7,45 @@ namespace {
 
 using registry::Refusal;
 
-struct Names {
-  std::array<PyObject*, kEntryFields> fields{};
-};
-Names names_{};
+std::array<PyObject*, kEntryFields> field_names_{};
 RegistryTypes types_{};
 
-bool is_ascii(std::string_view text) noexcept {
-  constexpr std::uint64_t kHighBits = 0x8080808080808080U;
-  std::uint64_t seen = 0;
-  for (; text.size() >= sizeof seen; text.remove_prefix(sizeof seen)) {
-    std::uint64_t word = 0;
-    std::memcpy(&word, text.data(), sizeof word);
-    seen |= word;
+PyObject* iso_text_of(ZonedTime time) {
+  std::string text;
+  append_iso(time, text);
+  return text_of(text);
+}
+
+PyObject* vector_clock_of(const crdt::ClockView& clock) {
+  const Ref dict = Ref::steal(dict_of(clock));
+  return dict ? PyObject_CallOneArg(types_.vector_clock, dict.get()) : nullptr;
+}
+
+// A field's value in the wire form, which differs from the attribute where that is no JSON type.
+PyObject* wire_value_of(const crdt::EntryView& view, std::size_t field) {
+  switch (field) {
+    case field_registered_at:
+      return iso_text_of(view.registered_at);
+    case field_last_heartbeat:
+      return iso_text_of(view.last_heartbeat);
+    case field_status:
+      return text_of(view.status == crdt::Status::active ? "active" : "tombstone");
+    case field_vector_clock:
+      return dict_of(view.clock);
+    case field_hlc:
+      return Py_BuildValue("[LL]", static_cast<long long>(view.hlc.ms), static_cast<long long>(view.hlc.counter));
+    default:
+      return value_of(view, field);
   }
-  for (const char character : text) {
-    seen |= static_cast<unsigned char>(character);
-  }
-  return (seen & kHighBits) == 0;
 }
 
 }  // namespace
 
-PyObject* field_name(std::size_t field) noexcept { return names_.fields[field]; }
+PyObject* field_name(std::size_t field) noexcept { return field_names_[field]; }
 RegistryTypes& registry_types() noexcept { return types_; }
 
-// ---- core to Python
-
 PyObject* text_of(std::string_view utf8) {
-  return is_ascii(utf8) ? ascii_text_of(utf8)
-                        : PyUnicode_FromStringAndSize(utf8.data(), static_cast<Py_ssize_t>(utf8.size()));
-}
-
-PyObject* ascii_text_of(std::string_view ascii) {
-  if (ascii.size() < 2) {  // these exist already
-    return PyUnicode_FromStringAndSize(ascii.data(), static_cast<Py_ssize_t>(ascii.size()));
-  }
-  PyObject* text = PyUnicode_New(static_cast<Py_ssize_t>(ascii.size()), 0x7f);
-  if (text != nullptr) {
-    std::memcpy(PyUnicode_1BYTE_DATA(text), ascii.data(), ascii.size());
-  }
-  return text;
-}
-
-PyObject* iso_text_of(ZonedTime time) {
-  char text[kLongestIso];
-  return ascii_text_of({text, write_iso(time, text)});
+  return PyUnicode_FromStringAndSize(utf8.data(), static_cast<Py_ssize_t>(utf8.size()));
 }
 
 PyObject* list_of(const crdt::TextList& texts) {
@@ -83,15 +73,6 @@ PyObject* dict_of(const crdt::ClockView& clock) {
   return dict.release();
 }
 
-PyObject* vector_clock_of(const crdt::ClockView& clock) {
-  const Ref dict = Ref::steal(dict_of(clock));
-  return dict ? PyObject_CallOneArg(types_.vector_clock, dict.get()) : nullptr;
-}
-
-PyObject* status_of(crdt::Status status) {
-  return Py_NewRef(status == crdt::Status::active ? types_.active : types_.tombstone);
-}
-
 PyObject* hlc_tuple(const crdt::Hlc& stamp) {
   return Py_BuildValue("(LL)", static_cast<long long>(stamp.ms), static_cast<long long>(stamp.counter));
 }
@@ -117,7 +98,7 @@ PyObject* value_of(const crdt::EntryView& view, std::size_t field) {
     case field_signature:
       return view.is_signed ? text_of(view.signature) : Py_NewRef(Py_None);
     case field_status:
-      return status_of(view.status);
+      return Py_NewRef(view.status == crdt::Status::active ? types_.active : types_.tombstone);
     case field_vector_clock:
       return vector_clock_of(view.clock);
     case field_hlc:
@@ -129,15 +110,35 @@ PyObject* value_of(const crdt::EntryView& view, std::size_t field) {
   }
 }
 
+PyObject* wire_dict(const crdt::EntryView& view, PyObject* capabilities, bool with_key) {
+  Ref dict = Ref::steal(PyDict_New());
+  for (std::size_t field = 0; dict && field < (with_key ? kEntryFields : kV12Fields); ++field) {
+    const Ref value = field == field_capabilities && capabilities != nullptr ? Ref::share(capabilities)
+                                                                             : Ref::steal(wire_value_of(view, field));
+    const bool omitted = field >= kV12Fields && value.get() == Py_None;
+    if (!value || (!omitted && PyDict_SetItem(dict.get(), field_name(field), value.get()) < 0)) {
+      return nullptr;
+    }
+  }
+  return dict.release();
+}
+
 void raise_refused(Refusal refusal, PyObject* entity_id) {
   const bool type = refusal == Refusal::wrong_type || refusal == Refusal::not_a_mapping;
-  PyErr_Format(type ? PyExc_TypeError : PyExc_ValueError, "entry %R is refused: %s", entity_id,
-               registry::name_of(refusal));
+  Ref shown = Ref::steal(PyObject_Repr(entity_id));
+  if (!shown && PyErr_ExceptionMatches(PyExc_RecursionError) != 0) {
+    PyErr_Clear();
+    shown = Ref::steal(text_of("(nested too deeply to show)"));
+  }
+  if (shown) {
+    PyErr_Format(type ? PyExc_TypeError : PyExc_ValueError, "entry %U is refused: %s", shown.get(),
+                 registry::name_of(refusal));
+  }
 }
 
 void intern_field_names() {
   for (std::size_t i = 0; i < kEntryFields; ++i) {
-    names_.fields[i] = PyUnicode_InternFromString(kFieldNames[i].data());
+    field_names_[i] = PyUnicode_InternFromString(kFieldNames[i].data());
   }
 }
 

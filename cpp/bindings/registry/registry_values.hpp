@@ -10,7 +10,7 @@
 
 namespace peercore::bindings {
 
-/// The fields of an entry in v1.2's order (contract section 2), then those that only some have.
+/// The fields of an entry in v1.2's order, then the two that only signed entries have.
 enum EntryField : std::uint8_t {
   field_entity_id,
   field_entity_name,
@@ -61,18 +61,16 @@ struct RegistryTypes {
 
 // New references, or null with a Python error set.
 [[nodiscard]] PyObject* text_of(std::string_view utf8);
-/// Of text that is known to be ASCII.
-[[nodiscard]] PyObject* ascii_text_of(std::string_view ascii);
-[[nodiscard]] PyObject* iso_text_of(ZonedTime time);
 [[nodiscard]] PyObject* list_of(const crdt::TextList& texts);
 [[nodiscard]] PyObject* dict_of(const crdt::ClockView& clock);
-[[nodiscard]] PyObject* vector_clock_of(const crdt::ClockView& clock);
-[[nodiscard]] PyObject* status_of(crdt::Status status);
 [[nodiscard]] PyObject* hlc_tuple(const crdt::Hlc& stamp);
 
 /// A new value of one field, as the attribute of an entry has it.
 [[nodiscard]] PyObject* value_of(const crdt::EntryView& view, std::size_t field);
-/// What a Refusal of an entry that Python code hands over is to it: TypeError or ValueError, with the entity's id.
+/// The dict of `to_dict`. `capabilities`: the list to put in, or null for a new one. `with_key` adds `public_key` and
+/// `signature_v2` if the entry has them. May run Python code, so the view's bytes must not be the registry's.
+[[nodiscard]] PyObject* wire_dict(const crdt::EntryView& view, PyObject* capabilities, bool with_key);
+/// Sets the TypeError or ValueError for an invalid entry that the caller passed in.
 void raise_refused(registry::Refusal refusal, PyObject* entity_id);
 
 }  // namespace peercore::bindings

@@ -8,14 +8,14 @@
 namespace peercore::crdt {
 namespace {
 
-constexpr std::int64_t kMost = std::numeric_limits<std::int64_t>::max();
+constexpr std::int64_t kMax = std::numeric_limits<std::int64_t>::max();
 
 // The smallest stamp after this one. Only the largest of all has none and stays.
 Hlc next_after(const Hlc& stamp) noexcept {
-  if (stamp.counter != kMost) {
+  if (stamp.counter != kMax) {
     return {stamp.ms, stamp.counter + 1};
   }
-  return stamp.ms == kMost ? stamp : Hlc{stamp.ms + 1, 0};
+  return stamp.ms == kMax ? stamp : Hlc{stamp.ms + 1, 0};
 }
 
 }  // namespace

@@ -110,7 +110,7 @@ int compare_keys(const EntryView& a, const EntryView& b) {
 auto moment_of(ZonedTime time) noexcept { return std::tuple(time.us, time.offset_s); }
 
 // None is below any, an empty one included.
-auto seal_of(const EntryView& entry) noexcept {
+auto signatures_of(const EntryView& entry) noexcept {
   return std::tuple(entry.is_signed, entry.is_signed ? entry.signature : std::string_view(), entry.has_public_key,
                     entry.has_public_key ? entry.public_key : std::string_view(), entry.is_signed_v2,
                     entry.is_signed_v2 ? entry.signature_v2 : std::string_view());
@@ -126,7 +126,7 @@ Joined join_of_equal_keys(const EntryView& mine, const EntryView& theirs) noexce
     joined.winner = Winner::both;
     joined.view.version = theirs.version;
   }
-  if (seal_of(theirs) > seal_of(mine)) {
+  if (signatures_of(theirs) > signatures_of(mine)) {
     joined.winner = Winner::both;
     joined.view.is_signed = theirs.is_signed;
     joined.view.signature = theirs.signature;

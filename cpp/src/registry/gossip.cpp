@@ -48,8 +48,8 @@ std::size_t level_after(const Sketch& ours, const Sketch& theirs) {
   return level;
 }
 
-// Whether heartbeats leave the version as it is (fault F21). Who compares versions would let the entry expire, so it is
-// sent every time, as one that is not signed is after each heartbeat.
+// Whether heartbeats leave the version as it is. A peer that compares versions would let the entry expire,
+// so it is sent every time, as one that is not signed is after each heartbeat.
 bool has_silent_heartbeats(const crdt::Entry& entry) {
   return entry.is_signed() && entry.status() == crdt::Status::active;
 }
@@ -65,7 +65,7 @@ Gossip::Gossip(Options options) : options_(std::move(options)), peers_(0, TextHa
   }
 }
 
-// ---- who is known
+// ---- known nodes
 
 void Gossip::note_node(std::string_view node, std::int64_t now_us) {
   if (Peer* const peer = learn(node, options_.max_known_nodes)) {
@@ -75,8 +75,8 @@ void Gossip::note_node(std::string_view node, std::int64_t now_us) {
 
 void Gossip::note_owner(std::string_view node) { static_cast<void>(learn(node, options_.max_known_nodes / 2)); }
 
-// The node, which is known from now on unless `most` are already. Null: it is not.
-Gossip::Peer* Gossip::learn(std::string_view node, std::size_t most) {
+// The node, which is known from now on unless `limit` are already. Null: it is not.
+Gossip::Peer* Gossip::learn(std::string_view node, std::size_t limit) {
   if (Peers::value_type* const peer = recent_.find(node)) {
     return &peer->second;
   }
@@ -85,7 +85,7 @@ Gossip::Peer* Gossip::learn(std::string_view node, std::size_t most) {
   }
   auto peer = peers_.find(node);
   if (peer == peers_.end()) {
-    if (peers_.size() >= most) {
+    if (peers_.size() >= limit) {
       return nullptr;
     }
     known_.emplace(node);
@@ -168,10 +168,10 @@ Gossip::Effect Gossip::digest_to(std::string_view node, bool versions, const std
 
 std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_us, const Random& random) {
   ++rounds_;
-  const std::size_t most = options_.max_gossip_peers == 0 ? known_.size() : options_.max_gossip_peers;
+  const std::size_t limit = options_.max_gossip_peers == 0 ? known_.size() : options_.max_gossip_peers;
   const std::optional<std::string> sketch = first_sketch(registry, now_us);
   Effects effects;
-  for (const std::string* node : choose(most, now_us, random)) {
+  for (const std::string* node : choose(limit, now_us, random)) {
     const bool understands = options_.extended_digest && peers_.find(*node)->second.understands_stamps;
     effects.push_back(digest_to(*node, !understands, sketch));
   }
@@ -187,7 +187,7 @@ std::vector<Gossip::Effect> Gossip::anti_entropy(Registry& registry, std::int64_
   return {digest_to(node, true, first_sketch(registry, now_us))};
 }
 
-// ---- answers
+// ---- responses
 
 void Gossip::send(std::string_view to, const Slots& slots, Effects& out) const {
   const std::size_t batch = std::max<std::size_t>(options_.batch, 1);
@@ -214,8 +214,8 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
     return effects;
   }
   if (stamps && !digest.want.empty()) {
-    const auto most = std::min(digest.want.size(), Sketch::kSizes[Sketch::kLevels - 1]);
-    const auto end = digest.want.begin() + static_cast<std::ptrdiff_t>(most);
+    const auto limit = std::min(digest.want.size(), Sketch::kSizes[Sketch::kLevels - 1]);
+    const auto end = digest.want.begin() + static_cast<std::ptrdiff_t>(limit);
     send(from, with_fingerprints(registry, now_us, {digest.want.begin(), end}), effects);
     return effects;
   }
@@ -226,7 +226,7 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
     }
     registry.count_refusal(Refusal::invalid_sketch);
   }
-  // Without a list and with stamps that ask for nothing there is nothing to answer. Without stamps an empty list is
+  // Without a list and with stamps that ask for nothing there is nothing to send. Without stamps an empty list is
   // that of an empty registry.
   if (!stamps || !digest.versions.empty()) {
     on_versions(registry, from, digest, now_us, effects);
@@ -237,41 +237,41 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
 void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us,
                        Effects& out) const {
   const Sketch& ours = registry.sketch(theirs.level(), now_us);
-  Effect answer = digest_to(from, false, std::nullopt);
-  answer.reply = true;
+  Effect response = digest_to(from, false, std::nullopt);
+  response.reply = true;
   if (auto differences = ours.differences(theirs)) {
     send(from, with_fingerprints(registry, now_us, std::move(differences->mine)), out);
     if (!differences->theirs.empty()) {
-      answer.want = std::move(differences->theirs);
-      out.push_back(std::move(answer));
+      response.want = std::move(differences->theirs);
+      out.push_back(std::move(response));
     }
     return;
   }
   const std::size_t level = level_after(ours, theirs);
   if (level < Sketch::kLevels) {
-    answer.sketch = registry.sketch(level, now_us).encode();
-    out.push_back(std::move(answer));
+    response.sketch = registry.sketch(level, now_us).encode();
+    out.push_back(std::move(response));
     return;
   }
   // Asked for first: the other would send back what it has just got.
-  answer.all = true;
-  out.push_back(std::move(answer));
+  response.all = true;
+  out.push_back(std::move(response));
   send(from, everything(registry, now_us), out);
 }
 
-// Versions of different nodes are incomparable (fault F7), so an entry goes out wherever they differ; the winner rule
+// Versions of different nodes are incomparable, so an entry goes out wherever they differ; the winner rule
 // sorts it out. In the other direction only ids and versions count that v1.2 would send.
 void Gossip::on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
                          Effects& out) const {
   // An honest list can be as long as ours and grow; looking at a longer one is work for nothing.
-  const std::size_t most = registry.size() + registry.config().limits.max_message_entries;
-  const std::size_t looked_at = std::min(digest.versions.size(), most);
-  if (looked_at < digest.versions.size()) {
+  const std::size_t limit = registry.size() + registry.config().limits.max_message_entries;
+  const std::size_t examined = std::min(digest.versions.size(), limit);
+  if (examined < digest.versions.size()) {
     registry.count_refusal(Refusal::too_many_entries);
   }
   std::unordered_set<Slot> equal;
   bool lacking = false;
-  for (std::size_t i = 0; i < looked_at; ++i) {
+  for (std::size_t i = 0; i < examined; ++i) {
     const Digest::Version& theirs = digest.versions[i];
     const Slot slot = registry.find(theirs.id);
     if (slot == Registry::kNone || registry.is_expired(slot, now_us)) {
@@ -284,10 +284,10 @@ void Gossip::on_versions(Registry& registry, std::string_view from, const Digest
   }
   send(from, collect(registry, now_us, [&](Slot slot) { return !equal.contains(slot); }), out);
   if (lacking && !digest.reply) {
-    Effect answer = digest_to(from, true, std::nullopt);
-    answer.stamps = false;
-    answer.reply = true;
-    out.push_back(std::move(answer));
+    Effect response = digest_to(from, true, std::nullopt);
+    response.stamps = false;
+    response.reply = true;
+    out.push_back(std::move(response));
   }
 }
 

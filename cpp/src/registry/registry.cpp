@@ -5,7 +5,7 @@ namespace {
 
 // Old items that a small heap may hold before it is built anew.
 constexpr std::size_t kSpareItems = 64;
-// Changes that are cheaper to take over one by one than to make a sketch, or an index outside, anew for.
+// Changes that are cheaper to apply one by one than to rebuild the sketches.
 constexpr std::size_t kSpareChanges = 1024;
 
 }  // namespace
@@ -92,14 +92,12 @@ crdt::Entry Registry::erase(Slot slot) {
   order_.erase(record.order);
   if (record.lapse != 0) {
     lapsed_.erase(record.lapse);
-    unswept_.erase(record.lapse);
   }
   leave_sketch(record);
   entry_bytes_ -= record.entry.text_bytes();
   crdt::Entry gone = std::move(record.entry);
   table_.erase(slot);
   ++revision_;
-  note_change(slot);
   return gone;
 }
 
@@ -118,8 +116,8 @@ std::size_t Registry::memory_bytes() const noexcept {
   }
   constexpr std::size_t kCellBytes = 16;
   return table_.memory_bytes() + order_.memory_bytes() + capabilities_.memory_bytes() + expiry_.memory_bytes() +
-         lapsed_.memory_bytes() + unswept_.memory_bytes() + node_clock_.memory_bytes() + cells * kCellBytes +
-         (dirty_.capacity() + changes_.capacity()) * sizeof(Slot) + entry_bytes_;
+         lapsed_.memory_bytes() + node_clock_.memory_bytes() + cells * kCellBytes + dirty_.capacity() * sizeof(Slot) +
+         entry_bytes_;
 }
 
 // ---- the table and its indexes
@@ -177,36 +175,23 @@ void Registry::touch(Slot slot) {
   record.revision = ++revision_;
   leave_sketch(record);
   record.fingerprint = 0;
-  note_change(slot);
   if (sketches_.empty() || record.dirty) {
     return;
   }
   record.dirty = true;
   dirty_.push_back(slot);
-  if (dirty_.size() > 2 * table_.size() + kSpareChanges) {  // nobody asks for sketches any more
+  if (dirty_.size() > 2 * table_.size() + kSpareChanges) {  // sketches are no longer requested
     sketches_.clear();
     dirty_ = {};
   }
 }
 
-void Registry::note_change(Slot slot) {
-  if (!tracking_) {
-    return;
-  }
-  changes_.push_back(slot);
-  if (changes_.size() > 2 * table_.size() + kSpareChanges) {  // nobody asks any more
-    tracking_ = false;
-    changes_ = {};
-  }
-}
-
 // After every change of an entry: keeps the heap's promise of an item at or before the time at which it is due. One
-// that had lapsed lives again until its time is found to have passed, so that it is told about again then.
+// that had lapsed counts as live until it is found to be due again.
 void Registry::rearm(Slot slot) {
   Record& record = table_.value(slot);
   if (record.lapse != 0) {
     lapsed_.erase(record.lapse);
-    unswept_.erase(record.lapse);
     record.lapse = 0;
     arm(slot);
   } else if (due_us(record.entry) < record.alarm_us) {

@@ -30,7 +30,7 @@ Registry::Merged Registry::merge(Slot slot, const KeyView& id, const crdt::Entry
   Refusal refusal = refusal_of(entry, now_us);
   crdt::Winner winner = crdt::Winner::theirs;
   if (refusal == Refusal::none) {
-    winner = slot == kNone ? winner : settle(slot, entry, now_us);
+    winner = slot == kNone ? winner : pick_winner(slot, entry, now_us);
     if (winner != crdt::Winner::mine && !has_room(slot, entry)) {
       refusal = Refusal::registry_full;
     }
@@ -39,14 +39,14 @@ Registry::Merged Registry::merge(Slot slot, const KeyView& id, const crdt::Entry
     count_refusal(refusal);
     return {.change = Change::refused, .refusal = refusal};
   }
-  take_in_stamps(entry, now_us);
+  merge_stamps(entry, now_us);
   if (slot == kNone) {
     return {.change = Change::added, .slot = add(id, crdt::Entry(entry))};
   }
-  if (winner == crdt::Winner::theirs && is_earlier_life(slot, entry)) {
+  if (winner == crdt::Winner::theirs && is_from_before_restart(slot, entry)) {
     restamp(slot, this->entry(slot).view(), now_us);
     table_.value(slot).defended = true;
-    table_.value(slot).taken_back = false;
+    table_.value(slot).rewound = false;
     return {.change = Change::changed, .slot = slot};
   }
   if (needs_new_stamps(slot, entry, winner, now_us)) {
@@ -59,7 +59,7 @@ Registry::Merged Registry::merge(Slot slot, const KeyView& id, const crdt::Entry
     table_.value(slot).made_here = false;
     return {.change = Change::changed, .replaced = true, .slot = slot};
   }
-  const bool changed = winner == crdt::Winner::both && take_survivors(slot, entry);
+  const bool changed = winner == crdt::Winner::both && join_equal_keys(slot, entry);
   return {.change = changed ? Change::changed : Change::none, .slot = slot};
 }
 
@@ -150,7 +150,7 @@ Refusal Registry::refusal_of(const crdt::EntryView& entry, std::int64_t now_us) 
   return is_ahead(entry.last_heartbeat.us, now_us) ? Refusal::heartbeat_ahead : Refusal::none;
 }
 
-// Whether a stamp or a time is further ahead of this node's clock than it believes.
+// Whether a stamp or a time is further ahead of this node's clock than the drift bound allows.
 bool Registry::is_ahead(const crdt::Hlc& stamp, std::int64_t now_us) const noexcept {
   return is_ahead(saturating_multiply(stamp.ms, kMicrosecondsPerMillisecond), now_us);
 }
@@ -170,7 +170,7 @@ bool Registry::has_room(Slot slot, const crdt::EntryView& entry) const noexcept 
 }
 
 // The first part of the order nearly always decides, and without a look at the stored entry's texts.
-crdt::Winner Registry::settle(Slot slot, const crdt::EntryView& entry, std::int64_t now_us) const {
+crdt::Winner Registry::pick_winner(Slot slot, const crdt::EntryView& entry, std::int64_t now_us) const {
   const crdt::Entry& mine = this->entry(slot);
   if (config_.merge_policy == MergePolicy::v1_2) {
     return crdt::v1_2_winner(mine.view(), entry);
@@ -186,21 +186,21 @@ crdt::Winner Registry::settle(Slot slot, const crdt::EntryView& entry, std::int6
 }
 
 // Whether the entry is of a registration by this node before the one that it would displace. The two times are of one
-// wall clock, which may have been set back in between: by as much as others accept, or by more, which `taken_back`
+// wall clock, which may have been set back in between: by as much as others accept, or by more, which `rewound`
 // tells. But it can also be of another process with this node's id, such as the one that takes its place: two that both
 // defend theirs would go on for ever, so a later time counts for the first time only. An entry that arrived is never
 // defended: what came from others follows the winner rule alone.
-bool Registry::is_earlier_life(Slot slot, const crdt::EntryView& entry) const noexcept {
+bool Registry::is_from_before_restart(Slot slot, const crdt::EntryView& entry) const noexcept {
   const Record& record = table_.value(slot);
   if (config_.merge_policy != MergePolicy::join || !config_.restart_safe || !record.made_here || !record.own ||
       entry.node_id != config_.node_id) {
     return false;
   }
   const std::int64_t drift_us = record.defended ? -1 : config_.max_drift_us.value_or(0);
-  return record.taken_back || entry.registered_at.us <= saturating_add(record.entry.view().registered_at.us, drift_us);
+  return record.rewound || entry.registered_at.us <= saturating_add(record.entry.view().registered_at.us, drift_us);
 }
 
-// Whether what this node said in this life would lose somewhere to `entry`, although it should hold.
+// Whether an entry that this node made since it started would lose somewhere to `entry`, although it should hold.
 bool Registry::needs_new_stamps(Slot slot, const crdt::EntryView& entry, crdt::Winner winner,
                                 std::int64_t now_us) const {
   const Record& record = table_.value(slot);
@@ -235,11 +235,11 @@ void Registry::follow_clock_back(std::int64_t now_us) {
     state.hlc = clock_.tick(now_us / kMicrosecondsPerMillisecond);
     state.last_heartbeat.us = std::min(state.last_heartbeat.us, now_us);
     replace(item.slot, state);
-    table_.value(item.slot).taken_back = true;
+    table_.value(item.slot).rewound = true;
   }
 }
 
-// Stores a state of an own entry with new stamps. What is signed keeps its version (F21).
+// Stores a state of an own entry with new stamps. What is signed keeps its version.
 void Registry::restamp(Slot slot, crdt::EntryView state, std::int64_t now_us) {
   if (!state.is_signed && !state.is_signed_v2) {
     state.version = next_version(slot);
@@ -250,8 +250,8 @@ void Registry::restamp(Slot slot, crdt::EntryView state, std::int64_t now_us) {
   replace(slot, state);
 }
 
-// Of two states with equal keys: what survives of both. False when that is what was there.
-bool Registry::take_survivors(Slot slot, const crdt::EntryView& theirs) {
+// Of two states with equal keys: stores their join. False if that changes nothing.
+bool Registry::join_equal_keys(Slot slot, const crdt::EntryView& theirs) {
   crdt::Entry& entry = table_.value(slot).entry;
   const crdt::EntryView before = entry.view();
   const crdt::EntryView view = crdt::join(before, theirs).view;
@@ -270,7 +270,7 @@ bool Registry::take_survivors(Slot slot, const crdt::EntryView& theirs) {
 }
 
 // Also from an entry that loses: what its sender has seen, happened.
-void Registry::take_in_stamps(const crdt::EntryView& entry, std::int64_t now_us) {
+void Registry::merge_stamps(const crdt::EntryView& entry, std::int64_t now_us) {
   const bool joining = config_.merge_policy == MergePolicy::join;
   if (joining) {
     clock_.merge(entry.hlc, now_us / kMicrosecondsPerMillisecond, std::numeric_limits<std::int64_t>::max());
@@ -282,8 +282,8 @@ void Registry::take_in_stamps(const crdt::EntryView& entry, std::int64_t now_us)
   }
 }
 
-// The node's counter + 1; after a restart beyond what the entry that is replaced has counted in a former life, and with
-// its heartbeats, so that v1.2 peers, who compare versions, ask for the new one (F7).
+// The node's counter + 1; after a restart beyond what the entry that is replaced has counted before it, and with
+// its heartbeats, so that v1.2 peers, who compare versions, ask for the new one.
 std::int64_t Registry::next_version(Slot slot) {
   if (slot != kNone && config_.restart_safe && table_.value(slot).own) {
     local_version_ = std::max(local_version_, entry(slot).version());
@@ -292,7 +292,7 @@ std::int64_t Registry::next_version(Slot slot) {
 }
 
 // After everything this node has seen, and after the entry that is replaced, be it beyond the drift bound: this node's
-// clock does not follow it there (F4).
+// clock does not follow it there.
 crdt::Hlc Registry::next_hlc(Slot slot, std::int64_t now_us) {
   const std::int64_t now_ms = now_us / kMicrosecondsPerMillisecond;
   const crdt::Hlc stamp = clock_.tick(now_ms);

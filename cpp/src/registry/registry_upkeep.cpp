@@ -24,16 +24,6 @@ Registry::Cleaned Registry::cleanup_expired(std::int64_t now_us, const std::func
   return cleaned;
 }
 
-void Registry::sweep_expired(std::int64_t now_us, const std::function<void(Slot)>& gone) {
-  expire(now_us);
-  for (const OrderedSlots::Item& item : unswept_.items()) {
-    if (item.slot != OrderedSlots::kErased) {
-      gone(item.slot);
-    }
-  }
-  unswept_.clear();
-}
-
 const Sketch& Registry::sketch(std::size_t level, std::int64_t now_us) {
   expire(now_us);
   if (sketches_.empty()) {
@@ -48,9 +38,9 @@ const Sketch& Registry::sketch(std::size_t level, std::int64_t now_us) {
   return sketches_[level];
 }
 
-// ---- what time does
+// ---- expiry
 
-// Takes in that it is `now_us`: what has become due goes to lapsed_ and leaves the sketches.
+// Advances to `now_us`: what has become due goes to lapsed_ and leaves the sketches.
 void Registry::expire(std::int64_t now_us) {
   if (now_us < expired_until_us_) {
     revive_later_than(now_us);
@@ -76,13 +66,10 @@ void Registry::lapse(Slot slot) {
   Record& record = table_.value(slot);
   record.lapse = next_lapse_++;
   lapsed_.insert(record.lapse, slot);
-  if (record.entry.status() == crdt::Status::active) {
-    unswept_.insert(record.lapse, slot);
-  }
   leave_sketch(record);
 }
 
-// The wall clock was stepped back: what had become due is not any more. For an index outside it has changed.
+// The wall clock was stepped back: what had become due is not any more.
 void Registry::revive_later_than(std::int64_t now_us) {
   const std::vector<OrderedSlots::Item> lapsed = lapsed_.items();
   for (const OrderedSlots::Item& item : lapsed) {

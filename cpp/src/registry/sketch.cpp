@@ -16,7 +16,7 @@ constexpr unsigned kFormat = 0x10;
 constexpr std::size_t kSumBytes = sizeof(std::uint32_t) + sizeof(std::uint64_t);
 // A number below 2^31, in bytes of 7 bits.
 constexpr std::size_t kNumberBytes = 5;
-constexpr std::uint64_t kLargestNumber = std::numeric_limits<std::int32_t>::max();
+constexpr std::uint64_t kMaxNumber = std::numeric_limits<std::int32_t>::max();
 
 // Finalizer of SplitMix64 (Steele, Lea, Flood 2014; constants by Stafford).
 std::uint64_t mix_position(std::uint64_t value) noexcept {
@@ -63,7 +63,7 @@ class Reader {
       value |= std::uint64_t{byte & 0x7FU} << (7U * size);
       if (byte < 0x80U) {
         rest_.remove_prefix(size + 1);
-        const bool valid = (byte != 0 || size == 0) && value <= kLargestNumber;
+        const bool valid = (byte != 0 || size == 0) && value <= kMaxNumber;
         return valid ? std::optional(static_cast<std::uint32_t>(value)) : std::nullopt;
       }
     }
@@ -147,13 +147,13 @@ std::optional<Sketch::Differences> Sketch::differences(const Sketch& other) cons
   Sketch rest = *this;
   rest.subtract(other);
   Differences found;
-  std::vector<std::size_t> to_look_at(cells_.size());
-  for (std::size_t at = 0; at < to_look_at.size(); ++at) {
-    to_look_at[at] = at;
+  std::vector<std::size_t> pending(cells_.size());
+  for (std::size_t at = 0; at < pending.size(); ++at) {
+    pending[at] = at;
   }
-  while (!to_look_at.empty()) {
-    const std::size_t at = to_look_at.back();
-    to_look_at.pop_back();
+  while (!pending.empty()) {
+    const std::size_t at = pending.back();
+    pending.pop_back();
     if (!rest.holds_one(at)) {
       continue;
     }
@@ -166,7 +166,7 @@ std::optional<Sketch::Differences> Sketch::differences(const Sketch& other) cons
     (count > 0 ? found.mine : found.theirs).push_back(fingerprint);
     rest.toggle(fingerprint, -count);
     const Positions places = rest.positions(fingerprint);
-    to_look_at.insert(to_look_at.end(), places.begin(), places.end());
+    pending.insert(pending.end(), places.begin(), places.end());
   }
   std::sort(found.mine.begin(), found.mine.end());
   std::sort(found.theirs.begin(), found.theirs.end());
@@ -224,8 +224,8 @@ bool Sketch::counts_agree() const noexcept {
 }
 
 std::optional<Sketch> Sketch::decode(std::string_view text) {
-  constexpr std::size_t kLargest = 1 + kSizes[kLevels - 1] * (kNumberBytes + kSumBytes);
-  if (text.size() > (kLargest + 2) / 3 * 4) {
+  constexpr std::size_t kMaxBytes = 1 + kSizes[kLevels - 1] * (kNumberBytes + kSumBytes);
+  if (text.size() > (kMaxBytes + 2) / 3 * 4) {
     return std::nullopt;
   }
   const auto bytes = crypto::base64_decode(text);

@@ -1,4 +1,4 @@
-"""Which agents of a `ServiceRegistry` can do what, without a look at every one of them."""
+"""An index of a `ServiceRegistry`'s agents by capability."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from peercore.registry.service_info import ServiceInfo
 
 
 class AgentIndex:
-    """Finds agents by capability, as exactly as looking through `agents` does.
+    """Finds agents by capability, with the same result as a scan of `agents`.
 
-    v1.2 hands out the agents themselves, and even their dict, so any caller may change them without a word. Agents that
-    somebody still has are looked at again before each answer; the others cannot have changed. Whoever changes `agents`
-    says so. Everything needs the lock of their owner.
+    v1.2 hands out the agents themselves, and even their dict, so callers may change them in place. Agents that a caller
+    still references are "dirty": they are indexed again before each query. The owner reports its own changes of
+    `agents`, and holds its lock for every call.
     """
 
     def __init__(self, agents: Mapping[str, ServiceInfo]) -> None:
         self._agents = agents
         self._exposed = False
-        self._all_doubtful = False
+        self._all_dirty = False
         self.reset()
 
     # -- what happens to the agents
@@ -29,10 +29,10 @@ class AgentIndex:
     def reset(self) -> None:
         """Any of them may have changed."""
         self._groups: dict[Any, dict[str, int]] = {}  # capability -> ids, with their places in the order of arrival
-        self._known: dict[str, tuple[Any, ...]] = {}  # id -> the capabilities that it stands under
+        self._known: dict[str, tuple[Any, ...]] = {}  # id -> the capabilities that it is indexed under
         self._places = dict(zip(self._agents, itertools.count()))
         self._next = len(self._places)
-        self._doubtful = dict.fromkeys(self._places)
+        self._dirty = dict.fromkeys(self._places)
         self.listed: list[ServiceInfo] | None = None
         """What `all` returned, as long as it is still true. A copy of it may be given out without the lock."""
 
@@ -41,19 +41,19 @@ class AgentIndex:
         if entity_id not in self._places:
             self._places[entity_id] = self._next
             self._next += 1
-        self._doubtful[entity_id] = self.listed = None
+        self._dirty[entity_id] = self.listed = None
 
     def removed(self, entity_id: str) -> None:
         """An agent has gone."""
-        self._stand_under(entity_id, ())
+        self._index_under(entity_id, ())
         self._places.pop(entity_id, None)
-        self._doubtful.pop(entity_id, None)
+        self._dirty.pop(entity_id, None)
         self.listed = None
 
     def all(self) -> list[ServiceInfo]:
         """Return a new list of all agents, for a caller who gets them themselves."""
         agents = list(self._agents.values())
-        self._all_doubtful = True
+        self._all_dirty = True
         if not self._exposed:
             self.listed = agents.copy()
         return agents
@@ -61,7 +61,7 @@ class AgentIndex:
     def given_out(self, agents: Iterable[ServiceInfo]) -> None:
         """A caller gets these agents themselves."""
         for info in agents:
-            self._doubtful[info.entity_id] = None
+            self._dirty[info.entity_id] = None
 
     def exposed(self) -> None:
         """A caller gets the dict of agents."""
@@ -73,37 +73,37 @@ class AgentIndex:
         """Return the agents in whose list `capability` is, in order of arrival."""
         if self._exposed:
             if _core.references(self, "_agents") > 2:  # its owner's and this one
-                return self._looked_through(capability)
+                return self._scan(capability)
             self._exposed = False
             self.reset()
-        if self._all_doubtful:
-            self._all_doubtful, self.listed = False, None  # its references would count as a caller's
-            self._doubtful = dict.fromkeys(self._agents)
+        if self._all_dirty:
+            self._all_dirty, self.listed = False, None  # its references would count as a caller's
+            self._dirty = dict.fromkeys(self._agents)
         try:
-            if self._doubtful:
-                doubtful, self._doubtful = self._doubtful, {}
-                for entity_id in doubtful:
-                    self._look_at(entity_id)
+            if self._dirty:
+                dirty, self._dirty = self._dirty, {}
+                for entity_id in dirty:
+                    self._reindex(entity_id)
             return [self._agents[entity_id] for entity_id in self._groups.get(capability, ())]
         except (TypeError, KeyError):  # what cannot be a key, or an agent under another id than its own
             self.reset()
-            return self._looked_through(capability)
+            return self._scan(capability)
 
-    def _looked_through(self, capability: Any) -> list[ServiceInfo]:
+    def _scan(self, capability: Any) -> list[ServiceInfo]:
         return [info for info in self._agents.values() if capability in info.capabilities]
 
-    def _look_at(self, entity_id: str) -> None:
+    def _reindex(self, entity_id: str) -> None:
         shared = _core.references(self._agents, entity_id) > 1
         info = self._agents[entity_id]
         if isinstance(info.capabilities, str):  # type: ignore[unreachable]  # a caller has set it
-            raise TypeError("a text has more in it than its characters")
+            raise TypeError("a str also contains its substrings, so it cannot be indexed")
         capabilities = tuple(info.capabilities)
         if capabilities != self._known.get(entity_id, ()):
-            self._stand_under(entity_id, capabilities)
+            self._index_under(entity_id, capabilities)
         if shared or _core.references(info, "capabilities") > 1:
-            self._doubtful[entity_id] = None
+            self._dirty[entity_id] = None
 
-    def _stand_under(self, entity_id: str, capabilities: tuple[Any, ...]) -> None:
+    def _index_under(self, entity_id: str, capabilities: tuple[Any, ...]) -> None:
         for capability in self._known.pop(entity_id, ()):
             group = self._groups.get(capability, {})
             group.pop(entity_id, None)

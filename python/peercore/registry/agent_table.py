@@ -1,4 +1,4 @@
-"""The agents of a `ServiceRegistry` in memory, and how they and the file, which others write too, become one."""
+"""The agents of a `ServiceRegistry` in memory, merged with the file that other processes write too."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 logger = get_logger("services.registry")
 
 Record = dict[str, Any]
-_TURNS = 3  # times that a save starts again because a process that does not lock has written meanwhile
+_MAX_ATTEMPTS = 3  # times that a save starts again because a process that does not lock has written meanwhile
 _FIELDS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at", "solana_address")
 _ALIVE = timedelta(seconds=60)
 
@@ -135,7 +135,7 @@ class AgentTable:
             self.index.put(info.entity_id)
 
     def remove(self, entity_id: str, until: datetime) -> bool:
-        """Remove an agent; False if there is none. A heartbeat after `until` in the file is one of a new life."""
+        """Remove an agent; False if there is none. A heartbeat after `until` in the file is of a new registration."""
         with self.lock:
             if self.services.pop(entity_id, None) is None:
                 return False
@@ -161,7 +161,7 @@ class AgentTable:
             self.unsaved = False
 
     def refresh(self) -> None:
-        """Take over what other processes have saved since our last look. Waits for no writer, and raises nothing."""
+        """Take over what other processes have saved since the last read. Waits for no writer, and raises nothing."""
         seen = self._seen
         if not self._file.has_changed(seen) or self._writing or self.lock.mine():
             return
@@ -169,7 +169,7 @@ class AgentTable:
             self._merge(self._file.read(), seen)
 
     def save(self) -> None:
-        """Write all agents, with what others have written since our last look. `save_error` says if it failed.
+        """Write all agents, with what others have written since the last read. `save_error` says if it failed.
 
         An error is logged, never raised; the file is then what it was, and the agents are still here.
         """
@@ -187,7 +187,7 @@ class AgentTable:
             self.unsaved, self.save_error = False, None
 
     def _save(self) -> None:
-        for _ in range(_TURNS):
+        for _ in range(_MAX_ATTEMPTS):
             self._writing = False
             while self._file.stamp() != (seen := self._seen) and not self._merge(self._file.read(), seen):
                 pass  # `refresh` merged another version meanwhile
@@ -200,7 +200,9 @@ class AgentTable:
             if written is not None:
                 break
         else:
-            raise OSError(f"{self.path} is written by another process all the time")
+            raise OSError(
+                f"{self.path} was replaced by another process during each of {_MAX_ATTEMPTS} attempts to save"
+            )
         with self.lock:
             self._base, self._seen, self._damage = base, written, None
             self._unreadable = known[len(base) :]

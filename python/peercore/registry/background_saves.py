@@ -13,6 +13,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
+from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.marked_lock import MarkedLock
@@ -28,12 +29,12 @@ _SAVE_TIMES = 20  # nor more than one in this many times a save's CPU time, for 
 
 
 class Task(Enum):
-    """What can be asked for. Of what waits together, saves come first and reloads next."""
+    """Work for the background thread. In one batch, saves come before reloads."""
 
     SAVE = "save"
     RELOAD = "reload"
     WAIT = "wait"
-    """Nothing but the end of what was asked for before."""
+    """Only waits for earlier tasks."""
 
 
 class _Request(NamedTuple):
@@ -52,10 +53,11 @@ class BackgroundSaves:
     def __init__(self, table: AgentTable) -> None:
         self._table = table
         self._renew()
-        _register(self)
+        _live[id(self)] = self
+        reset_after_fork(self, BackgroundSaves._after_fork)
 
     def _renew(self) -> None:
-        self._turn = MarkedLock()
+        self._save_lock = MarkedLock()
         self._waiting: list[_Request] = []
         self._thread: threading.Thread | None = None
         self._heartbeats_unsaved = False
@@ -92,48 +94,48 @@ class BackgroundSaves:
         with self._table.lock:
             self._timer = None
         if self._has_heartbeats():
-            self.ask(Task.SAVE)
+            self.submit(Task.SAVE)
 
     def _has_heartbeats(self) -> bool:
-        """Whether heartbeats wait to be saved. Those of a folder that was deleted are of no use to anybody."""
+        """Whether heartbeats wait to be saved. Those of a folder that was deleted are dropped."""
         return self._heartbeats_unsaved and os.path.isdir(self.path.parent)
 
-    # -- asking the background
+    # -- in the background thread
 
-    def ask(self, task: Task, finish: Callable[[bool], None] = lambda saved: None) -> None:
+    def submit(self, task: Task, finish: Callable[[bool], None] = lambda saved: None) -> None:
         """Have `task` done soon, and `finish` called, in that thread, with whether the file has everything.
 
-        A save that is under way already does not count: it may not have the last change.
+        A save in progress does not count: it may not have the last change.
         """
         with self._table.lock:  # also while the thread is started, so that no signal handler waits for it meanwhile
             self._waiting.append(_Request(task, finish))
             if self._thread is not None:
                 return
-            self._thread = threading.Thread(target=self._run, name="peercore registry save", daemon=False)
+            self._thread = threading.Thread(target=self._work, name="peercore registry save", daemon=False)
             try:
                 self._thread.start()
                 return
             except RuntimeError:  # the interpreter is ending, or there are too many threads
                 self._thread = threading.current_thread()
-        self._run()
+        self._work()
 
-    async def asked(self, task: Task) -> bool:
+    async def run(self, task: Task) -> bool:
         """Have `task` done and wait for it; whether the file has everything. When cancelled it is done all the same."""
         loop = asyncio.get_running_loop()
         done: asyncio.Future[bool] = loop.create_future()
 
-        def settle(saved: bool) -> None:
+        def resolve(saved: bool) -> None:
             if not done.done():
                 done.set_result(saved)
 
         def finish(saved: bool) -> None:
-            with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits any more
-                loop.call_soon_threadsafe(settle, saved)
+            with contextlib.suppress(RuntimeError):  # the loop is closed: the waiter is gone
+                loop.call_soon_threadsafe(resolve, saved)
 
-        self.ask(task, finish)
+        self.submit(task, finish)
         return await done
 
-    def _run(self) -> None:
+    def _work(self) -> None:
         while True:
             with self._table.lock:
                 batch, self._waiting = self._waiting, []
@@ -142,15 +144,15 @@ class BackgroundSaves:
                     return
             saved = False
             try:
-                saved = self._do({each.task for each in batch})
-            except Exception:  # whoever waits would wait for ever, and the interpreter's end with them
+                saved = self._perform({each.task for each in batch})
+            except Exception:  # or the waiters, and the interpreter's exit, would hang
                 logger.exception("%s: saving or reloading the agents failed", self.path)
             for each in batch:
                 each.finish(saved)
 
-    def _do(self, tasks: set[Task]) -> bool:
+    def _perform(self, tasks: set[Task]) -> bool:
         """Do what is among `tasks`; whether the file has everything then, whatever others begin afterwards."""
-        with self._turn:
+        with self._save_lock:
             if Task.SAVE in tasks:
                 self._heartbeats_unsaved, began = False, time.thread_time()
                 self._table.save()
@@ -159,22 +161,22 @@ class BackgroundSaves:
                 self._table.load()
             return not self._table.unsaved
 
-    # -- doing it here
+    # -- in the caller's thread
 
     def save_now(self) -> bool:
-        """Save in this thread; whether it worked. Where that could never end, have it done in the background."""
+        """Save in this thread; whether it worked. Where that would deadlock, save in the background."""
         if not self._inside():
-            return self._do({Task.SAVE})
-        self.ask(Task.SAVE)
+            return self._perform({Task.SAVE})
+        self.submit(Task.SAVE)
         return not self._table.unsaved
 
     def wait(self) -> None:
-        """Wait until the background has done what it was asked for, unless that could never end."""
+        """Wait until the background thread is done, unless that would deadlock."""
         if self._inside() or self._thread is None or self._thread is threading.current_thread():
             return
         gate = threading.Lock()  # a plain one: releasing it cannot block the background thread
         gate.acquire()
-        self.ask(Task.WAIT, lambda saved: gate.release())
+        self.submit(Task.WAIT, lambda saved: gate.release())
         gate.acquire()
 
     def flush(self) -> bool:
@@ -183,18 +185,16 @@ class BackgroundSaves:
         return not (self._table.unsaved or self._has_heartbeats()) or self.save_now()
 
     def _inside(self) -> bool:
-        return self._turn.mine() or self._table.lock.mine()
+        return self._save_lock.mine() or self._table.lock.mine()
 
-    def after_fork(self) -> None:
+    def _after_fork(self) -> None:
         """Forget the thread, which the child does not have, and its work, which the parent does."""
         self._renew()
         self._table.after_fork()
 
 
 _live: weakref.WeakValueDictionary[int, BackgroundSaves] = weakref.WeakValueDictionary()
-"""All there are, by `id`. A WeakSet could not be gone through while another thread makes one."""
-_hooks = threading.Lock()
-_prepared = False
+"""By `id`. A WeakSet cannot be iterated while another thread adds to it."""
 
 
 def others_on(path: Path) -> list[BackgroundSaves]:
@@ -206,23 +206,7 @@ def _all() -> list[BackgroundSaves]:
     return [saves for reference in _live.valuerefs() if (saves := reference()) is not None]
 
 
-def _register(saves: BackgroundSaves) -> None:
-    global _prepared
-    with _hooks:
-        _live[id(saves)] = saves
-        if not _prepared:
-            _prepared = True
-            atexit.register(_finish)
-            os.register_at_fork(after_in_child=_forget)
-
-
-def _finish() -> None:
+@atexit.register
+def _flush_all() -> None:
     for saves in _all():
         saves.flush()
-
-
-def _forget() -> None:
-    global _hooks
-    _hooks = threading.Lock()
-    for saves in _all():
-        saves.after_fork()

@@ -1,4 +1,4 @@
-"""The peers that a node knows before anybody has told it of one: from a file, or from the environment.
+"""The peers that a node knows at its start: from a file, or from the environment.
 
 `PEERCORE_BOOTSTRAP_FILE`: path of a JSON file, a list of peers or an object with such a list under `peers`, where a
 peer is ``{"node_id": "node-b", "endpoint": "http://host-b:8000"}`` (other keys are ignored).
@@ -23,7 +23,7 @@ PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"
 
 MAX_FILE_BYTES = 2**20
 MAX_PEERS = 10_000
-"""Of one source. A list that somebody writes is far shorter; gossip finds the rest."""
+"""Of one source. A hand-written list is far shorter; gossip finds the rest."""
 MAX_NODE_ID_CHARS = 256
 MAX_ENDPOINT_CHARS = 2048
 
@@ -147,13 +147,13 @@ def _endpoint(value: Any) -> str:
     return endpoint
 
 
-def _text(value: Any, name: str, longest: int) -> str:
+def _text(value: Any, name: str, max_chars: int) -> str:
     if value is None:
         raise ValueError(f"{name} is missing")
     if not isinstance(value, str):
         raise ValueError(f"{name} must be a text, not {type(value).__name__}: {value!r:.80}")
     if not value or not value.isprintable() or any(map(str.isspace, value)):
-        raise ValueError(f"{name} must be printable and without blanks, got {value[:longest]!r}")
-    if len(value) > longest:
-        raise ValueError(f"{name} is longer than {longest} characters")
+        raise ValueError(f"{name} must be printable and without blanks, got {value[:max_chars]!r}")
+    if len(value) > max_chars:
+        raise ValueError(f"{name} is longer than {max_chars} characters")
     return value

@@ -1,4 +1,4 @@
-"""Hands gossip to the callbacks of a registry, plain and async ones (contract 3.1; fault F10)."""
+"""Hands gossip to the callbacks of a registry, plain and async ones."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore.base.logs import get_logger
-from peercore.registry.under_way import UnderWay
+from peercore.registry.bounded_tasks import BoundedTaskSet
 
 logger = get_logger("services.distributed_registry")
 
 GossipCallback = Callable[[str, dict[str, Any]], Any]
 """Takes the destination's node id and a message. What it returns may be awaitable."""
 
-MOST_CALLS = 1000
-"""Async calls under way: as many messages as a million entries take. A later round makes up for dropped ones."""
+MAX_CALLS = 1000
+"""Async calls in progress: as many messages as a million entries take. A later round makes up for dropped ones."""
 
 
 class GossipCallbacks:
     """Calls each callback with each message. If one raises, that is logged and the others are called all the same.
 
     What an async one returns is awaited in a task of the running loop, or, where no loop runs, before `emit` returns.
-    dropped: messages given up, because too many calls were under way or this one took too long.
+    dropped: messages given up, because too many calls were in progress or this one took too long.
     """
 
     def __init__(self, callbacks: list[GossipCallback]) -> None:
         self._callbacks = callbacks
-        self._calls = UnderWay(MOST_CALLS)
+        self._calls = BoundedTaskSet(MAX_CALLS)
         self.dropped = 0
 
     def emit(self, node_id: str, message: dict[str, Any]) -> None:
@@ -46,10 +46,10 @@ class GossipCallbacks:
                 self._calls.run(self._finish(result))
             else:
                 self.dropped += 1
-                _give_up(result)
+                _discard(result)
 
     async def end(self, deadline: float) -> None:
-        """Wait for the calls that this loop has under way, until `deadline` on its clock; then cancel them."""
+        """Wait for this loop's calls, until `deadline` on its clock; then cancel them."""
         await self._calls.end(deadline)
 
     async def _finish(self, result: Awaitable[Any]) -> None:
@@ -62,7 +62,7 @@ class GossipCallbacks:
             logger.error("Gossip callback failed: %s", error, exc_info=True)
 
 
-def _give_up(result: Any) -> None:
+def _discard(result: Any) -> None:
     """End a coroutine that was never awaited, or a future."""
     end = getattr(result, "close", None) or getattr(result, "cancel", None)
     if end is not None:

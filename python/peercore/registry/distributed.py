@@ -1,8 +1,9 @@
-"""The distributed registry of one node (contract: distributed_registry, sections 3, 6 and 8)."""
+"""The distributed registry of one node."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -11,19 +12,19 @@ from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple  # noqa: UP03
 from peercore import _core
 from peercore.base.native import native
 from peercore.originals import Originals
+from peercore.registry.bounded_tasks import BoundedTaskSet
 from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry
 from peercore.registry.links import LinkGossip
-from peercore.registry.options import RegistryOptions, Validator
-from peercore.registry.own_expiry import AskedEntries
+from peercore.registry.options import Validator, check_bootstrap, resolve_options
+from peercore.registry.own_expiry import ScanningQueries
 from peercore.registry.ownership import Owners
 from peercore.registry.received import plain_digest, plain_message
 from peercore.registry.refusals import RefusalLog
 from peercore.registry.service_registry import ServiceRegistry
 from peercore.registry.signing import OwnSignatures
-from peercore.registry.under_way import UnderWay
 from peercore.registry.upkeep import Upkeep
-from peercore.registry.validation import Gate
+from peercore.registry.validation import SignatureGate
 from peercore.registry.vector_clock import VectorClock
 from peercore.registry.views import EntriesView, NodesView
 
@@ -32,8 +33,8 @@ if TYPE_CHECKING:
     from peercore.node.node import Node
 
 
-_AT_ONCE = 200
-"""Signed entries that are merged before the loop goes on: less than a millisecond's work."""
+_VERIFY_BATCH = 200
+"""Signed entries that are merged between two loop iterations: about a millisecond's work."""
 
 
 def _seed() -> int:
@@ -45,22 +46,43 @@ class DistributedRegistry(_core.DistributedRegistry):
     """The cluster's agents as this node knows them, kept equal to what the others know by gossip.
 
     Queries come from indexes. Entries that it returns are the stored ones: assigning to them changes the registry.
-    Whatever arrives is checked first; what is refused is counted by reason in `get_stats()["rejected"]`, and nothing
-    that others send makes a method raise. The options beside v1.2's parameters are those of contract section 8:
+    Received entries are checked first. Rejected ones are counted by reason in `get_stats()["rejected"]` and raise
+    nothing. Each call is atomic under the GIL. Any event loop may be used, or none.
 
-    merge_policy: "join", or "v1.2" for its order-dependent rule. restart_safe: own stamps go on from what others
-    remember. max_clock_drift: seconds that a stamp or a heartbeat may be ahead of this node's clock; None: no bound.
-    extended_digest: find differences with sketches among peers that know them. digest_target: "peer", or "self" for
-    v1.2's address. max_gossip_peers: nodes a round goes to; 0: all. keep_own_expired, show_tombstones, copy_on_read,
-    reject_naive, emit_public_key: as there. validator: checks signatures; without a valid one an entry is refused
-    unless require_signatures is False. identity: the `peercore.Identity` that signs what this node registers, changes
-    and removes, in the validator's scheme. max_entries, max_bytes, max_message_entries: bounds on what others can make
-    it hold. bootstrap: a list of node ids, or `BootstrapPeer`s, known from the start. transport: a `peercore.Node` that
-    carries the gossip to and from its peers; `node_id` is its peer id. clock: seconds since the epoch; `is_alive` and
-    `is_expired` of an entry go by the machine's.
-
-    Not for several threads at once beyond what the interpreter's lock gives: each call is whole. Any event loop may be
-    used, or none.
+    Parameters
+    ----------
+    node_id, local_registry, gossip_interval, cleanup_interval, anti_entropy_interval, tombstone_ttl
+        As in v1.2; times in seconds.
+    max_gossip_peers
+        Nodes that a round goes to; 0: all.
+    merge_policy
+        "join", or "v1.2" for its order-dependent rule.
+    restart_safe
+        Continue this node's stamps from what other nodes remember of it.
+    emit_public_key, extended_digest
+        Send public keys and v2 signatures; find differences by sketches with peers that know them.
+    digest_target
+        "peer", or "self" to address digests to this node, as v1.2 does.
+    keep_own_expired, show_tombstones
+        As in v1.2: cleanup keeps this node's expired entries; queries return tombstones.
+    copy_on_read, reject_naive
+        Queries return copies; times without an offset are rejected instead of read as UTC.
+    max_clock_drift
+        Seconds that a stamp or heartbeat may be ahead of this node's clock; None: no limit.
+    max_entries, max_bytes, max_message_entries
+        Limits on what other nodes can make it store.
+    validator, require_signatures
+        Checks signatures. Unsigned entries are then rejected, unless `require_signatures` is False.
+    identity
+        Signs what this node registers, changes and removes, in the validator's scheme.
+    bootstrap
+        Node ids or `BootstrapPeer`s that are known from the start.
+    transport
+        A `peercore.Node` that carries the gossip; `node_id` is its peer id.
+    clock
+        Returns epoch seconds. `is_alive` and `is_expired` of an entry use the system clock.
+    compat
+        "v1.2" selects v1.2's behaviour for the options that are left at None.
     """
 
     def __init__(
@@ -94,7 +116,12 @@ class DistributedRegistry(_core.DistributedRegistry):
         clock: Callable[[], float] = time.time,
         compat: str | None = None,
     ) -> None:
-        options = RegistryOptions(
+        peers = check_bootstrap(bootstrap)
+        options = resolve_options(
+            compat,
+            node_id=node_id,
+            max_gossip_peers=max_gossip_peers,
+            tombstone_ttl=float(tombstone_ttl),
             merge_policy=merge_policy,
             restart_safe=restart_safe,
             emit_public_key=emit_public_key,
@@ -108,9 +135,8 @@ class DistributedRegistry(_core.DistributedRegistry):
             max_entries=max_entries,
             max_bytes=max_bytes,
             max_message_entries=max_message_entries,
-            bootstrap=bootstrap,
-            compat=compat,
-        ).resolved()
+            bootstrap=[getattr(peer, "node_id", peer) for peer in peers],
+        )
         self.node_id = node_id
         self.local_registry = local_registry
         self.gossip_interval = gossip_interval
@@ -120,18 +146,18 @@ class DistributedRegistry(_core.DistributedRegistry):
         self.tombstone_ttl = tombstone_ttl
         self._clock = clock
         self._direct = validator is None and clock is time.time
-        self._to_self = options.digest_target == "self" and transport is None  # links lead to other nodes only
-        self._table = _core.EntryTable(options.table(node_id, max_gossip_peers, tombstone_ttl))
-        own_node = node_id if options.keep_own_expired else None
-        self._asked = AskedEntries(self._table, own_node, bool(options.show_tombstones))
+        self._to_self = options["digest_target"] == "self" and transport is None  # links lead to other nodes only
+        self._table = _core.EntryTable(options)
+        own_node = node_id if options["keep_own_expired"] else None
+        self._scanning = ScanningQueries(self._table, own_node, options["show_tombstones"])
         self._peers: Dict[str, Any] = {}  # noqa: UP006
         self._gossip_round = 0
         self._gossip_callbacks: List[GossipCallback] = []  # noqa: UP006
         self._callbacks = GossipCallbacks(self._gossip_callbacks)
-        self._links = LinkGossip(self, transport, options.bootstrap) if transport is not None else None
-        owners = Owners(self._table, node_id, str(options.merge_policy), clock)
-        self._gate = Gate(validator, require_signatures, owners)
-        self._checks = UnderWay(2 * max_message_entries)
+        self._links = LinkGossip(self, transport, peers) if transport is not None else None
+        owners = Owners(self._table, node_id, options["merge_policy"], clock)
+        self._gate = SignatureGate(validator, require_signatures, owners)
+        self._checks = BoundedTaskSet(2 * max_message_entries)
         self._signatures = OwnSignatures(self._table, node_id, identity, validator)
         self._refusals = RefusalLog(self._table, node_id)
         self._lock = asyncio.Lock()
@@ -151,8 +177,8 @@ class DistributedRegistry(_core.DistributedRegistry):
     ) -> RegistryEntry:
         """Store an agent of this node with new stamps; return what is stored.
 
-        It replaces whatever was known of that id, here and, by gossip, everywhere (fault F4). Raises TypeError and
-        ValueError for values that an entry cannot have, or with which it cannot be signed. Source: contract section 3.
+        It replaces whatever was known of that id, here and, by gossip, everywhere. Raises TypeError and
+        ValueError for values that an entry cannot have, or with which it cannot be signed.
         """
         given: Any = capabilities
         if isinstance(given, str):  # it would be a capability for each letter
@@ -168,7 +194,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         return entry
 
     def unregister_local(self, entity_id: str) -> bool:
-        """Withdraw an agent of this node, here and, by gossip, everywhere; False if it is not this node's (fault F13).
+        """Withdraw an agent of this node, here and, by gossip, everywhere; False if it is not this node's.
 
         What stays is a tombstone, hidden from queries, which keeps older copies from coming back; it goes after
         `tombstone_ttl` seconds. `identity` signs it. Where the application signs instead, it has to sign the entry that
@@ -183,9 +209,9 @@ class DistributedRegistry(_core.DistributedRegistry):
         return bool(gone)
 
     def update_heartbeat(self, entity_id: str) -> bool:
-        """Note that an agent of this node is there; False if it is unknown or another node's (fault F20).
+        """Note that an agent of this node is there; False if it is unknown or another node's.
 
-        `version` grows with it, unless the entry is signed: then it is a signed field (fault F21).
+        `version` grows with it, unless the entry is signed: then it is a signed field.
         """
         known = self._table.heartbeat(entity_id, self._clock())
         if known and self.local_registry is not None:
@@ -196,28 +222,24 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     def get_entry(self, entity_id: str) -> Optional[RegistryEntry]:  # noqa: UP045
         """Return the stored entry, or None if it is unknown, expired (120 s) or a tombstone."""
-        entry: RegistryEntry | None = self._answers().get(entity_id, self._clock())
+        entry: RegistryEntry | None = self._queries().get(entity_id, self._clock())
         return entry
 
     def find_by_capability(self, capability: str) -> List[RegistryEntry]:  # noqa: UP006
         """Return the entries that have the capability, in the order of insertion. The cost depends on how many."""
-        found: List[RegistryEntry] = self._answers().find(capability, self._clock())  # noqa: UP006
-        return found
+        return self._queries().find(capability, self._clock())
 
     def get_all_entries(self) -> List[RegistryEntry]:  # noqa: UP006
         """Return all entries in the order of insertion."""
-        entries: List[RegistryEntry] = self._answers().all(self._clock())  # noqa: UP006
-        return entries
+        return self._queries().all(self._clock())
 
     def get_digest(self) -> Dict[str, int]:  # noqa: UP006
         """Return id -> version of all entries that are not expired, tombstones among them."""
-        digest: Dict[str, int] = self._answers().digest(self._clock())  # noqa: UP006
-        return digest
+        return self._queries().digest(self._clock())
 
     def get_entries_since(self, versions: Dict[str, int]) -> List[RegistryEntry]:  # noqa: UP006
         """Return entries whose id is not in `versions`, or has a smaller version there. Tombstones among them."""
-        newer: List[RegistryEntry] = self._answers().since(versions, self._clock())  # noqa: UP006
-        return newer
+        return self._queries().since(versions, self._clock())
 
     def get_stats(self) -> Dict[str, Any]:  # noqa: UP006
         """Return v1.2's numbers and three more.
@@ -225,7 +247,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         `tombstones`; `rejected`: reason -> how many entries were refused for it; `dropped_messages`: those that async
         callbacks did not get done.
         """
-        total, local, expired, tombstones = self._answers().stats(self._clock())
+        total, local, expired, tombstones = self._queries().stats(self._clock())
         return {
             "node_id": self.node_id,
             "total_entries": total,
@@ -241,69 +263,68 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     def wire_entries(self) -> List[Dict[str, Any]]:  # noqa: UP006
         """Return the wire form of every entry that is not expired: what a `gossip_entries` message carries."""
-        entries: List[Dict[str, Any]] = self._table.wire(self._clock())  # noqa: UP006
-        return entries
+        return self._table.wire(self._clock())
 
     def export_json(self) -> str:
         """Return JSON text `{"entries": [...]}` of `wire_entries`, which `python -m peercore registry` reads."""
-        return f'{{"entries": {self._table.wire_json(self._clock())}}}'
+        document = {"entries": self._table.wire(self._clock())}
+        return _core.wire_json(document) or json.dumps(document)
 
     # -- what arrives
 
     @native("distributed_registry.merge_entry")
     def merge_entry(self, entry: RegistryEntry) -> bool:
-        """Take in an entry from elsewhere; True if the stored state changed.
+        """Merge an entry from another node; True if the stored state changed.
 
         One that is refused (see `get_stats`) gives False. Raises AttributeError for an object that is no entry.
-        Source: contract sections 3 and 8.
         """
-        return self._take_in(entry)
+        return self._check_and_merge(entry)
 
-    def _take_in(self, entry: RegistryEntry, valid: bool | None = None) -> bool:
-        """`merge_entry`, for who may know already whether the signature is valid."""
+    def _check_and_merge(self, entry: RegistryEntry, valid: bool | None = None) -> bool:
+        """`merge_entry`, with the result of the signature check if that is known."""
         reason = self._gate.refusal(entry, valid)
         if reason is not None:
             self._table.count_rejected(reason)
             return False
         changed = self._table.merge(entry, self._clock())
         if changed:
-            self._gate.took(entry)
+            self._gate.note_stored(entry)
         return bool(changed)
 
     def on_gossip(self, from_node: str, message: Dict) -> None:  # type: ignore[type-arg]  # noqa: UP006
-        """Take a message of another node and hand the answers to the callbacks. Raises nothing for what is malformed.
+        """Handle another node's message and pass the responses to the callbacks. Malformed input raises nothing.
 
         Entries whose signatures have to be checked are checked off the loop and merged after this returns, where a
-        loop runs; beyond twice `max_message_entries` that wait for it they are refused. Source: contract 3.1.
+        loop runs; beyond twice `max_message_entries` that wait for it they are refused.
         """
         refused = self._table.rejected()
-        if self._gate.closed or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since"):
-            self._look_at(from_node, plain_message(message))
+        if self._gate.enabled or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since"):
+            self._on_gossip_in_python(from_node, plain_message(message))
         else:
             self._send(self._table.on_gossip(from_node, message, self._clock()))
         self._refusals.log_new(from_node, refused)
 
     def add_gossip_callback(self, callback: GossipCallback) -> None:
-        """Have `callback(node id of the destination, message dict)` send what this node has to say (faults F9, F10)."""
+        """Have `callback(node id of the destination, message dict)` send this node's messages."""
         self._gossip_callbacks.append(callback)
 
     def cleanup_expired(self) -> int:
         """Remove expired entries and tombstones whose time is over; return how many expired ones there were."""
-        removed: int = self._answers().cleanup(self._clock())
+        removed: int = self._queries().cleanup(self._clock())
         if removed:
             logger.info("Removed %d expired entries", removed, extra={"node_id": self.node_id, "count": removed})
         return removed
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Start gossip, anti-entropy and cleanup in this loop. A second call does nothing (fault F29)."""
+        """Start gossip, anti-entropy and cleanup in this loop. A second call does nothing."""
         self._upkeep.start(self)
 
     async def stop(self, *, timeout: float = 5.0) -> None:
         """End what `start` started, and wait for it. It can be started again.
 
-        Callbacks and checks of signatures under way have `timeout` seconds to end; then they are cancelled.
+        Callbacks and signature checks in progress have `timeout` seconds to end; then they are cancelled.
         """
         await self._upkeep.stop()
         if self._links is not None:
@@ -329,7 +350,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._send(messages)
 
     async def _do_anti_entropy(self) -> None:
-        """A full digest to one known node, whatever is believed of it (fault F12)."""
+        """A full digest to one known node, whatever is known of it."""
         self._signatures.renew()
         self._send(self._table.anti_entropy(self._clock(), _seed()))
 
@@ -341,13 +362,11 @@ class DistributedRegistry(_core.DistributedRegistry):
 
     def _update_hlc(self) -> Tuple[int, int]:  # noqa: UP006
         """Advance the hybrid logical clock for an event of this node; return (milliseconds, counter)."""
-        stamp: Tuple[int, int] = self._table.tick(self._clock())  # noqa: UP006
-        return stamp
+        return self._table.tick(self._clock())
 
     def _merge_hlc(self, remote: Tuple[int, int]) -> Tuple[int, int]:  # noqa: UP006
         """Advance the hybrid logical clock past a remote stamp; return (milliseconds, counter)."""
-        stamp: Tuple[int, int] = self._table.merge_hlc(*remote)  # noqa: UP006
-        return stamp
+        return self._table.merge_hlc(*remote)
 
     @property
     def max_gossip_peers(self) -> int:
@@ -355,9 +374,9 @@ class DistributedRegistry(_core.DistributedRegistry):
         return self._max_gossip_peers
 
     @max_gossip_peers.setter
-    def max_gossip_peers(self, most: int) -> None:
-        self._table.set_max_gossip_peers(most)
-        self._max_gossip_peers = most
+    def max_gossip_peers(self, count: int) -> None:
+        self._table.set_max_gossip_peers(count)
+        self._max_gossip_peers = count
 
     # -- v1.2's private state
 
@@ -428,10 +447,10 @@ class DistributedRegistry(_core.DistributedRegistry):
     def _anti_entropy_task(self) -> asyncio.Task[None] | None:
         return self._upkeep.task("anti-entropy")
 
-    # -- inside
+    # -- internals
 
-    def _answers(self) -> _core.EntryTable | AskedEntries:
-        return self._asked if EXPIRY.is_overridden(RegistryEntry) else self._table
+    def _queries(self) -> _core.EntryTable | ScanningQueries:
+        return self._scanning if EXPIRY.is_overridden(RegistryEntry) else self._table
 
     def _send(self, messages: list[tuple[str, dict[str, Any]]]) -> None:
         for node_id, message in messages:
@@ -439,23 +458,23 @@ class DistributedRegistry(_core.DistributedRegistry):
                 message["round"] = self._gossip_round
             self._callbacks.emit(node_id, message)
 
-    def _look_at(self, from_node: str, message: dict[str, Any] | None) -> None:
-        """Take a message as the table does, but call the validator and overridden methods for what is in it."""
+    def _on_gossip_in_python(self, from_node: str, message: dict[str, Any] | None) -> None:
+        """Handle a message as the table does, but call the validator and overridden methods for what is in it."""
         plain = message or {"type": ""}
         kind, wire, digest = plain["type"], plain.get("entries"), plain_digest(plain.get("digest"))
-        answers_by_hand = _METHODS.overridden(self, "_request_updates", "get_entries_since")
+        responds_in_python = _METHODS.overridden(self, "_request_updates", "get_entries_since")
         if kind == "gossip_entries" and wire is not None:
             self._table.note_node(from_node, self._clock())
             self._take_entries(from_node, wire)
-        elif kind == "gossip_digest" and digest is not None and answers_by_hand:
+        elif kind == "gossip_digest" and digest is not None and responds_in_python:
             self._table.note_node(from_node, self._clock())
             self._request_updates(from_node, digest)
         else:
             self._send(self._table.on_gossip(from_node, message, self._clock()))
 
     def _take_entries(self, from_node: str, wire: list[Any]) -> None:
-        size = max(1, list.__len__(wire))  # what a subclass says of itself counts for nothing
-        if not self._gate.closed:
+        size = max(1, list.__len__(wire))  # a subclass could report any length
+        if not self._gate.enabled:
             self._merge_each(self._table.decode(wire))
         elif self._checks.has_room(size):
             self._checks.run(self._verify_and_merge(from_node, self._table.decode(wire)), size)
@@ -470,11 +489,11 @@ class DistributedRegistry(_core.DistributedRegistry):
                 logger.error("Entry %r not merged: %s", entry.entity_id, error, extra={"entity_id": entry.entity_id})
 
     async def _verify_and_merge(self, from_node: str, entries: list[RegistryEntry]) -> None:
-        for start in range(0, len(entries), _AT_ONCE):
-            some = entries[start : start + _AT_ONCE]
+        for start in range(0, len(entries), _VERIFY_BATCH):
+            some = entries[start : start + _VERIFY_BATCH]
             try:
                 found = await self._gate.verify(some)
-                await asyncio.sleep(0)  # lets the loop go on: `verify` does not wait if all answers are cached
+                await asyncio.sleep(0)  # lets the loop go on: `verify` does not wait if all results are cached
             except asyncio.CancelledError:
                 self._table.count_rejected("too_many_entries")
                 raise
@@ -485,11 +504,11 @@ class DistributedRegistry(_core.DistributedRegistry):
                     self._table.count_rejected("bad_signature")
             else:
                 for entry, valid in zip(some, found, strict=True):
-                    self._take_in(entry, valid)
+                    self._check_and_merge(entry, valid)
             self._refusals.log_new(from_node, refused)
 
 
 _METHODS = Originals(
     DistributedRegistry, "merge_entry", "get_entries_since", "get_digest", "_request_updates", "_update_hlc"
 )
-"""Those that this module calls natively, or not at all, while nobody has overridden them."""
+"""Those that this module calls natively, or not at all, unless they are overridden."""

@@ -1,4 +1,4 @@
-"""What a registry stores about an agent (contract: distributed_registry, section 2)."""
+"""What a registry stores about an agent."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ class RegistryEntry(_core.RegistryEntry):
     """An agent somewhere in the cluster: a dataclass with v1.2's twelve fields.
 
     An entry that a registry gave out is the stored one: assigning to its attributes, or changing its list of
-    capabilities, changes what the registry answers. Such an assignment raises TypeError or ValueError for a value that
-    an entry cannot have. Beside the fields there are `public_key`, which v1.2 hangs on signed ones, and `signature_v2`:
+    capabilities, changes what the registry returns. Such an assignment raises TypeError or ValueError for a value that
+    an entry cannot have. Beside the fields there are `public_key`, which v1.2 sets on signed ones, and `signature_v2`:
     base64 or None.
     """
 
@@ -62,9 +62,13 @@ class RegistryEntry(_core.RegistryEntry):
     vector_clock: VectorClock = field(default_factory=VectorClock)
     hlc: Tuple[int, int] = (0, 0)  # noqa: UP006
 
-    def _plain_dict(self) -> dict[str, Any]:
-        """The wire form of values that the wire cannot carry unchanged, as v1.2 makes it."""
-        return {
+    def to_dict(self, *, public_key: bool = True) -> dict[str, Any]:
+        """Return the wire form: v1.2's twelve keys in order, with times in ISO 8601.
+
+        A signed entry's `public_key` and `signature_v2` follow, unless `public_key` is False.
+        """
+        # Values that no registry would store pass through unchecked, as in v1.2.
+        return _core.entry_to_wire(self, bool(public_key)) or {
             "entity_id": self.entity_id,
             "entity_name": self.entity_name,
             "endpoint": self.endpoint,
@@ -81,12 +85,12 @@ class RegistryEntry(_core.RegistryEntry):
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> RegistryEntry:
-        """Make an entry from its wire form; unknown keys are ignored, lists and dicts copied (fault F28).
+        """Make an entry from its wire form; unknown keys are ignored, lists and dicts copied.
 
         Raises KeyError for a missing one of the first six keys, ValueError for an unknown status and for what is no
-        time. A time without offset is UTC (fault F16). Source: contract section 2.
+        time. A time without offset is UTC.
         """
-        known: RegistryEntry | None = cls._read(data) if cls is RegistryEntry else None
+        known: RegistryEntry | None = _core.entry_from_wire(data) if cls is RegistryEntry else None
         if known is not None:
             return known
         entry = cls(
@@ -125,14 +129,13 @@ class RegistryEntry(_core.RegistryEntry):
         return time.time() - as_time(self.last_heartbeat).timestamp()
 
     def merge(self, other: RegistryEntry, *, merge_policy: str | None = None) -> RegistryEntry:
-        """Return the state that holds: this entry, `other`, or a new one when each has something newer.
+        """Return the winner: this entry, `other`, or a new one when each has something newer.
 
-        The rule is a join: whatever the order and however often states are merged, the same one results (faults F5,
-        F6). `merge_policy="v1.2"` picks one of the two as v1.2 did. Raises TypeError and ValueError for fields that no
-        entry can have. Source: contract section 8, "winner rule".
+        The rule is a join: the result does not depend on the order or number of merges. `merge_policy="v1.2"` picks one
+        of the two as v1.2 did. Raises TypeError and ValueError for invalid fields.
         """
-        held: RegistryEntry = self._merge(other, merge_policy == "v1.2")
-        return held
+        winner: RegistryEntry = _core.join_entries(self, other, merge_policy == "v1.2")
+        return winner
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         """As with protocol 2 at least: the older ones know no classes with a base in C."""

@@ -1,4 +1,4 @@
-"""Private keys by entity, and what is taken for one (contract: distributed_registry, section 5)."""
+"""Private keys by entity, and what is taken for one."""
 
 from __future__ import annotations
 

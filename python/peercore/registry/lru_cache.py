@@ -1,4 +1,4 @@
-"""A dict that forgets what was not used for longest (contract: distributed_registry, section 5)."""
+"""A dict that forgets what was not used for longest."""
 
 from __future__ import annotations
 

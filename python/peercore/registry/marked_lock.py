@@ -16,7 +16,7 @@ class MarkedLock:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._marked: set[int] = set()  # threads inside
-        self._outermost: list[bool] = []  # of whoever holds the lock: whether that entry has set the mark
+        self._outermost: list[bool] = []  # of the lock's holder: whether that entry has set the mark
 
     def mine(self) -> bool:
         """Whether this thread is inside."""

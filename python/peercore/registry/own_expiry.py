@@ -1,4 +1,4 @@
-"""Queries by what entries say of themselves, for callers who put an `is_expired` of their own into them."""
+"""Queries for callers who override `is_expired` of entries."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from peercore import _core
 
 
 class ExpiryMethod:
-    """Stands in the class of entries for `is_expired`, and knows who has another one.
+    """The descriptor of `RegistryEntry.is_expired`; tracks overrides.
 
-    v1.2 asks each entry on every query. The registry knows the answers without asking, so it has to be told when a
-    subclass, an entry or a patch of the class says something else (contract general, G5).
+    v1.2 asks each entry on every query. The registry uses its index instead, so it has to know when a
+    subclass, an entry or a patch of the class overrides the method.
     """
 
     def __init__(self, method: Callable[..., bool]) -> None:
@@ -43,7 +43,7 @@ class ExpiryMethod:
             _note(self._classes, cls)
 
     def is_overridden(self, cls: type) -> bool:
-        """Tell whether any entry may judge itself. cls: the class of entries, which somebody may have patched."""
+        """Tell whether any entry may override it. cls: the class of entries, which may be patched."""
         return bool(self._entries or self._classes) or cls.__dict__["is_expired"] is not self
 
 
@@ -52,8 +52,8 @@ def _note(known: dict[int, weakref.ref[Any]], thing: Any) -> None:
     known[key] = weakref.ref(thing, lambda _: known.pop(key, None))
 
 
-class AskedEntries:
-    """The queries of a native table, answered as v1.2 does: by asking every entry. `now` is left to them."""
+class ScanningQueries:
+    """The queries of a native table, done as in v1.2: by calling `is_expired` of every entry."""
 
     def __init__(self, table: _core.EntryTable, own_node: str | None, show_tombstones: bool) -> None:
         self._table = table

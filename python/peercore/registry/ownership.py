@@ -1,4 +1,4 @@
-"""To whom the agents of a registry belong, where signatures are checked (contract section 8, "signature check")."""
+"""Which key owns an agent, where signatures are checked."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from peercore import _core
 from peercore.registry.lru_cache import LRUCache
 
 REMEMBERED_S = 86_400.0
-"""For which a key keeps an agent that nobody hears of any more."""
-MOST_REMEMBERED = 100_000
+"""How long a key owns an agent that has gone silent."""
+MAX_REMEMBERED = 100_000
 """Agents whose keys are remembered beyond their entries; those heard of last."""
 
 
 class Owners:
     """An agent belongs to the key that signed it first, until a day after it was last heard of.
 
-    One that this node has registered and nobody signed belongs to this node while it lives. An unsigned one of another
-    node belongs to nobody.
+    One that this node has registered unsigned belongs to this node while it lives. An unsigned one of another
+    node has no owner.
     """
 
     def __init__(self, table: _core.EntryTable, node_id: str, merge_policy: str, clock: Callable[[], float]) -> None:
@@ -27,7 +27,7 @@ class Owners:
         self._node_id = node_id
         self._merge_policy = merge_policy
         self._clock = clock
-        self._keys = LRUCache(MOST_REMEMBERED)
+        self._keys = LRUCache(MAX_REMEMBERED)
 
     def note(self, entry: Any) -> None:
         """Remember whose an entry is that was taken in."""
@@ -54,9 +54,9 @@ class Owners:
         return self._table.get(entity_id, self._clock()) is not None
 
     def _changes(self, stored: Any, entry: Any) -> bool:
-        """Whether an agent would be another one after the merge: copies of what this node has said do no harm."""
+        """Whether an agent would be another one after the merge: copies of this node's entries do no harm."""
         with contextlib.suppress(TypeError, ValueError):  # for the table to refuse
-            return _said(stored.merge(entry, merge_policy=self._merge_policy)) != _said(stored)
+            return _content(stored.merge(entry, merge_policy=self._merge_policy)) != _content(stored)
         return False
 
 
@@ -69,5 +69,5 @@ def _key_of(entry: Any) -> str | None:
     return getattr(entry, "public_key", None) if is_signed(entry) else None
 
 
-def _said(entry: Any) -> tuple[Any, ...]:
+def _content(entry: Any) -> tuple[Any, ...]:
     return entry.node_id, entry.entity_name, entry.endpoint, list(entry.capabilities), entry.status

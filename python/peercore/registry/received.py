@@ -1,4 +1,4 @@
-"""Messages of gossip as plain values, for the Python code that looks at them (contract 3.1; fault F17)."""
+"""Messages of gossip as plain values, for the Python code that looks at them."""
 
 from __future__ import annotations
 
@@ -35,5 +35,5 @@ def plain_digest(digest: Any) -> dict[str, int] | None:
 
 
 def _is(value: Any, kind: type) -> bool:
-    """`isinstance` without asking the value, which may answer anything."""
+    """`isinstance` without asking the value, which may fake its `__class__`."""
     return issubclass(type(value), kind)

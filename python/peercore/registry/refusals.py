@@ -1,4 +1,4 @@
-"""Says in the log what a registry refused and who had sent it, at a bounded rate."""
+"""Logs what a registry refused and who had sent it, at a bounded rate."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
+from peercore.base.log_throttle import LogThrottle
 from peercore.registry.callbacks import logger
 
-_EVERY_S = 10.0
-_MOST_SENDERS = 1000
-"""Told apart between two lines of the log."""
+_PERIOD_S = 10.0
+_MAX_SENDERS = 1000
+"""Senders counted separately between two log lines."""
 _NAMED = 3
-_LONGEST_NAME = 80
+_MAX_NAME_CHARS = 80
 
 
 class RefusalLog:
@@ -24,37 +25,36 @@ class RefusalLog:
     def __init__(self, table: _core.EntryTable, node_id: str, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._table = table
         self._node_id = node_id
-        self._monotonic = monotonic
-        self._said: dict[str, int] = {}
+        self._throttle = LogThrottle(1, _PERIOD_S, monotonic)
+        self._logged: dict[str, int] = {}
         self._senders: Counter[str] = Counter()
-        self._next = 0.0
 
     def log_new(self, sender: Any, before: dict[str, int]) -> None:
-        """Log what is new, unless it is too early; then it is said the next time.
+        """Log what is new, unless it is too early; then the next line includes it.
 
-        sender: whose message was looked at since the table's counts were `before`.
+        sender: whose message was handled since the table's counts were `before`.
         """
         counts = self._table.rejected()
         if counts != before:
-            name = str.__str__(sender)[:_LONGEST_NAME] if issubclass(type(sender), str) else type(sender).__name__
-            if name in self._senders or len(self._senders) < _MOST_SENDERS:
+            name = str.__str__(sender)[:_MAX_NAME_CHARS] if issubclass(type(sender), str) else type(sender).__name__
+            if name in self._senders or len(self._senders) < _MAX_SENDERS:
                 self._senders[name] += sum(counts.values()) - sum(before.values())
-        if not counts or counts == self._said or self._monotonic() < self._next:
+        if not counts or counts == self._logged or self._throttle.admit() is None:
             return
-        since = {reason: count - self._said.get(reason, 0) for reason, count in sorted(counts.items())}
+        since = {reason: count - self._logged.get(reason, 0) for reason, count in sorted(counts.items())}
         new = {reason: count for reason, count in since.items() if count}
         text = ", ".join(f"{reason}: {count}" for reason, count in new.items())
         logger.warning(
             "Registry of %s refused what it received (%s)%s",
             self._node_id,
             text,
-            self._whose(),
+            self._top_senders(),
             extra={"node_id": self._node_id, "reasons": new},
         )
-        self._said, self._next = counts, self._monotonic() + _EVERY_S
+        self._logged = counts
         self._senders.clear()
 
-    def _whose(self) -> str:
+    def _top_senders(self) -> str:
         named = [f"{name!r} ({count})" for name, count in self._senders.most_common(_NAMED)]
         others = len(self._senders) - len(named)
         return " from " + ", ".join(named) + (f" and {others} others" if others else "") if named else ""

@@ -1,9 +1,9 @@
-"""`registry.json` on the disk: read with care, replaced as a whole or not at all, one writer at a time.
+"""`registry.json` on the disk: read defensively, replaced atomically, one writer at a time.
 
-Layout (contract section 4): UTF-8 JSON, indent 2, non-ASCII kept; an object with `services` (list of
+Layout: UTF-8 JSON, indent 2, non-ASCII kept; an object with `services` (list of
 `ServiceInfo.to_dict`), `saved_at` (ISO-8601) and `count` (length of that list).
 
-Beside it lies `registry.lock`. Who writes holds its `flock`, and leaves in it which file was written. A v1.2 process
+Beside it lies `registry.lock`. A writer holds its `flock`, and leaves in it which file was written. A v1.2 process
 does neither: what it writes is seen by size, time and inode of the file, up to the moment of the rename.
 """
 
@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
+from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
 from peercore.registry import json_text
 from peercore.registry.service_info import ServiceInfo, entry_problem, moment
@@ -36,10 +37,14 @@ logger = get_logger("services.registry")
 LOCK_TIMEOUT_S = 10.0
 """How long a save waits for another process's save."""
 _LOCK_POLL_S = 0.01
-_ABANDONED_S = 60.0  # a temporary file as old as this is nobody's
+_ABANDONED_S = 60.0  # a temporary file of this age was left by a killed process
 _NO_LOCKS = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
 _CLOSED = -1
 _INNERMOST_OBJECT = re.compile(rb"\{[^{}]*\}")
+
+
+class _ChangedMeanwhile(Exception):
+    """Another process has replaced the file."""
 
 
 class Stamp(NamedTuple):
@@ -52,11 +57,11 @@ class Stamp(NamedTuple):
 
 @dataclass
 class Document:
-    """What a look at the file found.
+    """The result of reading the file.
 
     services: the agents, by id, in the file's order. entries: the same as the file has them. unreadable: entries that
     are none, as parsed. damage: why the file could not be read as a whole, or None. stamp: None if there is no file.
-    merged: whether its writer looked for the agents of others before it wrote, so that who is not in it was removed;
+    merged: whether its writer looked for the agents of others before it wrote, so that missing ones were removed;
     None if that is not known yet, because the writer may still be at work.
     """
 
@@ -87,10 +92,7 @@ class RegistryFile:
 
     def stamp(self) -> Stamp | None:
         """The file's version now, None if there is no file. Raises OSError."""
-        try:
-            return _stamp(os.stat(self.path))
-        except FileNotFoundError:
-            return None
+        return stamp_of(self.path)
 
     def has_changed(self, seen: Stamp | None) -> bool:
         """Whether there is a file, in another version than `seen`. Cheap enough for every query."""
@@ -181,7 +183,7 @@ class RegistryFile:
         finally:
             self._locked_by = None
             with contextlib.suppress(OSError):
-                # Said, not left to the close: a child forked meanwhile has the file open as well.
+                # Explicitly, not by closing: a child forked meanwhile has the file open as well.
                 fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
             os.close(self._lock_fd)
             self._lock_fd = _CLOSED
@@ -200,35 +202,23 @@ class RegistryFile:
         it is the last sync that fails.
         """
         self._sweep()
-        temporary = f"{self.path}.{os.getpid()}-{time.monotonic_ns():x}.tmp"
-        fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666)
-        try:
-            try:
-                self._keep_mode(fd)
-                _write(fd, data)
-                with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once
-                    os.utime(fd, ns=(time.time_ns(),) * 2)
-                os.fsync(fd)
-                written = _stamp(os.fstat(fd))
-            finally:
-                os.close(fd)
+        written = None
+
+        def before_rename(found: os.stat_result) -> None:
+            nonlocal written
             if self.stamp() != expected:
-                os.unlink(temporary)
-                return None
+                raise _ChangedMeanwhile
             if damage is not None:
                 self._keep_aside(damage)
-            self._note_written(written)  # right beside the rename: readers take no lock, and compare the two
-            os.replace(temporary, self.path)
-        except BaseException:
-            with contextlib.suppress(OSError):
-                os.unlink(temporary)
-            raise
-        _sync_folder(self._folder)
-        return written
+            written = _stamp(found)
+            self._note_written(written)  # right before the rename: readers take no lock, and compare the two
 
-    def _keep_mode(self, fd: int) -> None:
-        with contextlib.suppress(OSError):  # no old file, or a file system without modes
-            os.fchmod(fd, stat.S_IMODE(os.stat(self.path).st_mode))
+        with contextlib.suppress(_ChangedMeanwhile), atomic_write(self.path, before_rename=before_rename) as file:
+            file.write(data)
+            file.flush()
+            with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once
+                os.utime(file.fileno(), ns=(time.time_ns(),) * 2)
+        return written
 
     def _keep_aside(self, damage: str) -> None:
         found = os.stat(self.path)
@@ -243,7 +233,7 @@ class RegistryFile:
                 os.link(self.path, aside)  # a second name, so that there is no moment without the file
             except FileExistsError:
                 continue
-            except OSError:  # a file system without links, or a file that is somebody else's
+            except OSError:  # a file system without links, or another user's file
                 os.rename(self.path, aside)
             logger.warning("%s could not be read (%s); it is kept as %s", self.path, damage, aside)
             return
@@ -297,26 +287,20 @@ def _content(path: Path) -> tuple[bytes, Stamp]:
         os.close(fd)
 
 
+def stamp_of(path: Path) -> Stamp | None:
+    """Return the version of a file, None if there is none. Raises OSError."""
+    try:
+        return _stamp(os.stat(path))
+    except FileNotFoundError:
+        return None
+
+
 def _stamp(found: os.stat_result) -> Stamp:
     return Stamp(found.st_mtime_ns, found.st_size, found.st_ino)
 
 
 def _as_text(stamp: Stamp) -> bytes:
     return f"{stamp.mtime_ns} {stamp.size} {stamp.inode}\n".encode()
-
-
-def _write(fd: int, data: bytes) -> None:
-    left = memoryview(data)
-    while left:
-        left = left[os.write(fd, left) :]
-
-
-def _sync_folder(folder: Path) -> None:
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def _wait_for_lock(fd: int, path: Path) -> None:

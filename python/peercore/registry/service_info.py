@@ -1,4 +1,4 @@
-"""One agent of a `ServiceRegistry`: v1.2's dataclass (contract distributed_registry, section 4); when it is alive."""
+"""One agent of a `ServiceRegistry`: v1.2's dataclass; when it is alive."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, Optional, TypeVar
 from peercore.compat import check_compat
 
 MAX_CLOCK_SKEW_S = 60.0
-"""How far ahead the clock of an agent's host may be: a heartbeat further in the future is no sign of life (F31)."""
+"""How far ahead the clock of an agent's host may be: a heartbeat further in the future is no sign of life."""
 
 _ISO_START = re.compile(r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([Tt _]|$)")
 """`fromisoformat` takes any character after the date, so it would read epoch milliseconds as a day in 1701."""
@@ -31,8 +31,8 @@ def utc_now() -> datetime:
 class ServiceInfo:
     """An agent: who it is, where it is, what it can do and when it was heard of last.
 
-    capabilities: list of str. registered_at, last_heartbeat: datetime; one without an offset counts as UTC (F36).
-    Without timestamps both are now (decision table). Source: contract section 4.
+    capabilities: list of str. registered_at, last_heartbeat: datetime; one without an offset counts as UTC.
+    Without timestamps both are now.
     """
 
     entity_id: str
@@ -122,7 +122,7 @@ def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
             raise ValueError("it does not start with a date, year first")
         when = _from_iso(re.sub(r" ?(Z|z|UTC)$", "+00:00", written))  # Python 3.10 knows no "Z"
     except ValueError as error:
-        raise ValueError(f"{name} must be a time like 2026-01-02T03:04:05Z, got {value!r:.80}: {error}") from None
+        raise ValueError(f"{name} must be a time like 2026-01-02T03:04:05Z, got {_shown(value)}: {error}") from None
     if reject_naive and when.utcoffset() is None:
         raise ValueError(f"{name} has no offset from UTC: {value}")
     return aware(when)
@@ -131,19 +131,26 @@ def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
 def text(value: Any, name: str) -> str:
     """Return `value`, a str. Raises TypeError that names the field."""
     if not isinstance(value, str):
-        raise TypeError(f"{name} must be a str, not {type(value).__name__}: {value!r:.80}")
+        raise TypeError(f"{name} must be a str, not {type(value).__name__}: {_shown(value)}")
     return value
 
 
 def texts(value: Any, name: str) -> list[str]:
     """Return a new list of the strings in `value`. Raises TypeError that names the field; one string is no list."""
     if type(value) is not list and (isinstance(value, (str, bytes, Mapping)) or not isinstance(value, Iterable)):
-        raise TypeError(f'{name} must be a list of str, not {type(value).__name__}: {value!r:.80}; write ["a", "b"]')
+        raise TypeError(f'{name} must be a list of str, not {type(value).__name__}: {_shown(value)}; write ["a", "b"]')
     items = list(value)
     for each in items:
         if not isinstance(each, str):
             text(each, f"{name}[{items.index(each)}]")
     return items
+
+
+def _shown(value: Any) -> str:
+    try:
+        return f"{value!r:.80}"
+    except RecursionError:
+        return "(nested too deeply to show)"
 
 
 def entry_problem(error: Exception) -> str:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import math
 from collections.abc import Callable
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import Any, Optional
 
-from peercore import _core
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, others_on
@@ -22,24 +22,37 @@ DEFAULT_DATA_DIR = "data/agents"
 class ServiceRegistry:
     """The agents of a node by id, in order of arrival, kept in ``<data_dir>/registry.json``.
 
-    data_dir: folder (str), made if it is not there; None: ``data/agents`` below the working folder. auto_save: write
-    the file after each change, for heartbeats about once a second, and follow what other processes write to it.
-    max_clock_skew: seconds that a heartbeat may lie in the future. reject_naive: leave out agents of the file whose
-    times have no offset, instead of taking them as UTC. copy_on_read: hand out copies; otherwise changing an agent from
-    a query changes the registry. clock: callable returning epoch seconds. compat: "v1.2" judges by v1.2's `is_alive`.
-
     Thread-safe; bound to no event loop. Changes are in memory at once. The ``_async`` methods return when the file has
-    them; the others too, except on an event loop's thread, which they do not hold up: there the file follows some
-    milliseconds later, one write for many changes, and at the latest when the interpreter ends (fault F35). A save that
+    them; the others too, except on an event loop's thread, which they do not block: there the file follows some
+    milliseconds later, one write for many changes, and at the latest when the interpreter ends. A save that
     fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
-    interpreter's end try again (fault F34).
+    interpreter's end try again.
 
     Worker processes may share the folder: every call first takes over what the others have saved. Of an agent that two
     have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this one
     writes again with its next save, and what it removes comes back with it.
 
-    Raises OSError if the folder cannot be made, ValueError or TypeError for an option out of range. Source: contract
-    distributed_registry, sections 4, 7 and 8.
+    Parameters
+    ----------
+    data_dir
+        Created if it is missing. Default: ``data/agents`` in the working directory.
+    auto_save
+        Write the file after each change (for heartbeats about once a second) and follow other processes' writes.
+    max_clock_skew
+        Seconds that a heartbeat may lie in the future.
+    reject_naive
+        Skip agents in the file whose times have no offset, instead of reading them as UTC.
+    copy_on_read
+        Queries return copies. Otherwise changing a returned agent changes the registry.
+    clock
+        Returns epoch seconds.
+    compat
+        "v1.2" uses v1.2's `is_alive`.
+
+    Raises
+    ------
+    OSError
+        If the folder cannot be made.
     """
 
     def __init__(
@@ -57,7 +70,7 @@ class ServiceRegistry:
         if not 0 <= max_clock_skew < math.inf:
             raise ValueError(f"max_clock_skew must be a number of seconds, not negative, got {max_clock_skew!r}")
         if clock is not None and not callable(clock):
-            raise TypeError("clock must be callable")
+            raise TypeError(f"clock must be callable, not {type(clock).__name__}")
         from pathlib import Path  # slow to import, and most distributed registries have no local one
 
         self.data_dir = Path(data_dir or DEFAULT_DATA_DIR)
@@ -203,7 +216,7 @@ class ServiceRegistry:
             return self._given_out(self._alive_of(self._table.index.find(capability)))
 
     def find_endpoints(self, capability: str) -> dict[str, str]:
-        """Return id -> endpoint of those that `find_by_capability` returns: quicker, as nobody gets the agents."""
+        """Return id -> endpoint of those that `find_by_capability` returns: faster, as no agent is handed out."""
         self._refresh()
         with self._table.lock:
             found = self._alive_of(self._table.index.find(capability))
@@ -252,11 +265,13 @@ class ServiceRegistry:
     def _alive_of(self, agents: list[ServiceInfo], timeout_sec: int = 60) -> list[ServiceInfo]:
         """Those of `agents` that are alive now."""
         now = self._now()
-        if self._v1_2 or not (0 <= timeout_sec < _LONG_S and 0 <= self.max_clock_skew <= _LONG_S):
-            return [info for info in agents if self._is_alive(info, now, timeout_sec)]
-        # What `is_alive` comes to, for all of them at once.
-        heard = _core.agents_heard(agents, now, timeout_sec, self.max_clock_skew, _OWN_IS_ALIVE)
-        return [info for info in agents if self._is_alive(info, now, timeout_sec)] if heard is None else heard
+        if not self._v1_2 and 0 <= timeout_sec < _MAX_AGE_S and 0 <= self.max_clock_skew <= _MAX_AGE_S:
+            since, until = now - timedelta(seconds=timeout_sec), now + timedelta(seconds=self.max_clock_skew)
+            # The fast path; a time without an offset, or an `is_alive` that is no method, raises.
+            with contextlib.suppress(TypeError, AttributeError):
+                if all(info.is_alive.__func__ is _OWN_IS_ALIVE for info in agents):  # type: ignore[attr-defined]
+                    return [info for info in agents if since < info.last_heartbeat <= until]
+        return [info for info in agents if self._is_alive(info, now, timeout_sec)]
 
     def _is_alive(self, info: ServiceInfo, now: datetime, timeout_sec: int) -> bool:
         if getattr(info.is_alive, "__func__", None) is _OWN_IS_ALIVE:
@@ -271,7 +286,7 @@ class ServiceRegistry:
 
     async def force_save(self) -> bool:
         """Write the file now, whatever `auto_save` says; whether it worked. The loop goes on meanwhile."""
-        return await self._saves.asked(Task.SAVE)
+        return await self._saves.run(Task.SAVE)
 
     async def reload(self) -> bool:
         """Forget all agents and read the file again, after what is being saved. Returns True.
@@ -279,12 +294,12 @@ class ServiceRegistry:
         What was not to be saved (`auto_save` False), or could not be, is gone then.
         """
         for other in others_on(self._table.path):
-            await other.asked(Task.WAIT)
-        await self._saves.asked(Task.RELOAD)
+            await other.run(Task.WAIT)
+        await self._saves.run(Task.RELOAD)
         return True
 
     def flush(self) -> bool:
-        """Wait for the saves that are under way, save heartbeats and what failed; whether the file has every change.
+        """Wait for the saves in progress, save heartbeats and what failed; whether the file has every change.
 
         Under `auto_save` False there are none. The interpreter does the same when it ends.
         """
@@ -298,12 +313,12 @@ class ServiceRegistry:
         if not self.auto_save:
             return
         if _on_event_loop():
-            self._saves.ask(Task.SAVE)
+            self._saves.submit(Task.SAVE)
         else:
             self._saves.save_now()
 
     async def _saved(self) -> bool:
-        return not self.auto_save or await self._saves.asked(Task.SAVE)
+        return not self.auto_save or await self._saves.run(Task.SAVE)
 
     # -- state, under v1.2's private names
 
@@ -324,8 +339,8 @@ class ServiceRegistry:
 
 
 _OWN_IS_ALIVE = ServiceInfo.is_alive
-_LONG_S = 1e9
-"""Longer times are no dates any more when they are taken from now."""
+_MAX_AGE_S = 1e9
+"""Longer durations could overflow a datetime."""
 
 
 def _time_of(clock: Callable[[], float]) -> Callable[[], datetime]:

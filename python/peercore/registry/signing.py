@@ -1,4 +1,4 @@
-"""Signs what a node says of its own agents (contract section 8, "signature scheme"; decision 0008)."""
+"""Signs a node's own entries."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class OwnSignatures:
-    """Signs this node's entries with its key, and again when they say something else. Without a key it does nothing.
+    """Signs this node's entries with its key, and again when they change. Without a key it does nothing.
 
     identity: an `Identity`, or None. The scheme is the validator's; without one both signatures are made, so that
     every node finds its own.
@@ -25,7 +25,7 @@ class OwnSignatures:
         self._table = table
         self._node_id = node_id
         self._identity: Identity | None = None
-        self._signed: dict[str, tuple[RegistryEntry, Any]] = {}  # id -> the entry, and its seal then
+        self._signed: dict[str, tuple[RegistryEntry, Any]] = {}  # id -> the entry, and its `_signed_state` then
         if identity is not None:  # registries that sign nothing are spared these imports
             from peercore.registry.key_manager import signing_identity, text_of
             from peercore.registry.validator import EntrySignatureValidator
@@ -52,17 +52,17 @@ class OwnSignatures:
     def renew(self) -> None:
         """Sign all entries anew that were changed since they were signed: by assignment, or with later stamps."""
         if self._signed:
-            self._table.find("", 0.0)  # has it take over lists that were changed in place: they get new stamps
-        for entity_id, (entry, seal) in list(self._signed.items()):
+            self._table.sync()  # lists that were changed in place give their entries new stamps
+        for entity_id, (entry, state) in list(self._signed.items()):
             if not self._table.contains(entity_id) or self._table.live(entity_id) is not entry:
                 del self._signed[entity_id]  # what came in its place from others is not for this node to sign
-            elif self._seal(entry) != seal:
+            elif self._signed_state(entry) != state:
                 self._sign_live(entry)
 
     def _sign_live(self, entry: RegistryEntry) -> None:
         """Sign the table's own entry of an agent, unless it is not this node's or has another's signature.
 
-        One that was changed to what cannot be signed is said in the log, and signed once it can be again.
+        One that was changed to what cannot be signed is logged, and signed once it can be again.
         """
         if entry.node_id != self._node_id or entry.public_key not in (None, self._public_key):
             self._signed.pop(entry.entity_id, None)
@@ -76,9 +76,9 @@ class OwnSignatures:
             logger.error(
                 "Entry %r cannot be signed any more: %s", entry.entity_id, error, extra={"entity_id": entry.entity_id}
             )
-        self._signed[entry.entity_id] = (entry, self._seal(entry))
+        self._signed[entry.entity_id] = (entry, self._signed_state(entry))
 
-    def _seal(self, entry: RegistryEntry) -> tuple[Any, ...]:
+    def _signed_state(self, entry: RegistryEntry) -> tuple[Any, ...]:
         """What is signed, None where that is impossible, and the signatures."""
         try:
             message = self._message(entry)

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 _STEP_S = 60.0
-"""By which the clock may go ahead of the event loop's between two cleanups."""
+"""A clock that gains this much between two cleanups has jumped."""
 _SILENT_S = 120.0
-"""After which an agent counts as gone."""
+"""An agent without a heartbeat for this long has expired."""
 
 
 class Upkeep:
@@ -29,7 +29,7 @@ class Upkeep:
 
     @property
     def running(self) -> bool:
-        """Whether the tasks are there, nobody has cancelled one and their loop has not ended under them."""
+        """Whether the tasks are there, none is cancelled and their loop is open."""
         tasks = self._tasks.values()
         return bool(tasks) and not any(task.done() or task.get_loop().is_closed() for task in tasks)
 
@@ -49,7 +49,7 @@ class Upkeep:
             before, looked = looked, registry._clock()
             if looked - before >= registry.cleanup_interval + _STEP_S:
                 woke = loop.time()
-            # After a step of the clock, or a sleep of the computer, agents seem to be silent that had no time to speak.
+            # After a step of the clock, or a suspend, agents look expired before they could send a heartbeat.
             # One of this node that is removed would not come back with its next heartbeat.
             if loop.time() - woke >= _SILENT_S:
                 registry.cleanup_expired()
@@ -66,7 +66,7 @@ class Upkeep:
             for name, (interval, do) in work.items()
         }
         for task in self._tasks.values():
-            # A loop that ends, or the interpreter, with the upkeep under way has lost nothing: no complaint about it.
+            # Nothing is lost if the loop or the interpreter ends while these run, so asyncio need not warn.
             task._log_destroy_pending = False  # type: ignore[attr-defined]
 
     async def stop(self) -> None:

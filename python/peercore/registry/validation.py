@@ -1,4 +1,4 @@
-"""Lets an entry in only if its signature is valid and its owner's (contract section 8, "signature check")."""
+"""Lets an entry in only if its signature is valid and its owner's."""
 
 from __future__ import annotations
 
@@ -11,11 +11,8 @@ from peercore.registry.options import Validator
 from peercore.registry.ownership import Owners, is_signed
 
 
-class Gate:
-    """Open without a validator. With one it fails closed: what it cannot show to be valid stays out.
-
-    What is valid but not of the agent's owner stays out as well.
-    """
+class SignatureGate:
+    """Admits everything without a validator. With one it fails closed, and also checks the agent's owner."""
 
     def __init__(self, validator: Validator | None, require_signatures: bool | None, owners: Owners) -> None:
         if require_signatures and validator is None:
@@ -25,7 +22,7 @@ class Gate:
         self._required = validator is not None and require_signatures is not False
 
     @property
-    def closed(self) -> bool:
+    def enabled(self) -> bool:
         """Whether there is anything to check."""
         return self._validator is not None
 
@@ -43,7 +40,7 @@ class Gate:
             return "bad_signature"
         return None if self._owners.admit(entry) else "not_owner"
 
-    def took(self, entry: Any) -> None:
+    def note_stored(self, entry: Any) -> None:
         """Note that an entry which was let in is stored now."""
         if self._validator is not None:
             self._owners.note(entry)

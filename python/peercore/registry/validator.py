@@ -1,14 +1,16 @@
-"""Signs registry entries and checks their signatures (contract: distributed_registry, section 5; decision 0008)."""
+"""Signs registry entries and checks their signatures."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Optional, Set, TypeVar  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.options import check_choice
 from peercore.compat import check_compat
 from peercore.identity import Identity
 from peercore.originals import Originals
@@ -24,56 +26,41 @@ STUB_SIGNATURE, STUB_PUBLIC_KEY = "stub-signature", "stub-public-key"
 _Entry = TypeVar("_Entry")
 
 _FAILED = "Signature verification failed"
-_REASONS: dict[str, str | None] = {
-    "valid": None,
-    "known_valid": None,
-    "known_invalid": _FAILED,
-    "invalid": _FAILED,
-    "no_signature": "Missing signature",
-    "no_public_key": "Missing public key",
-    "untrusted": "Public key not in trusted set",
-    "ambiguous": "Signed fields contain the delimiter |",
-    "malformed": "Malformed entry",
-    "unverified": "Signature not checked",
-}
+_UNSIGNED = "Missing signature"
+_MALFORMED = "Malformed entry"
 
 
 @dataclass
 class ValidationResult:
-    """What a validation found. reason: why it is not valid (str), else None. cached: the answer was known already."""
+    """What a validation found. reason: why it is not valid (str), else None. cached: the result came from the cache."""
 
     valid: bool
     reason: Optional[str] = None  # noqa: UP045
     cached: bool = False
 
 
-_OUTCOMES = tuple(
-    (name in ("valid", "known_valid"), _REASONS[name], name.startswith("known")) for name in _core.ENTRY_VERDICTS
-)
-"""Verdict number -> the fields of its ValidationResult."""
-_core._bind_validation(ValidationResult, tuple(ValidationResult.__dataclass_fields__), _OUTCOMES)
-
-
 class EntrySignatureValidator:
-    """Signs entries and checks them. Thread-safe. Fails closed: what cannot be shown to be valid is not.
+    """Signs and checks any objects with the attributes of a `RegistryEntry`. Thread-safe. Fails closed.
 
-    trusted_keys: base64 texts of the public keys that count; empty or None: every key does. Taken as it is, so later
-    changes hold at once, for known answers too (fault F24).
-    signature_scheme: "v1" is v1.2's; "v2" covers every field but `last_heartbeat`. A v2 signature stands in
-    `signature_v2`, beside the v1 one that older nodes look at.
-    allow_unsigned_dev: an entry without a signature, or with v1.2's stub, passes while no keys are trusted. A real
-    signature is checked all the same. Also what `sign_entry` needs to write the stub, for a private key of None.
-    clock: callable returning seconds as float, for the age of cached answers; None: the machine's monotonic clock.
-    compat: "v1.2" selects v1.2's side of these decisions: scheme v1, unsigned entries pass.
-
-    The entries are any objects with the attributes of a `RegistryEntry`. Raises ValueError and TypeError for arguments
-    out of range. Source: contract sections 5, 7 (F21 to F26), 8.
+    Parameters
+    ----------
+    trusted_keys
+        Base64 public keys to accept; empty or None: all. Not copied: changes apply at once, also to cached results.
+    signature_scheme
+        "v1" is v1.2's. "v2" covers every field but `last_heartbeat`, in `signature_v2` beside the v1 signature.
+    allow_unsigned_dev
+        While no keys are trusted, accept entries without a signature or with v1.2's stub. Real signatures are still
+        checked. Also lets `sign_entry` write the stub for a private key of None.
+    clock
+        Returns seconds, for the age of cached results. Default: the monotonic clock.
+    compat
+        "v1.2" makes `allow_unsigned_dev` the default.
     """
 
     CACHE_SIZE = 10000
-    """Answers kept (int). Read when a validator is made."""
+    """Cached results (int). Read when a validator is made."""
     CACHE_TTL = 300
-    """Seconds for which an answer is good. Read when a validator is made."""
+    """Seconds for which a cached result is used. Read when a validator is made."""
 
     def __init__(
         self,
@@ -85,21 +72,21 @@ class EntrySignatureValidator:
         compat: str | None = None,
     ) -> None:
         v1_2 = check_compat(compat)
-        if signature_scheme not in (None, *SCHEMES):
-            raise ValueError(f"signature_scheme must be one of {SCHEMES}, got {signature_scheme!r}")
+        check_choice("signature_scheme", signature_scheme, (*SCHEMES, None))
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be callable, not {type(clock).__name__}")
         self.trusted_keys: set[str] = set() if trusted_keys is None else trusted_keys
         self.signature_scheme = signature_scheme or "v1"
         self.allow_unsigned_dev = v1_2 if allow_unsigned_dev is None else allow_unsigned_dev
-        self._clock = clock
+        self._clock = clock or time.monotonic
+        self._validations = self._hits = 0
         # The signer of "v2" makes v1 signatures too.
         self._verifiers = {
-            scheme: _core.EntryVerifier(scheme == "v2", self.CACHE_SIZE, MAX_CACHE_BYTES, self.CACHE_TTL)
+            scheme: _core.EntryVerifier(scheme == "v2", max(self.CACHE_SIZE, 0), MAX_CACHE_BYTES, self.CACHE_TTL)
             for scheme in SCHEMES[: SCHEMES.index(self.signature_scheme) + 1]
         }
         self._verifier = self._verifiers[self.signature_scheme]
-        self._validate = self._verifier.validate
+        self._signature_field = "signature_v2" if self.signature_scheme == "v2" else "signature"
         if self.allow_unsigned_dev:
             logger.warning("Entries without a signature are accepted (allow_unsigned_dev): for development only")
 
@@ -110,14 +97,12 @@ class EntrySignatureValidator:
 
         Reasons, in this order: "Missing signature", "Missing public key", "Public key not in trusted set", and then
         "Signature verification failed", or what keeps the entry from being signed at all ("Malformed entry", "Signed
-        fields contain the delimiter |", fault F26). Never raises for what an entry contains. About 60 microseconds,
-        without the GIL; below one for an answer that is known.
+        fields contain the delimiter |"). Never raises for what an entry contains. About 60 microseconds,
+        without the GIL; a few for a cached result.
         """
-        clock = self._clock
-        result: ValidationResult = self._validate(entry, self.trusted_keys, None if clock is None else clock())
-        if self.allow_unsigned_dev and self._passes_unsigned(entry, result):
-            return ValidationResult(True)
-        return result
+        now = self._clock()
+        found = self._examine(entry, now)
+        return found if isinstance(found, ValidationResult) else _result(self._verifier.verify([found], now)[0])
 
     async def validate_entries(self, entries: Iterable[Any]) -> list[ValidationResult]:
         """`validate_entry` for each of `entries`, in order; the checks run in a thread, without the GIL.
@@ -128,22 +113,43 @@ class EntrySignatureValidator:
         listed = list(entries)
         if _METHODS.overridden(self, "validate_entry"):
             return [self.validate_entry(entry) for entry in listed]
-        now = None if self._clock is None else self._clock()
-        batch = _core.EntryBatch(self._verifier, listed, self.trusted_keys, now)
-        passes = [
-            self.allow_unsigned_dev and self._passes_unsigned(entry, ValidationResult(*_OUTCOMES[verdict]))
-            for entry, verdict in zip(listed, batch.verdicts(), strict=True)
-        ]
-        if batch.pending:
-            await asyncio.to_thread(batch.verify)
-        return [
-            ValidationResult(True) if unsigned else ValidationResult(*_OUTCOMES[verdict])
-            for unsigned, verdict in zip(passes, batch.verdicts(), strict=True)
-        ]
+        now = self._clock()
+        found = [self._examine(entry, now) for entry in listed]
+        checks = [each for each in found if not isinstance(each, ValidationResult)]
+        valid = iter(await asyncio.to_thread(self._verifier.verify, checks, now) if checks else ())
+        return [each if isinstance(each, ValidationResult) else _result(next(valid)) for each in found]
 
-    def _passes_unsigned(self, entry: Any, result: ValidationResult) -> bool:
-        # A stub is no base64, so it is found to be invalid without a check.
-        if self.trusted_keys or result.cached or result.reason not in (_REASONS["no_signature"], _FAILED):
+    def _examine(self, entry: Any, now: float) -> ValidationResult | tuple[Any, ...]:
+        """Return the result if it takes no signature check, else the check for `EntryVerifier.verify`."""
+        self._validations += 1
+        try:
+            signature = _optional_text(entry, self._signature_field)
+            public_key = _optional_text(entry, "public_key")
+        except MemoryError:
+            raise
+        except Exception:
+            return ValidationResult(False, _MALFORMED)
+        if not signature:
+            return ValidationResult(True) if self._passes_unsigned(entry) else ValidationResult(False, _UNSIGNED)
+        if not public_key:
+            return ValidationResult(False, "Missing public key")
+        if self.trusted_keys and public_key not in self.trusted_keys:
+            return ValidationResult(False, "Public key not in trusted set")
+        try:
+            found = self._verifier.look_up(entry, public_key, signature, now)
+        except MemoryError:
+            raise
+        except Exception:
+            return ValidationResult(False, _MALFORMED)
+        if found is None:
+            return ValidationResult(False, "Signed fields contain the delimiter |")
+        if isinstance(found, bool):
+            self._hits += 1
+            return _result(found, cached=True)
+        return ValidationResult(True) if signature == STUB_SIGNATURE and self._passes_unsigned(entry) else found
+
+    def _passes_unsigned(self, entry: Any) -> bool:
+        if not self.allow_unsigned_dev or self.trusted_keys:
             return False
         signature = getattr(entry, "signature", None)
         return not signature or signature == STUB_SIGNATURE
@@ -155,7 +161,7 @@ class EntrySignatureValidator:
 
         private_key: an `Identity`, bytes of 32 or 64, their base64 text, or a key object of PyNaCl, `cryptography` or
         v1.2's package. Raises TypeError for another one and for fields of the wrong type, ValueError for an id that
-        contains "|" (fault F26; scheme v2 then leaves `signature` at None). Sign last: a change ends the signature.
+        contains "|" (scheme v2 then leaves `signature` at None). Sign last: a change ends the signature.
         """
         made: Any = entry
         if private_key is None and self.allow_unsigned_dev:
@@ -174,7 +180,7 @@ class EntrySignatureValidator:
     def _signature(self, scheme: str, entry: Any, identity: Identity, public_key: str) -> str:
         return text_of(identity.sign(self._verifiers[scheme].message(entry, public_key)))
 
-    # -- the trusted keys and the figures
+    # -- the trusted keys and the statistics
 
     def add_trusted_key(self, public_key: str) -> None:
         """Trust a key, base64 text. The first one ends trusting all."""
@@ -185,8 +191,8 @@ class EntrySignatureValidator:
         self.trusted_keys.discard(public_key)
 
     def get_stats(self) -> dict[str, Any]:
-        """Return the figures since construction, and the answers kept now: ints, `cache_hit_rate` a float in 0..1."""
-        count, hits = self._verifier.validations, self._verifier.hits
+        """Return the counts since construction and the cache's size: ints, `cache_hit_rate` a float in 0..1."""
+        count, hits = self._validations, self._hits
         return {
             "validation_count": count,
             "cache_hit_count": hits,
@@ -201,6 +207,15 @@ class EntrySignatureValidator:
 
 
 _METHODS = Originals(EntrySignatureValidator, "validate_entry")
+
+
+def _result(valid: bool, cached: bool = False) -> ValidationResult:
+    return ValidationResult(valid, None if valid else _FAILED, cached)
+
+
+def _optional_text(entry: Any, name: str) -> str | None:
+    value = getattr(entry, name, None)
+    return None if value is None else str.__str__(value)  # raises TypeError for what is no str
 
 
 def _is_ambiguous(entry: Any) -> bool:

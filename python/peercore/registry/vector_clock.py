@@ -1,4 +1,4 @@
-"""Vector clocks as values (contract: distributed_registry, section 2)."""
+"""Vector clocks as values."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class VectorClock:
         return after - before
 
     def is_concurrent_with(self, other: VectorClock) -> bool:
-        """Tell whether each has seen something that the other has not. A count of zero is no event (fault F27)."""
+        """Tell whether each has seen something that the other has not. A count of zero is no event."""
         return self.compare(other) == 0 and _events(self.clocks) != _events(other.clocks)
 
     def to_dict(self) -> Dict[str, int]:  # noqa: UP006
@@ -45,7 +45,7 @@ class VectorClock:
 
     @classmethod
     def from_dict(cls, data: Dict[str, int]) -> VectorClock:  # noqa: UP006
-        """Make a clock of a copy of `data` (fault F28: v1.2 keeps the dict itself)."""
+        """Make a clock of a copy of `data` (v1.2 keeps the dict itself)."""
         return cls(dict(data))
 
 

@@ -1,4 +1,4 @@
-"""v1.2's private containers as views of the native table: callers read and change them (contract section 6)."""
+"""v1.2's private containers as views of the native table: callers read and change them."""
 
 from __future__ import annotations
 

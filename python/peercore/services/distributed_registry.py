@@ -1,4 +1,4 @@
-"""v1.2's `services.distributed_registry`, native (contract: distributed_registry, sections 2 and 3).
+"""v1.2's `services.distributed_registry`, native.
 
 Importing it configures no logging, opens no file and starts no thread.
 """
@@ -34,7 +34,7 @@ def get_distributed_registry(node_id: str) -> DistributedRegistry:
     return _registry_instances[node_id]
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles name the public module, not the one that defines the class.
 for _public in (DistributedRegistry, EntryStatus, RegistryEntry, VectorClock):
     _public.__module__ = __name__
 del _public

@@ -1,4 +1,4 @@
-"""v1.2's `services.entry_validator`, native package's version (contract: distributed_registry, section 5).
+"""v1.2's `services.entry_validator`, native package's version.
 
 Importing it configures no logging, opens no file and starts no thread.
 """
@@ -27,7 +27,7 @@ __all__ = [
 ]
 
 HAS_ED25519 = True
-"""Ed25519 is part of this package: there is no mode in which everything validates (fault F23)."""
+"""Ed25519 is part of this package: there is no mode in which everything validates."""
 
 _validator: Optional[EntrySignatureValidator] = None  # noqa: UP045
 _key_manager: Optional[KeyManager] = None  # noqa: UP045
@@ -70,7 +70,7 @@ def get_key_manager(key_dir: Optional[str] = None) -> KeyManager:  # noqa: UP045
         return _key_manager
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles name the public module, not the one that defines the class.
 for _public in (EntrySignatureValidator, KeyManager, LRUCache, ValidationResult):
     _public.__module__ = __name__
 del _public

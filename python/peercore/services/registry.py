@@ -1,14 +1,15 @@
-"""v1.2's `services.registry`, native package's version (contract: distributed_registry, section 4).
+"""v1.2's `services.registry`, native package's version.
 
 Importing it configures no logging, opens no file and starts no thread.
 """
 
 from __future__ import annotations
 
-import os
+import sys
 import threading
 from typing import Optional
 
+from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.registry.service_info import ServiceInfo
 from peercore.registry.service_registry import ServiceRegistry
@@ -30,21 +31,21 @@ def get_registry() -> ServiceRegistry:
         return _global_registry
 
 
-def _renew_lock() -> None:
+def _renew_lock(_module: object) -> None:
     global _making
     _making = threading.Lock()
 
 
-os.register_at_fork(after_in_child=_renew_lock)  # another thread of the parent may have had it
+reset_after_fork(sys.modules[__name__], _renew_lock)  # another thread of the parent may have had it
 
 
 def reset_global_registry() -> None:
-    """Let the next `get_registry` make a new one. What the old one has is saved; whoever holds it can go on with it."""
+    """Let the next `get_registry` make a new one. The old one stays usable, and its changes are saved."""
     global _global_registry
     _global_registry = None
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles name the public module, not the one that defines the class.
 for _public in (ServiceInfo, ServiceRegistry):
     _public.__module__ = __name__
 del _public

@@ -45,7 +45,7 @@ TEST(HybridClock, AnOlderStampMovesNothing) {
   EXPECT_EQ(clock.last(), (Hlc{kNow, 0}));
 }
 
-// Fault F4: one stamp from the future, and every registration of this node is in the future too.
+// One stamp from the future, and every registration of this node is in the future too.
 TEST(HybridClock, AStampBeyondTheDriftBoundMovesNothing) {
   HybridClock clock;
   clock.tick(kNow);

@@ -79,7 +79,7 @@ TEST(Join, ThenTheNodeAsBytes) {
   expect_larger(of_node("\xc3\xa9"), of_node("z"));
 }
 
-// Fault F6: each side took the other's copy.
+// Each side took the other's copy.
 TEST(Join, ThenTheContentDigest) {
   const std::vector<std::function<void(Values&)>> changes{[](Values& v) { v.entity_id = "agent-2"; },
                                                           [](Values& v) { v.entity_name = "Agent 2"; },
@@ -109,7 +109,7 @@ TEST(Join, AnEqualStateChangesNothing) {
   EXPECT_EQ(joined(Values(), Values()), Values());
 }
 
-// Fault F2: an older copy overwrote a newer heartbeat, and the version went back.
+// An older copy overwrote a newer heartbeat, and the version went back.
 TEST(Join, TheLaterHeartbeatAndLargerVersionSurvive) {
   const Values beaten = with([](Values& v) { v.last_heartbeat.us += 1; });
   const Values counted = with([](Values& v) { v.version = 2; });
@@ -156,7 +156,7 @@ class AnyThree : public ::testing::TestWithParam<unsigned> {
   RandomValues random_{GetParam()};
 };
 
-// Faults F5 and F6: nodes kept different winners.
+// Nodes kept different winners.
 TEST_P(AnyThree, CommutativeAssociativeIdempotent) {
   SCOPED_TRACE(::testing::Message() << "seed " << GetParam());
   int ties = 0;

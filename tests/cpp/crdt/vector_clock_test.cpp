@@ -32,7 +32,7 @@ TEST(VectorClock, ComparesByWhatEachHasSeen) {
   EXPECT_EQ(compare_counts({{"a", 2}, {"b", 1}}, {{"a", 1}, {"b", 2}}), Causality::concurrent);
 }
 
-// Fault F27: a node with no events is a node that is not there.
+// A node with no events is a node that is not there.
 TEST(VectorClock, ZeroIsAbsent) {
   const ClockBytes clock({{"a", 1}, {"b", 2}});
   EXPECT_EQ(read(with_count(clock.view(), "a", 0)), (Counts{{"b", 2}}));

@@ -198,8 +198,8 @@ TEST(GossipWant, IsNotUnderstoodWithoutTheExtension) {
 
 // ---- v1.2's digest
 
-// F7: versions of different nodes are incomparable.
-TEST(GossipVersions, F7AnythingThatDiffersGoesOut) {
+// Versions of different nodes are incomparable.
+TEST(GossipVersions, AnythingThatDiffersGoesOut) {
   GossipNode self = node();
   store(self, values("same", 4));
   store(self, values("newer", 4));
@@ -213,8 +213,8 @@ TEST(GossipVersions, F7AnythingThatDiffersGoesOut) {
   EXPECT_THAT(ids(answers[0]), ElementsAre("newer", "older", "missing"));
 }
 
-// F21: heartbeats leave the version of a signed entry alone.
-TEST(GossipVersions, F21SignedEntriesGoOutThoughTheirVersionsAgree) {
+// Heartbeats leave the version of a signed entry alone.
+TEST(GossipVersions, SignedEntriesGoOutThoughTheirVersionsAgree) {
   GossipNode self = node();
   Values signed_one = values("signed", 4);
   signed_one.signature = "signature";
@@ -231,8 +231,8 @@ TEST(GossipVersions, F21SignedEntriesGoOutThoughTheirVersionsAgree) {
   EXPECT_THAT(ids(answers[0]), ElementsAre("signed"));
 }
 
-// F8: v1.2 never asked for what it lacked.
-TEST(GossipVersions, F8WhatIsLackingIsAskedForOnce) {
+// V1.2 never asked for what it lacked.
+TEST(GossipVersions, WhatIsLackingIsAskedForOnce) {
   GossipNode self = node();
   store(self, values("agent", 4));
   Message digest;

@@ -90,8 +90,8 @@ TEST(GossipNodes, TheLastOnesToFallSilentAreRemembered) {
   EXPECT_THAT(node.gossip().known_nodes(), ElementsAre("n3", "n4"));
 }
 
-// F11: v1.2 knew nobody, and sent the whole digest to every callback.
-TEST(GossipNodes, F11AnyTrafficMakesItsSenderKnown) {
+// v1.2 knew no nodes, and sent the whole digest to every callback.
+TEST(GossipNodes, AnyTrafficMakesItsSenderKnown) {
   GossipNode self = node();
   GossipNode other = node("other");
   store(other, values("agent", 1, "third"));
@@ -185,7 +185,7 @@ TEST(GossipRound, ListOfVersionsOnlyForThoseWhoNeedIt) {
   ASSERT_THAT(messages, SizeIs(1));
   EXPECT_THAT(messages[0].versions, IsEmpty());
   EXPECT_TRUE(messages[0].sketch);
-  // F12: now and then nothing depends on what is believed.
+  // Now and then nothing depends on what is believed.
   EXPECT_THAT(self.anti_entropy(kNow, numbers.function())[0].versions, SizeIs(1));
 
   // A node that came back as v1.2 is noticed by its first digest.

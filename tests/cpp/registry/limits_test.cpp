@@ -59,8 +59,8 @@ TEST(Limits, WhatFitsExactlyIsAccepted) {
             Refusal::none);
 }
 
-// F18: what a peer may send is bounded.
-TEST(Limits, F18RefusesTextsThatAreTooLong) {
+// What a peer may send is bounded.
+TEST(Limits, RefusesTextsThatAreTooLong) {
   const std::string long_text(101, 'x');
   const std::function<void(Values&)> changes[] = {[&](Values& values) { values.entity_id = long_text; },
                                                   [&](Values& values) { values.entity_name = long_text; },
@@ -79,7 +79,7 @@ TEST(Limits, F18RefusesTextsThatAreTooLong) {
   }
 }
 
-TEST(Limits, F18RefusesListsThatAreTooLong) {
+TEST(Limits, RefusesListsThatAreTooLong) {
   EXPECT_EQ(checked([](Values& values) { values.capabilities.assign(5, "c"); }), Refusal::too_many_items);
   EXPECT_EQ(checked([](Values& values) {
               values.clock = {{"a", 1}, {"b", 1}, {"c", 1}, {"d", 1}};

@@ -44,8 +44,8 @@ TEST(RegistryLocal, ARegistrationBeyondTheLimitsIsRefusedAndNotHeldAgainstOthers
   EXPECT_EQ(registry.size(), 0U);
 }
 
-// F1: a node that restarts without its memory is believed again at once, and its counters go on.
-TEST(RegistryLocal, F1ARestartedNodeWins) {
+// A node that restarts without its memory is believed again at once, and its counters go on.
+TEST(RegistryLocal, ARestartedNodeWins) {
   Registry peer(config_of("node-b"));
   {
     Registry first_life(config_of("node-a"));
@@ -71,8 +71,8 @@ TEST(RegistryLocal, F1ARestartedNodeWins) {
   EXPECT_EQ(held(third_life, "y").clock, (Counts{{"node-a", 51}}));
 }
 
-// F1: a clock that had merged faster ones before the restart leaves copies with larger stamps than the new state has.
-TEST(RegistryLocal, F1ACopyOfAFormerLifeDoesNotDisplaceWhatIsRegisteredInThisOne) {
+// A clock that had merged faster ones before the restart leaves copies with larger stamps than the new state has.
+TEST(RegistryLocal, ACopyOfAFormerLifeDoesNotDisplaceWhatIsRegisteredInThisOne) {
   for (const bool removed : {false, true}) {
     Registry registry(config_of("node-a"));
     Registry peer(config_of("node-b"));
@@ -100,8 +100,8 @@ TEST(RegistryLocal, F1ACopyOfAFormerLifeDoesNotDisplaceWhatIsRegisteredInThisOne
   }
 }
 
-// F1: the clock was ahead before the restart, and was set right since.
-TEST(RegistryLocal, F1NorDoesOneWhoseClockWasAhead) {
+// The clock was ahead before the restart, and was set right since.
+TEST(RegistryLocal, NorDoesOneWhoseClockWasAhead) {
   Registry registry(config_of("node-a"));
   Registry peer(config_of("node-b"));
   Values copy = arriving("x", "node-a", kNow + kMinute);
@@ -118,7 +118,7 @@ TEST(RegistryLocal, F1NorDoesOneWhoseClockWasAhead) {
 }
 
 // While one takes the place of the other: the newer is believed.
-TEST(RegistryLocal, F1TwoProcessesOfOneNodeAgree) {
+TEST(RegistryLocal, TwoProcessesOfOneNodeAgree) {
   for (const std::int64_t later : {kSecond, 2 * kMinute}) {
     Registry first(config_of("node-a"));
     Registry second(config_of("node-a"));
@@ -178,7 +178,7 @@ TEST(RegistryLocal, WhatIsRegisteredWhileTheClockIsFarBehindOutlivesTheFormerReg
 }
 
 // What is no earlier registration of this node follows the winner rule alone.
-TEST(RegistryLocal, F1OnlyWhatWasMadeHereIsDefendedAndOnlyAgainstTheOwnPast) {
+TEST(RegistryLocal, OnlyWhatWasMadeHereIsDefendedAndOnlyAgainstTheOwnPast) {
   Registry registry(config_of("node-a"));
   Values later = arriving("x", "node-a");
   later.hlc.ms += 1000;
@@ -202,7 +202,7 @@ TEST(RegistryLocal, F1OnlyWhatWasMadeHereIsDefendedAndOnlyAgainstTheOwnPast) {
   EXPECT_TRUE(merge(trusting, copy).replaced);
 }
 
-TEST(RegistryLocal, F1CountersBeginAnewWhereRestartSafetyIsOff) {
+TEST(RegistryLocal, CountersBeginAnewWhereRestartSafetyIsOff) {
   Config config = config_of("node-a");
   config.restart_safe = false;
   Registry registry(config);
@@ -218,7 +218,7 @@ TEST(RegistryLocal, F1CountersBeginAnewWhereRestartSafetyIsOff) {
   EXPECT_EQ(held(registry, "x").clock, (Counts{{"node-a", 50}})) << "an entity's clock never goes back";
 }
 
-TEST(RegistryLocal, F1CountersOfAHostileCopyStopAtTheEnd) {
+TEST(RegistryLocal, CountersOfAHostileCopyStopAtTheEnd) {
   Registry registry(config_of("node-a"));
   Values copy = arriving("x", "node-a");
   copy.version = kMost;
@@ -231,8 +231,8 @@ TEST(RegistryLocal, F1CountersOfAHostileCopyStopAtTheEnd) {
   EXPECT_EQ(held(registry, "x").version, kMost);
 }
 
-// F7: v1.2 peers compare versions, so a new state has a larger one than any of the old.
-TEST(RegistryLocal, F7ARegistrationHasALargerVersionThanItsHeartbeats) {
+// V1.2 peers compare versions, so a new state has a larger one than any of the old.
+TEST(RegistryLocal, ARegistrationHasALargerVersionThanItsHeartbeats) {
   Registry registry(config_of("node-a"));
   register_local(registry, "x");
   for (int n = 0; n < 5; ++n) {
@@ -260,8 +260,8 @@ TEST(RegistryLocal, AClockWithoutAPlaceForThisNodeStartsAnew) {
   EXPECT_EQ(check(registry.entry(registry.find(key_of("x"))).view(), config.limits), Refusal::none);
 }
 
-// F20: only this node's entries, which live.
-TEST(RegistryLocal, F20OnlyOwnLivingEntriesHaveHeartbeats) {
+// Only this node's entries, which live.
+TEST(RegistryLocal, OnlyOwnLivingEntriesHaveHeartbeats) {
   Registry registry(config_of("node-a"));
   merge(registry, arriving("foreign"));
   register_local(registry, "own");
@@ -274,8 +274,8 @@ TEST(RegistryLocal, F20OnlyOwnLivingEntriesHaveHeartbeats) {
   EXPECT_FALSE(registry.heartbeat(key_of("own"), kNow + kSecond));
 }
 
-// F21: the version of a signed entry is signed.
-TEST(RegistryLocal, F21AHeartbeatLeavesWhatIsSigned) {
+// The version of a signed entry is signed.
+TEST(RegistryLocal, AHeartbeatLeavesWhatIsSigned) {
   Registry registry(config_of("node-a"));
   Values values;
   values.entity_id = "x";
@@ -304,8 +304,8 @@ TEST(RegistryLocal, AHeartbeatDoesNotGoBackUnlessOthersWouldRefuseIt) {
   EXPECT_EQ(beat_at(kNow - 1), kNow - 1);
 }
 
-// F13: a removal reaches the others and is not undone by copies of before.
-TEST(RegistryLocal, F13ATombstoneReplacesAnOwnEntryAndStays) {
+// A removal reaches the others and is not undone by copies of before.
+TEST(RegistryLocal, ATombstoneReplacesAnOwnEntryAndStays) {
   Registry here(config_of("node-a"));
   Registry there(config_of("node-b"));
   register_local(here, "x");

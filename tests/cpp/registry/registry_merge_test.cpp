@@ -62,8 +62,8 @@ TEST(RegistryMerge, TheLargerStampWinsWholeAndKeepsThePlace) {
   EXPECT_EQ(registry.revision(), revision);
 }
 
-// F2: a heartbeat is not undone by an older copy that arrives later.
-TEST(RegistryMerge, F2HeartbeatAndVersionTakeTheMaximum) {
+// A heartbeat is not undone by an older copy that arrives later.
+TEST(RegistryMerge, HeartbeatAndVersionTakeTheMaximum) {
   Registry registry(config_of("node-a"));
   Values beaten = arriving("x");
   beaten.last_heartbeat.us += kSecond;
@@ -85,8 +85,8 @@ TEST(RegistryMerge, F2HeartbeatAndVersionTakeTheMaximum) {
   EXPECT_EQ(held(registry, "x"), version_only);
 }
 
-// F2: a heartbeat of this node reaches others and stays.
-TEST(RegistryMerge, F2AHeartbeatOutlivesCopiesOfBefore) {
+// A heartbeat of this node reaches others and stays.
+TEST(RegistryMerge, AHeartbeatOutlivesCopiesOfBefore) {
   Registry here(config_of("node-a"));
   Registry there(config_of("node-b"));
   register_local(here, "x");
@@ -102,8 +102,8 @@ TEST(RegistryMerge, F2AHeartbeatOutlivesCopiesOfBefore) {
   EXPECT_EQ(held(there, "x").version, 2);
 }
 
-// F3: what this node does after it has heard of something is stamped after it.
-TEST(RegistryMerge, F3StampsAndClocksAreMergedOnReceipt) {
+// What this node does after it has heard of something is stamped after it.
+TEST(RegistryMerge, StampsAndClocksAreMergedOnReceipt) {
   Registry registry(config_of("node-a"));
   Values ahead = arriving("x");
   ahead.hlc = {kNowMs + 30'000, 7};
@@ -122,8 +122,8 @@ TEST(RegistryMerge, F3StampsAndClocksAreMergedOnReceipt) {
   EXPECT_EQ(clock_of(registry).at("node-d"), 9) << "one that loses happened as well";
 }
 
-// F5, F6: whatever the order in which states arrive, all nodes end with the same one.
-TEST(RegistryMerge, F5F6AllOrdersEndInOneState) {
+// Whatever the order in which states arrive, all nodes end with the same one.
+TEST(RegistryMerge, AllOrdersEndInOneState) {
   std::vector<Values> states(4, arriving("x"));
   states[0].endpoint = "http://one";
   states[1].endpoint = "http://two";
@@ -162,8 +162,8 @@ void expect_refused(Registry& registry, const Values& values, Refusal refusal) {
   EXPECT_EQ(registry.local_version(), version);
 }
 
-// F4, F19: stamps and heartbeats from the future.
-TEST(RegistryMerge, F4F19WhatIsFurtherAheadThanTheBoundIsRefused) {
+// Stamps and heartbeats from the future.
+TEST(RegistryMerge, WhatIsFurtherAheadThanTheBoundIsRefused) {
   Registry registry(config_of("node-a"));
   Values values = arriving("x", "node-a");
   values.version = 77;
@@ -215,8 +215,8 @@ TEST(RegistryMerge, AHeartbeatFromBeforeAllClocksWereSetBackDoesNotStay) {
   }
 }
 
-// F4: a local registration never loses silently.
-TEST(RegistryMerge, F4ALocalRegistrationWinsOverAStampFromTheFuture) {
+// A local registration never loses silently.
+TEST(RegistryMerge, ALocalRegistrationWinsOverAStampFromTheFuture) {
   Registry registry(config_of("node-a"));
   Values ahead = arriving("x");
   ahead.hlc = {kNowMs + 60'000, kMost};
@@ -234,7 +234,7 @@ TEST(RegistryMerge, F4ALocalRegistrationWinsOverAStampFromTheFuture) {
   EXPECT_EQ(merge(registry, injected).refusal, Refusal::stamp_ahead);
 }
 
-TEST(RegistryMerge, F18EntriesBeyondTheLimitsAreRefused) {
+TEST(RegistryMerge, EntriesBeyondTheLimitsAreRefused) {
   Config config = config_of("node-a");
   config.limits.max_entries = 2;
   config.limits.max_text_bytes = 64;
@@ -254,7 +254,7 @@ TEST(RegistryMerge, F18EntriesBeyondTheLimitsAreRefused) {
   EXPECT_EQ(register_local(registry, "own").change, Change::added) << "others cannot lock this node out";
 }
 
-TEST(RegistryMerge, F18AllEntriesTogetherAreBounded) {
+TEST(RegistryMerge, AllEntriesTogetherAreBounded) {
   Config config = config_of("node-a");
   config.limits.max_bytes = 1000;
   Registry registry(config);

@@ -236,9 +236,7 @@ class Model {
 class ModelledRegistry {
  public:
   ModelledRegistry(const Config& config, std::uint64_t seed)
-      : config_(config), registry_(config), model_(config), random_(seed) {
-    registry_.track_changes();
-  }
+      : config_(config), registry_(config), model_(config), random_(seed) {}
 
   void step() {
     now_ += below(20) == 0 ? std::int64_t{below(200)} * kSecond : std::int64_t{below(2'000'000)};
@@ -308,24 +306,6 @@ class ModelledRegistry {
   void compare_sketch() {
     const std::size_t level = below(Sketch::kLevels);
     ASSERT_EQ(registry_.sketch(level, now_), sketch_from_scratch(registry_, level, now_));
-  }
-
-  void compare_living() {
-    registry_.sweep_expired(now_, [&](Registry::Slot slot) { living_.erase(slot); });
-    for (const Registry::Slot slot : registry_.take_changes()) {
-      if (registry_.occupied(slot) && !registry_.is_expired(slot, now_)) {
-        living_.insert(slot);
-      } else {
-        living_.erase(slot);
-      }
-    }
-    std::set<Registry::Slot> expected;
-    for (const Model::Item& item : model_.items()) {
-      if (!model_.expired(item.values, now_)) {
-        expected.insert(registry_.find(key_of(item.id)));
-      }
-    }
-    ASSERT_EQ(living_, expected);
   }
 
   [[nodiscard]] std::uint32_t below(std::uint64_t bound) { return static_cast<std::uint32_t>(random_() % bound); }
@@ -430,7 +410,6 @@ class ModelledRegistry {
   Model model_;
   std::mt19937_64 random_;
   std::int64_t now_ = kNow;
-  std::set<Registry::Slot> living_;
 };
 
 class RegistryModel : public ::testing::TestWithParam<int> {};
@@ -452,9 +431,6 @@ TEST_P(RegistryModel, AgreesUnderRandomOperations) {
       }
       if (pair.below(16) == 0) {
         pair.compare_sketch();
-      }
-      if (pair.below(8) == 0) {
-        pair.compare_living();
       }
     }
     if (HasFailure()) {

@@ -122,8 +122,8 @@ TEST(Registry, TimesAtTheEndsDoNotOverflow) {
   EXPECT_TRUE(registry.is_over(put(registry, tombstone), kNow));
 }
 
-// F14: a tombstone is in no answer to a query, but in what is sent.
-TEST(Registry, F14TombstonesAreHiddenAndShared) {
+// A tombstone is in no answer to a query, but in what is sent.
+TEST(Registry, TombstonesAreHiddenAndShared) {
   Registry registry(config_of("node-a"));
   Values tombstone = with_capabilities("x", {"code"});
   tombstone.status = Status::tombstone;
@@ -169,40 +169,7 @@ TEST(Registry, StatsCountOwnExpiredAndTombstones) {
   EXPECT_EQ(registry.stats(kNow).local, 1U);
 }
 
-// ---- changes as an index outside sees them
-
-TEST(Registry, TellsWhatChangedOnceItIsAsked) {
-  Registry registry(config_of("node-a"));
-  put(registry, arriving("before"));
-  EXPECT_THAT(registry.take_changes(), IsEmpty());
-  registry.track_changes();
-  const std::uint64_t revision = registry.revision();
-  const Registry::Slot slot = put(registry, arriving("x"));
-  registry.set_version(slot, 5);
-  registry.set_last_heartbeat(slot, {kNow + 1, 0});
-  registry.replace(slot, arriving("x").entry().view());
-  EXPECT_THAT(registry.take_changes(), ElementsAre(slot, slot, slot, slot));
-  EXPECT_EQ(registry.revision(), revision + 4);
-  EXPECT_THAT(registry.take_changes(), IsEmpty());
-  registry.erase(slot);
-  EXPECT_THAT(registry.take_changes(), ElementsAre(slot));
-  EXPECT_FALSE(registry.occupied(slot));
-  EXPECT_EQ(registry.revision(), revision + 5);
-}
-
-TEST(Registry, StopsNotingChangesThatNobodyTakes) {
-  Registry registry(config_of("node-a"));
-  const Registry::Slot slot = put(registry, arriving("x"));
-  registry.track_changes();
-  for (int version = 2; registry.tracks_changes(); ++version) {
-    ASSERT_LT(version, 10'000);
-    registry.set_version(slot, version);
-  }
-  EXPECT_THAT(registry.take_changes(), IsEmpty());
-  registry.track_changes();
-  registry.set_version(slot, 1);
-  EXPECT_THAT(registry.take_changes(), ElementsAre(slot));
-}
+// ---- revisions
 
 TEST(Registry, SettingWhatIsThereIsNoChange) {
   Registry registry(config_of("node-a"));

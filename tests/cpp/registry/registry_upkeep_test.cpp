@@ -15,15 +15,8 @@ namespace {
 
 using namespace testing;
 using ::testing::ElementsAre;
-using ::testing::IsEmpty;
 
 constexpr std::int64_t kExpired = kNow + 121 * kSecond;
-
-std::vector<std::string> swept(Registry& registry, std::int64_t now) {
-  std::vector<std::string> ids;
-  registry.sweep_expired(now, [&](Registry::Slot slot) { ids.emplace_back(registry.key(slot).text); });
-  return ids;
-}
 
 void expect_true_sketches(Registry& registry, std::int64_t now) {
   for (std::size_t level = 0; level < Sketch::kLevels; ++level) {
@@ -66,8 +59,8 @@ TEST(RegistryUpkeep, AHeartbeatThatMovedForwardIsSeen) {
   EXPECT_EQ(registry.cleanup_expired(kExpired + kMinute).expired, 1U);
 }
 
-// F15: an own entry that has no heartbeats any more is removable.
-TEST(RegistryUpkeep, F15OwnExpiredEntriesAreRemovedUnlessTheyAreKept) {
+// An own entry that has no heartbeats any more is removable.
+TEST(RegistryUpkeep, OwnExpiredEntriesAreRemovedUnlessTheyAreKept) {
   for (const bool keep : {false, true}) {
     Config config = config_of("node-a");
     config.keep_own_expired = keep;
@@ -83,8 +76,8 @@ TEST(RegistryUpkeep, F15OwnExpiredEntriesAreRemovedUnlessTheyAreKept) {
   }
 }
 
-// F13: tombstones are purged, and not before their time.
-TEST(RegistryUpkeep, F13TombstonesAreKeptForTheirTimeAndThenPurged) {
+// Tombstones are purged, and not before their time.
+TEST(RegistryUpkeep, TombstonesAreKeptForTheirTimeAndThenPurged) {
   Registry registry(config_of("node-a"));
   register_local(registry, "x");
   const Values before = held(registry, "x");
@@ -110,50 +103,12 @@ TEST(RegistryUpkeep, ATombstoneThatComesAliveAgainExpiresAsAnEntry) {
   EXPECT_EQ(registry.cleanup_expired(kExpired + kSecond).expired, 1U);
 }
 
-// ---- telling what has expired
-
-TEST(RegistryUpkeep, SweepTellsOfEachOnce) {
-  Registry registry(config_of("node-a"));
-  merge(registry, arriving("x"));
-  merge(registry, arriving("y", "node-b", kNow + kMinute));
-  EXPECT_THAT(swept(registry, kNow), IsEmpty());
-  EXPECT_THAT(swept(registry, kExpired), ElementsAre("x"));
-  EXPECT_THAT(swept(registry, kExpired), IsEmpty());
-  EXPECT_THAT(swept(registry, kExpired + kMinute), ElementsAre("y"));
-  EXPECT_EQ(registry.cleanup_expired(kExpired + kMinute).expired, 2U) << "told about, and still there to be removed";
-}
-
-TEST(RegistryUpkeep, WhatComesAliveAgainIsSweptAgain) {
-  Registry registry(config_of("node-a"));
-  register_local(registry, "x");
-  EXPECT_THAT(swept(registry, kExpired), ElementsAre("x"));
-  ASSERT_TRUE(registry.heartbeat(key_of("x"), kExpired));
-  EXPECT_THAT(swept(registry, kExpired), IsEmpty());
-  EXPECT_THAT(swept(registry, kExpired + 121 * kSecond), ElementsAre("x"));
-  registry.set_version(registry.find(key_of("x")), 9);
-  EXPECT_THAT(swept(registry, kExpired + 121 * kSecond), ElementsAre("x")) << "changed meanwhile: counts anew";
-}
-
-TEST(RegistryUpkeep, WhatWasCleanedOrIsATombstoneIsNotSwept) {
-  Registry registry(config_of("node-a"));
-  merge(registry, arriving("cleaned"));
-  register_local(registry, "removed");
-  registry.unregister_local(key_of("removed"), kNow);
-  EXPECT_EQ(registry.cleanup_expired(kExpired).expired, 1U);
-  EXPECT_THAT(swept(registry, kExpired), IsEmpty());
-  EXPECT_THAT(swept(registry, kNow + 20 * kMinute), IsEmpty());
-}
-
 TEST(RegistryUpkeep, AWallClockThatStepsBackBringsEntriesBack) {
   Registry registry(config_of("node-a"));
-  const Registry::Slot slot = merge(registry, arriving("x")).slot;
+  merge(registry, arriving("x"));
   merge(registry, arriving("old", "node-b", kNow - 10 * kMinute));
-  registry.track_changes();
-  EXPECT_THAT(swept(registry, kExpired), ElementsAre("old", "x"));
   expect_true_sketches(registry, kExpired);
   expect_true_sketches(registry, kNow);
-  EXPECT_THAT(registry.take_changes(), ElementsAre(slot)) << "lives again";
-  EXPECT_THAT(swept(registry, kExpired), ElementsAre("x"));
   EXPECT_EQ(registry.cleanup_expired(kNow).expired, 1U) << "only the one that is old at this time";
   EXPECT_EQ(registry.cleanup_expired(kExpired).expired, 1U);
 }

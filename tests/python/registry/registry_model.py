@@ -1,4 +1,4 @@
-"""The distributed registry in a few lines of Python over a dict, as the contract has it: what is compared with."""
+"""The distributed registry in a few lines of Python over a dict: the model that tests compare with."""
 
 import hashlib
 import struct
@@ -75,7 +75,7 @@ def content_digest(item):
 
 
 def join(mine, theirs):
-    """The state that holds (contract section 8, "winner rule")."""
+    """The state that holds."""
 
     def key(item):
         return item.hlc, sum(item.clock.values()), item.node_id.encode(), content_digest(item)
@@ -140,7 +140,7 @@ class Model:
         )
 
     def _is_earlier_life(self, known, item):
-        """What this node made in this life is stamped anew when a copy of an earlier registration would win (F1).
+        """What this node made in this life is stamped anew when a copy of an earlier registration would win.
 
         The first time it may be up to a minute later, by a clock that was ahead.
         """

@@ -61,19 +61,19 @@ def test_a_change_of_the_dict_itself_is_seen(registry: ServiceRegistry) -> None:
     assert found(registry, "a") == ["z", "x"]
 
 
-def test_only_doubtful_agents_are_looked_at(registry: ServiceRegistry, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_dirty_agents_are_indexed_again(registry: ServiceRegistry, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(500):
         register(registry, f"x{number}", SKILLS[number % 4])
     held = registry.find_by_capability("a")[:3]
     found(registry, "a")
     looked_at: list[str] = []
-    look_at = AgentIndex._look_at
+    reindex = AgentIndex._reindex
 
     def noting(self: AgentIndex, entity_id: str) -> None:
         looked_at.append(entity_id)
-        look_at(self, entity_id)
+        reindex(self, entity_id)
 
-    monkeypatch.setattr(AgentIndex, "_look_at", noting)
+    monkeypatch.setattr(AgentIndex, "_reindex", noting)
     found(registry, "b")
     looked_at.clear()
     found(registry, "z")

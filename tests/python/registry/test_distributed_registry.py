@@ -1,4 +1,4 @@
-"""What callers rely on of the DistributedRegistry (contract section 6), and what it has beside v1.2's methods."""
+"""What callers rely on of the DistributedRegistry, and what it has beside v1.2's methods."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ async def register(registry, *names):
     return [await registry.register_local(name, name.upper(), f"http://{name}", ["cap", name]) for name in names]
 
 
-# -- contract section 6
+# -- what callers rely on
 
 
 def test_an_injected_entry_is_seen_by_everything():
@@ -242,7 +242,7 @@ def test_decision_views_of_entries_are_mappings():
 
 def test_what_cannot_be_stored_under_a_key():
     registry = make()
-    with pytest.raises(ValueError, match="not the entry's id"):
+    with pytest.raises(ValueError, match="must be the entry's entity_id"):
         registry._entries["y"] = entry("x")
     for odd in (None, 5, {}, object()):
         with pytest.raises((TypeError, ValueError)):

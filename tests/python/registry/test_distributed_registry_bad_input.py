@@ -1,4 +1,4 @@
-"""Faults F16 and F17 of v1.2 (contract section 7): malformed messages are refused and counted, and nothing breaks."""
+"""Malformed messages are refused and counted, and nothing breaks."""
 
 import asyncio
 import math
@@ -21,6 +21,8 @@ from registry_nodes import (
     without,
 )
 
+from peercore.services.registry import ServiceRegistry
+
 BIG = 2**63
 
 
@@ -28,7 +30,7 @@ def at(seconds):
     return moment(NOW + seconds).isoformat()
 
 
-# -- F16: times without an offset
+# -- times without an offset
 
 
 @pytest.mark.parametrize("text", ["2027-01-15T07:59:00", "2027-01-15 07:59:00.000000"])
@@ -71,7 +73,7 @@ def test_other_offsets_are_understood(text, seconds):
     assert registry.get_entry("x").last_heartbeat == moment(NOW + seconds)
 
 
-# -- F17: malformed messages and fields
+# -- malformed messages and fields
 
 
 @pytest.mark.parametrize(
@@ -252,3 +254,18 @@ def test_unknown_keys_are_ignored():
     registry = make()
     registry.on_gossip("there", {"type": "gossip_entries", "entries": [wire(new=[1], z=object())], "more": object()})
     assert (ids(registry.get_all_entries()), rejected(registry)) == (["x"], {})
+
+
+@pytest.mark.parametrize("depth", [2, 100_000])
+async def test_a_nested_value_gets_the_same_error_at_any_depth(tmp_path, depth):
+    nested = []
+    for _ in range(depth):
+        nested = [nested]
+    registry, local = make(), ServiceRegistry(str(tmp_path))
+    for fields in ((nested, "X", "http://x", []), ("x", "X", "http://x", [nested])):
+        with pytest.raises(TypeError, match="wrong_type"):
+            await registry.register_local(*fields)
+        with pytest.raises(TypeError, match="must be a str"):
+            local.register(*fields)
+    gossip(registry, wire(capabilities=nested), wire("y", metadata=nested))
+    assert (ids(registry.get_all_entries()), rejected(registry)) == (["y"], {"wrong_type": 1})

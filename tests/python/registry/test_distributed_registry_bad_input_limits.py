@@ -1,4 +1,4 @@
-"""Faults F18 to F22 of v1.2 (contract section 7): sizes, whose word counts, signed entries; what the log says."""
+"""Limits on sizes, who may change an entry, signed entries, and what the log says."""
 
 import asyncio
 import logging
@@ -14,7 +14,7 @@ def at(seconds):
     return moment(NOW + seconds).isoformat()
 
 
-# -- F18: sizes and numbers
+# -- sizes and numbers
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_the_number_of_known_nodes_is_bounded():
     assert registry.get_stats()["known_nodes"] == 10_000
 
 
-# -- F19, F20: whose word counts
+# -- whose word counts
 
 
 @pytest.mark.parametrize(("seconds", "reason"), [(60, None), (60.001, "heartbeat_ahead"), (10**9, "heartbeat_ahead")])
@@ -145,7 +145,7 @@ def test_ids_that_are_no_text_are_unknown(odd):
         registry._entries[odd]
 
 
-# -- F21, F22: signed entries
+# -- signed entries
 
 
 def signed(**fields):

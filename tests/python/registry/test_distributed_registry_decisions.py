@@ -1,4 +1,4 @@
-"""Both sides of every row of contract section 8 that is an option of the DistributedRegistry, and `compat="v1.2"`."""
+"""Both settings of every option of the DistributedRegistry, and `compat="v1.2"`."""
 
 import itertools
 from datetime import timedelta

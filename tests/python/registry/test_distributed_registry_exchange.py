@@ -176,7 +176,7 @@ def test_random_clusters_agree(seed):
             register(registry, agent, f"http://{step}", chance.sample("abc", 2))
         elif action == "heartbeat" and agent in registry._entries:
             registry.update_heartbeat(agent)
-            # An older copy may undo it at a v1.2 node (F2), and a later version may then be no larger (F7).
+            # An older copy may undo it at a v1.2 node, and a later version may then be no larger.
             done |= set() if isinstance(registry, DistributedRegistry) else {agent}
         elif action == "withdraw" and isinstance(registry, DistributedRegistry):
             registry.unregister_local(agent)

@@ -1,4 +1,4 @@
-"""Faults F1 to F8 and F27 to F30 of v1.2 (contract section 7): stamps, merging, objects, life; none is inherited."""
+"""v1.2's bugs in stamps, merging, shared objects and the lifecycle are not inherited."""
 
 import asyncio
 import importlib

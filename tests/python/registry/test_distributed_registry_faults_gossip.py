@@ -1,4 +1,4 @@
-"""Faults F9 to F15 of v1.2 (contract section 7): who is told what, and what is removed; none is inherited."""
+"""v1.2's bugs in gossip destinations and in removal are not inherited."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ async def register(registry, *names):
         await registry.register_local(name, name.upper(), f"http://{name}", ["cap"])
 
 
-# -- F9: destinations
+# -- destinations
 
 
 async def test_the_first_argument_is_the_destination_of_every_message():
@@ -57,7 +57,7 @@ async def test_a_callback_that_matches_addresses_delivers_everything():
     assert set(nodes["other"]._known_nodes) == {"one"}
 
 
-# -- F10: async callbacks
+# -- async callbacks
 
 
 async def test_an_async_callback_is_awaited():
@@ -103,7 +103,7 @@ async def test_whatever_awaitable_a_callback_returns_is_awaited():
     assert seen == ["awaitable"]
 
 
-# -- F11: known nodes, fan-out
+# -- known nodes, fan-out
 
 
 async def test_whoever_sends_is_known():
@@ -151,7 +151,7 @@ async def test_silent_nodes_are_forgotten_owners_and_bootstrap_are_not():
     assert set(registry._known_nodes) == {"first", "talks", "owner", *last}
 
 
-# -- F12: anti-entropy
+# -- anti-entropy
 
 
 async def test_anti_entropy_runs():
@@ -179,7 +179,7 @@ async def test_anti_entropy_sends_the_list_of_versions_whatever_is_believed_of_a
     assert (short["digest"], full["digest"]) == ({}, {"x": 1})
 
 
-# -- F13: removal
+# -- removal
 
 
 async def test_a_withdrawn_agent_stays_away():
@@ -255,7 +255,7 @@ def test_withdrawing_tells_the_local_registry(tmp_path):
     assert local.find_by_id("x") is None
 
 
-# -- F14: tombstones
+# -- tombstones
 
 
 def test_a_tombstone_is_in_no_answer_but_in_digests():
@@ -278,7 +278,7 @@ def test_a_tombstone_does_not_last_for_ever():
     assert len(registry._entries) == 0
 
 
-# -- F15: own entries
+# -- own entries
 
 
 async def test_an_own_entry_without_heartbeats_is_removed():

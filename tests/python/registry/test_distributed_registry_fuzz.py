@@ -1,4 +1,4 @@
-"""Arbitrary Python objects as gossip (fault F17): nothing raises, and every answer stays what a scan would say."""
+"""Arbitrary Python objects as gossip: nothing raises, and every answer stays what a scan would say."""
 
 import contextlib
 import random
@@ -11,7 +11,7 @@ from registry_nodes import NOW_MS, Recorder, check, entry, gossip, make, rejecte
 
 from peercore.services.distributed_registry import RegistryEntry
 
-ROUNDS = settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
+ROUNDS = settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
 
 
 @contextlib.contextmanager

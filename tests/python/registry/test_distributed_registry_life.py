@@ -1,4 +1,4 @@
-"""start, stop, event loops, cancellation and callbacks of the distributed registry (faults F10, F12, F29)."""
+"""start, stop, event loops, cancellation and callbacks of the distributed registry."""
 
 import asyncio
 import contextvars

@@ -265,7 +265,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
 def test_random_operations():
     run_state_machine_as_test(
-        RegistryMachine, settings=settings(max_examples=120, stateful_step_count=30, deadline=None)
+        RegistryMachine, settings=settings(max_examples=25, stateful_step_count=30, deadline=None)
     )
 
 

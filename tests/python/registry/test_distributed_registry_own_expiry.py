@@ -1,4 +1,4 @@
-"""Entries that have another `is_expired` than the registry's: queries ask it, as v1.2 does (contract general, G5)."""
+"""Entries that have another `is_expired` than the registry's: queries ask it, as v1.2 does."""
 
 import gc
 import inspect
@@ -75,7 +75,7 @@ def test_nothing_is_left_of_one_that_is_gone(registry):
     made.is_expired = lambda: True
     del made
     gc.collect()
-    assert registry._answers() is registry._table
+    assert registry._queries() is registry._table
 
 
 def test_it_looks_like_a_method():

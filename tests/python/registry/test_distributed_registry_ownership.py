@@ -232,7 +232,7 @@ async def test_an_agent_stays_its_owners_for_a_day_after_it_was_last_heard_of():
 
 
 async def test_the_keys_of_those_heard_of_last_are_remembered(monkeypatch):
-    monkeypatch.setattr(ownership, "MOST_REMEMBERED", 1)
+    monkeypatch.setattr(ownership, "MAX_REMEMBERED", 1)
     registry = checking()
     await arrive(registry, signed(OWN, entity_id="a"), signed(OWN, entity_id="b"))
     registry._clock.advance(130)

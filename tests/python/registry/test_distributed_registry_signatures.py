@@ -1,4 +1,4 @@
-"""The signature check of the DistributedRegistry (contract section 8): off without a validator, else fail closed."""
+"""The signature check of the DistributedRegistry: off without a validator, else fail closed."""
 
 import asyncio
 import copy

@@ -1,6 +1,5 @@
 """Wire forms of entries and their JSON text: equal to Python's own, and of the entry as it is now."""
 
-import gc
 import json
 
 import pytest
@@ -72,34 +71,11 @@ def test_a_form_follows_what_is_merged_and_heard(registry):
     assert (form["version"], form["last_heartbeat"]) == (2, "2027-01-15T08:00:01+00:00")
 
 
-def test_another_entry_in_the_same_place_has_a_form_of_its_own(registry):
-    for number in range(20):
-        gossip(registry, wire(str(number)))
-        assert stored(registry, str(number)).to_dict() == wire(str(number))
-        del registry._entries[str(number)]
-
-
-def test_more_entries_than_are_remembered(registry):
-    names = [str(number) for number in range(2500)]
-    gossip(registry, *map(wire, names))
-    for _ in range(2):
-        assert [each.to_dict() for each in registry.get_all_entries()] == list(map(wire, names))
-
-
 def test_a_key_can_be_left_out(registry):
     gossip(registry, wire(signature="c2ln", public_key="a2V5"))
     assert list(stored(registry).to_dict()) == [*wire(), "public_key"]
     assert list(stored(registry).to_dict(public_key=False)) == list(wire())
     assert list(stored(registry).to_dict()) == [*wire(), "public_key"]
-
-
-def test_what_is_remembered_goes_with_the_registry(registry):
-    gossip(registry, wire(entity_name="a name of its own"))
-    stored(registry).to_dict()
-    table = registry._table
-    del registry
-    gc.collect()
-    assert table.size() == 1
 
 
 @pytest.mark.parametrize(

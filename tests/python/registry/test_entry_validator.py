@@ -1,4 +1,4 @@
-"""Entry signatures: the contract's section 5, on our entries and on anything that looks like one."""
+"""Entry signatures, on our entries and on anything that looks like one."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def signed(**changes: Any) -> RegistryEntry:
     return EntrySignatureValidator().sign_entry(entry(**changes), SEED)
 
 
-def test_the_contracts_vector() -> None:
+def test_the_reference_vector() -> None:
     made = signed()
     assert (made.signature, made.public_key) == (SIGNATURE, PUBLIC_KEY)
     assert EntrySignatureValidator().validate_entry(made) == ValidationResult(True)
@@ -58,7 +58,7 @@ ZONES = st.sampled_from([timezone.utc, timezone(timedelta(hours=-5, seconds=7)),
     version=st.integers(-(2**63), 2**63 - 1),
     registered_at=st.datetimes(timezones=ZONES),
 )
-def test_the_signed_bytes_are_the_contracts(**changes: Any) -> None:
+def test_the_signed_bytes_are_those_of_v1_2(**changes: Any) -> None:
     validator = EntrySignatureValidator()
     made = validator.sign_entry(stand_in(**changes), SEED)
     assert Identity.verify(base64.b64decode(PUBLIC_KEY), v1_message(made), base64.b64decode(made.signature))
@@ -76,7 +76,7 @@ def test_the_signed_bytes_are_the_contracts(**changes: Any) -> None:
         ({"signature": SIGNATURE[:-4] + "AA==", "public_key": PUBLIC_KEY}, "Signature verification failed"),
     ],
 )
-def test_reasons_come_in_the_contracts_order(changes: dict[str, Any], reason: str) -> None:
+def test_reasons_come_in_the_documented_order(changes: dict[str, Any], reason: str) -> None:
     validator = EntrySignatureValidator({PUBLIC_KEY})
     assert validator.validate_entry(stand_in(**changes)) == ValidationResult(False, reason)
 

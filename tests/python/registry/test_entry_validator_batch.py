@@ -7,9 +7,8 @@ import threading
 from typing import Any
 
 import pytest
-from signed_entries import PUBLIC_KEY, SEED, entry, stand_in
+from signed_entries import PUBLIC_KEY, SEED, entry
 
-from peercore import _core
 from peercore.services.entry_validator import EntrySignatureValidator, ValidationResult
 
 
@@ -112,42 +111,8 @@ def test_calls_on_several_loops() -> None:
     assert wrong == []
 
 
-def test_a_batch_that_was_not_verified_vouches_for_nothing() -> None:
-    verifier = _core.EntryVerifier(False, 10, 1 << 20, 300.0)
-    batch = _core.EntryBatch(verifier, signed_ones(2), None, None)
-    assert batch.pending == 2
-    assert {_core.ENTRY_VERDICTS[verdict] for verdict in batch.verdicts()} == {"unverified"}
-    batch.verify()
-    assert batch.pending == 0
-    assert {_core.ENTRY_VERDICTS[verdict] for verdict in batch.verdicts()} == {"valid"}
-
-
-def test_the_same_entry_twice_in_a_batch_is_checked_once() -> None:
-    verifier = _core.EntryVerifier(False, 10, 1 << 20, 300.0)
-    made = signed_ones(1)[0]
-    batch = _core.EntryBatch(verifier, [made] * 5, None, 0.0)
-    batch.verify()
-    assert verifier.cache_size == 1
-    verifier.clear()
-    assert (verifier.cache_size, verifier.validations, verifier.hits) == (0, 5, 0)
-    assert verifier.memory_bytes >= 0
-
-
-@pytest.mark.parametrize("wrong", [(None, [], None, None), (5, [], None, None)])
-def test_a_batch_needs_a_verifier(wrong: Any) -> None:
-    with pytest.raises(TypeError):
-        _core.EntryBatch(*wrong)
-
-
-def test_arguments_of_the_native_calls() -> None:
-    verifier = _core.EntryVerifier(False, 10, 1 << 20, 300.0)
-    for arguments in ((), (stand_in(),), (stand_in(), None, "now")):
-        with pytest.raises(TypeError):
-            verifier.validate(*arguments)
-    for arguments in ((), (stand_in(),), (stand_in(), 5)):
-        with pytest.raises(TypeError):
-            verifier.message(*arguments)
-    with pytest.raises(TypeError):
-        _core.EntryBatch(verifier, 5, None, None)  # type: ignore[arg-type]
-    with pytest.raises(TypeError):
-        _core.EntryVerifier()  # type: ignore[call-arg]
+async def test_the_same_entry_twice_in_a_batch_is_cached_once() -> None:
+    validator = EntrySignatureValidator()
+    results = await validator.validate_entries(signed_ones(1) * 5)
+    assert [result.valid for result in results] == [True] * 5
+    assert validator.get_stats()["cache_size"] == 1

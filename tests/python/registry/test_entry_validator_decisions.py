@@ -1,4 +1,4 @@
-"""Entry signatures: both sides of the rows "signature scheme" and "no Ed25519" of the contract's section 8."""
+"""Entry signatures: both schemes, and `allow_unsigned_dev`."""
 
 from __future__ import annotations
 

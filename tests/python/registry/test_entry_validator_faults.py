@@ -1,4 +1,4 @@
-"""The faults F21 to F26 of v1.2's entry signatures (contract, section 7) are gone. One test or more for each."""
+"""v1.2's bugs in entry signatures are not inherited."""
 
 from __future__ import annotations
 

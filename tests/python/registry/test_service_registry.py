@@ -1,4 +1,4 @@
-"""`ServiceInfo` and `ServiceRegistry`: what they do (contract distributed_registry, sections 4, 6 and 8)."""
+"""`ServiceInfo` and `ServiceRegistry`: what they do."""
 
 import asyncio
 import dataclasses

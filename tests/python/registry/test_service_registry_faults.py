@@ -1,4 +1,4 @@
-"""The faults of v1.2's `ServiceRegistry` that are gone: contract distributed_registry, section 7, F28, F30 to F36."""
+"""The bugs of v1.2's `ServiceRegistry` are not inherited."""
 
 import asyncio
 import logging
@@ -21,6 +21,7 @@ from agents import (
     record,
     stored,
     stored_ids,
+    use_disk,
     write,
 )
 
@@ -34,12 +35,12 @@ def full_disk(monkeypatch):
     disk = FailingDisk()
     disk.CHANGES = ()
 
-    def write(fd, data):
+    def fsync(fd):
         raise OSError(28, "No space left on device")
 
-    disk.write = write
-    monkeypatch.setattr(registry_file, "os", disk)
-    return lambda: delattr(disk, "write")
+    disk.fsync = fsync
+    use_disk(monkeypatch, disk)
+    return lambda: delattr(disk, "fsync")
 
 
 def test_a_list_that_was_passed_in_stays_the_callers(tmp_path):
@@ -144,7 +145,7 @@ async def test_a_save_that_worked_is_no_failure_because_the_next_one_has_begun(t
 
     def next_one_begins(lock, *error):
         give_back(lock, *error)
-        if lock is registry._saves._turn:
+        if lock is registry._saves._save_lock:
             registry._table.unsaved = True
 
     monkeypatch.setattr(MarkedLock, "__exit__", next_one_begins)
@@ -249,7 +250,7 @@ def test_temporary_names_are_never_the_same(tmp_path, monkeypatch):
         disk.__getattr__("replace")(source, target)
 
     disk.replace = replace
-    monkeypatch.setattr(registry_file, "os", disk)
+    use_disk(monkeypatch, disk)
     write(tmp_path, record("theirs"), name="registry.tmp.json")
     (tmp_path / "registry.tmp").write_text("what a v1.2 process is writing just now")
     add(registry, "a")

@@ -219,7 +219,7 @@ def test_a_file_that_never_rests_is_an_error(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", interrupted)
         add(registry, "mine")
-    assert "all the time" in registry.get_stats()["save_error"]
+    assert "replaced by another process" in registry.get_stats()["save_error"]
     assert names(tmp_path) == ["registry.json"]
     assert registry.flush() is True
     assert {"mine", "theirs0", "theirs1", "theirs2"} <= set(stored_ids(tmp_path))
@@ -411,6 +411,7 @@ def test_a_save_that_failed_is_tried_again_at_the_end(tmp_path):
     assert stored_ids(tmp_path) == ["a"]
 
 
+@pytest.mark.slow
 def test_a_signal_handler_may_change_the_registry_at_any_moment(tmp_path):
     run(
         """

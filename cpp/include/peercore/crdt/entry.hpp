@@ -8,7 +8,6 @@
 #include <string_view>
 
 #include "peercore/base/iso_time.hpp"
-#include "peercore/base/prefetch.hpp"
 #include "peercore/base/short_text.hpp"
 #include "peercore/crdt/hlc.hpp"
 
@@ -68,7 +67,7 @@ class TextList {
 };
 
 /// A vector clock in one block of bytes: for each node its count (64 bits), the length of its name (32 bits) and the
-/// name. Nodes are sorted by name, each there once, counts are above zero: absent means zero (fault F27). A view.
+/// name. Nodes are sorted by name, each there once, counts are above zero: absent means zero. A view.
 class ClockView {
  public:
   struct Item {
@@ -129,7 +128,7 @@ class ClockView {
   std::uint32_t size_ = 0;
 };
 
-/// A registry entry as values and views of somebody else's bytes (contract section 2). What a decoder gives and rules
+/// A registry entry as values and views of bytes that it does not own. What a decoder gives and rules
 /// take, so that an entry that is not wanted costs no copy.
 struct EntryView {
   std::string_view entity_id;
@@ -151,8 +150,8 @@ struct EntryView {
   std::string_view signature_v2;
 };
 
-/// An entry that owns its bytes: its texts are inside the object if they are few, so that who looks at the one has
-/// loaded the others, else in one allocation. Not thread-safe. One that was moved from may only be assigned to or
+/// An entry that owns its bytes: its texts are inside the object if they are few, which saves a cache
+/// miss, else in one allocation. Not thread-safe. One that was moved from may only be assigned to or
 /// destroyed. Each text is shorter than 4 GiB, which every bound on what arrives is far below.
 class Entry {
  public:
@@ -167,23 +166,14 @@ class Entry {
   [[nodiscard]] std::string_view entity_id() const noexcept { return {texts(), lengths_[at_id]}; }
 
   /// Takes over another content without allocating, if its texts are few or need just as many bytes as those that are
-  /// there: what a heartbeat or a new stamp changes. Else false, and nothing has changed. `view` is of bytes of
-  /// somebody else.
+  /// there: what a heartbeat or a new stamp changes. Else false, and nothing has changed. `view` must not
+  /// point into this entry.
   [[nodiscard]] bool overwrite(const EntryView& view) noexcept;
-
-  /// Starts loading the texts that are not inside the object.
-  void prefetch() const noexcept {
-    if (many_texts_ != nullptr) {
-      peercore::prefetch(many_texts_.get(), kFewBytes);
-    }
-  }
 
   [[nodiscard]] std::int64_t last_heartbeat_us() const noexcept { return last_heartbeat_.us; }
   [[nodiscard]] Status status() const noexcept { return status_; }
   /// By either scheme.
   [[nodiscard]] bool is_signed() const noexcept { return is_signed_ || is_signed_v2_; }
-  /// Whether there is anything in it that v1.2's form has no key for.
-  [[nodiscard]] bool is_extended() const noexcept { return has_public_key_ || is_signed_v2_; }
   [[nodiscard]] std::int64_t version() const noexcept { return version_; }
   [[nodiscard]] const Hlc& hlc() const noexcept { return hlc_; }
   void set_last_heartbeat(ZonedTime time) noexcept { last_heartbeat_ = time; }

@@ -17,8 +17,8 @@ struct Hlc {
 /// A node's hybrid logical clock. Its stamps only grow, whatever the wall clock does. Not thread-safe; time is an
 /// argument.
 ///
-/// Differs from v1.2: a remote stamp is merged when it arrives (fault F3) unless it is ahead of the wall clock by more
-/// than a bound (F4), and a counter that is used up moves on to the next millisecond in place of overflowing.
+/// Differs from v1.2: a remote stamp is merged when it arrives unless it is ahead of the wall clock by more
+/// than a bound, and a counter that is used up moves on to the next millisecond in place of overflowing.
 class HybridClock {
  public:
   /// Stamp of an event of this node at `now_ms`.

@@ -11,14 +11,13 @@ namespace peercore::crdt {
 /// Which of two states of an entry holds. The two are of the same entity.
 ///
 /// The entries of one entity form a lattice, and this is its join, so replicas that have seen the same states hold the
-/// same one, in whatever order, however often (faults F5, F6). The larger key wins whole:
+/// same one, in whatever order, however often. The larger key wins whole:
 ///
 ///     (hlc, sum of the vector clock's counts, node_id as bytes, content digest)
 ///
 /// Where the keys are equal the contents are, and three things remain: the later `last_heartbeat` (of two texts for one
 /// moment the larger offset), the larger `version`, and of (signature, public key) the larger pair as bytes, where none
 /// is below any. HLCs are merged on receipt, so what happened after is larger: the order keeps causality.
-/// Source: contract section 8, "winner rule".
 enum class Winner : std::uint8_t { mine, theirs, both };
 
 struct Joined {
@@ -30,7 +29,7 @@ struct Joined {
 
 [[nodiscard]] Joined join(const EntryView& mine, const EntryView& theirs);
 
-/// v1.2's rule (contract section 2): a vector clock that is after wins, else the larger HLC, else `mine` only if its
+/// v1.2's rule: a vector clock that is after wins, else the larger HLC, else `mine` only if its
 /// node id is larger. Not associative. Only `mine` or `theirs`. (Bytes of UTF-8 sort as Python sorts code points.)
 [[nodiscard]] Winner v1_2_winner(const EntryView& mine, const EntryView& theirs);
 

@@ -14,7 +14,7 @@
 
 namespace peercore::registry {
 
-/// Decides whom to send what, and answers what arrives. Messages are v1.2's (contract 3.1); a `gossip_digest` of ours
+/// Decides whom to send what, and responds to what arrives. Messages are v1.2's; a `gossip_digest` of ours
 /// has the key `stamps` besides, which v1.2 ignores:
 ///
 ///   sketch   text of a Sketch of the sender's state
@@ -22,14 +22,14 @@ namespace peercore::registry {
 ///   all      true: the sender asks for everything (their difference does not fit the largest sketch)
 ///
 /// A peer that has sent `stamps` gets digests without the list of versions: then a round costs what one sketch does,
-/// and an exchange what differs. Every other peer gets v1.2's digest. Push-pull (fault F8): whoever answers a digest
+/// and an exchange what differs. Every other peer gets v1.2's digest. Push-pull: the receiver of a digest
 /// also asks for what it lacks. See docs/registry_gossip.md.
 ///
 /// Not thread-safe. Randomness and time are passed in. Effects are returned, in the order in which they are to be sent.
 class Gossip {
  public:
   struct Options {
-    /// Peers that a round goes to; 0: all of them (contract section 8, "fan-out").
+    /// Peers that a round goes to; 0: all of them.
     std::size_t max_gossip_peers = 3;
     /// Send and understand `stamps`.
     bool extended_digest = true;
@@ -51,14 +51,14 @@ class Gossip {
 
   /// A message to send. One of the two kinds.
   struct Effect {
-    std::string to;  ///< empty: nobody is known, whoever listens
+    std::string to;  ///< empty: no node is known, so the callback decides
     enum class Kind : std::uint8_t { digest, entries } kind = Kind::digest;
     // digest
     bool versions = false;  ///< with v1.2's list of id and version
     std::optional<std::string> sketch;
     std::vector<std::uint64_t> want;
     bool all = false;
-    bool reply = false;   ///< answers a digest: is not answered by another one without need
+    bool reply = false;   ///< responds to a digest, and gets another one only if needed
     bool stamps = false;  ///< has the key at all
     // entries
     std::vector<Registry::Slot> slots;
@@ -80,23 +80,23 @@ class Gossip {
 
   explicit Gossip(Options options);
 
-  void set_max_gossip_peers(std::size_t most) noexcept { options_.max_gossip_peers = most; }
+  void set_max_gossip_peers(std::size_t count) noexcept { options_.max_gossip_peers = count; }
 
   using Random = std::function<std::uint64_t()>;
 
   /// A round: `random` gives uniform 64-bit numbers.
   [[nodiscard]] std::vector<Effect> round(Registry& registry, std::int64_t now_us, const Random& random);
-  /// Now and then, with one peer: also v1.2's list, so that nothing depends on what is believed of it (fault F12).
+  /// Now and then, with one peer: also v1.2's list, so that nothing depends on what is believed of it.
   [[nodiscard]] std::vector<Effect> anti_entropy(Registry& registry, std::int64_t now_us, const Random& random);
 
-  /// What a digest is answered with. Every exchange ends: a digest is answered by at most one, `reply` by one only as
-  /// long as the sketch gets larger, and entries by nothing.
+  /// The responses to a digest. Every exchange ends: a digest gets at most one digest back, a `reply` only while the
+  /// sketch grows, and entries get no response.
   [[nodiscard]] std::vector<Effect> on_digest(Registry& registry, std::string_view from, const Digest& digest,
                                               std::int64_t now_us);
 
   /// Something arrived from this node. The own id and the empty one are ignored.
   void note_node(std::string_view node, std::int64_t now_us);
-  /// An entry of this node arrived from whomever. Anybody can make one up, so these are half of the known at most, and
+  /// An entry of this node arrived through any node. It can be forged, so these are at most half of the known, and
   /// until they have sent something themselves a round seldom goes to them.
   void note_owner(std::string_view node);
   void forget_node(std::string_view node);
@@ -112,7 +112,7 @@ class Gossip {
   using Slots = std::vector<Registry::Slot>;
   using Effects = std::vector<Effect>;
 
-  [[nodiscard]] Peer* learn(std::string_view node, std::size_t most);
+  [[nodiscard]] Peer* learn(std::string_view node, std::size_t limit);
   [[nodiscard]] bool is_silent(const std::string& node, const Peer& peer, std::int64_t now_us) const;
   [[nodiscard]] std::vector<const std::string*> choose(std::size_t number, std::int64_t now_us,
                                                        const Random& random) const;

@@ -7,7 +7,7 @@
 
 namespace peercore::registry {
 
-/// Bounds on what others can make a registry hold or do (fault F18). Exceeding one refuses the entry and counts it.
+/// Bounds on what others can make a registry hold or do. Exceeding one refuses the entry and counts it.
 struct Limits {
   std::size_t max_entries = 1'000'000;
   /// Of the texts, capabilities and clocks of all entries together. 1 GB: what a million entries of common size take.

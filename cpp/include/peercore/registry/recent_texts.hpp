@@ -11,10 +11,8 @@
 
 namespace peercore::registry {
 
-/// Remembers where items of a hash map are whose keys come up again and again, such as the nodes that entries are of:
-/// finding one here costs a comparison in the place of a keyed hash and a walk. It answers with what it was told, so
-/// whoever erases an item has to `forget`. More than two keys that fall on one place push each other out; nobody gains
-/// anything by choosing such. Not thread-safe.
+/// A two-way cache in front of a hash map whose keys recur, such as the node ids of entries: a hit costs one comparison
+/// instead of a keyed hash. The owner calls `forget` when it erases an item. Collisions only evict. Not thread-safe.
 template <class Item>
 class RecentTexts {
  public:

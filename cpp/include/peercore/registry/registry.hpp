@@ -25,13 +25,12 @@ namespace peercore::registry {
 
 /// The replicated table of one node: entries by id, by capability and by time, and the node's own stamps.
 ///
-/// Every answer comes from an index: `find` by id, `with_capability` in the order of insertion at the price of what it
-/// finds, `cleanup_expired` at the price of what it removes, the sketch at the price of what changed. All changes pass
-/// through `merge`, `replace`, `set_last_heartbeat`, `set_version` and `erase`, which keep the indexes true.
+/// Every query is served from an index, so its cost depends on the result and not on the size of the table. All changes
+/// pass through `merge`, `replace`, `set_last_heartbeat`, `set_version` and `erase`, which maintain the indexes.
 ///
 /// Thread safety: none; the caller holds a lock (the bindings: the GIL). Ownership: entries are the registry's; a slot
 /// names an entry until it is erased. Time: `now_us` in microseconds since the Unix epoch, wall clock, passed in; it
-/// may step back. Differs from v1.2: contract sections 7 and 8.
+/// may step back.
 ///
 /// The vector clock of an own entry is this node's counter joined with the clock of the entry that it takes the place
 /// of: causality per entity. What the node knows of all nodes' counters, v1.2's `_vector_clock`, is `vector_clock()`
@@ -45,18 +44,13 @@ class Registry {
   /// `config` has passed its `validate`.
   explicit Registry(Config config);
 
-  // ---- looking
+  // ---- queries
 
   /// An id with the hash that the caller's language keeps for it: equal texts have equal hashes, well mixed.
   [[nodiscard]] Slot find(const KeyView& id) const noexcept;
-  /// Start loading what `find` and `merge` will read for an id of this hash, in three steps with something else between
-  /// them. The slot is a guess, kNone for an id that seems unknown.
+  /// Start loading what `find` reads for an id with this hash: the index, and (which waits for the index) the entry.
   void prefetch_index(std::uint64_t id_hash) const noexcept { table_.prefetch_index(id_hash); }
-  Slot prefetch(std::uint64_t id_hash) const noexcept { return table_.prefetch(id_hash, true); }
-  void prefetch_entry(Slot guess) const noexcept {
-    peercore::prefetch(&table_.value(guess), sizeof(Record));  // what `prefetch` asked for may have been dropped
-    entry(guess).prefetch();
-  }
+  void prefetch(std::uint64_t id_hash) const noexcept { static_cast<void>(table_.prefetch(id_hash, true)); }
   [[nodiscard]] const crdt::Entry& entry(Slot slot) const noexcept { return table_.value(slot).entry; }
   [[nodiscard]] std::uint64_t order(Slot slot) const noexcept { return table_.value(slot).order; }
   [[nodiscard]] std::size_t size() const noexcept { return table_.size(); }
@@ -67,7 +61,7 @@ class Registry {
   [[nodiscard]] const OrderedSlots* with_capability(std::string_view capability) const noexcept {
     return capabilities_.find(capability);
   }
-  /// Older than `expire_after_us` by its last heartbeat. A tombstone never is (contract section 2).
+  /// Older than `expire_after_us` by its last heartbeat. A tombstone never is.
   [[nodiscard]] bool is_expired(Slot slot, std::int64_t now_us) const noexcept {
     return entry(slot).status() == crdt::Status::active && due_us(entry(slot)) < now_us;
   }
@@ -75,10 +69,10 @@ class Registry {
   [[nodiscard]] bool is_over(Slot slot, std::int64_t now_us) const noexcept {
     return entry(slot).status() == crdt::Status::tombstone && due_us(entry(slot)) < now_us;
   }
-  /// In the sketch, and in what is sent: neither expired nor over. A tombstone that is over would else come back from
-  /// whoever has not cleaned up yet, for ever.
+  /// In the sketch, and in what is sent: neither expired nor over. Otherwise such a tombstone would keep coming back
+  /// from nodes that have not cleaned up yet.
   [[nodiscard]] bool is_shared(Slot slot, std::int64_t now_us) const noexcept { return due_us(entry(slot)) >= now_us; }
-  /// In answers to queries: not expired, and no tombstone unless those are shown.
+  /// In query results: not expired, and no tombstone unless those are shown.
   [[nodiscard]] bool is_visible(Slot slot, std::int64_t now_us) const noexcept {
     return !is_expired(slot, now_us) && (config_.show_tombstones || entry(slot).status() == crdt::Status::active);
   }
@@ -105,30 +99,30 @@ class Registry {
   /// refuses; that changes nothing else. Under MergePolicy::v1_2 `changed` means that the entry was picked, be it
   /// equal. What arrived before the wall clock was set back, and would be refused now, loses to whatever is not.
   ///
-  /// What this node registered or unregistered in this life is not displaced by a copy of an earlier registration of
-  /// its own, which may have the larger stamp after a restart without memory (F1): the node's state is stamped anew,
+  /// What this node registered or unregistered since it started is not displaced by a copy of an earlier registration of
+  /// its own, which may have the larger stamp after a restart without memory: the node's state is stamped anew,
   /// after the copy, as if it had just been made. `changed`, not `replaced`. With `restart_safe` off the copy wins.
-  /// Once that holds for a copy of a later registration too: the clock of the former life may have been ahead.
+  /// Once that holds for a copy of a later registration too: the clock before the restart may have been ahead.
   /// A living agent of this node is stamped anew in the same way when another node's tombstone is of a registration
   /// that it has replaced.
   Merged merge(const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us) {
     return merge(find(id), id, entry, now_us);
   }
-  /// The same by one who knows what `find(id)` says. `entry` is not of bytes of the registry.
+  /// The same with `slot` = `find(id)`. `entry` must not point into the registry.
   Merged merge(Slot slot, const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us);
 
-  /// A new state of an entity from this node: stamped (contract `register_local`) so that it wins over the stored one,
-  /// be that stamped in the future (F4). Only MergePolicy::v1_2 may keep the stored one: Change::none. The slot is of
+  /// A new state of an entity from this node: stamped so that it wins over the stored one,
+  /// be that stamped in the future. Only MergePolicy::v1_2 may keep the stored one: Change::none. The slot is of
   /// what holds afterwards. `public_key` and signature as in `entry`; stamps, times, node, version and status in
   /// `entry` are ignored. What exceeds `Limits` of one entry is refused and not counted; those of the registry do not
   /// apply.
   Merged register_local(const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us);
-  /// Puts a tombstone in the place of an own entry (F13). False: unknown, not this node's, or one already. A signed
+  /// Puts a tombstone in the place of an own entry. False: unknown, not this node's, or one already. A signed
   /// entry's version and signature stay, as with `heartbeat`. The stamp is later than the entry's, but up to
   /// `expire_after_us` in the past; `last_heartbeat` is the time of the removal.
   bool unregister_local(const KeyView& id, std::int64_t now_us);
-  /// False: unknown, a tombstone, or another node's (F20). An unsigned entry's version grows by one; a signed one's
-  /// does not, because it is signed (F21). The heartbeat does not go back, unless the old one is further ahead than
+  /// False: unknown, a tombstone, or another node's. An unsigned entry's version grows by one; a signed one's
+  /// does not, because it is signed. The heartbeat does not go back, unless the old one is further ahead than
   /// others accept.
   bool heartbeat(const KeyView& id, std::int64_t now_us);
 
@@ -149,12 +143,6 @@ class Registry {
     std::size_t tombstones = 0;
   };
   Cleaned cleanup_expired(std::int64_t now_us, const std::function<void(Slot)>& removed = {});
-
-  /// Calls `gone` for each entry that has expired since the last call (it is still in the table), so that an index of
-  /// living ones outside can be kept true. An entry that was changed meanwhile counts anew. `gone` must not change the
-  /// registry. When the wall clock was stepped back, those that live again are among the changes afterwards: sweep
-  /// first, then `take_changes`.
-  void sweep_expired(std::int64_t now_us, const std::function<void(Slot)>& gone);
 
   // ---- what replicas compare
 
@@ -190,12 +178,6 @@ class Registry {
   [[nodiscard]] std::uint64_t revision() const noexcept { return revision_; }
   /// The registry's revision as of the last change of this entry: no two contents have the same.
   [[nodiscard]] std::uint64_t revision(Slot slot) const noexcept { return table_.value(slot).revision; }
-  /// Slots changed, added or erased since they were last taken (with repetitions and slots that have other entries
-  /// now), for an index outside. Kept only after `track_changes`, and until there are so many that such an index is
-  /// cheaper to make anew.
-  void track_changes() noexcept { tracking_ = true; }
-  [[nodiscard]] bool tracks_changes() const noexcept { return tracking_; }
-  [[nodiscard]] std::vector<Slot> take_changes() { return std::exchange(changes_, {}); }
   [[nodiscard]] bool occupied(Slot slot) const noexcept { return table_.occupied(slot); }
   [[nodiscard]] KeyView key(Slot slot) const noexcept { return table_.key(slot); }
   [[nodiscard]] std::size_t memory_bytes() const noexcept;
@@ -209,12 +191,12 @@ class Registry {
     std::uint64_t fingerprint = 0;  ///< 0: to be computed
     std::uint64_t revision = 0;     ///< of the registry when it was last changed
     bool in_sketch = false;
-    bool dirty = false;           ///< in dirty_
-    bool own = false;             ///< with this node's id
-    bool made_here : 1 = false;   ///< registered or unregistered in this life of the node
-    bool defended : 1 = false;    ///< against a copy of what seemed to be an earlier life
-    bool restamped : 1 = false;   ///< see take_restamped
-    bool taken_back : 1 = false;  ///< its stamp, when the clock was set back; no copy with the old one has come since
+    bool dirty = false;          ///< in dirty_
+    bool own = false;            ///< with this node's id
+    bool made_here : 1 = false;  ///< registered or unregistered since this node started
+    bool defended : 1 = false;   ///< against a copy of what seemed to be from before a restart
+    bool restamped : 1 = false;  ///< see take_restamped
+    bool rewound : 1 = false;    ///< its stamp, when the clock was set back; no copy with the old one has come since
   };
 
   // When it expires, or its time as a tombstone is over: the last moment at which neither has happened.
@@ -241,7 +223,6 @@ class Registry {
   void overwrite(Slot slot, const crdt::EntryView& entry);
   void reindex(Slot slot, const crdt::EntryView& after);
   void touch(Slot slot);
-  void note_change(Slot slot);
   void rearm(Slot slot);
   void arm(Slot slot);
   void leave_sketch(Record& record) noexcept;
@@ -251,10 +232,10 @@ class Registry {
   [[nodiscard]] bool is_ahead(const crdt::Hlc& stamp, std::int64_t now_us) const noexcept;
   [[nodiscard]] bool is_ahead(std::int64_t time_us, std::int64_t now_us) const noexcept;
   [[nodiscard]] bool has_room(Slot slot, const crdt::EntryView& entry) const noexcept;
-  [[nodiscard]] crdt::Winner settle(Slot slot, const crdt::EntryView& entry, std::int64_t now_us) const;
-  bool take_survivors(Slot slot, const crdt::EntryView& theirs);
-  void take_in_stamps(const crdt::EntryView& entry, std::int64_t now_us);
-  [[nodiscard]] bool is_earlier_life(Slot slot, const crdt::EntryView& entry) const noexcept;
+  [[nodiscard]] crdt::Winner pick_winner(Slot slot, const crdt::EntryView& entry, std::int64_t now_us) const;
+  bool join_equal_keys(Slot slot, const crdt::EntryView& theirs);
+  void merge_stamps(const crdt::EntryView& entry, std::int64_t now_us);
+  [[nodiscard]] bool is_from_before_restart(Slot slot, const crdt::EntryView& entry) const noexcept;
   [[nodiscard]] bool needs_new_stamps(Slot slot, const crdt::EntryView& entry, crdt::Winner winner,
                                       std::int64_t now_us) const;
   void follow_clock_back(std::int64_t now_us);
@@ -263,7 +244,7 @@ class Registry {
   [[nodiscard]] crdt::Hlc next_hlc(Slot slot, std::int64_t now_us);
   [[nodiscard]] std::string next_clock(Slot slot);
 
-  // registry_upkeep.cpp: what time does, and the sketch
+  // registry_upkeep.cpp: expiry and the sketch
   void expire(std::int64_t now_us);
   void lapse(Slot slot);
   void revive_later_than(std::int64_t now_us);
@@ -275,8 +256,7 @@ class Registry {
   OrderedSlots order_;
   CapabilityIndex capabilities_;
   ExpiryHeap expiry_;
-  OrderedSlots lapsed_;   ///< by the number of their lapse: those whose time has come; they have no item in the heap
-  OrderedSlots unswept_;  ///< the expired ones of them that sweep_expired has not told about
+  OrderedSlots lapsed_;  ///< by the number of their lapse: those whose time has come; they have no item in the heap
   std::int64_t expired_until_us_ = std::numeric_limits<std::int64_t>::min();
   std::vector<Sketch> sketches_;  ///< of each level; none until one is asked for
   std::vector<Slot> dirty_;       ///< to be entered into the sketches
@@ -287,8 +267,6 @@ class Registry {
   std::uint64_t next_lapse_ = 1;
   std::uint64_t revision_ = 0;
   std::size_t entry_bytes_ = 0;
-  bool tracking_ = false;
-  std::vector<Slot> changes_;
   std::array<std::uint64_t, kRefusals> refused_{};
 };
 

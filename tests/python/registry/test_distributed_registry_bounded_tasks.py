@@ -8,7 +8,7 @@ import warnings
 import pytest
 from registry_nodes import gossip, ids, make, rejected, wire
 
-from peercore.registry import callbacks, under_way
+from peercore.registry import bounded_tasks, callbacks
 
 
 class Stuck:
@@ -43,7 +43,7 @@ async def test_stop_cancels_a_callback_that_hangs():
 
 
 async def test_stop_does_not_wait_for_a_callback_that_refuses_to_end(monkeypatch):
-    monkeypatch.setattr(under_way, "_GRACE_S", 0.01)
+    monkeypatch.setattr(bounded_tasks, "_GRACE_S", 0.01)
     registry, free = make(), asyncio.Event()
 
     async def stubborn(*_):
@@ -60,7 +60,7 @@ async def test_stop_does_not_wait_for_a_callback_that_refuses_to_end(monkeypatch
 
 @pytest.mark.parametrize("kind", ["coroutine", "future"])
 async def test_callbacks_under_way_are_bounded(monkeypatch, kind):
-    monkeypatch.setattr(callbacks, "MOST_CALLS", 3)
+    monkeypatch.setattr(callbacks, "MAX_CALLS", 3)
     registry, futures = make(), []
 
     def later(*_):
@@ -79,7 +79,7 @@ async def test_callbacks_under_way_are_bounded(monkeypatch, kind):
 
 
 def test_what_takes_too_long_is_cancelled_and_makes_room(monkeypatch):
-    monkeypatch.setattr(under_way, "LONGEST_S", 0.01)
+    monkeypatch.setattr(bounded_tasks, "TIMEOUT_S", 0.01)
     registry = make()
     registry.add_gossip_callback(hang)
 
@@ -96,7 +96,7 @@ def test_what_takes_too_long_is_cancelled_and_makes_room(monkeypatch):
 
 
 def test_what_a_closed_loop_left_behind_takes_no_room(monkeypatch):
-    monkeypatch.setattr(callbacks, "MOST_CALLS", 1)
+    monkeypatch.setattr(callbacks, "MAX_CALLS", 1)
     registry, done = make(), []
 
     async def callback(*_):

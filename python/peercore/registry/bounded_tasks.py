@@ -9,47 +9,47 @@ from typing import Any
 
 from peercore.base.waiting import wait_for
 
-LONGEST_S = 60.0
-"""After which what is under way is cancelled."""
+TIMEOUT_S = 60.0
+"""Tasks are cancelled after this time."""
 _GRACE_S = 1.0
-"""For which `end` waits for what it has cancelled."""
+"""How long `end` waits for the tasks that it has cancelled."""
 
 
-class UnderWay:
+class BoundedTaskSet:
     """Runs coroutines as tasks of the running loop, or, where no loop runs, before `run` returns.
 
-    most: the sum of their sizes beyond which nothing more begins. Something larger than that may still begin alone.
+    max_size: limit on the sum of their sizes. A larger one may still run alone.
     """
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, max_size: int) -> None:
+        self._max_size = max_size
         self._sizes: dict[asyncio.Task[None], int] = {}
         self._total = 0
         self._ending: set[asyncio.Task[Any] | None] = set()
 
     def has_room(self, size: int = 1) -> bool:
         """Whether something of this size may begin."""
-        if self._total and self._total + size > self._most:
+        if self._total and self._total + size > self._max_size:
             for task in [task for task in self._sizes if task.get_loop().is_closed()]:
-                self._forget(task)  # it ended with its loop, without a word
-        return not self._total or self._total + size <= self._most
+                self._forget(task)  # it ended with its loop, and no callback ran
+        return not self._total or self._total + size <= self._max_size
 
     def run(self, work: Coroutine[Any, Any, None], size: int = 1) -> None:
-        """Begin it. The caller has asked whether there is room."""
+        """Start it. The caller has checked `has_room`."""
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
-            asyncio.run(_in_time(work))
+            asyncio.run(_with_timeout(work))
             return
         task = loop.create_task(work)
         self._sizes[task] = size
         self._total += size
-        limit = loop.call_later(LONGEST_S, task.cancel)
+        limit = loop.call_later(TIMEOUT_S, task.cancel)
         task.add_done_callback(lambda _: limit.cancel())
         task.add_done_callback(self._forget)
 
     async def end(self, deadline: float) -> None:
-        """Wait for what this loop has under way, until `deadline` on the loop's clock; then cancel it.
+        """Wait for this loop's tasks, until `deadline` on the loop's clock; then cancel them.
 
         Tasks that wait here themselves are not waited for.
         """
@@ -73,6 +73,6 @@ class UnderWay:
         self._total -= self._sizes.pop(task, 0)
 
 
-async def _in_time(work: Coroutine[Any, Any, None]) -> None:
+async def _with_timeout(work: Coroutine[Any, Any, None]) -> None:
     with contextlib.suppress(asyncio.TimeoutError):
-        await wait_for(work, LONGEST_S)
+        await wait_for(work, TIMEOUT_S)
