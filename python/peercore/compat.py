@@ -1,7 +1,7 @@
-"""The one switch that selects v1.2's side of every compatibility decision of a contract.
+"""The one switch that selects v1.2's behaviour wherever peercore's default differs.
 
 Objects take it as their argument `compat`. Those that are made without one have the side that was chosen for the
-process, by `peercore.install(compat=...)`; where nobody has chosen, that is the native one.
+process, by `peercore.install(compat=...)`; by default the native one.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ _process_has_v1_2 = False
 
 
 def check_compat(compat: str | None) -> bool:
-    """True for v1.2's side of the decisions, False for the native one; None means the process's.
+    """True for v1.2's behaviour, False for the native one; None means the process's.
 
     Raises ValueError for anything else.
     """
@@ -31,5 +31,5 @@ def choose_for_process(compat: str) -> None:
 
 
 def side(v1_2: bool) -> str:
-    """Return the `compat` of one who has chosen, to be passed on."""
+    """Return the `compat` argument that passes this choice on."""
     return V1_2 if v1_2 else NATIVE

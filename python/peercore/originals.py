@@ -1,4 +1,4 @@
-"""Which methods of an object are not those that its class came with."""
+"""Detects overridden and patched methods."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from __future__ import annotations
 class Originals:
     """Some methods of a class as they are when this is made, which is right after the class.
 
-    What would skip a method may do so only while nobody has put another one in its place: in a subclass, in the object,
+    A fast path may skip a method only while it is not replaced: in a subclass, in the object,
     or in the class itself, as `unittest.mock.patch.object` does.
     """
 

@@ -3,7 +3,7 @@
 Exit codes: 0 all went well, 1 a check failed, 2 wrong usage or a missing package. ``run`` passes on the exit code of
 the program it runs. Only ``run`` works without the ``cli`` extra (typer and rich): it is what a production stack uses.
 
-A command that is a world of its own lives in the module of its name and is imported when it is called: as a typer
+A larger command lives in the module of its name and is imported when it is called: as a typer
 function of that name (`peercore.cli.bench.bench`, `peercore.cli.demo.demo`), or, where it has commands of its own, as a
 typer application (`peercore.cli.queue.app`).
 """
@@ -30,7 +30,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return run.main(args[1:])
     try:
         return _run(args)
-    except KeyboardInterrupt:  # while something was imported; commands see to it themselves
+    except KeyboardInterrupt:  # while something was imported; commands handle it themselves
         return 130
 
 
@@ -42,7 +42,7 @@ def _run(args: list[str]) -> int:
         print(_MISSING_EXTRA, file=sys.stderr)
         return 2
     if sys.stdout is None:  # and the next file or socket that is opened would get its number
-        print(f"{PROGRAM}: standard output is closed; /dev/null takes what nobody wants", file=sys.stderr)
+        print(f"{PROGRAM}: standard output is closed; redirect it to /dev/null instead", file=sys.stderr)
         return 1
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # what its encoding lacks

@@ -9,6 +9,7 @@ from typing import Annotated, Optional
 import typer
 
 from peercore.cli import PROGRAM, run
+from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import reported
 
 # A line of \\b keeps the line breaks of the paragraph below it.
@@ -37,13 +38,7 @@ Examples:
 
 _PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}  # the part parses them itself, --help too
 
-app = typer.Typer(
-    help="Native services for Peer Communication Protocol v1.2 stacks.",
-    epilog=_EPILOG,
-    add_completion=False,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
-)
+app = new_app("Native services for Peer Communication Protocol v1.2 stacks.", _EPILOG)
 
 
 @app.callback(invoke_without_command=True)
@@ -54,9 +49,8 @@ def root(
     """Native services for Peer Communication Protocol v1.2 stacks."""
     if version:
         typer.echo(_version())
-    elif context.invoked_subcommand is None:
-        typer.echo(context.get_help(), err=True)
-        raise typer.Exit(2)
+    else:
+        require_command(context)
 
 
 @app.command(epilog=_DOCTOR_EPILOG)
@@ -76,7 +70,9 @@ def doctor(
     ] = None,
     identity: Annotated[
         Optional[Path],  # noqa: UP045
-        typer.Option(exists=True, dir_okay=False, help="Key that those nodes tell their links to.", show_default=False),
+        typer.Option(
+            exists=True, dir_okay=False, help="Key to which those nodes show their links.", show_default=False
+        ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the report as JSON.")] = False,
 ) -> None:
@@ -97,46 +93,34 @@ def doctor(
     raise typer.Exit(0 if report["ok"] else 1)
 
 
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def bench(context: typer.Context) -> None:
-    """Measure native services beside plain Python ones."""
-    _run_part("bench", context.args)
+_PARTS = {
+    "bench": "Measure native services beside plain Python ones.",
+    "demo": "Show the services at work, abuse and kill -9 included.",
+    "queue": "Look into an offline queue's file and repair it.",
+    "registry": "Show the agents in a registry's file or a node's export.",
+    "node": "Run a node, ping another one, or send it something.",
+    "onion": "Be an onion relay, or send a message over relays.",
+    "status": "Show how a running service is.",
+}
 
 
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def demo(context: typer.Context) -> None:
-    """Show the services at work, abuse and kill -9 included."""
-    _run_part("demo", context.args)
+def _run_part(context: typer.Context) -> None:
+    """Import ``peercore.cli.<command>`` and run its ``app``, or else its function of that name."""
+    name = str(context.info_name)
+    with reported(name, ImportError):
+        module = importlib.import_module(f"peercore.cli.{name}")
+        part = getattr(module, "app", None)
+        if part is None:
+            part = new_app()
+            part.command(name)(getattr(module, name))
+        # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
+        command = typer.main.get_command(part)
+        with command.make_context(f"{PROGRAM} {name}", context.args) as inner:
+            command.invoke(inner)
 
 
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def queue(context: typer.Context) -> None:
-    """Look into an offline queue's file and repair it."""
-    _run_part("queue", context.args)
-
-
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def registry(context: typer.Context) -> None:
-    """Show the agents in a registry's file or a node's export."""
-    _run_part("registry", context.args)
-
-
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def node(context: typer.Context) -> None:
-    """Run a node, ping another one, or send it something."""
-    _run_part("node", context.args)
-
-
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def onion(context: typer.Context) -> None:
-    """Be an onion relay, or send a message over relays."""
-    _run_part("onion", context.args)
-
-
-@app.command(context_settings=_PASS_ON, add_help_option=False)
-def status(context: typer.Context) -> None:
-    """Show how a running service is."""
-    _run_part("status", context.args)
+for _name, _summary in _PARTS.items():
+    app.command(_name, help=_summary, context_settings=_PASS_ON, add_help_option=False)(_run_part)
 
 
 @app.command(epilog=f"Example: {PROGRAM} dashboard > peercore.json")
@@ -164,17 +148,3 @@ def _version() -> str:
     except ImportError as error:
         typer.echo(f"{PROGRAM}: {error}", err=True)
         raise typer.Exit(1) from None
-
-
-def _run_part(name: str, args: list[str]) -> None:
-    """Run module ``peercore.cli.<name>`` on `args`, imported only now: its ``app``, or else its function `name`."""
-    with reported(name, ImportError):
-        module = importlib.import_module(f"peercore.cli.{name}")
-        part = getattr(module, "app", None)
-        if part is None:
-            part = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
-            part.command(name)(getattr(module, name))
-        # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
-        command = typer.main.get_command(part)
-        with command.make_context(f"{PROGRAM} {name}", args) as context:
-            command.invoke(context)

@@ -267,9 +267,9 @@ def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, ...]]:
 
 def _link_rows(links: dict[str, float | None] | None) -> list[tuple[str, str]]:
     if links is None:
-        return [("not told", "a node tells its status to those it was told to: give --identity")]
+        return [("not shown", "the node shows its status only to allowed peers: pass --identity")]
     rows = [("not measured" if took is None else f"{1e3 * took:.2f} ms", to) for to, took in links.items()]
-    return rows or [("none", "but the one of this visit")]
+    return rows or [("none", "except this check's own")]
 
 
 def _table(title: str, rows: Iterable[tuple[str, ...]]) -> Table:

@@ -1,4 +1,4 @@
-"""How a command ends that cannot be done: with one line on stderr and an exit code, whatever went wrong."""
+"""A failed command ends with one line on stderr and an exit code."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
     expected: errors whose text is meant for the user; OSError is always one. A reader that left, as behind ``| head``,
     is no failure.
     """
-    said: tuple[type[Exception], ...] = (OSError, *expected)
+    caught: tuple[type[Exception], ...] = (OSError, *expected)
     try:
         try:
             yield
         finally:
-            sys.stdout.flush()  # now, while what goes wrong can still be said
+            sys.stdout.flush()  # now, while an error can still be reported
     except KeyboardInterrupt:
         raise typer.Exit(_INTERRUPTED) from None
-    except said as error:
+    except caught as error:
         left = isinstance(error, BrokenPipeError) and _reader_left()
-        _give_up_output()
+        _flush_or_discard_output()
         if left:
             raise typer.Exit(0) from None
         complain(command, _reason(error))
@@ -52,10 +52,10 @@ def _reason(error: Exception) -> str:
 
 
 def reader_watch() -> select.epoll:
-    """Return what has an event as soon as nobody can read stdout any more, as behind ``| head``; never for a file."""
+    """Return an epoll that fires when the reader of stdout has gone, as behind ``| head``; never for a file."""
     watch = select.epoll()
-    with suppress(OSError, ValueError):  # a file, which epoll does not take, or nothing that has a number
-        watch.register(sys.stdout.fileno(), 0)  # an error is told unasked
+    with suppress(OSError, ValueError):  # a file, which epoll does not take, or no file descriptor
+        watch.register(sys.stdout.fileno(), 0)  # errors are always reported
     return watch
 
 
@@ -65,7 +65,7 @@ def _reader_left() -> bool:
         return bool(watch.poll(0))
 
 
-def _give_up_output() -> None:
+def _flush_or_discard_output() -> None:
     """Write what is left for stdout; where that fails, leave nothing that the interpreter would fail at again."""
     try:
         sys.stdout.flush()
@@ -74,5 +74,5 @@ def _give_up_output() -> None:
 
 
 def discard_output() -> None:
-    """Let stdout lead nowhere from now on, what is just being written to it too."""
+    """Redirect stdout to /dev/null, also for a write in progress."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -13,32 +13,32 @@ from peercore import Identity, Node
 from peercore.node.errors import RequestFailed
 
 _REQUESTS = 20
-_PATIENCE_S = 10.0
+_TIMEOUT_S = 10.0
 _CIPHER = "Noise_XX_25519_AESGCM_SHA256"
 
 
 def try_link() -> str:
     """Make a link over loopback, ask over it, and say how long that took. Raises what goes wrong."""
-    return asyncio.run(asyncio.wait_for(_try_link(), _PATIENCE_S))
+    return asyncio.run(asyncio.wait_for(_try_link(), _TIMEOUT_S))
 
 
 def visit(address: str, identity: Identity) -> tuple[str, dict[str, float | None] | None]:
-    """Make a link to the node at `address`; say who is there and how long that took. Raises what goes wrong.
+    """Make a link to the node at `address`; return its peer id and how long that took. Raises what goes wrong.
 
-    Also returns that node's own links as `Node.links` has them; None if it does not tell its status to `identity`.
+    Also returns that node's own links as `Node.links` has them; None if it does not show its status to `identity`.
     """
-    return asyncio.run(asyncio.wait_for(_visit(address, identity), _PATIENCE_S))
+    return asyncio.run(asyncio.wait_for(_visit(address, identity), _TIMEOUT_S))
 
 
 async def _try_link() -> str:
     async def echo(peer_id: str) -> None:
-        if await asking.request(peer_id, "echo", peer_id) != peer_id:
-            raise ConnectionError("the answer is not what was asked for")
+        if await client.request(peer_id, "echo", peer_id) != peer_id:
+            raise ConnectionError("the echo response differs from the request")
 
-    async with Node(Identity.create()) as asked, Node(Identity.create(), None) as asking:
-        asked.on("echo", lambda message: message.payload)
-        _, times = await _timed(asking.dial(asked.addresses[0], asked.peer_id), echo)
-        return f"{asked.addresses[0]}: {times}"
+    async with Node(Identity.create()) as server, Node(Identity.create(), None) as client:
+        server.on("echo", lambda message: message.payload)
+        _, times = await _timed(client.dial(server.addresses[0], server.peer_id), echo)
+        return f"{server.addresses[0]}: {times}"
 
 
 async def _visit(address: str, identity: Identity) -> tuple[str, dict[str, float | None] | None]:
@@ -61,12 +61,12 @@ async def _timed(dial: Awaitable[str], ask: Callable[[str], Awaitable[Any]]) -> 
         start = time.perf_counter()
         await ask(peer_id)
         times.append(time.perf_counter() - start)
-    answers = statistics.median(times)
-    return peer_id, f"{_CIPHER}, linked in {1e3 * (linked - begun):.1f} ms, answers in {1e6 * answers:.0f} µs"
+    median = statistics.median(times)
+    return peer_id, f"{_CIPHER}, linked in {1e3 * (linked - begun):.1f} ms, answers in {1e6 * median:.0f} µs"
 
 
 def _links_in(health: Any, visitor: str) -> dict[str, float | None] | None:
-    """Return the links that a node's `Monitor.health` names, but for the visitor's. A stranger may answer anything."""
+    """Return the links that a node's `Monitor.health` names, but for the visitor's. The response is untrusted."""
     try:
         nodes = [each for each in health["components"].values() if each["component"] == "node"]
         links = {str(peer): took for each in nodes for peer, took in each["figures"]["links"].items()}

@@ -20,6 +20,7 @@ import typer
 
 from peercore import Identity, Node, Relay
 from peercore.cli import PROGRAM
+from peercore.cli.commands import new_app
 from peercore.cli.failures import discard_output, reader_watch, reported
 from peercore.metrics import Monitor
 from peercore.node.errors import NodeError, RequestFailed
@@ -27,7 +28,7 @@ from peercore.node.errors import NodeError, RequestFailed
 _EPILOG = f"""\b
 Addresses are tcp://host:port (port 0: any that is free), tls://host:port and unix:///path; relay://host:port to reach
 a peer by a relay, which needs its --peer-id.
-SIGTERM ends a node or relay in good order, with what it has begun.
+SIGTERM shuts a node or relay down gracefully.
 Exit codes: 0 done, 1 the peer could not be reached or refused, 2 wrong usage, 130 interrupted.
 
 \b
@@ -38,13 +39,7 @@ Examples:
   {PROGRAM} node relay 5f1c…=tcp://10.0.0.2:7400 --listen tcp://0.0.0.0:7500
 """
 
-app = typer.Typer(
-    help="Run a node that shows what it is sent, ping another one, send it something, or be a relay.",
-    epilog=_EPILOG,
-    add_completion=False,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
-)
+app = new_app("Run a node that shows what it is sent, ping another one, send it something, or be a relay.", _EPILOG)
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 KeyFile = Annotated[
@@ -52,7 +47,7 @@ KeyFile = Annotated[
     typer.Option(help="File of the node's key, made if there is none. Default: a new key.", show_default=False),
 ]
 Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False)]
-PeerId = Annotated[Optional[str], typer.Option(help="Who has to be there.", show_default=False)]  # noqa: UP045
+PeerId = Annotated[Optional[str], typer.Option(help="Expected peer id.", show_default=False)]  # noqa: UP045
 
 
 @app.callback(invoke_without_command=True)
@@ -83,7 +78,7 @@ def ping(
     count: Annotated[int, typer.Option(min=1, help="How many times.")] = 5,
     identity: KeyFile = None,
 ) -> None:
-    """Measure how long a node takes to answer."""
+    """Measure how long a node takes to respond."""
     run_async(_ping(identity_in(identity), address, peer_id, count))
 
 
@@ -93,7 +88,7 @@ def send(
     message_type: Annotated[str, typer.Argument(metavar="TYPE", help="Type of the message.", show_default=False)],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON.")] = "null",
     peer_id: PeerId = None,
-    request: Annotated[bool, typer.Option("--request", help="Wait for an answer and print it as JSON.")] = False,
+    request: Annotated[bool, typer.Option("--request", help="Wait for the response and print it as JSON.")] = False,
     identity: KeyFile = None,
 ) -> None:
     """Send one message to a node."""
@@ -105,7 +100,7 @@ def send(
 def relay(
     peers: Annotated[
         list[str],
-        typer.Argument(metavar="PEER_ID=ADDRESS...", help="Whom to reach, and where.", show_default=False),
+        typer.Argument(metavar="PEER_ID=ADDRESS...", help="Peers and their addresses.", show_default=False),
     ],
     listen: Annotated[
         Optional[list[str]],  # noqa: UP045
@@ -161,29 +156,29 @@ def payload_in(text: str) -> Any:
 
 
 def termination() -> asyncio.Event:
-    """Return what SIGTERM sets from now on, in place of ending the program at once; so does a reader that leaves."""
-    asked = asyncio.Event()
+    """Return an event that SIGTERM sets, instead of ending the program; so does the loss of stdout's reader."""
+    stopping = asyncio.Event()
     loop, watch = asyncio.get_running_loop(), reader_watch()
 
     def free_loop(*_: Any) -> None:
         if not select.select([], [sys.stdout], [], 0)[1]:
             discard_output()  # the reader pauses, as `| less` does, and a print may wait for it
 
-    def nobody_reads() -> None:
+    def on_reader_gone() -> None:
         loop.remove_reader(watch)
-        asked.set()
+        stopping.set()
 
-    loop.add_signal_handler(signal.SIGTERM, asked.set)
+    loop.add_signal_handler(signal.SIGTERM, stopping.set)
     signal.signal(signal.SIGTERM, free_loop)  # runs besides, and during a print, when the loop does not
-    loop.add_reader(watch, nobody_reads)
-    return asked
+    loop.add_reader(watch, on_reader_gone)
+    return stopping
 
 
 async def _serve(identity: Identity, listen: list[str], status_for: list[str]) -> None:
     def show(message: Any) -> Any:
         try:
             print_json({"sender": message.sender, "type": message.type, "payload": message.payload})
-        except BrokenPipeError:  # nobody reads on, as behind `| head`
+        except BrokenPipeError:  # the reader has gone, as with `| head`
             end.set()
         return message.payload
 

@@ -12,6 +12,7 @@ import typer
 
 from peercore import Identity, Node
 from peercore.cli import PROGRAM
+from peercore.cli.commands import new_app
 from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, runs_alone, termination
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
@@ -19,7 +20,7 @@ from peercore.services.distributed_registry import DistributedRegistry
 _EPILOG = f"""\b
 Relays tell each other who there is: the address of one of them is enough. One for other machines has to listen on
 the address by which they reach it, not on 0.0.0.0.
-Exit codes: 0 done, 1 nobody confirmed or too few relays, 2 wrong usage, 130 interrupted.
+Exit codes: 0 done, 1 not confirmed or too few relays, 2 wrong usage, 130 interrupted.
 
 \b
 Examples:
@@ -28,16 +29,10 @@ Examples:
   {PROGRAM} onion send 5f1c… note '{{"n": 1}}' --join tcp://127.0.0.1:7500 --hops 2 --request
 """
 _GOSSIP_S = 1.0
-_HASTY_GOSSIP_S = 0.1
-"""Of a node that has to know its way at once."""
+_FAST_GOSSIP_S = 0.1
+"""For a node that sends one message and needs the relays at once."""
 
-app = typer.Typer(
-    help="Be an onion relay, or send a message over relays, none of which knows who speaks to whom.",
-    epilog=_EPILOG,
-    add_completion=False,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
-)
+app = new_app("Be an onion relay, or send a message over relays, none of which knows who speaks to whom.", _EPILOG)
 
 
 @app.callback(invoke_without_command=True)
@@ -71,7 +66,7 @@ def send(
     ],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON.")] = "null",
     hops: Annotated[int, typer.Option(min=1, max=5, help="Relays on the way.")] = 3,
-    request: Annotated[bool, typer.Option("--request", help="Print the answer as JSON.")] = False,
+    request: Annotated[bool, typer.Option("--request", help="Print the response as JSON.")] = False,
     timeout: Annotated[float, typer.Option(min=0.1, help="Seconds to wait.")] = 30.0,
 ) -> None:
     """Send one message over relays; it has arrived when this ends well."""
@@ -101,7 +96,7 @@ async def _serve(identity: Identity, listen: list[str], others: list[str]) -> No
         def show(message: Any) -> Any:
             try:
                 print_json({"anonymous": message.anonymous, "type": message.type, "payload": message.payload})
-            except BrokenPipeError:  # nobody reads on, as behind `| head`
+            except BrokenPipeError:  # the reader has gone, as with `| head`
                 end.set()
             return message.payload
 
@@ -113,7 +108,7 @@ async def _serve(identity: Identity, listen: list[str], others: list[str]) -> No
 
 async def _send(others: list[str], message: tuple[str, str, Any], hops: int, request: bool, timeout: float) -> None:
     node = Node(Identity.create(), None)
-    async with _member(node, others, _HASTY_GOSSIP_S) as registry:
+    async with _member(node, others, _FAST_GOSSIP_S) as registry:
         await node.onion.join(registry, announce=False)
         end = time.monotonic() + timeout
         while True:
@@ -125,8 +120,8 @@ async def _send(others: list[str], message: tuple[str, str, Any], hops: int, req
                     await node.onion.send(*message, hops=hops, timeout=left)
                 return
             except (UnknownPeer, TooFewRelays) as error:  # the registry may not have heard of them yet
-                if left < 2 * _HASTY_GOSSIP_S:
+                if left < 2 * _FAST_GOSSIP_S:
                     if isinstance(error, UnknownPeer):
                         raise UnknownPeer(f"the relays know no peer {message[0]}") from None
                     raise
-                await asyncio.sleep(_HASTY_GOSSIP_S)
+                await asyncio.sleep(_FAST_GOSSIP_S)

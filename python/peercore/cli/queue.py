@@ -17,6 +17,7 @@ import typer
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM, queue_lines
 from peercore.cli import queue_view as view
+from peercore.cli.commands import new_app, require_command, split_file
 from peercore.cli.failures import complain, reported
 from peercore.cli.queue_file import (
     DEFAULT_FILE,
@@ -40,13 +41,7 @@ Examples:
   {PROGRAM} queue export old.db --status pending | {PROGRAM} queue import new.db -
 """
 
-app = typer.Typer(
-    help="List, inspect, count, replay, purge, export and import the messages of a queue file.",
-    epilog=_EPILOG,
-    add_completion=False,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
-)
+app = new_app("List, inspect, count, replay, purge, export and import the messages of a queue file.", _EPILOG)
 
 _EXPECTED = (QueueFileError, sqlite3.Error, UnicodeEncodeError)  # the last: an argument that is not UTF-8
 
@@ -66,9 +61,7 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Only say what would be 
 @app.callback(invoke_without_command=True)
 def queue(context: typer.Context) -> None:
     """List, inspect, count, replay, purge, export and import the messages of a queue file."""
-    if context.invoked_subcommand is None:
-        typer.echo(context.get_help(), err=True)
-        raise typer.Exit(2)
+    require_command(context)
 
 
 @app.command()
@@ -129,7 +122,7 @@ def inspect(
 
     Every column, the payload laid out, who is delivering it and how it failed before.
     """
-    file, message_id = _file_and(words, "ID")
+    file, message_id = split_file(words, "ID", DEFAULT_FILE)
     with reported("queue inspect", *_EXPECTED):
         record, attempts = asyncio.run(_message(file, message_id))
         if as_json:
@@ -266,21 +259,14 @@ def import_(
     Messages that are already there are left as they are; the same id with other
     content is an error. A queue file that does not exist is made.
     """
-    file, lines = _file_and(words, "LINES")
+    file, lines = split_file(words, "LINES", DEFAULT_FILE)
     with reported("queue import", *_EXPECTED):
-        added, known = queue_lines.take_in(file, lines, dry_run)
+        added, known = queue_lines.import_lines(file, lines, dry_run)
         if as_json:
             done = {"file": str(file), "added": added, "already_there": known, "dry_run": dry_run}
             sys.stdout.write(view.json_text(done) + "\n")
         else:
             typer.echo(f"{_messages(added)} {'would be ' if dry_run else ''}added, {known} already there.")
-
-
-def _file_and(words: list[str], what: str) -> tuple[Path, str]:
-    """Split ``[FILE] X``; raises typer.BadParameter for any other number of words."""
-    if len(words) > 2:
-        raise typer.BadParameter(f"{words[2]!r} is one word too many: [FILE] {what}")
-    return Path(words[0]) if len(words) == 2 else DEFAULT_FILE, words[-1]
 
 
 def _need_choice(everything: bool, chosen: bool, options: str) -> None:

@@ -30,7 +30,7 @@ def exported(record: Record) -> Record:
     return record
 
 
-def take_in(file: Path, lines: str, dry_run: bool) -> tuple[int, int]:
+def import_lines(file: Path, lines: str, dry_run: bool) -> tuple[int, int]:
     """Put the records of `lines` (a file, ``-`` for standard input) into `file`; return numbers of new and known ones.
 
     Every record is checked before the first is stored. Raises QueueFileError that names the line of a wrong one.

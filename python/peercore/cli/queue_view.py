@@ -18,7 +18,7 @@ from rich.text import Text
 from peercore.base.logs import printable
 
 _WIDE = 200  # columns of a table that does not go to a terminal
-_LONGEST = 1000  # characters of a payload, which may be megabytes, that are looked at for a line
+_MAX_PAYLOAD_CHARS = 1000  # characters of a payload, which may be megabytes, that are looked at for a line
 _GAP = "  "
 _TOP = 20  # recipients that `stats` names
 _DELETE = "\x7f"  # the one control character that json.dumps leaves as it is
@@ -89,8 +89,8 @@ class Listing:
         self._out.file.write(self._line(_cells(record)) + "\n")
 
     def _line(self, cells: Mapping[str, str]) -> str:
-        fixed = [_fitted(cells[name], width) for name, width in self._widths.items()]
-        return _GAP.join([*fixed, _fitted(cells["payload"], self._payload_width)]).rstrip()
+        fixed = [fitted(cells[name], width) for name, width in self._widths.items()]
+        return _GAP.join([*fixed, fitted(cells["payload"], self._payload_width)]).rstrip()
 
 
 def _cells(record: Mapping[str, Any]) -> dict[str, str]:
@@ -104,15 +104,15 @@ def _cells(record: Mapping[str, Any]) -> dict[str, str]:
         "failures": f"{_plain(_failures(record))}/{_plain(record['max_retries'])}",
         "created": _plain(record["created_at"])[:19],  # to the second
         "next try": _plain(record["next_retry_at"])[:19],
-        "payload": _plain(payload[:_LONGEST] if isinstance(payload, str) else payload),
+        "payload": _plain(payload[:_MAX_PAYLOAD_CHARS] if isinstance(payload, str) else payload),
     }
 
 
 def _failures(record: Mapping[str, Any]) -> Any:
     """Return how many attempts have failed. v1.2's file does not count the one with which a message was given up."""
-    count, most = record["retry_count"], record["max_retries"]
-    if record["status"] == "failed" and isinstance(count, int) and isinstance(most, int) and count == most - 1:
-        return most
+    count, limit = record["retry_count"], record["max_retries"]
+    if record["status"] == "failed" and isinstance(count, int) and isinstance(limit, int) and count == limit - 1:
+        return limit
     return count
 
 
@@ -122,7 +122,7 @@ def _plain(value: Any) -> str:
     return printable(value if isinstance(value, str) else repr(value))
 
 
-def _fitted(text: str, width: int) -> str:
+def fitted(text: str, width: int) -> str:
     """Return `text` cut or filled to `width` columns of the terminal."""
     if text.isascii():  # nearly always, and then every character is as wide as the next
         return text.ljust(width) if len(text) <= width else text[: width - 1] + "…"
@@ -134,7 +134,7 @@ def _fitted(text: str, width: int) -> str:
 def show_message(record: Mapping[str, Any], attempts: Iterable[Mapping[str, Any]], out: Console) -> None:
     """Print all of one message: its columns, its payload laid out and its failed attempts."""
     rows = [(name, _plain(value)) for name, value in record.items() if name != "payload"]
-    out.print(_pairs(rows))
+    out.print(pairs(rows))
     _heading("\npayload", out)
     out.print(Text(_payload(record["payload"])), soft_wrap=True)
     lines = [f"{_plain(one['attempted_at'])}  {_outcome(one)}" for one in attempts]
@@ -158,11 +158,11 @@ def _outcome(attempt: Mapping[str, Any]) -> str:
 def show_stats(stats: Mapping[str, Any], out: Console) -> None:
     """Print the counts of a file; of the recipients those with the most pending messages."""
     rows = [(name.replace("_", " "), _plain(value)) for name, value in stats.items() if name != "by_recipient"]
-    out.print(_pairs(rows))
+    out.print(pairs(rows))
     waiting = sorted(stats["by_recipient"].items(), key=lambda item: (-item[1], item[0]))
     if waiting:
         _heading("\npending by recipient", out)
-        out.print(_pairs([(printable(name), str(count)) for name, count in waiting[:_TOP]]))
+        out.print(pairs([(printable(name), str(count)) for name, count in waiting[:_TOP]]))
     if len(waiting) > _TOP:
         out.print(f"and {len(waiting) - _TOP} more recipients (--json names them all)")
 
@@ -171,7 +171,8 @@ def _heading(text: str, out: Console) -> None:
     out.print(Text(text, style="bold"), soft_wrap=True)
 
 
-def _pairs(rows: Iterable[tuple[str, str]]) -> Table:
+def pairs(rows: Iterable[tuple[str, str]]) -> Table:
+    """Return a table of names and values, which are printable already."""
     table = Table(box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
     table.add_column(style="bold", no_wrap=True)
     table.add_column(overflow="fold")

@@ -12,6 +12,7 @@ import typer
 
 from peercore.cli import PROGRAM, registry_watch
 from peercore.cli import registry_view as view
+from peercore.cli.commands import new_app, require_command, split_file
 from peercore.cli.failures import complain, reported
 from peercore.cli.queue_view import console, json_text
 from peercore.cli.registry_source import (
@@ -19,9 +20,9 @@ from peercore.cli.registry_source import (
     Filter,
     Snapshot,
     SourceError,
-    now,
     read,
 )
+from peercore.registry.service_info import utc_now
 
 _EPILOG = f"""\b
 FILE is a registry.json, a node's export ({{"entries": [...]}}) or a gossip_entries message,
@@ -36,15 +37,9 @@ Examples:
   {PROGRAM} registry watch export.json --interval 0.5
 """
 
-app = typer.Typer(
-    help="List, show and watch the agents in a registry's file or a node's export.",
-    epilog=_EPILOG,
-    add_completion=False,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
-)
+app = new_app("List, show and watch the agents in a registry's file or a node's export.", _EPILOG)
 
-_SAID = 5  # entries that are complained of one by one
+_MAX_LISTED = 5  # invalid entries that are reported one by one
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 File = Annotated[Path, typer.Argument(metavar="FILE", help="Registry file or export.", show_default=False)]
@@ -60,9 +55,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 @app.callback(invoke_without_command=True)
 def registry(context: typer.Context) -> None:
     """List, show and watch the agents in a registry's file or a node's export."""
-    if context.invoked_subcommand is None:
-        typer.echo(context.get_help(), err=True)
-        raise typer.Exit(2)
+    require_command(context)
 
 
 @app.command()
@@ -74,7 +67,7 @@ def ls(
     The table cuts what is long; with --json a line has every key, as the file has it, and the agent's state.
     """
     with reported("registry ls", SourceError):
-        found, moment, out = _read("ls", file), now(), console()
+        found, moment, out = _read("ls", file), utc_now(), console()
         shown = [agent for agent in found.agents if Filter(capability or (), alive).admits(agent, moment)]
         _explain_capabilities(capability or [], found)
         if as_json:
@@ -91,14 +84,12 @@ def show(
     as_json: AsJson = False,
 ) -> None:
     """Show all that the file says of one agent."""
-    if len(words) > 2:
-        raise typer.BadParameter(f"{words[2]!r} is one word too many: [FILE] ID")
-    file, entity_id = Path(words[0]) if len(words) == 2 else DEFAULT_FILE, words[-1]
+    file, entity_id = split_file(words, "ID", DEFAULT_FILE)
     with reported("registry show", SourceError):
         agents = [agent for agent in _read("show", file).agents if agent.entity_id == entity_id]
         if not agents:
             raise SourceError(f"no agent {entity_id!r} in {file}")
-        agent, moment = agents[0], now()
+        agent, moment = agents[0], utc_now()
         if as_json:
             sys.stdout.write(json_text(view.as_json([agent], moment)[0], indent=2) + "\n")
         else:
@@ -110,7 +101,7 @@ def watch(
     file: File = DEFAULT_FILE,
     capability: Capability = None,
     alive: Alive = False,
-    interval: Annotated[float, typer.Option(min=0.01, max=3600, help="Seconds between two looks.")] = 1.0,
+    interval: Annotated[float, typer.Option(min=0.01, max=3600, help="Seconds between two checks.")] = 1.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON, one line for each change.")] = False,
 ) -> None:
     """Print the agents again whenever the file, or the state of one, changes; until Ctrl-C."""
@@ -133,8 +124,10 @@ def _explain_capabilities(wanted: list[str], found: Snapshot) -> None:
 def _read(command: str, file: Path) -> Snapshot:
     """Read a file and say on stderr what is no agent in it."""
     found = read(file)
-    for what in found.skipped[:_SAID]:
+    for what in found.skipped[:_MAX_LISTED]:
         complain(f"registry {command}", f"{file}: {what}")
-    if len(found.skipped) > _SAID:
-        complain(f"registry {command}", f"{file}: and {len(found.skipped) - _SAID} more entries that are no agents")
+    if len(found.skipped) > _MAX_LISTED:
+        complain(
+            f"registry {command}", f"{file}: and {len(found.skipped) - _MAX_LISTED} more entries that are no agents"
+        )
     return found

@@ -12,7 +12,7 @@ import stat
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -53,14 +53,6 @@ class Agent:
         return "alive" if -MAX_CLOCK_SKEW_S <= age < ALIVE_S else "stale"
 
 
-class Stamp(NamedTuple):
-    """What tells one version of a file from the next."""
-
-    mtime_ns: int
-    size: int
-    inode: int
-
-
 @dataclass
 class Snapshot:
     """What a file held. kind: "registry file", "export" or "gossip_entries message". skipped: why entries are none."""
@@ -81,15 +73,6 @@ class Filter(NamedTuple):
         if any(capability not in agent.capabilities for capability in self.capabilities):
             return False
         return not self.alive or agent.state(now) == "alive"
-
-
-def stamp_of(path: Path) -> Stamp | None:
-    """Return the version of a file, None if there is none. Raises OSError."""
-    try:
-        found = path.stat()
-    except FileNotFoundError:
-        return None
-    return Stamp(found.st_mtime_ns, found.st_size, found.st_ino)
 
 
 def is_stream(path: Path) -> bool:
@@ -126,7 +109,7 @@ def _content(path: Path) -> bytes:
 
 
 def _start_of(path: Path) -> bytes:
-    at_once = 0 if is_stream(path) else os.O_NONBLOCK  # a pipe is waited for until somebody writes to it
+    at_once = 0 if is_stream(path) else os.O_NONBLOCK  # a pipe is waited for until it has a writer
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | at_once)
     try:
         if not (at_once == 0 or stat.S_ISREG(os.fstat(fd).st_mode)):
@@ -187,8 +170,3 @@ def _entry(entry: dict[str, Any]) -> Agent:
         version,
         status == "tombstone",
     )
-
-
-def now() -> datetime:
-    """The wall clock's time, aware."""
-    return datetime.now(timezone.utc)

@@ -6,17 +6,15 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime, timezone
 from typing import Any
 
-from rich.cells import cell_len, set_cell_size
+from rich.cells import cell_len
 from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from peercore.base.logs import printable
-from peercore.cli.queue_view import json_text
+from peercore.cli.queue_view import fitted, json_text, pairs
 from peercore.cli.registry_source import Agent, Snapshot
 
 _GAP = "  "
-# Columns of `ls`, with the most that each may take of the width.
+# Columns of `ls`, with their maximum widths.
 _COLUMNS = {"agent": 36, "name": 20, "state": 7, "last heartbeat": 19, "node": 16, "endpoint": 40, "capabilities": 60}
 _DISPENSABLE = ("node", "name", "last heartbeat", "endpoint")  # on a narrow terminal the first goes first
 
@@ -27,16 +25,16 @@ def table(agents: Iterable[Agent], now: datetime, width: int) -> Iterator[str]:
     if not rows:
         return
     widths = {
-        name: min(most, max(len(name), *(cell_len(row[name]) for row in rows)))
-        for name, most in _COLUMNS.items()
+        name: min(limit, max(len(name), *(cell_len(row[name]) for row in rows)))
+        for name, limit in _COLUMNS.items()
         if name != "node" or any(row["node"] for row in rows)
     }
     for name in _DISPENSABLE:
         if _total(widths) > width:
             widths.pop(name, None)
     for row in [{name: name for name in widths}, *rows]:
-        line = _GAP.join(_fitted(row[name], size) for name, size in widths.items())
-        yield (line if cell_len(line) <= width else _fitted(line, width)).rstrip()
+        line = _GAP.join(fitted(row[name], size) for name, size in widths.items())
+        yield (line if cell_len(line) <= width else fitted(line, width)).rstrip()
 
 
 def _cells(agent: Agent, now: datetime) -> dict[str, str]:
@@ -62,21 +60,10 @@ def _time(when: datetime) -> str:
         return when.isoformat(" ")[:19]
 
 
-def _fitted(text: str, width: int) -> str:
-    """Return `text` cut or filled to `width` columns of the terminal."""
-    if cell_len(text) <= width:
-        return set_cell_size(text, width)
-    return set_cell_size(set_cell_size(text, width - 1) + "…", width)
-
-
 def show_agent(agent: Agent, now: datetime, out: Console) -> None:
     """Print all that a file says of one agent, and its state."""
-    table = Table(box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
-    table.add_column(style="bold", no_wrap=True)
-    table.add_column(overflow="fold")
-    for name, value in [*agent.record.items(), ("state", agent.state(now))]:
-        table.add_row(Text(printable(name)), Text(_value(value)))
-    out.print(table)
+    fields = [*agent.record.items(), ("state", agent.state(now))]
+    out.print(pairs((printable(name), _value(value)) for name, value in fields))
 
 
 def _value(value: Any) -> str:

@@ -12,15 +12,17 @@ from peercore.base.logs import printable
 from peercore.cli import registry_view as view
 from peercore.cli.failures import reader_watch
 from peercore.cli.queue_view import json_text
-from peercore.cli.registry_source import Agent, Filter, Snapshot, SourceError, Stamp, is_stream, now, read, stamp_of
+from peercore.cli.registry_source import Agent, Filter, Snapshot, SourceError, is_stream, read
+from peercore.registry.registry_file import Stamp, stamp_of
+from peercore.registry.service_info import utc_now
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 
 
 class Watch:
-    """Looks at a file again and again. `text` is what there is to show; it changes with the file and with time.
+    """Polls a file. `text` is what there is to show; it changes with the file and with time.
 
-    A file that is gone or cannot be read for a while is said and waited for.
+    A file that is gone or cannot be read for a while is reported and waited for.
     """
 
     def __init__(self, path: Path, wanted: Filter, *, as_json: bool, width: int) -> None:
@@ -64,7 +66,7 @@ class Watch:
 
 
 def _pause(seconds: float) -> None:
-    """Sleep. Raises BrokenPipeError as soon as nobody can read what is printed."""
+    """Sleep. Raises BrokenPipeError as soon as the reader of stdout has gone."""
     with reader_watch() as reader:
         if reader.poll(seconds):
             raise BrokenPipeError
@@ -77,7 +79,7 @@ def run(
     *,
     as_json: bool,
     interval_s: float,
-    clock: Callable[[], datetime] = now,
+    clock: Callable[[], datetime] = utc_now,
     sleep: Callable[[float], None] = _pause,
 ) -> None:
     """Print the agents of a file whenever they, or their states, have changed; until interrupted.

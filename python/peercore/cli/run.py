@@ -65,9 +65,9 @@ class Command(NamedTuple):
     kind: str  # "module", "code" or "script"
     program: str
     args: list[str]
-    modules: tuple[str, ...]  # empty: not said
-    bare: bool | None  # None: not said
-    compat: str | None = None  # None: not said
+    modules: tuple[str, ...]  # empty: not given
+    bare: bool | None  # None: not given
+    compat: str | None = None  # None: not given
 
 
 class Program(NamedTuple):
@@ -93,7 +93,7 @@ def main(args: Sequence[str]) -> int:
     prepare = {"module": _prepare_module, "code": _prepare_code, "script": _prepare_script}[command.kind]
     try:
         program = prepare(command)
-    except (SyntaxError, ValueError) as error:  # said as python says it: the way through this package is no help
+    except (SyntaxError, ValueError) as error:  # as python prints it, without this package's frames
         print(*traceback.format_exception_only(error), sep="", end="", file=sys.stderr)
         return _PROGRAM_FAILED
     exec(program.code, _new_main(program).__dict__)
@@ -153,7 +153,7 @@ def _install(command: Command) -> None:
 
 
 def _own_search_path() -> list[str]:
-    # Started in the folder that holds the package, this process found peercore through sys.path[0]: nobody else does.
+    # Started in the folder of the package, this process found peercore through sys.path[0]: children would not.
     root = os.path.dirname(os.path.dirname(os.path.abspath(peercore.__file__)))
     return [root] if sys.path[:1] == [root] and root not in sys.path[1:] else []
 

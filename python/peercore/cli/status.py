@@ -1,4 +1,4 @@
-"""``python -m peercore status``: how a running service is, by its health endpoint or over a link."""
+"""``python -m peercore status``: the health of a running service, by its health endpoint or over a link."""
 
 from __future__ import annotations
 
@@ -29,16 +29,18 @@ def status(
     peer_id: PeerId = None,
     identity: KeyFile = None,
     timeout: Annotated[float, typer.Option(min=0.1, help="Seconds to wait.")] = 10.0,
-    as_json: Annotated[bool, typer.Option("--json", help="Print the answer as JSON.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the response as JSON.")] = False,
 ) -> None:
     """Show how a running service is: its components, what is wrong with them, and what they count.
 
-    A URL is asked for /health unless it has another path: any endpoint that tells a `status` will do, and
-    `Monitor.asgi_app` adds the components. A node knows who asks by the key in --identity, and tells those whom its
-    operator has named: see `Monitor.answer_to`, and `node --status-for`.
+    A URL is asked for /health unless it has another path: any endpoint that returns a `status` will do, and
+    `Monitor.asgi_app` adds the components. A node identifies the caller by the key in --identity.
 
     \b
-    Exit codes: 0 it works, 1 it is unhealthy or does not tell, 2 wrong usage.
+    It responds only to peers allowed by `Monitor.answer_to` or `node --status-for`.
+
+    \b
+    Exit codes: 0 it works, 1 it is unhealthy or does not respond, 2 wrong usage.
 
     \b
     Examples:
@@ -89,7 +91,7 @@ async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
     except ServerError as error:  # 503: it is unhealthy, and says why
         code, body = error.status, error.body
     except Exception as error:  # of the network and of HTTP: the pool has many
-        raise ConnectionError(f"{shown} does not answer: {str(error) or type(error).__name__}") from None
+        raise ConnectionError(f"{shown} does not respond: {str(error) or type(error).__name__}") from None
     finally:
         await pool.stop()
     try:
@@ -99,7 +101,7 @@ async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
     try:
         return code, _checked(health)
     except ValueError:
-        raise ValueError(f"{shown} answers with status {code} and tells no health: see Monitor.asgi_app") from None
+        raise ValueError(f"{shown} responds with status {code} and no health report: see Monitor.asgi_app") from None
 
 
 async def _over_link(address: str, peer_id: str | None, identity: Any, timeout: float) -> dict[str, Any]:
@@ -108,7 +110,9 @@ async def _over_link(address: str, peer_id: str | None, identity: Any, timeout: 
         try:
             return _checked(await own.request(peer, _TYPE, timeout=timeout))
         except (RequestFailed, ValueError):
-            raise ValueError(f"the node tells its status to those it was told to, not to {own.peer_id}") from None
+            raise ValueError(
+                f"the node does not show its status to {own.peer_id}: allow it there with --status-for"
+            ) from None
 
 
 def _checked(health: Any) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import importlib
 import os
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import NamedTuple
@@ -165,6 +165,7 @@ def _private_names(classes: Iterable[ast.ClassDef]) -> set[str]:
     return set(filter(is_private, found))
 
 
+@cache
 def _attributes_of(module: ModuleType) -> set[str]:
     """Return what the objects of a native module's classes have, at least."""
     kinds = {each for value in vars(module).values() if isinstance(value, type) for each in value.__mro__}

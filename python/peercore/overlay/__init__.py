@@ -16,6 +16,7 @@ import threading
 from types import ModuleType
 from typing import Any, NamedTuple
 
+from peercore.base.fork import reset_after_fork
 from peercore.compat import NATIVE, check_compat, choose_for_process
 from peercore.overlay.catalog import ALL, GRAFTS, PACKAGE, SERVICES, Graft, is_services_folder, spellings
 from peercore.overlay.finder import OverlayFinder, Target
@@ -49,17 +50,26 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
     PeerService a working `send_message` and `broadcast_message`. The names are replaced when peer_service has been
     imported; what its own code has made of the old ones by then stays.
 
-    bare: also answer for ``<name>`` without ``services.``, but only where the ordinary search would find it in a
-        folder that holds other v1.2 services, or nowhere. False releases bare names taken by an earlier call.
-    force: replace v1.2 modules that are imported already, in ``sys.modules`` and in the parent package, and names in
-        imported modules. Names that other modules took out of them before (``from services.rate_limiter import X``)
-        stay the old ones.
-    compat: "v1.2" gives every object of the services that is made from now on v1.2's side of each changed default,
-        unless it is made with a `compat` of its own; "native" takes that back. None leaves it as it is.
+    All of `modules` are replaced or, on an error, none. Repeating a call changes nothing. Thread-safe.
 
-    Repeating a call changes nothing. All of `modules` are replaced or, on an error, none.
-    Raises ValueError for an unknown service name or `compat`, OverlayError when a v1.2 module is imported already and
-    `force` is not set, ImportError when a native module is missing. Thread-safe.
+    Parameters
+    ----------
+    bare
+        Also replace ``<name>`` without ``services.``, but only where the ordinary search would find it beside other
+        v1.2 services, or nowhere. False releases bare names taken by an earlier call.
+    force
+        Replace v1.2 modules that are already imported. Names that other modules took out of them before
+        (``from services.rate_limiter import X``) stay the old ones.
+    compat
+        "v1.2" gives objects made from now on v1.2's defaults, unless they get a `compat` of their own; "native" undoes
+        that. None changes nothing.
+
+    Raises
+    ------
+    ValueError
+        For an unknown service name or `compat`.
+    OverlayError
+        If a v1.2 module is already imported and `force` is not set.
     """
     names = _checked(modules, tuple(SERVICES))
     check_compat(compat)
@@ -209,7 +219,7 @@ def _release(released: list[str], grafts: set[tuple[str, Graft]]) -> None:
 
 def _restore(spelling: str, before: _Before) -> None:
     native = sys.modules.get(SERVICES[_name(spelling)], _ABSENT)
-    # Whatever somebody else has put there since is not ours to remove.
+    # Whatever other code has put there since is not ours to remove.
     if sys.modules.get(spelling) is native:
         if before.module is _ABSENT:
             del sys.modules[spelling]
@@ -239,11 +249,11 @@ def _is_grafted(spelling: str, graft: Graft) -> bool:
     return bool(native) and all(native)
 
 
-def _renew_lock() -> None:
+def _renew_locks(finder: OverlayFinder) -> None:
     # A thread of the parent may have held the lock at the fork; that thread does not exist in the child.
     global _lock
     _lock = threading.RLock()
-    _finder.grafts.lock = threading.Lock()
+    finder.grafts.lock = threading.Lock()
 
 
-os.register_at_fork(after_in_child=_renew_lock)
+reset_after_fork(_finder, _renew_locks)

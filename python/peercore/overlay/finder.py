@@ -1,4 +1,4 @@
-"""The meta-path finder that answers for the replaced names, and the loader that hands out the one module object."""
+"""The meta-path finder for the replaced names, and the loader that hands out the one module object."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _own_specs: dict[str, ModuleSpec] = {}  # module in peercore -> the spec it was 
 
 
 class OverlayFinder:
-    """Answers for the replaced names; every other name is left to the finders behind it.
+    """Finds the replaced names; every other name is left to the finders behind it.
 
     Thread safety: `targets` is replaced as a whole and never changed in place, so lookups need no lock.
     The import system holds its global lock during `find_spec`, so nothing is imported here.

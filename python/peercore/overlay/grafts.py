@@ -63,7 +63,7 @@ class Grafts:
                 setattr(owner, key, natives[key])
 
     def restore(self, name: str, graft: Graft) -> None:
-        """Give the module imported as `name` its own objects back, except where somebody has set others since."""
+        """Give the module imported as `name` its own objects back, except where other code has set others since."""
         if (name, graft) not in self._done:
             return
         natives = natives_of(graft)

@@ -114,8 +114,8 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         ([], 2, "LINES"),
         *each({kind: "" for kind in NO_QUEUE if kind not in ("missing", "empty")}, "FILE", "lines"),
         *each({"missing": "no such file", "folder": "directory", "rubbish": "line 1: not JSON"}, "new.db", "FILE"),
-        (["new.db", "list.json"], 1, "line 1: not a record"),
-        (["new.db", "queue.db"], 1, "line 1: not JSON"),
+        (["new.db", "list.json"], 1, "line 1: expected an object"),
+        (["new.db", "queue.db"], 1, "is not valid utf-8"),
     ],
     "queue inspect": [([], 2, "ID"), *each(NO_QUEUE, "FILE", "p1"), (["queue.db", "nonsense"], 1, "no message")],
     "queue ls": [*each(NO_QUEUE, "FILE"), (["queue.db", "--older-than", "soon"], 2, "no age")],
@@ -140,9 +140,9 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "status": [
         *each(NO_KEY, NOWHERE, "--identity", "FILE", code=2),
         ([], 2, "ADDRESS"),
-        (["nonsense"], 1, "nonsense"),
+        (["nonsense"], 2, "nonsense"),
         ([NOWHERE], 1, "refused"),
-        (["http://127.0.0.1:1"], 1, "does not answer"),
+        (["http://127.0.0.1:1"], 1, "does not respond"),
     ],
 }
 

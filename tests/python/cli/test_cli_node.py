@@ -90,6 +90,7 @@ def test_its_identity_stays(shown: Shown, tmp_path: Path) -> None:
     assert (tmp_path / "node.pem").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.slow
 def test_what_goes_wrong_is_said_in_one_line(shown: Shown) -> None:
     for arguments, word in (
         (("ping", "tcp://127.0.0.1:1"), "refused"),

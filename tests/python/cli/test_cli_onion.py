@@ -59,6 +59,7 @@ def test_a_message_goes_to_a_node_whose_address_is_not_given(relays: list[RelayP
     assert run(*given, "--request") == (0, '{"n": [1, null]}\n', "")
 
 
+@pytest.mark.slow
 def test_too_few_relays_are_a_line_and_an_exit_code(relays: list[RelayProcess]) -> None:
     first, _, last = relays
     code, output, errors = run("send", last.peer_id, "note", "--join", first.address, "--hops", "5", "--timeout", "3")
@@ -80,6 +81,7 @@ def test_wrong_usage_exits_with_2(arguments: list[str], text: str) -> None:
     assert text in errors
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_relay() -> None:
     with RelayProcess() as relay:
         relay.process.send_signal(signal.SIGINT)

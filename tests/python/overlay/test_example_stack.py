@@ -43,7 +43,7 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The stack with all of v1.2, and the package that v1.2 signs with."""
     found = copy_stack(tmp_path_factory.mktemp("example"))
     shutil.copy(BASELINE / "rate_limiter.py", found / "services")
-    shutil.copy(HERE.parent / "parity" / "ed25519_package.py", found / "ed25519.py")
+    shutil.copy(HERE.parents[1] / "parity" / "support" / "ed25519_package.py", found / "ed25519.py")
     shutil.copy(HERE / "stack_report.py", found)
     return found
 

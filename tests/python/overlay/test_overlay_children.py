@@ -184,6 +184,7 @@ async def slow():
 
 
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=["loaded by each", "loaded before the fork"])
+@pytest.mark.slow
 def test_gunicorn_replaces_a_killed_worker_and_drains_the_others(options, stack):
     (stack / "slow_server.py").write_text(SLOW_SERVER)
     (stack / "log.json").write_text(re.search(r"```json\n(.*?)```", OPERATIONS.read_text(), re.DOTALL)[1])

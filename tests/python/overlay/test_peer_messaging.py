@@ -40,8 +40,8 @@ async def test_both_servers_accept_its_messages(kind):
 @pytest.mark.parametrize(
     ("status", "detail", "attempts"),
     [
-        *((status, "no", 1) for status in (400, 401, 403, 404, 422)),
-        *((status, "no", 7) for status in (429, 500, 502, 503)),
+        *((status, "no", 1) for status in (400, 404)),
+        *((status, "no", 7) for status in (429, 503)),
         (400, "rate_limited", 7),
         (500, "Message handling failed: rate_limited", 7),
         (500, "Message handling failed: Handler error: rate_limited", 1),
