@@ -34,10 +34,8 @@ def status(
     """Show how a running service is: its components, what is wrong with them, and what they count.
 
     A URL is asked for /health unless it has another path: any endpoint that returns a `status` will do, and
-    `Monitor.asgi_app` adds the components. A node identifies the caller by the key in --identity.
-
-    \b
-    It responds only to peers allowed by `Monitor.answer_to` or `node --status-for`.
+    `Monitor.asgi_app` adds the components. A node identifies the caller by the key in --identity, and responds only to
+    peers allowed by `Monitor.answer_to` or `node --status-for`.
 
     \b
     Exit codes: 0 it works, 1 it is unhealthy or does not respond, 2 wrong usage.

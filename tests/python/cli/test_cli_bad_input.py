@@ -312,6 +312,7 @@ def printing(request: pytest.FixtureRequest, folder: Path, nothing_lasts: None) 
     [(nobody_reads, 0, ""), (disk_is_full, 1, "No space left"), (Interrupted, 130, "")],
     ids=["reader left", "disk full", "Ctrl-C"],
 )
+@pytest.mark.slow
 def test_output_that_ends_ends_the_command(
     stdout: Callable[[], TextIO],
     code: int,
@@ -353,6 +354,7 @@ def test_what_an_encoding_lacks_is_escaped(
     assert capsys.readouterr().err == ""
 
 
+@pytest.mark.slow
 def test_the_interpreter_ends_as_quietly() -> None:
     command = f"{sys.executable} -m peercore"
     script = f"{command} dashboard | true; {command} --version >&-; {command} doctor --json > /dev/full"

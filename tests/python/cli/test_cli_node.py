@@ -105,11 +105,13 @@ def test_what_goes_wrong_is_said_in_one_line(shown: Shown) -> None:
     assert (code, "put the options of 'ping' behind it" in error) == (2, True)
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_it(shown: Shown) -> None:
     os.kill(shown.process.pid, signal.SIGINT)
     assert shown.process.wait(30) == 130
 
 
+@pytest.mark.slow
 def test_a_relay_reaches_it(shown: Shown) -> None:
     command = [*COMMAND, "relay", f"{shown.peer_id}={shown.address}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as relay:
@@ -122,6 +124,7 @@ def test_a_relay_reaches_it(shown: Shown) -> None:
     assert run("relay", "nobody")[0] == 2
 
 
+@pytest.mark.slow
 async def test_doctor_links_to_it_and_shows_its_links_to_its_operator(tmp_path: Path) -> None:
     def doctor(*arguments: str) -> tuple[int, str]:
         ended = python("-m", "peercore", "doctor", *arguments, cwd=tmp_path, environ={"COLUMNS": "200"})

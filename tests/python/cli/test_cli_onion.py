@@ -75,6 +75,7 @@ def test_too_few_relays_are_a_line_and_an_exit_code(relays: list[RelayProcess]) 
         (["send", "a", "note", "--join", "tcp://127.0.0.1:1", "--hops", "6"], "--hops"),
     ],
 )
+@pytest.mark.slow
 def test_wrong_usage_exits_with_2(arguments: list[str], text: str) -> None:
     code, _, errors = run(*arguments)
     assert code == 2

@@ -92,6 +92,7 @@ def test_a_line_of_ls_fits_the_terminal(width, capsys, tmp_path, monkeypatch):
     assert max(map(cell_len, printed)) <= max(width, 36 + 2 + 9 + 2 + 7)
 
 
+@pytest.mark.slow
 def test_output_in_an_encoding_that_lacks_the_characters(tmp_path):
     path = make_file(tmp_path / "queue.db", {"message_id": "grüße", "recipient_id": "漢"})
     for arguments in (["ls", path], ["inspect", path, "grüße"], ["stats", path]):
@@ -99,6 +100,7 @@ def test_output_in_an_encoding_that_lacks_the_characters(tmp_path):
         assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_a_reader_that_has_seen_enough_is_no_failure(tmp_path):
     path = make_file(tmp_path / "queue.db", *({"message_id": f"message-{n}"} for n in range(20_000)))
     for options in (["ls"], ["ls", "--json"], ["export"]):

@@ -68,6 +68,7 @@ def runs(stack: Path) -> list[Run]:
         return [each.result() for each in (both.submit(run), both.submit(run, *SWITCH))]
 
 
+@pytest.mark.slow
 def test_both_runs_pass_the_same_tests(runs: list[Run]) -> None:
     plain, switched = runs
     assert plain.outcomes == switched.outcomes
@@ -76,6 +77,7 @@ def test_both_runs_pass_the_same_tests(runs: list[Run]) -> None:
 
 
 @pytest.mark.parametrize("name", SERVICES)
+@pytest.mark.slow
 def test_each_service_was_v1_2s_and_then_ours(runs: list[Run], name: str) -> None:
     spellings = [each for each in (name, f"services.{name}") if each in runs[0].modules]
     assert spellings
@@ -84,6 +86,7 @@ def test_each_service_was_v1_2s_and_then_ours(runs: list[Run], name: str) -> Non
     assert switched == [f"peercore.services.{name}"] * len(spellings)
 
 
+@pytest.mark.slow
 def test_both_spellings_are_used(runs: list[Run]) -> None:
     assert {"rate_limiter", "services.rate_limiter"} <= runs[0].modules.keys()
 
@@ -125,6 +128,7 @@ async def test_an_unchanged_stack_registers_limits_and_exchanges_messages_with_a
         await server.wait()
 
 
+@pytest.mark.slow
 def test_the_doctor_finds_nothing_missing(stack: Path) -> None:
     fits, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
     assert {name: fit.missing for name, fit in fits.items()} == {

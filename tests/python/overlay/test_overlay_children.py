@@ -153,6 +153,7 @@ def test_inner_run_has_the_last_word(stack):
     assert done.stdout.strip() == "('services.rate_limiter',)"
 
 
+@pytest.mark.slow
 def test_uvicorn_workers_serve_through_the_native_limiter(stack):
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))

@@ -298,6 +298,7 @@ def test_pickles_written_by_v1_2_load(name, both):
 
 
 @pytest.mark.parametrize("method", [None, "fork", "spawn", "forkserver"])
+@pytest.mark.slow
 def test_run_reaches_the_program_and_its_children(method, stack):
     options = ["--module", "all", "--module", "message_queue"]
     done = python("-m", "peercore", "run", *options, stack / "run_agent.py", *filter(None, [method]))

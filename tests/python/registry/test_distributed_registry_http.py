@@ -21,6 +21,7 @@ def start():
 
 
 @pytest.mark.parametrize("sides", [(NATIVE, BASELINE), (BASELINE, NATIVE), (NATIVE, NATIVE)])
+@pytest.mark.slow
 def test_what_either_knows_reaches_the_other(start, sides):
     first, second = start(*sides)
     first.call("register", "x", "http://x", ["a", "é"])
@@ -33,6 +34,7 @@ def test_what_either_knows_reaches_the_other(start, sides):
 
 
 @pytest.mark.parametrize("sides", [(NATIVE, BASELINE), (BASELINE, NATIVE), (NATIVE, NATIVE)])
+@pytest.mark.slow
 def test_changes_follow(start, sides):
     first, second = start(*sides)
     first.call("register", "x", "http://old", [])

@@ -127,6 +127,7 @@ KEEP = "loop = asyncio.new_event_loop(); loop.run_until_complete(registry.start(
         "threading.Thread(target=lambda: [registry.get_all_entries() for _ in range(10**7)], daemon=True).start()",
     ],
 )
+@pytest.mark.slow
 def test_the_end_of_the_interpreter_is_quiet(last_words):
     quiet = "warnings.simplefilter('ignore', ResourceWarning)  # of the loop itself" if "loop" in last_words else ""
     code = ["register()", "register('y').capabilities.append('new')", quiet, last_words, "print('end', flush=True)"]
