@@ -295,7 +295,8 @@ void bind_clocks(py::class_<EntryTable>& type) {
            [](EntryTable& table, std::int64_t version) { table.core().set_local_version(version); })
       .def("vector_clock",
            [](EntryTable& table) {
-             return steal_or_throw(dict_of({std::string(table.core().vector_clock()), 0}));
+             const std::string copy = table.core().vector_clock();  // making the dict may run Python code
+             return steal_or_throw(dict_of({copy, 0}));
            })
       .def("set_vector_clock", set_vector_clock);
 }

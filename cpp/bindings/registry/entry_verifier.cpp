@@ -84,7 +84,7 @@ class SignedFields {
   [[nodiscard]] py::object attribute(EntryField field) const { return entry_.attr(field_name(field)); }
 
   [[nodiscard]] py::tuple items(EntryField field, const char* wanted) const {
-    const py::object value = attribute(field);
+    py::object value = attribute(field);
     expect(PyList_Check(value.ptr()) || PyTuple_Check(value.ptr()), field, wanted, value);
     return value;
   }
