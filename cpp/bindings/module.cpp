@@ -22,6 +22,6 @@ PYBIND11_MODULE(_core, module) {
   pc::register_websocket_handshake(module);
   pc::register_multi_hop(module);
   pc::register_node(module);
-  pc::register_entry_batch(module);
+  pc::register_entry_verifier(module);
   pc::refuse_pickling(module);
 }

@@ -6,6 +6,9 @@ import os
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
+from peercore.base import atomic_file
+from peercore.registry import registry_file
+
 NOW = 1_767_323_045.5  # 2026-01-02T03:04:05.500000+00:00
 MOMENT = "2026-01-02T03:04:05.500000+00:00"
 
@@ -97,10 +100,16 @@ def on_a_loop(action):
     return asyncio.run(main())
 
 
-class FailingDisk:
-    """Stands in for `os` in registry_file: the Nth call (0 the first) of what changes the disk fails."""
+def use_disk(patch, disk):
+    """Put a FailingDisk in the place of `os` wherever the registry's file is written."""
+    for module in (registry_file, atomic_file):
+        patch.setattr(module, "os", disk)
 
-    CHANGES = ("write", "fsync", "replace", "link", "rename", "ftruncate", "pwrite", "fchmod")
+
+class FailingDisk:
+    """Stands in for `os` (see `use_disk`): the Nth call (0 the first) of what changes the disk fails."""
+
+    CHANGES = ("fsync", "replace", "link", "rename", "ftruncate", "pwrite", "fchmod")
 
     def __init__(self, fail_at=None):
         self.fail_at = fail_at

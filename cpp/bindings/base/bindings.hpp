@@ -47,7 +47,7 @@ void register_http_parser(pybind11::module_& module);
 void register_queue_messages(pybind11::module_& module);
 void register_queue_engine(pybind11::module_& module);
 void register_identity(pybind11::module_& module);
-void register_entry_batch(pybind11::module_& module);
+void register_entry_verifier(pybind11::module_& module);
 void register_entry_table(pybind11::module_& module);
 void register_websocket_handshake(pybind11::module_& module);
 /// After all classes are there.

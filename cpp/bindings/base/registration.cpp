@@ -24,10 +24,10 @@ bool set_descriptors_aside(PyObject* module, const char* attribute, PyTypeObject
 bool register_raw(PyObject* module) {
   return register_errors(module) && register_snapshot(module) && register_json(module) && register_cbor(module) &&
          register_rate_limit_config(module) && register_rate_limiter(module) && register_endpoint_limiter(module) &&
-         register_registry_entry(module) && register_entry_verifier(module) && register_distributed_registry(module) &&
-         register_agents(module) && register_circuit_breaker(module) && register_loop_future(module) &&
-         register_wakeups(module) && register_http_exchange(module) && register_http_pool(module) &&
-         register_websocket(module) && register_message_router(module) && register_node_message(module);
+         register_registry_entry(module) && register_distributed_registry(module) && register_circuit_breaker(module) &&
+         register_loop_future(module) && register_wakeups(module) && register_http_exchange(module) &&
+         register_http_pool(module) && register_websocket(module) && register_message_router(module) &&
+         register_node_message(module);
 }
 
 }  // namespace peercore::bindings

@@ -20,12 +20,10 @@ namespace peercore::bindings {
 /// fraction of the time. False with a Python error set, as all of these.
 [[nodiscard]] bool register_raw(PyObject* module);
 
-[[nodiscard]] bool register_agents(PyObject* module);
 [[nodiscard]] bool register_cbor(PyObject* module);
 [[nodiscard]] bool register_circuit_breaker(PyObject* module);
 [[nodiscard]] bool register_distributed_registry(PyObject* module);
 [[nodiscard]] bool register_endpoint_limiter(PyObject* module);
-[[nodiscard]] bool register_entry_verifier(PyObject* module);
 [[nodiscard]] bool register_errors(PyObject* module);
 [[nodiscard]] bool register_http_exchange(PyObject* module);
 [[nodiscard]] bool register_http_pool(PyObject* module);

@@ -16,12 +16,11 @@ def from_pybind11(value):
     return isinstance(value, type) and "pybind11" in type(value).__name__
 
 
-@pytest.fixture(params=["SigningKey", "EntryBatch", "EntryVerifier", "EntryTable", "CompletionInbox"])
+@pytest.fixture(params=["SigningKey", "EntryVerifier", "EntryTable", "CompletionInbox"])
 def native(request):
     validator = EntrySignatureValidator()
     return {
         "SigningKey": _core.SigningKey.generate,
-        "EntryBatch": lambda: _core.EntryBatch(validator._verifier, [], set(), None),
         "EntryVerifier": lambda: validator._verifier,
         "CompletionInbox": _core.CompletionInbox,
         "EntryTable": lambda: DistributedRegistry("here")._table,
@@ -41,5 +40,5 @@ def test_they_are_not_copied(native):
 
 def test_every_class_of_pybind11_has_its_own_answer():
     classes = [value for value in vars(_core).values() if from_pybind11(value)]
-    assert {each.__name__ for each in classes} >= {"SigningKey", "EntryBatch", "QueueEngine"}
+    assert {each.__name__ for each in classes} >= {"SigningKey", "EntryVerifier", "QueueEngine"}
     assert [each.__name__ for each in classes if "__reduce_ex__" not in vars(each)] == []

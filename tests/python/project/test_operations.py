@@ -104,8 +104,8 @@ def test_a_service_is_scraped_asked_and_drained(service: Service, tmp_path: Path
     assert "orders" in output
     assert "messages (" in output, "how many wait"
     for target, words in (
-        (address, "tells its status to those it was told to"),
-        (f"{service.url}/other", "answers with status 404 and tells no health"),
+        (address, "does not show its status to"),
+        (f"{service.url}/other", "responds with status 404 and no health report"),
     ):
         code, output, error = run("status", target)
         assert (code, output, len(error.splitlines())) == (1, "", 1)

@@ -28,7 +28,8 @@ peercore._core.RateLimiter.__init__
 peercore._core.CompletionInbox
 peercore._core.MessageFactory
 peercore._core.QueueEngine
-peercore._core.EntryBatch
+peercore._core.EntryTable
+peercore._core.EntryVerifier
 peercore._core.SigningKey
 peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
