@@ -19,11 +19,9 @@ namespace peercore::bindings {
 /// simple functions (files without pybind11 compile much faster). Like all below, false with a Python error set.
 [[nodiscard]] bool register_raw(PyObject* module);
 
-[[nodiscard]] bool register_agents(PyObject* module);
 [[nodiscard]] bool register_cbor(PyObject* module);
 [[nodiscard]] bool register_circuit_breaker(PyObject* module);
 [[nodiscard]] bool register_distributed_registry(PyObject* module);
-[[nodiscard]] bool register_entry_verifier(PyObject* module);
 [[nodiscard]] bool register_errors(PyObject* module);
 [[nodiscard]] bool register_http_exchange(PyObject* module);
 [[nodiscard]] bool register_http_pool(PyObject* module);

@@ -153,6 +153,7 @@ def test_inner_run_has_the_last_word(stack):
     assert done.stdout.strip() == "('services.rate_limiter',)"
 
 
+@pytest.mark.slow
 def test_uvicorn_workers_serve_through_the_native_limiter(stack):
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
@@ -184,6 +185,7 @@ async def slow():
 
 
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=["loaded by each", "loaded before the fork"])
+@pytest.mark.slow
 def test_gunicorn_replaces_a_killed_worker_and_drains_the_others(options, stack):
     (stack / "slow_server.py").write_text(SLOW_SERVER)
     (stack / "log.json").write_text(re.search(r"```json\n(.*?)```", OPERATIONS.read_text(), re.DOTALL)[1])

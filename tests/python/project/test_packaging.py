@@ -26,7 +26,8 @@ peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
 peercore._core.MessageFactory
 peercore._core.QueueEngine
-peercore._core.EntryBatch
+peercore._core.EntryTable
+peercore._core.EntryVerifier
 peercore._core.SigningKey
 peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
