@@ -1,4 +1,4 @@
-// Both halves of the opening handshake on any bytes: they end, keep within them, and agree with each other.
+// The opening handshake on any bytes: it ends, stays within them, and does not depend on how they are split.
 
 #include <array>
 #include <cstdint>
@@ -24,34 +24,8 @@ ClientHandshake asked(std::string_view target) {
   std::string out;
   if (!client.append_request(out, "h", target, {}, kSubprotocols)) {
     require(out.empty(), "nothing is written for a request that is refused");
-    return client;
   }
-  const auto made = accept_request(out, kSubprotocols);
-  require(made.ok() && made.value().has_value(), "a request that is written is understood");
-  require(made.value()->consumed == out.size() && made.value()->target == target, "and says the same");
-  ClientHandshake again(kNonce);
-  std::string unused;
-  static_cast<void>(again.append_request(unused, "h", target, {}, kSubprotocols));
-  const auto read = again.read(made.value()->answer);
-  require(read.ok() && read.value() == made.value()->answer.size(), "its answer is understood as well");
   return client;
-}
-
-void check_server(std::string_view bytes) {
-  const auto made = accept_request(bytes, kSubprotocols);
-  if (!made) {
-    require(!made.error().message().empty(), "a refusal says why");
-    return;
-  }
-  if (!made.value()) {
-    return;
-  }
-  const std::size_t consumed = made.value()->consumed;
-  require(consumed <= bytes.size() && consumed <= kHandshakeBytes, "the request lies within the bytes");
-  require(!accept_request(bytes.substr(0, consumed - 1)).value(), "a request is not whole before its end");
-  for (const char c : made.value()->target) {
-    require(c > ' ' && c < '\x7F', "a target is visible");
-  }
 }
 
 void check_client(std::string_view bytes, std::size_t split) {
@@ -66,7 +40,7 @@ void check_client(std::string_view bytes, std::size_t split) {
   } else {
     require(first.ok() == read.ok(), "an early verdict is the verdict");
   }
-  require(!read.ok() || read.value() <= bytes.size(), "the answer lies within the bytes");
+  require(!read.ok() || read.value() <= bytes.size(), "the response lies within the bytes");
 }
 
 }  // namespace
@@ -75,7 +49,6 @@ void check_client(std::string_view bytes, std::size_t split) {
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size) {
   using namespace peercore::fuzz;
   const std::string_view bytes(reinterpret_cast<const char*>(data), size);
-  check_server(bytes);
   check_client(bytes, size / 2);
   asked(bytes.substr(0, 64));
   if (const auto endpoint = parse_endpoint(bytes); endpoint.ok()) {

@@ -1,4 +1,4 @@
-"""The connection pool's HTTP side does as v1.2 does: the same test on the baseline and on ours (contract section 4).
+"""The connection pool's HTTP side does as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in connection_pool_differences.py and nowhere else.
 """
@@ -217,9 +217,8 @@ async def test_unknown_options_of_a_request(connection_pool: Side, asgi_server: 
 
 async def test_a_get_is_tried_again(connection_pool: Side, asgi_server: AsgiServer) -> None:
     manager = connection_pool.manager(asgi_server.url, max_retries=2)
-    start = time.monotonic()
     assert await manager.get(PEER, f"/flaky/{id(manager)}/1") == {"requests": 2}
-    assert 0.75 <= time.monotonic() - start <= 3
+    assert 0.8 <= sum(connection_pool.delays) <= 1.2
     found = await manager.get_metrics(PEER)
     assert (found["retry_count"], found["successful_requests"]) == (1, 1)
 

@@ -1,4 +1,4 @@
-"""The connection pool's types are v1.2's: the same test on the baseline and on ours (contract sections 1 to 3).
+"""The connection pool's types are v1.2's: the same test on the baseline and on ours.
 
 What differs on purpose is in connection_pool_differences.py and nowhere else.
 """

@@ -39,6 +39,7 @@ async def test_without_a_share_of_faults_all_is_well() -> None:
         assert await ask(url, 300, 10) == {"200": 300, "right": 300}
 
 
+@pytest.mark.slow
 async def test_everything_goes_wrong_now_and_then() -> None:
     with chaos.running(2, 1.0) as url:
         seen = await ask(url, 400, 1.0)

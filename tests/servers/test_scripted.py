@@ -43,6 +43,7 @@ async def fetch(session: aiohttp.ClientSession, url: str) -> bytes:
 
 
 @pytest.mark.parametrize("misbehaviour", MISBEHAVIOURS.values(), ids=list(MISBEHAVIOURS))
+@pytest.mark.slow
 async def test_aiohttp_and_misbehaviours(misbehaviour: Misbehaviour) -> None:
     with ScriptedServer(misbehaviour.script) as server:
         async with aiohttp.ClientSession() as session:

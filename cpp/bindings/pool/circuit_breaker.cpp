@@ -15,20 +15,14 @@ namespace {
 
 PyTypeObject* type_ = nullptr;
 
-// Watches the four methods of CircuitBreaker that a native request goes past.
+// Watches the four methods of CircuitBreaker that a native request bypasses.
 OverrideGuard guard_;
+
+PyTypeObject* circuit_breaker_type() noexcept { return type_; }
 
 CircuitBreakerObject* as_breaker(PyObject* object) noexcept { return reinterpret_cast<CircuitBreakerObject*>(object); }
 
-// ---- life
-
-bool set_defaults(CircuitBreakerObject* self) {
-  const pool::BreakerConfig defaults;
-  const Ref threshold = Ref::steal(PyLong_FromLongLong(defaults.failure_threshold));
-  const Ref timeout = Ref::steal(PyFloat_FromDouble(defaults.recovery_timeout.count()));
-  const Ref calls = Ref::steal(PyLong_FromLongLong(defaults.half_open_max_calls));
-  return threshold && timeout && calls && set_settings(self, {threshold.get(), timeout.get(), calls.get()});
-}
+// ---- lifetime
 
 PyObject* breaker_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
   Ref object = Ref::steal(type->tp_alloc(type, 0));
@@ -41,40 +35,13 @@ PyObject* breaker_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs
 #if PY_VERSION_HEX < 0x030C0000
   self->dict = PyDict_New();  // CPython 3.11 specialises method calls on such objects only when they have their dict
 #endif
-  return set_defaults(self) ? object.release() : nullptr;
-}
-
-// A second __init__ starts anew, as it does in v1.2.
-int breaker_init(PyObject* object, PyObject* args, PyObject* kwargs) {
-  static const char* keywords[] = {
-      "failure_threshold", "recovery_timeout", "half_open_max_calls", "v1_2", "clock", nullptr};
-  CircuitBreakerObject* self = as_breaker(object);
-  std::array<PyObject*, 3> settings = self->settings;
-  PyObject* clock = Py_None;
-  int v1_2 = 0;
-  if (PyArg_ParseTupleAndKeywords(args, kwargs, "|OOO$pO:CircuitBreaker", const_cast<char**>(keywords), &settings[0],
-                                  &settings[1], &settings[2], &v1_2, &clock) == 0) {
-    return -1;
-  }
-  if (clock != Py_None && PyCallable_Check(clock) == 0) {
-    PyErr_Format(PyExc_TypeError, "clock must be callable, not %.200s", Py_TYPE(clock)->tp_name);
-    return -1;
-  }
-  self->breaker = pool::CircuitBreaker({.v1_2 = v1_2 != 0});
-  self->deleted = 0;
-  Py_XSETREF(self->clock, clock == Py_None ? nullptr : Py_NewRef(clock));
-  Py_CLEAR(self->shown_failure);
-  return set_settings(self, settings) ? 0 : -1;
+  return object.release();
 }
 
 int breaker_traverse(PyObject* object, visitproc visit, void* arg) {
   CircuitBreakerObject* self = as_breaker(object);
   Py_VISIT(self->dict);
   Py_VISIT(self->clock);
-  for (PyObject* setting : self->settings) {
-    Py_VISIT(setting);
-  }
-  Py_VISIT(self->shown_failure);
   Py_VISIT(Py_TYPE(object));
   return 0;
 }
@@ -83,19 +50,12 @@ int breaker_clear(PyObject* object) {
   CircuitBreakerObject* self = as_breaker(object);
   Py_CLEAR(self->dict);
   Py_CLEAR(self->clock);
-  for (PyObject*& setting : self->settings) {
-    Py_CLEAR(setting);
-  }
-  Py_CLEAR(self->shown_failure);
   return 0;
 }
 
 void breaker_dealloc(PyObject* object) {
   CircuitBreakerObject* self = as_breaker(object);
   PyObject_GC_UnTrack(object);
-  if (self->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
   breaker_clear(object);
   self->breaker.~CircuitBreaker();
   PyTypeObject* type = Py_TYPE(object);
@@ -150,18 +110,13 @@ constexpr NativeOperation kSuccess = operation<record_success>("circuit_breaker.
 constexpr NativeOperation kFailure = operation<record_failure>("circuit_breaker.record_failure");
 constexpr NativeOperation kCompletion = operation<record_completion>("circuit_breaker.record_completion");
 
-// _bind(closed, open, half_open): called once, when CircuitBreaker and CircuitState have been defined.
-PyObject* bind(PyObject* type, PyObject* args) {
-  std::array<PyObject*, 3> members{};
-  if (PyArg_ParseTuple(args, "OOO:_bind", &members[0], &members[1], &members[2]) == 0) {
-    return nullptr;
-  }
+// Called once, on the Python subclass.
+PyObject* bind(PyObject* type, PyObject* /*unused*/) {
   const Ref names =
       Ref::steal(Py_BuildValue("(ssss)", "can_execute", "record_success", "record_failure", "record_completion"));
   if (!names || !guard_.watch(reinterpret_cast<PyTypeObject*>(type), names.get())) {
     return nullptr;
   }
-  set_state_members(members);
   Py_RETURN_NONE;
 }
 
@@ -174,21 +129,22 @@ PyMethodDef methods[] = {
      "record_failure_now($self, /)\n--\n\nrecord_failure without the await."},
     {"record_completion_now", Guarded<record_completion>::call, METH_NOARGS,
      "record_completion_now($self, /)\n--\n\nrecord_completion without the await."},
-    {"_bind", bind, METH_VARARGS | METH_CLASS, "_bind(closed, open, half_open): name the states."},
+    {"_bind", bind, METH_NOARGS | METH_CLASS, "_bind(): from now on, detect overridden methods."},
     {nullptr, nullptr, 0, nullptr}};
 
 PyMemberDef members[] = {
     {"__dictoffset__", T_PYSSIZET, offsetof(CircuitBreakerObject, dict), READONLY, nullptr},
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(CircuitBreakerObject, weak_references), READONLY, nullptr},
-    {"_clock", T_OBJECT, offsetof(CircuitBreakerObject, clock), READONLY, "Callable, or None for the machine's."},
+    {"_clock", T_OBJECT, offsetof(CircuitBreakerObject, clock), READONLY, "Callable, or None for the system clock."},
     {nullptr, 0, 0, 0, nullptr}};
 
+PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
+                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
+
 PyType_Slot slots[] = {{Py_tp_new, slot(Guarded<breaker_new>::call)},
-                       {Py_tp_init, slot(Guarded<breaker_init, -1>::call)},
                        {Py_tp_dealloc, slot(breaker_dealloc)},
                        {Py_tp_traverse, slot(breaker_traverse)},
                        {Py_tp_clear, slot(breaker_clear)},
-                       {Py_tp_getset, circuit_breaker_attributes},
+                       {Py_tp_getset, getters},
                        {Py_tp_members, members},
                        {Py_tp_methods, methods},
                        {0, nullptr}};
@@ -198,19 +154,14 @@ PyType_Spec spec = {"peercore._core.CircuitBreaker", sizeof(CircuitBreakerObject
 
 }  // namespace
 
-PyTypeObject* circuit_breaker_type() noexcept { return type_; }
-
-pool::CircuitBreaker* breaker_of(PyObject* object) noexcept {
-  return PyObject_TypeCheck(object, type_) != 0 ? &as_breaker(object)->breaker : nullptr;
+CircuitBreakerObject* breaker_object(PyObject* object) noexcept {
+  return PyObject_TypeCheck(object, type_) != 0 ? as_breaker(object) : nullptr;
 }
 
 pool::CircuitBreaker* plain_breaker_of(PyObject* object) {
-  pool::CircuitBreaker* breaker = breaker_of(object);
-  if (breaker == nullptr || as_breaker(object)->clock != nullptr ||
-      !guard_.pristine(Py_TYPE(object), as_breaker(object)->dict)) {
-    return nullptr;
-  }
-  return breaker;
+  CircuitBreakerObject* self = breaker_object(object);
+  const bool plain = self != nullptr && self->clock == nullptr && guard_.pristine(Py_TYPE(object), self->dict);
+  return plain ? &self->breaker : nullptr;
 }
 
 bool read_clock(CircuitBreakerObject* self, Seconds& now) {

@@ -11,14 +11,14 @@ namespace {
 
 namespace py = pybind11;
 
-// KeyboardInterrupt and SystemExit cannot pass through the I/O code: the interpreter raises them again after it.
+// KeyboardInterrupt and SystemExit cannot pass through the I/O code, so a callback of the loop raises them again. A
+// pending call of the interpreter would strike in the code that wakes the waiting Task, which would then hang.
 void raise_later(const py::error_already_set& error) {
-  const auto raise_now = [](void* exception) {
-    const Ref raised = Ref::steal(static_cast<PyObject*>(exception));
-    PyErr_SetObject(reinterpret_cast<PyObject*>(Py_TYPE(raised.get())), raised.get());
-    return -1;
-  };
-  Py_AddPendingCall(raise_now, error.value().inc_ref().ptr());
+  try {
+    py::module_::import("peercore.pool.tls").attr("raise_soon")(error.value());
+  } catch (py::error_already_set& failure) {
+    failure.discard_as_unraisable("raising an interrupt again");
+  }
 }
 
 class ContextCodec final : public net::TlsCodec {

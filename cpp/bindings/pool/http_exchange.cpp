@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <functional>
 #include <utility>
 
 #include "base/errors.hpp"
@@ -11,7 +12,6 @@
 #include "base/registration.hpp"
 #include "peercore/wire/http/field.hpp"
 #include "peercore/wire/http/request_writer.hpp"
-#include "pool/http_retry.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -58,9 +58,9 @@ bool Exchange::start() {
   http_.deadlines.connect_by = deadline(now, connect_timeout_);
   http_.deadlines.done_by = deadline(now, total_timeout_);
   hold();
-  origin_->submit(http_, now);  // may be over already, and then has let go of the reference
-  if (receive_spin > Seconds{} && http_.pending() && driver_->under_way() == 1) {
-    driver_->spin([this] { return http_.pending(); }, receive_spin);
+  origin_->submit(http_, now);  // may finish at once, and then has released the reference
+  if (call != nullptr && peer_->receive_spin > Seconds{} && http_.pending() && driver_->under_way() == 1) {
+    driver_->spin([this] { return http_.pending(); }, peer_->receive_spin);
   }
   return true;
 }
@@ -89,7 +89,7 @@ void Exchange::on_progress(net::HttpExchange& /*exchange*/) noexcept {
   if (http_.done() && !http_.error && !http_.request.only_connect) {
     peer_->latency().record(elapsed());
   }
-  // Telling another thread's loop lets the GIL go: its Task may cancel this, and drop it, meanwhile.
+  // Waking another thread's loop releases the GIL, and its Task may cancel and drop this meanwhile.
   const Ref self = Ref::share(self_);
   if (driver_->on_own_thread()) [[likely]] {
     wake();
@@ -103,21 +103,21 @@ void Exchange::on_progress(net::HttpExchange& /*exchange*/) noexcept {
 
 char* Exchange::room_for_body(std::size_t size) noexcept {
   large_body_ = driver_->large_bytes().make(size);
-  // Without memory for it in one piece it is received as others are, and fails there if it has to.
+  // If this allocation fails, the body is received the usual way.
   return large_body_ ? PyBytes_AS_STRING(large_body_.get()) : nullptr;
 }
 
 PyObject* Exchange::take() {
-  net::HttpAnswer& answer = http_.answer;
-  if (!answer.room.empty() && !http_.pending()) {
-    const std::size_t come = answer.in_room;
-    const bool whole = come == answer.room.size();
-    answer.room = {};
+  net::HttpResponse& response = http_.response;
+  if (!response.room.empty() && !http_.pending()) {
+    const std::size_t received = response.in_room;
+    const bool whole = received == response.room.size();
+    response.room = {};
     const Ref all = std::move(large_body_);
     return whole ? Py_NewRef(all.get())
-                 : PyBytes_FromStringAndSize(PyBytes_AS_STRING(all.get()), static_cast<Py_ssize_t>(come));
+                 : PyBytes_FromStringAndSize(PyBytes_AS_STRING(all.get()), static_cast<Py_ssize_t>(received));
   }
-  const std::string taken = http_.pending() ? origin_->take_body(http_) : std::exchange(answer.body, {});
+  const std::string taken = http_.pending() ? origin_->take_body(http_) : std::exchange(response.body, {});
   return PyBytes_FromStringAndSize(taken.data(), static_cast<Py_ssize_t>(taken.size()));
 }
 
@@ -127,10 +127,76 @@ void Exchange::send(std::string_view bytes, bool last) {
   }
 }
 
+// A future may be done already, if its Task was cancelled.
+void Exchange::wake() noexcept {
+  const bool over = submission.future && http_.done();
+  const Ref waiting = over ? Ref() : std::move(future);
+  const Ref uploading = drain && (http_.done() || http_.unsent() == 0) ? std::move(drain) : Ref();
+  if (!waiting && !over && !uploading) {
+    return;
+  }
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  if (over) {
+    driver_->wake(std::move(submission));
+  }
+  for (PyObject* each : {waiting.get(), uploading.get()}) {
+    if (each != nullptr) {
+      set_future_result(each, Py_None);
+    }
+  }
+  PyErr_Restore(type, value, traceback);
+}
+
+void Exchange::wake_on_own_loop() noexcept {
+  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
+  PyErr_Fetch(&type, &value, &traceback);
+  if (PyObject* loop = driver_->loop()) {
+    const Ref wake = Ref::steal(PyObject_GetAttrString(self_, "_wake"));
+    const Ref scheduled = wake ? Ref::steal(PyObject_CallMethod(loop, "call_soon_threadsafe", "O", wake.get())) : Ref();
+  }
+  PyErr_Restore(type, value, traceback);  // drops the error of a closed loop, which has no waiter left
+}
+
+PyObject* Exchange::progress(bool anything) { return wait_in(future, anything); }
+
+PyObject* Exchange::drained() {
+  return drain && !is_future_done(drain.get()) ? Py_NewRef(drain.get()) : wait_in(drain, false);
+}
+
+PyObject* Exchange::wait_in(Ref& place, bool at_once) {
+  Ref made = Ref::steal(driver_->new_future(call != nullptr && peer_->step_directly));
+  if (!made) {
+    return nullptr;
+  }
+  place = Ref::share(made.get());
+  if (at_once || http_.done()) {
+    wake();
+  }
+  return made.release();
+}
+
+PyObject* Exchange::submit(PyObject* callback) {
+  if (!start()) {
+    return nullptr;
+  }
+  Ref outcome = Ref::steal(driver_->new_future(call != nullptr && peer_->step_directly));
+  submission = {Ref::share(callback), Ref::steal(PyContext_CopyCurrent()), Ref::share(outcome.get())};
+  if (!outcome || !submission.context) {
+    submission = {};
+    return nullptr;
+  }
+  set_future_source(outcome.get(), self_);
+  wake();  // it may be done already
+  return outcome.release();
+}
+
 int Exchange::traverse(visitproc visit, void* arg) const {
   if (call != nullptr) {
-    for (const Ref* each : {&call->manager, &call->peer, &call->method, &call->path, &call->options}) {
-      Py_VISIT(each->get());
+    Py_VISIT(call->manager.get());
+    Py_VISIT(call->entry.get());
+    for (const Ref& argument : call->arguments) {
+      Py_VISIT(argument.get());
     }
   }
   Py_VISIT(continuation.get());
@@ -141,7 +207,6 @@ int Exchange::traverse(visitproc visit, void* arg) const {
 }
 
 Exchange& exchange_of(PyObject* object) noexcept { return *as_object(object)->exchange; }
-PyTypeObject* exchange_type() noexcept { return type_; }
 
 PyObject* new_exchange(std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
                        double connect_timeout, double total_timeout) {
@@ -221,7 +286,11 @@ PyObject* method_send(PyObject* object, PyObject* /*value*/) {
   return result;
 }
 
-void settle_neutral(Exchange& self);
+void settle_neutral(Exchange& self) {
+  if (self.call != nullptr) {
+    settle(*self.call, pool::Outcome::neutral);
+  }
+}
 
 PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   Exchange& self = exchange_of(object);
@@ -253,16 +322,9 @@ PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
   return closed ? Py_NewRef(Py_None) : nullptr;
 }
 
-void settle_neutral(Exchange& self) {
-  if (self.call != nullptr && self.call->permit) {
-    settle(*self.call, pool::Outcome::neutral);
-  }
-}
-
 PyObject* exchange_await(PyObject* object) { return Py_NewRef(object); }
-PyObject* method_await(PyObject* object, PyObject* /*unused*/) { return Py_NewRef(object); }
 
-// ---- what Python asks of it
+// ---- methods and attributes
 
 PyObject* method_start(PyObject* object, PyObject* /*unused*/) {
   return exchange_of(object).start() ? Py_NewRef(Py_None) : nullptr;
@@ -273,8 +335,8 @@ PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
   Exchange& self = exchange_of(object);
   self.cancel();
   settle_neutral(self);
-  const Wakeup never_told = std::move(self.submission);
-  self.wake();  // another Task may be reading the answer
+  const Wakeup dropped = std::move(self.submission);
+  self.wake();  // another Task may be reading the response
   Py_RETURN_NONE;
 }
 
@@ -292,10 +354,10 @@ PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
     return nullptr;
   }
   if (self.future && !is_future_done(self.future.get())) {
-    PyErr_SetString(PyExc_RuntimeError, "another Task is reading this answer");
+    PyErr_SetString(PyExc_RuntimeError, "another Task is reading this response");
     return nullptr;
   }
-  return self.progress(!self.http().answer.body.empty());
+  return self.progress(!self.http().response.body.empty());
 }
 
 PyObject* method_drained(PyObject* object, PyObject* /*unused*/) {
@@ -314,7 +376,7 @@ PyObject* method_feed(PyObject* object, PyObject* data) {
     return nullptr;
   }
   const std::string_view bytes(static_cast<const char*>(view.buf), static_cast<std::size_t>(view.len));
-  if (self.chunked()) {
+  if (self.chunked) {
     std::string framed;
     wire::http::append_chunk(framed, bytes);
     self.send(framed, false);
@@ -328,7 +390,7 @@ PyObject* method_feed(PyObject* object, PyObject* data) {
 PyObject* method_end_upload(PyObject* object, PyObject* /*unused*/) {
   Exchange& self = exchange_of(object);
   std::string last;
-  if (self.chunked()) {
+  if (self.chunked) {
     wire::http::append_last_chunk(last);
   }
   self.send(last, true);
@@ -346,7 +408,7 @@ PyObject* text(std::string_view bytes) {
 
 PyObject* get_headers(PyObject* object, void* /*unused*/) {
   Ref list = Ref::steal(PyList_New(0));
-  std::string_view fields = exchange_of(object).http().answer.fields;
+  std::string_view fields = exchange_of(object).http().response.fields;
   while (list && !fields.empty()) {
     const std::string_view line = fields.substr(0, fields.find("\r\n"));
     const std::size_t colon = line.find(':');
@@ -361,47 +423,33 @@ PyObject* get_headers(PyObject* object, void* /*unused*/) {
   return list.release();
 }
 
-PyObject* get_status(PyObject* object, void* /*unused*/) {
-  return PyLong_FromLong(exchange_of(object).http().answer.status);
+PyObject* to_python(bool value) { return PyBool_FromLong(value ? 1 : 0); }
+PyObject* to_python(int value) { return PyLong_FromLong(value); }
+PyObject* to_python(std::size_t value) { return PyLong_FromSize_t(value); }
+PyObject* to_python(Seconds value) { return PyFloat_FromDouble(value.count()); }
+PyObject* to_python(std::string_view value) { return text(value); }
+
+// Getters of a data member or a method.
+template <auto Member>
+PyObject* of_exchange(PyObject* object, void* /*unused*/) {
+  return to_python(std::invoke(Member, exchange_of(object).http()));
 }
-PyObject* get_reason(PyObject* object, void* /*unused*/) { return text(exchange_of(object).http().answer.reason); }
-PyObject* get_content_type(PyObject* object, void* /*unused*/) {
-  return text(exchange_of(object).http().answer.content_type());
+template <auto Member>
+PyObject* of_response(PyObject* object, void* /*unused*/) {
+  return to_python(std::invoke(Member, exchange_of(object).http().response));
 }
 PyObject* get_target(PyObject* object, void* /*unused*/) { return text(exchange_of(object).target()); }
-PyObject* get_complete(PyObject* object, void* /*unused*/) {
-  return PyBool_FromLong(exchange_of(object).http().done() ? 1 : 0);
-}
 PyObject* get_failed(PyObject* object, void* /*unused*/) {
-  return PyBool_FromLong(exchange_of(object).http().error ? 1 : 0);
-}
-PyObject* get_minor_version(PyObject* object, void* /*unused*/) {
-  return PyLong_FromLong(exchange_of(object).http().answer.minor_version);
-}
-PyObject* get_errno(PyObject* object, void* /*unused*/) { return PyLong_FromLong(exchange_of(object).http().os_error); }
-PyObject* get_read_timed_out(PyObject* object, void* /*unused*/) {
-  return PyBool_FromLong(exchange_of(object).http().read_timed_out ? 1 : 0);
-}
-PyObject* get_sets_cookie(PyObject* object, void* /*unused*/) {
-  return PyBool_FromLong(exchange_of(object).http().answer.sets_cookie ? 1 : 0);
-}
-PyObject* get_sent(PyObject* object, void* /*unused*/) {
-  return PyBool_FromLong(exchange_of(object).http().sent() ? 1 : 0);
-}
-PyObject* get_buffered(PyObject* object, void* /*unused*/) {
-  return PyLong_FromSize_t(exchange_of(object).http().unsent());
-}
-PyObject* get_elapsed(PyObject* object, void* /*unused*/) {
-  return PyFloat_FromDouble(exchange_of(object).elapsed().count());
+  return to_python(exchange_of(object).http().error.has_value());
 }
 
 PyObject* exchange_repr(PyObject* object) {
   const net::HttpExchange& http = exchange_of(object).http();
-  const char* state = http.done() ? "done" : http.pending() ? "under way" : "not sent";
-  return PyUnicode_FromFormat("<HttpExchange %s, status %d>", state, http.answer.status);
+  const char* state = http.done() ? "done" : http.pending() ? "in flight" : "not sent";
+  return PyUnicode_FromFormat("<HttpExchange %s, status %d>", state, http.response.status);
 }
 
-// ---- life
+// ---- lifetime
 
 int exchange_traverse(PyObject* object, visitproc visit, void* arg) {
   Py_VISIT(Py_TYPE(object));
@@ -433,36 +481,42 @@ void exchange_dealloc(PyObject* object) {
 
 PyMethodDef methods[] = {
     {"send", method_send, METH_O, "send(None): step it, as a Task does."},
-    {"throw", method(method_throw), METH_FASTCALL, "throw(exception): give the request up."},
-    {"close", method_close, METH_NOARGS, "close(): give the request up."},
-    {"__await__", method_await, METH_NOARGS, "Return itself: awaiting waits until `complete`, or for the head."},
-    {"start", method_start, METH_NOARGS, "start(): send the request, without waiting for its answer."},
-    {"cancel", method_cancel, METH_NOARGS, "cancel(): give the request up; a connection that is at it is closed."},
+    {"throw", method(method_throw), METH_FASTCALL, "throw(exception): abandon the request."},
+    {"close", method_close, METH_NOARGS, "close(): abandon the request."},
+    {"start", method_start, METH_NOARGS, "start(): send the request, without waiting for its response."},
+    {"cancel", method_cancel, METH_NOARGS, "cancel(): abandon the request and close its connection."},
     {"_wake", method_wake, METH_NOARGS, nullptr},
-    {"take", method_take, METH_NOARGS, "take() -> bytes: what has come of the body and was not taken yet."},
+    {"take", method_take, METH_NOARGS, "take() -> bytes: the part of the body received since the last call."},
     {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."},
-    {"drained", method_drained, METH_NOARGS,
-     "drained() -> Future: done when next all that was fed is sent, or at the end."},
+    {"drained", method_drained, METH_NOARGS, "drained() -> Future: done when all that was fed is sent, or at the end."},
     {"feed", method_feed, METH_O, "feed(data): send the next part of the body."},
-    {"end_upload", method_end_upload, METH_NOARGS, "end_upload(): the body is whole."},
-    {"raise_for_failure", method_raise_for_failure, METH_NOARGS, "raise_for_failure(): raise what it failed with."},
+    {"end_upload", method_end_upload, METH_NOARGS, "end_upload(): the body is complete."},
+    {"raise_for_failure", method_raise_for_failure, METH_NOARGS, "raise_for_failure(): raise its error, if any."},
     {nullptr, nullptr, 0, nullptr}};
 
 PyGetSetDef getters[] = {
-    {"status", get_status, nullptr, "int: 0 before the head has come.", nullptr},
-    {"reason", get_reason, nullptr, "str: the reason phrase.", nullptr},
+    {"status", of_response<&net::HttpResponse::status>, nullptr, "int: 0 before the head has arrived.", nullptr},
+    {"reason", of_response<&net::HttpResponse::reason>, nullptr, "str: the reason phrase.", nullptr},
     {"headers", get_headers, nullptr, "list of (name, value) pairs, as sent.", nullptr},
-    {"content_type", get_content_type, nullptr, "str: the Content-Type field, or empty.", nullptr},
+    {"content_type", of_response<&net::HttpResponse::content_type>, nullptr, "str: the Content-Type field, or empty.",
+     nullptr},
     {"target", get_target, nullptr, "str: the request target, as sent.", nullptr},
-    {"complete", get_complete, nullptr, "bool: the answer is whole, or it failed.", nullptr},
+    {"complete", of_exchange<&net::HttpExchange::done>, nullptr, "bool: the response is complete, or it failed.",
+     nullptr},
     {"failed", get_failed, nullptr, "bool: `raise_for_failure` would raise.", nullptr},
-    {"minor_version", get_minor_version, nullptr, "int: 0 for HTTP/1.0, 1 for HTTP/1.1.", nullptr},
-    {"errno", get_errno, nullptr, "int: the operating system's reason for its failure, or 0.", nullptr},
-    {"read_timed_out", get_read_timed_out, nullptr, "bool: it failed because `read_timeout` passed.", nullptr},
-    {"sets_cookie", get_sets_cookie, nullptr, "bool: the response has a Set-Cookie field.", nullptr},
-    {"sent", get_sent, nullptr, "bool: bytes of the request may have left.", nullptr},
-    {"buffered", get_buffered, nullptr, "int: bytes of the request that wait to be sent.", nullptr},
-    {"elapsed", get_elapsed, nullptr, "float: seconds from the start to the end.", nullptr},
+    {"minor_version", of_response<&net::HttpResponse::minor_version>, nullptr, "int: 0 for HTTP/1.0, 1 for HTTP/1.1.",
+     nullptr},
+    {"errno", of_exchange<&net::HttpExchange::os_error>, nullptr,
+     "int: the operating system's reason for its failure, or 0.", nullptr},
+    {"read_timed_out", of_exchange<&net::HttpExchange::read_timed_out>, nullptr,
+     "bool: it failed because `read_timeout` passed.", nullptr},
+    {"sets_cookie", of_response<&net::HttpResponse::sets_cookie>, nullptr, "bool: the response has a Set-Cookie field.",
+     nullptr},
+    {"sent", of_exchange<&net::HttpExchange::sent>, nullptr, "bool: bytes of the request may have been sent.", nullptr},
+    {"buffered", of_exchange<&net::HttpExchange::unsent>, nullptr, "int: bytes of the request that wait to be sent.",
+     nullptr},
+    {"elapsed", of_exchange<&net::HttpExchange::elapsed>, nullptr, "float: seconds from the start to the end.",
+     nullptr},
     {nullptr, nullptr, nullptr, nullptr, nullptr}};
 
 PyMemberDef members[] = {

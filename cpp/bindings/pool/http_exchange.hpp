@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <memory>
 #include <string>
 
@@ -13,22 +14,18 @@
 
 namespace peercore::bindings {
 
-/// What a call of `PooledConnectionManager.request`, `get` or `post` needs once its first attempt is over. All
-/// references are the exchange's own.
+/// A call of `PooledConnectionManager.request`, `get`, `post` or `submit` on the fast path.
 struct PoolCall {
   Ref manager;
-  Ref peer;             ///< an HttpPeer, which has the breaker and the metrics
-  pool::Permit permit;  ///< the breaker's
-  /// Method, path and keywords as the caller gave them, to begin again from in Python.
-  Ref method;
-  Ref path;
-  Ref options;
+  Ref entry;                     ///< the peer's in `HttpPool._natives`
+  pool::Permit permit;           ///< the circuit breaker's
+  std::array<Ref, 6> arguments;  ///< method, path, json, headers, params, timeout: Python may have to continue
 };
 
-/// One request on its way, for Python: an awaitable that waits for its answer.
+/// One request as a Python awaitable that waits for the response.
 ///
-/// Made by `new_exchange`, sent at the first step (never before, contract/general G2) or by `start()`. While it is
-/// under way the driver holds a reference to it. Thread safety: the GIL, on its loop's thread.
+/// Made by `new_exchange`; sent at its first step, like a coroutine, or by `start()`. While it is in flight it holds a
+/// reference to itself. Thread safety: the GIL, on its loop's thread.
 class Exchange final : private net::HttpExchange::Observer {
  public:
   Exchange(PyObject* self, std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
@@ -40,7 +37,7 @@ class Exchange final : private net::HttpExchange::Observer {
   /// False with a Python error set.
   [[nodiscard]] bool start();
   void cancel();
-  /// The answer is whole, or as far as `streaming` waits for; or it failed.
+  /// The response is complete, or its head for `streaming`; or the request failed.
   [[nodiscard]] bool ready() const noexcept {
     return http_.done() || (http_.request.streaming && http_.head_arrived());
   }
@@ -51,10 +48,10 @@ class Exchange final : private net::HttpExchange::Observer {
   [[nodiscard]] PyObject* drained();
   /// Completes the futures that are waited for, if any are. On its loop's thread.
   void wake() noexcept;
-  /// A future for its result, in place of awaiting it: `told` is called with that once the answer is whole, or it
-  /// failed. Null with a Python error set.
-  [[nodiscard]] PyObject* submit(PyObject* told);
-  /// What has come of the body and was not taken yet: new bytes, or null with a Python error set.
+  /// A future for its result, in place of awaiting it: `callback` is called with that future when the
+  /// exchange is done. Null with a Python error set.
+  [[nodiscard]] PyObject* submit(PyObject* callback);
+  /// The part of the body received since the last call: new bytes, or null with a Python error set.
   [[nodiscard]] PyObject* take();
   void send(std::string_view bytes, bool last);
 
@@ -64,8 +61,6 @@ class Exchange final : private net::HttpExchange::Observer {
   [[nodiscard]] const std::string& target() const noexcept { return target_; }
   [[nodiscard]] bool started() const noexcept { return started_; }
   [[nodiscard]] Seconds elapsed() const noexcept { return http_.elapsed(); }
-  [[nodiscard]] bool chunked() const noexcept { return chunked_; }
-  void set_chunked() noexcept { chunked_ = true; }
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const;
 
@@ -74,15 +69,14 @@ class Exchange final : private net::HttpExchange::Observer {
   Ref future;                      ///< what the awaiting Task waits for
   Ref drain;                       ///< what the source of an upload waits for
   Wakeup submission;               ///< or what is called with the future of its result
-  bool step_directly = false;      ///< HttpPeerObject's
-  Seconds receive_spin{0.0};       ///< HttpPeerObject's
+  bool chunked = false;            ///< an upload of unknown length
   Ref body;                        ///< the bytes that `HttpRequest::body` views
-  Ref lease;                       ///< what has the HttpLease of `http`
+  Ref lease;                       ///< owns the HttpLease of `http`
 
  private:
   void on_progress(net::HttpExchange& exchange) noexcept override;
   char* room_for_body(std::size_t size) noexcept override;
-  /// `wake`, in the next turn of the loop that this belongs to. For other threads.
+  /// `wake`, in the next iteration of its own loop. For other threads.
   void wake_on_own_loop() noexcept;
   [[nodiscard]] PyObject* wait_in(Ref& place, bool at_once);
   void hold() noexcept;
@@ -96,22 +90,22 @@ class Exchange final : private net::HttpExchange::Observer {
   std::string target_;
   double connect_timeout_;
   double total_timeout_;
-  Ref large_body_;  // bytes that the answer is received into
+  Ref large_body_;  // bytes that the body is received into
   bool started_ = false;
-  bool held_ = false;  // the driver's reference to `self_`
-  bool chunked_ = false;
+  bool held_ = false;  // its reference to `self_`
 };
 
 /// The Python object. New reference, or null with a Python error set.
 [[nodiscard]] PyObject* new_exchange(std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
                                      double connect_timeout, double total_timeout);
 [[nodiscard]] Exchange& exchange_of(PyObject* object) noexcept;
-[[nodiscard]] PyTypeObject* exchange_type() noexcept;
 
-/// How an exchange with a `call` ends when stepped after its answer has come: `returned`, `raised`, or `delegate` when
+/// How an exchange with a `call` ends once its response has arrived: `returned`, `raised`, or `delegate` when
 /// Python has to take over (`continue_call`).
 [[nodiscard]] Step finish_call(Exchange& exchange, PyObject** result);
-/// The coroutine that goes on with a call where the native path ends. New reference, or null with an error set.
+/// The coroutine that continues a call where the fast path ends. New reference, or null with an error set.
 [[nodiscard]] PyObject* continue_call(PyObject* exchange);
+/// Returns the call's permit to its breaker, as a success or as neutral. Later calls do nothing.
+void settle(PoolCall& call, pool::Outcome outcome);
 
 }  // namespace peercore::bindings

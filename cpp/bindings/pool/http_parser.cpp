@@ -1,4 +1,4 @@
-// The URL parser for peercore.base.url; and the HTTP codec by itself, for the tests that compare it with aiohttp and yarl.
+// The URL parser for peercore.base.url; and the bare HTTP codec, for tests that compare it with aiohttp and yarl.
 #include <optional>
 #include <string>
 #include <string_view>
@@ -22,17 +22,18 @@ py::dict head_of(const wire::http::ResponseHead& head) {
   for (const auto& [name, value] : head.headers) {
     headers.append(py::make_tuple(py::bytes(name), py::bytes(value)));
   }
-  py::dict answer;
-  answer["status"] = head.status;
-  answer["minor_version"] = head.minor_version;
-  answer["reason"] = py::bytes(head.reason);
-  answer["headers"] = headers;
-  answer["keep_alive"] = head.keep_alive;
-  return answer;
+  py::dict response;
+  response["status"] = head.status;
+  response["minor_version"] = head.minor_version;
+  response["reason"] = py::bytes(head.reason);
+  response["headers"] = headers;
+  response["keep_alive"] = head.keep_alive;
+  return response;
 }
 
-// Reads one answer off `bytes`, as if the connection were closed after them; the error's text when it is not whole.
-std::optional<std::string> take_answer(ResponseParser& parser, bool head, std::string_view& bytes, py::dict& answer) {
+// Reads one response off `bytes`, as if the connection were closed after them; the error's text when it is not whole.
+std::optional<std::string> take_response(ResponseParser& parser, bool head, std::string_view& bytes,
+                                         py::dict& response) {
   parser.expect(head);
   std::string body;
   while (true) {
@@ -47,30 +48,30 @@ std::optional<std::string> take_answer(ResponseParser& parser, bool head, std::s
     body += step.data;
     bytes.remove_prefix(step.consumed);
     if (step.event == ResponseParser::Event::head) {
-      answer = head_of(parser.head());
+      response = head_of(parser.head());
     }
     if (step.event == ResponseParser::Event::complete) {
-      answer["body"] = py::bytes(body);
+      response["body"] = py::bytes(body);
       return std::nullopt;
     }
   }
 }
 
 py::tuple parse_http_answers(const py::bytes& data, bool head) {
-  py::list answers;
+  py::list responses;
   std::optional<std::string> error;
   std::string_view rest = data;
   ResponseParser parser;
   do {
-    py::dict answer;
+    py::dict response;
     const std::size_t before = rest.size();
-    error = take_answer(parser, head, rest, answer);
+    error = take_response(parser, head, rest, response);
     if (!error) {
-      answer["size"] = before - rest.size();
-      answers.append(answer);
+      response["size"] = before - rest.size();
+      responses.append(response);
     }
   } while (!error && parser.head().keep_alive && !rest.empty());
-  return py::make_tuple(answers, error);
+  return py::make_tuple(responses, error);
 }
 
 std::string http_request_target(std::string_view base, std::string_view path,
@@ -115,7 +116,7 @@ void register_http_parser(pybind11::module_& module) {
   module.def("public_key_digest", &spki_digest, py::arg("der"), "Return SHA-256 of a certificate's public key.");
   module.def(
       "parse_http_answers", &parse_http_answers, py::arg("data"), py::arg("head"),
-      "Return the answers that the bytes hold, each a dict, and the text of the error that ended them, or None.");
+      "Return the responses that the bytes hold, each a dict, and the text of the error that ended them, or None.");
   module.def("http_request_target", &http_request_target, py::arg("base"), py::arg("path"), py::arg("parameters"),
              "Return the target of a request to a path below a base URL. Raises ValueError.");
   module.def("http_redirect", &http_redirect, py::arg("base"), py::arg("target"), py::arg("location"),

@@ -1,7 +1,6 @@
 #include "pool/http_peer.hpp"
 
 #include <algorithm>
-#include <atomic>
 #include <utility>
 
 namespace peercore::bindings {
@@ -19,14 +18,14 @@ void when_not_in_tls(LoopIo& driver, const std::function<void()>& action) {
 HttpPeer::HttpPeer(wire::http::Url url, net::HttpOriginSettings settings,
                    std::vector<std::pair<std::string, std::string>> default_fields)
     : url_(std::move(url)), settings_(std::move(settings)), default_fields_(std::move(default_fields)) {
-  static std::uint64_t last = 0;  // the GIL
+  static std::uint64_t last = 0;  // guarded by the GIL
   number_ = ++last;
   settings_.totals = std::make_shared<net::HttpTotals>();
 }
 
 net::HttpTotals HttpPeer::totals() const {
   net::HttpTotals sum = *settings_.totals;
-  sum.in_use = sum.idle = sum.waiting = 0;  // of those that have ended nothing is left
+  sum.in_use = sum.idle = sum.waiting = 0;  // origins that have ended hold no connections
   each_origin([&](const net::HttpOrigin& origin) { sum.add(origin); });
   return sum;
 }

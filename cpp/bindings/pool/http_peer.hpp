@@ -18,8 +18,7 @@
 
 namespace peercore::bindings {
 
-/// Requests that carry nothing of their own, by method and path, ready to be sent: agents ask for the same few things
-/// again and again. Bounded: 16 of them, of no more than 1 KB.
+/// A cache of serialized requests without parameters, headers or body, by method and path. At most 16, of 1 KB each.
 class PlainRequests {
  public:
   struct Entry {
@@ -29,20 +28,19 @@ class PlainRequests {
     std::string target;
   };
 
-  /// Null when it is not known.
   [[nodiscard]] const Entry* find(std::string_view method, std::string_view path) const noexcept {
     const Entry& entry = entries_[slot_of(path)];
     return entry.path == path && entry.method == method ? &entry : nullptr;
   }
   void keep(Entry entry) {
-    if (entry.path.size() + entry.bytes.size() <= kMostBytes) {
+    if (entry.path.size() + entry.bytes.size() <= kMaxBytes) {
       entries_[slot_of(entry.path)] = std::move(entry);
     }
   }
 
  private:
   static constexpr std::size_t kEntries = 16;
-  static constexpr std::size_t kMostBytes = 1024;
+  static constexpr std::size_t kMaxBytes = 1024;
   [[nodiscard]] static std::size_t slot_of(std::string_view path) noexcept {
     return std::hash<std::string_view>()(path) % kEntries;
   }
@@ -50,9 +48,9 @@ class PlainRequests {
   std::array<Entry, kEntries> entries_;
 };
 
-/// Where a peer's requests go and what they carry: shared by the Python object and by exchanges under way.
+/// A peer's address, default fields and connections; shared by the Python object and by exchanges in flight.
 ///
-/// Thread safety: the GIL. A peer has an origin of its own on every loop that it is used from (fault F32).
+/// Thread safety: the GIL. A peer has a separate origin on every loop that it is used from.
 class HttpPeer {
  public:
   HttpPeer(wire::http::Url url, net::HttpOriginSettings settings,
@@ -63,7 +61,6 @@ class HttpPeer {
   [[nodiscard]] const std::vector<std::pair<std::string, std::string>>& default_fields() const noexcept {
     return default_fields_;
   }
-  [[nodiscard]] std::uint64_t number() const noexcept { return number_; }
   [[nodiscard]] PlainRequests& plain_requests() noexcept { return plain_requests_; }
 
   /// The origin on the running loop, and its driver. Null with a Python error set.
@@ -72,10 +69,8 @@ class HttpPeer {
   void retire();
   /// Ends every connection, on every loop.
   void close();
-  [[nodiscard]] bool closed() const noexcept { return closed_; }
-  /// What its connections have counted, on all loops, those that are closed included.
+  /// The counters of its connections on all loops, closed ones included.
   [[nodiscard]] net::HttpTotals totals() const;
-  /// How long its answers took.
   [[nodiscard]] pool::LatencyHistogram& latency() noexcept { return latency_; }
 
   template <class Visit>
@@ -88,17 +83,26 @@ class HttpPeer {
     }
   }
 
+  bool raise_for_status = false;
+  bool ignores_cookies = false;  ///< Python need not see responses that set one
+  bool has_cookies = false;      ///< Python has to see every request
+  bool step_directly = false;    ///< resume the awaiting Task in the loop iteration that read the response
+  Seconds receive_spin{0.0};     ///< how long to busy-poll for the response to the only request in flight
+
  private:
   wire::http::Url url_;
   net::HttpOriginSettings settings_;
   std::vector<std::pair<std::string, std::string>> default_fields_;
   PlainRequests plain_requests_;
   std::uint64_t number_;
-  std::uint64_t last_driver_ = 0;  ///< serial of that of the loop it was used from last
+  std::uint64_t last_driver_ = 0;  ///< serial of the driver that used it last
   net::HttpOrigin* last_origin_ = nullptr;
   std::vector<std::weak_ptr<LoopIo>> drivers_;
   pool::LatencyHistogram latency_;
   bool closed_ = false;
 };
+
+/// The peer inside a peercore._core.HttpPeer. Throws for any other object.
+[[nodiscard]] const std::shared_ptr<HttpPeer>& peer_of(PyObject* object);
 
 }  // namespace peercore::bindings

@@ -1,297 +1,242 @@
-// peercore._core.HttpPeer.
-#include "base/python_api.hpp"
-// Needs Python's own header before it.
-#include <structmember.h>
-
-#include <cstddef>
+// peercore._core.HttpPeer and HttpLease.
+#include <algorithm>
+#include <array>
 #include <utility>
 
 #include "base/bindings.hpp"
-#include "base/errors.hpp"
-#include "peercore/wire/http/request_writer.hpp"
 #include "peercore/wire/http/target.hpp"
+#include "pool/context_codec.hpp"
 #include "pool/http_exchange.hpp"
-#include "pool/http_pool.hpp"
-#include "pool/http_settings.hpp"
-#include "pool/pool_counters.hpp"
+#include "pool/http_request.hpp"
 
 namespace peercore::bindings {
 namespace {
 
 namespace py = pybind11;
+using namespace py::literals;
 
-PyTypeObject* type_ = nullptr;
+// ---- settings
 
-PyObject* peer_new(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*/) {
-  PyObject* object = type->tp_alloc(type, 0);
-  if (object != nullptr) {
-    as_peer(object)->peer = new std::shared_ptr<HttpPeer>();
-  }
-  return object;
+std::size_t count_option(const py::dict& options, const char* name) {
+  const auto value = options[name].cast<std::int64_t>();
+  return static_cast<std::size_t>(std::max<std::int64_t>(value, 0));
 }
 
-int peer_init(PyObject* object, PyObject* args, PyObject* kwargs) {
-  try {
-    HttpPeerObject* self = as_peer(object);
-    const py::dict given = py::reinterpret_borrow<py::dict>(kwargs);
-    PyObject* url = nullptr;
-    if (PyArg_ParseTuple(args, "U:HttpPeer", &url) == 0) {
-      return -1;
+net::CertificateDigest digest_of(const py::handle& given, const char* what) {
+  const auto bytes = given.cast<std::string>();
+  net::CertificateDigest digest{};
+  if (bytes.size() != digest.size()) {
+    throw py::type_error(std::string(what) + " must be SHA-256 digests of 32 bytes, got " +
+                         std::to_string(bytes.size()));
+  }
+  std::copy(bytes.begin(), bytes.end(), digest.begin());
+  return digest;
+}
+
+// Empty for an option that is missing or None.
+std::string text_option(const py::dict& options, const char* name) {
+  return options.contains(name) && !options[name].is_none() ? py::str(options[name]).cast<std::string>()
+                                                            : std::string();
+}
+
+std::shared_ptr<net::TlsContext> tls_of(const py::dict& given) {
+  net::TlsOptions options;
+  options.verify = !given.contains("verify") || given["verify"].cast<bool>();
+  options.ca_file = text_option(given, "ca_file");
+  options.client_cert = text_option(given, "client_cert");
+  options.client_key = text_option(given, "client_key");
+  if (given.contains("spki_pins")) {
+    for (const py::handle pin : given["spki_pins"]) {
+      options.spki_pins.push_back(digest_of(pin, "spki_pins"));
     }
-    *self->peer = make_http_peer(py::handle(url).cast<std::string>(), given);
-    self->owner = py::object(given["owner"]).release().ptr();
-    self->config = py::object(given["config"]).release().ptr();
-    self->breaker = py::object(given["breaker"]).release().ptr();
-    self->metrics = py::object(given["metrics"]).release().ptr();
-    self->raise_for_status = given["raise_for_status"].cast<bool>();
-    self->step_directly = given["step_directly"].cast<bool>();
-    self->receive_spin = Seconds{given["receive_spin"].cast<double>()};
-    return 0;
-  } catch (py::error_already_set& error) {
-    error.restore();
-  } catch (const std::exception& error) {
-    PyErr_SetString(PyExc_TypeError, error.what());
   }
-  return -1;
+  if (given.contains("fingerprint")) {
+    options.fingerprint = digest_of(given["fingerprint"], "fingerprint");
+  }
+  return value_or_raise(net::TlsContext::client(options));
 }
 
-HttpPeer& native(PyObject* object) noexcept { return **as_peer(object)->peer; }
-
-// ---- methods
-
-bool optional_seconds(PyObject* value, double& seconds) {
-  seconds = value == Py_None ? 0.0 : PyFloat_AsDouble(value);
-  return PyErr_Occurred() == nullptr;
+void use_tls(const py::dict& given, net::DialTarget& target) {
+  if (!given.contains("context")) {
+    target.tls = tls_of(given);
+    return;
+  }
+  const py::object connection = py::module_::import("peercore.pool.tls").attr("ContextConnection");
+  target.tls_codec = [make = py::module_::import("functools").attr("partial")(connection, given)](
+                         std::string server_name, net::TlsBuffers& buffers) {
+    return make_context_codec(make, std::move(server_name), buffers);
+  };
 }
 
-std::optional<Seconds> bound(double seconds) { return seconds > 0.0 ? std::optional(Seconds{seconds}) : std::nullopt; }
-
-// Throws for what is no lease.
-void take_lease(Exchange& exchange, PyObject* lease) {
-  if (lease != Py_None) {
-    exchange.http().lease = py::handle(lease).cast<net::HttpLease*>();
-    exchange.lease = Ref::share(lease);
+std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& options) {
+  auto url = value_or_raise(wire::http::parse_url(text));
+  net::HttpOriginSettings settings;
+  settings.target.host = url.host;
+  settings.target.port = url.port;
+  settings.target.unix_path = url.unix_path;
+  if (url.secure()) {
+    use_tls(options["tls"], settings.target);
   }
+  settings.slots.max_connections = count_option(options, "max_connections");
+  settings.slots.max_keepalive = count_option(options, "max_keepalive");
+  settings.slots.keepalive_timeout = Seconds{options["keepalive_timeout"].cast<double>()};
+  settings.parser.body_bytes = settings.decoder.output_bytes = options["max_answer_bytes"].cast<std::uint64_t>();
+  auto peer = std::make_shared<HttpPeer>(std::move(url), std::move(settings),
+                                         options["fields"].cast<std::vector<std::pair<std::string, std::string>>>());
+  peer->raise_for_status = options["raise_for_status"].cast<bool>();
+  peer->step_directly = options["step_directly"].cast<bool>();
+  peer->receive_spin = Seconds{options["receive_spin"].cast<double>()};
+  return peer;
 }
 
-PyObject* peer_connect(PyObject* object, PyObject* args) {
-  PyObject *lease = nullptr, *timeout = nullptr;
-  double seconds = 0.0;
-  if (PyArg_ParseTuple(args, "OO:connect", &lease, &timeout) == 0 || !optional_seconds(timeout, seconds)) {
-    return nullptr;
+/// Python's reference to a peer. Exchanges share the peer, but its connections close with this.
+struct PeerHandle {
+  PeerHandle(const py::str& url, const py::kwargs& options) try : peer(make_peer(url, options)) {
+  } catch (const py::cast_error& error) {
+    throw py::type_error(error.what());
   }
-  net::HttpRequest request;
-  request.only_connect = true;
-  Ref made = Ref::steal(new_exchange(*as_peer(object)->peer, std::move(request), {}, seconds, 0.0));
-  if (made) {
-    take_lease(exchange_of(made.get()), lease);
-  }
-  return made.release();
-}
+  PeerHandle(const PeerHandle&) = delete;
+  PeerHandle& operator=(const PeerHandle&) = delete;
+  ~PeerHandle() { peer->close(); }
 
-PyObject* peer_reserve(PyObject* object, PyObject* args) {
-  double connect_s = 0.0, total_s = 0.0;
-  if (PyArg_ParseTuple(args, "dd:reserve", &connect_s, &total_s) == 0) {
-    return nullptr;
-  }
-  net::HttpRequest request;
-  request.placeholder = request.streaming = true;
-  return new_exchange(*as_peer(object)->peer, std::move(request), {}, connect_s, total_s);
-}
+  std::shared_ptr<HttpPeer> peer;
+};
 
-PyObject* peer_exchange(PyObject* object, PyObject* args, PyObject* kwargs) {
-  static const char* keywords[] = {"method",          "path",          "params",    "headers",      "body",
-                                   "length",          "upload",        "streaming", "idempotent",   "decode",
-                                   "connect_timeout", "total_timeout", "lease",     "dial_timeout", "read_timeout",
-                                   "redirected",      nullptr};
-  PyObject *method = nullptr, *path = nullptr, *params = nullptr, *headers = nullptr, *length = nullptr;
-  PyObject *connect_timeout = nullptr, *total_timeout = nullptr, *body = nullptr, *lease = Py_None;
-  int upload = 0, streaming = 0, idempotent = 0, decode = 0, redirected = 0;
-  double dial_s = 0.0, read_s = 0.0;
-  if (PyArg_ParseTupleAndKeywords(args, kwargs, "UU$OOSOppppOOOddp:exchange", const_cast<char**>(keywords), &method,
-                                  &path, &params, &headers, &body, &length, &upload, &streaming, &idempotent, &decode,
-                                  &connect_timeout, &total_timeout, &lease, &dial_s, &read_s, &redirected) == 0) {
-    return nullptr;
+// ---- exchanges
+
+py::object make_exchange(const PeerHandle& self, net::HttpRequest request, std::string target, double connect_timeout,
+                         double total_timeout, py::handle lease) {
+  auto made = py::reinterpret_steal<py::object>(
+      new_exchange(self.peer, std::move(request), std::move(target), connect_timeout, total_timeout));
+  if (!made) {
+    throw py::error_already_set();
   }
-  RequestArguments arguments;
-  arguments.params = params;
-  arguments.headers = headers;
-  arguments.body = {PyBytes_AS_STRING(body), static_cast<std::size_t>(PyBytes_GET_SIZE(body))};
-  arguments.has_body = !arguments.body.empty();
-  arguments.upload = upload != 0;
-  arguments.redirected = redirected != 0;
-  arguments.length = length == Py_None ? -1 : PyLong_AsLongLong(length);
-  double connect_s = 0.0, total_s = 0.0;
-  if (PyErr_Occurred() != nullptr || !optional_seconds(connect_timeout, connect_s) ||
-      !optional_seconds(total_timeout, total_s)) {
-    return nullptr;
-  }
-  net::HttpRequest request;
-  request.streaming = streaming != 0;
-  request.idempotent = idempotent != 0;
-  request.decode = decode != 0;
-  std::string target;
-  const char* name = PyUnicode_AsUTF8(method);
-  const Built built =
-      name == nullptr ? Built::failed : build_request(native(object), name, path, arguments, request, target);
-  if (built == Built::unusual) {
-    PyErr_SetString(PyExc_ValueError, "paths, parameters and header fields must be valid Unicode text");
-  }
-  if (built != Built::ready) {
-    return nullptr;
-  }
-  PyObject* made = new_exchange(*as_peer(object)->peer, std::move(request), std::move(target), connect_s, total_s);
-  if (made != nullptr) {
-    exchange_of(made).body = Ref::share(body);
-    exchange_of(made).http().deadlines.dial_timeout = bound(dial_s);
-    exchange_of(made).http().deadlines.read_timeout = bound(read_s);
-    take_lease(exchange_of(made), lease);
-    if (arguments.upload && arguments.length < 0) {
-      exchange_of(made).set_chunked();
-    }
+  if (!lease.is_none()) {
+    exchange_of(made.ptr()).http().lease = lease.cast<net::HttpLease*>();
+    exchange_of(made.ptr()).lease = Ref::share(lease.ptr());
   }
   return made;
 }
 
-// (url or None when it is the same origin, target, the location's userinfo)
-PyObject* peer_redirect(PyObject* object, PyObject* args) {
-  const char *target = nullptr, *location = nullptr;
-  Py_ssize_t target_size = 0, location_size = 0;
-  if (PyArg_ParseTuple(args, "s#s#:redirect", &target, &target_size, &location, &location_size) == 0) {
-    return nullptr;
+py::object connect_lease(const PeerHandle& self, py::handle lease, double connect_timeout) {
+  net::HttpRequest request;
+  request.only_connect = true;
+  return make_exchange(self, std::move(request), {}, connect_timeout, 0.0, lease);
+}
+
+py::object reserve_slot(const PeerHandle& self, double connect_timeout, double total_timeout) {
+  net::HttpRequest request;
+  request.placeholder = request.streaming = true;
+  return make_exchange(self, std::move(request), {}, connect_timeout, total_timeout, py::none());
+}
+
+std::optional<Seconds> optional_timeout(double seconds) {
+  return seconds > 0.0 ? std::optional(Seconds{seconds}) : std::nullopt;
+}
+
+py::object prepare_exchange(const PeerHandle& self, const py::str& method, const py::str& path, py::handle params,
+                            py::handle headers, const py::bytes& body, std::optional<std::int64_t> length, bool upload,
+                            bool streaming, bool idempotent, bool decode, bool redirected, py::handle lease,
+                            const std::array<double, 4>& timeouts) {
+  const auto [total_s, connect_s, dial_s, read_s] = timeouts;
+  const RequestArguments arguments{.params = params.ptr(),
+                                   .headers = headers.ptr(),
+                                   .body = std::string_view(body),
+                                   .upload = upload,
+                                   .redirected = redirected,
+                                   .length = length.value_or(-1)};
+  net::HttpRequest request;
+  request.streaming = streaming;
+  request.idempotent = idempotent;
+  request.decode = decode;
+  std::string target;
+  const Built built = build_request(*self.peer, std::string(method), path.ptr(), arguments, request, target);
+  if (built == Built::unusual) {
+    throw py::value_error("paths, parameters and header fields must be valid Unicode text");
   }
-  const wire::http::Url& from = native(object).url();
-  const auto to = wire::http::resolve_redirect(from, {target, static_cast<std::size_t>(target_size)},
-                                               {location, static_cast<std::size_t>(location_size)});
-  if (!to) {
-    return raise(to.error());
+  if (built == Built::failed) {
+    throw py::error_already_set();
   }
-  const wire::http::Url& url = to.value().url;
-  if (url.same_origin(from)) {
-    return Py_BuildValue("(Oss)", Py_None, to.value().target.c_str(), url.userinfo.c_str());
+  py::object made = make_exchange(self, std::move(request), std::move(target), connect_s, total_s, lease);
+  Exchange& exchange = exchange_of(made.ptr());
+  exchange.body = Ref::share(body.ptr());
+  exchange.http().deadlines.dial_timeout = optional_timeout(dial_s);
+  exchange.http().deadlines.read_timeout = optional_timeout(read_s);
+  exchange.chunked = upload && !length;
+  return made;
+}
+
+py::tuple resolve_location(const PeerHandle& self, std::string_view target, std::string_view location) {
+  const wire::http::Url& from = self.peer->url();
+  const auto to = value_or_raise(wire::http::resolve_redirect(from, target, location));
+  return py::make_tuple(to.url.same_origin(from) ? std::nullopt : std::optional(to.url.origin()), to.target,
+                        to.url.userinfo);
+}
+
+// ---- counters
+
+py::dict counters_of(const PeerHandle& self) {
+  // In the order of pool::Eviction.
+  constexpr std::array<const char*, pool::kEvictions> kReasons{"idle_limit",   "expired", "retired",
+                                                               "not_reusable", "stale",   "failed"};
+  const net::HttpTotals totals = self.peer->totals();
+  const pool::LatencyHistogram& latency = self.peer->latency();
+  py::dict evicted, buckets;
+  for (std::size_t i = 0; i < kReasons.size(); ++i) {
+    evicted[kReasons[i]] = totals.slots.evicted[i];
   }
-  return Py_BuildValue("(sss)", origin_text(url).c_str(), to.value().target.c_str(), url.userinfo.c_str());
+  for (std::size_t i = 0; i < pool::LatencyHistogram::kBuckets; ++i) {
+    buckets[py::float_(pool::LatencyHistogram::upper_bound(i).count())] = latency.count_up_to(i);
+  }
+  const py::dict connections("in_use"_a = totals.in_use, "idle"_a = totals.idle, "waiting"_a = totals.waiting,
+                             "opened"_a = totals.slots.opened, "reused"_a = totals.slots.reused,
+                             "waited"_a = totals.slots.waited, "requests"_a = totals.requests.requests,
+                             "resent"_a = totals.requests.resent, "unsolicited"_a = totals.requests.unsolicited,
+                             "evicted"_a = evicted);
+  const py::dict times("count"_a = latency.count(), "sum_s"_a = latency.sum().count(), "buckets"_a = buckets);
+  return py::dict("connections"_a = connections, "latency"_a = times);
 }
 
-PyObject* peer_counters(PyObject* object, PyObject* /*unused*/) {
-  HttpPeer& peer = native(object);
-  const Ref connections = Ref::steal(connection_counters(peer.totals()));
-  const Ref latency = connections ? Ref::steal(latency_counters(peer.latency())) : Ref();
-  return latency ? Py_BuildValue("{sOsO}", "connections", connections.get(), "latency", latency.get()) : nullptr;
-}
-
-PyObject* peer_retire(PyObject* object, PyObject* /*unused*/) {
-  native(object).retire();
-  Py_RETURN_NONE;
-}
-
-PyObject* peer_close(PyObject* object, PyObject* /*unused*/) {
-  native(object).close();
-  Py_RETURN_NONE;
-}
-
-PyObject* get_origin(PyObject* object, void* /*unused*/) {
-  return PyUnicode_FromString(origin_text(native(object).url()).c_str());
-}
-PyObject* get_secure(PyObject* object, void* /*unused*/) {
-  return PyBool_FromLong(native(object).url().secure() ? 1 : 0);
-}
-PyObject* get_connections(PyObject* object, void* /*unused*/) {
+std::size_t open_connections(const PeerHandle& self) {
   std::size_t sum = 0;
-  native(object).each_origin([&](const net::HttpOrigin& origin) { sum += origin.slots().connections(); });
-  return PyLong_FromSize_t(sum);
+  self.peer->each_origin([&](const net::HttpOrigin& origin) { sum += origin.slots().connections(); });
+  return sum;
 }
-
-// ---- life
-
-int peer_traverse(PyObject* object, visitproc visit, void* arg) {
-  HttpPeerObject* self = as_peer(object);
-  Py_VISIT(self->owner);
-  Py_VISIT(self->config);
-  Py_VISIT(self->breaker);
-  Py_VISIT(self->metrics);
-  Py_VISIT(Py_TYPE(object));
-  return 0;
-}
-
-int peer_clear(PyObject* object) {
-  HttpPeerObject* self = as_peer(object);
-  Py_CLEAR(self->owner);
-  Py_CLEAR(self->config);
-  Py_CLEAR(self->breaker);
-  Py_CLEAR(self->metrics);
-  return 0;
-}
-
-void peer_dealloc(PyObject* object) {
-  PyObject_GC_UnTrack(object);
-  if (as_peer(object)->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
-  static_cast<void>(peer_clear(object));
-  if (const std::shared_ptr<HttpPeer>& peer = *as_peer(object)->peer; peer != nullptr) {
-    peer->close();  // nobody is left who could use its connections
-  }
-  delete as_peer(object)->peer;
-  PyTypeObject* type = Py_TYPE(object);
-  type->tp_free(object);
-  Py_DECREF(type);
-}
-
-PyMethodDef methods[] = {
-    {"exchange", method(Guarded<peer_exchange>::call), METH_VARARGS | METH_KEYWORDS,
-     "exchange(method, path, *, params, headers, body, length, upload, streaming, idempotent, decode, connect_timeout, "
-     "total_timeout, lease, dial_timeout, read_timeout, redirected) -> HttpExchange: one request, not sent yet."},
-    {"connect", method(Guarded<peer_connect>::call), METH_VARARGS,
-     "connect(lease, connect_timeout) -> HttpExchange: done as soon as the lease has a connection."},
-    {"reserve", method(Guarded<peer_reserve>::call), METH_VARARGS,
-     "reserve(connect_timeout, total_timeout) -> HttpExchange: holds one of max_connections until it is cancelled."},
-    {"redirect", method(Guarded<peer_redirect>::call), METH_VARARGS,
-     "redirect(target, location) -> (url or None for the same origin, target, userinfo)"},
-    {"counters", method(Guarded<peer_counters>::call), METH_NOARGS,
-     "counters() -> dict: `connections` and `latency` of peercore.pool.pool_metrics.SupportsSnapshot."},
-    {"retire", peer_retire, METH_NOARGS, "retire(): no connection that exists now is used again."},
-    {"close", peer_close, METH_NOARGS, "close(): end every connection; requests under way fail."},
-    {nullptr, nullptr, 0, nullptr}};
-
-PyGetSetDef getters[] = {{"origin", get_origin, nullptr, "str: the URL without its path.", nullptr},
-                         {"secure", get_secure, nullptr, "bool: whether TLS is used.", nullptr},
-                         {"connections", get_connections, nullptr, "int: connections open now, on all loops.", nullptr},
-                         {nullptr, nullptr, nullptr, nullptr, nullptr}};
-
-PyMemberDef members[] = {
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(HttpPeerObject, weak_references), READONLY, nullptr},
-    {"ignores_cookies", T_BOOL, offsetof(HttpPeerObject, ignores_cookies), 0, "Set-Cookie needs no look from Python."},
-    {"has_cookies", T_BOOL, offsetof(HttpPeerObject, has_cookies), 0, "Every request needs a look from Python."},
-    {"owner", T_OBJECT, offsetof(HttpPeerObject, owner), READONLY, "The peercore.pool.peer.Peer."},
-    {nullptr, 0, 0, 0, nullptr}};
-
-PyType_Slot slots[] = {{Py_tp_new, slot(peer_new)},
-                       {Py_tp_init, slot(peer_init)},
-                       {Py_tp_dealloc, slot(peer_dealloc)},
-                       {Py_tp_traverse, slot(peer_traverse)},
-                       {Py_tp_clear, slot(peer_clear)},
-                       {Py_tp_methods, methods},
-                       {Py_tp_getset, getters},
-                       {Py_tp_members, members},
-                       {0, nullptr}};
-
-PyType_Spec spec = {"peercore._core.HttpPeer", sizeof(HttpPeerObject), 0, Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC,
-                    slots};
 
 }  // namespace
 
-PyTypeObject* http_peer_type() noexcept { return type_; }
+const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(object).cast<PeerHandle&>().peer; }
 
 void register_http_peer(py::module_& module) {
-  type_ = reinterpret_cast<PyTypeObject*>(PyType_FromSpec(&spec));
-  if (type_ == nullptr) {
-    throw py::error_already_set();
-  }
+  using Self = const PeerHandle&;
   py::class_<net::HttpLease>(module, "HttpLease", "One connection for several requests, one after the other.")
       .def(py::init<>())
-      .def("end", &net::HttpLease::end, "Give the connection back.");
-  module.add_object("HttpPeer", py::reinterpret_borrow<py::object>(reinterpret_cast<PyObject*>(type_)));
+      .def("end", &net::HttpLease::end, "Return the connection to the pool.");
+  py::class_<PeerHandle>(module, "HttpPeer", "The connections to one origin. Timeouts are seconds; 0 is none.")
+      .def(py::init<const py::str&, const py::kwargs&>(), "url"_a)
+      .def("exchange", &prepare_exchange, "method"_a, "path"_a, py::kw_only(), "params"_a, "headers"_a, "body"_a,
+           "length"_a, "upload"_a, "streaming"_a, "idempotent"_a, "decode"_a, "redirected"_a, "lease"_a, "timeouts"_a,
+           "Return a request that is not sent yet.")
+      .def("connect", &connect_lease, "lease"_a, "connect_timeout"_a,
+           "Return an exchange that is done as soon as the lease has a connection.")
+      .def("reserve", &reserve_slot, "connect_timeout"_a, "total_timeout"_a,
+           "Return an exchange that holds one of max_connections until it is cancelled.")
+      .def("redirect", &resolve_location, "target"_a, "location"_a,
+           "Return the origin (None for the same one), target and userinfo of a Location.")
+      .def("counters", &counters_of, "Return `connections` and `latency` of the pool's snapshot.")
+      .def(
+          "retire", [](Self self) { self.peer->retire(); }, "Reuse none of the present connections.")
+      .def(
+          "close", [](Self self) { self.peer->close(); }, "Close every connection; requests in flight fail.")
+      .def_property_readonly("origin", [](Self self) { return self.peer->url().origin(); })
+      .def_property_readonly("secure", [](Self self) { return self.peer->url().secure(); })
+      .def_property_readonly("connections", &open_connections)
+      .def_property(
+          "ignores_cookies", [](Self self) { return self.peer->ignores_cookies; },
+          [](Self self, bool value) { self.peer->ignores_cookies = value; })
+      .def_property(
+          "has_cookies", [](Self self) { return self.peer->has_cookies; },
+          [](Self self, bool value) { self.peer->has_cookies = value; });
 }
 
 }  // namespace peercore::bindings

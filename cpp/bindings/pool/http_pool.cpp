@@ -1,6 +1,6 @@
-// peercore._core.HttpPool and the requests that are done natively from the call to the answer.
-#include "pool/http_pool.hpp"
-
+// peercore._core.HttpPool: the fast path, for a request whose first attempt succeeds. Python does everything else.
+#include "base/python_api.hpp"
+// Needs Python's own header before it.
 #include <structmember.h>
 
 #include <algorithm>
@@ -9,14 +9,13 @@
 #include <cstddef>
 
 #include "base/errors.hpp"
+#include "base/loop_future.hpp"
 #include "base/native_method.hpp"
 #include "base/override_guard.hpp"
 #include "base/registration.hpp"
-#include "peercore/pool/retry_policy.hpp"
 #include "pool/circuit_breaker.hpp"
 #include "pool/http_exchange.hpp"
-#include "pool/http_retry.hpp"
-#include "pool/http_submission.hpp"
+#include "pool/http_request.hpp"
 #include "wire/json_reader.hpp"
 
 namespace peercore::bindings {
@@ -29,6 +28,21 @@ PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
 OverrideGuard guard_;
+
+/// The base of PooledConnectionManager.
+struct HttpPoolObject {
+  PyObject_HEAD
+  PyObject* dict;
+  PyObject* natives;  // dict: peer id -> a tuple of Field
+};
+
+enum class Field : Py_ssize_t { native, owner, config, breaker, metrics, count };
+
+PyObject* field_of(PyObject* entry, Field field) noexcept {
+  return PyTuple_GET_ITEM(entry, static_cast<Py_ssize_t>(field));
+}
+
+PyTypeObject* http_pool_type() noexcept { return type_; }
 
 HttpPoolObject* as_pool(PyObject* object) noexcept { return reinterpret_cast<HttpPoolObject*>(object); }
 
@@ -61,9 +75,6 @@ int pool_clear(PyObject* object) {
 
 void pool_dealloc(PyObject* object) {
   PyObject_GC_UnTrack(object);
-  if (as_pool(object)->weak_references != nullptr) {
-    PyObject_ClearWeakRefs(object);
-  }
   static_cast<void>(pool_clear(object));
   PyTypeObject* type = Py_TYPE(object);
   type->tp_free(object);
@@ -72,8 +83,7 @@ void pool_dealloc(PyObject* object) {
 
 PyMemberDef members[] = {
     {"__dictoffset__", T_PYSSIZET, offsetof(HttpPoolObject, dict), READONLY, nullptr},
-    {"__weaklistoffset__", T_PYSSIZET, offsetof(HttpPoolObject, weak_references), READONLY, nullptr},
-    {"_natives", T_OBJECT, offsetof(HttpPoolObject, natives), READONLY, "dict: peer id -> HttpPeer."},
+    {"_natives", T_OBJECT, offsetof(HttpPoolObject, natives), READONLY, "dict: peer id -> what the fast path needs."},
     {nullptr, 0, 0, 0, nullptr}};
 
 PyGetSetDef getters[] = {{"__dict__", PyObject_GenericGetDict, PyObject_GenericSetDict, nullptr, nullptr},
@@ -102,13 +112,13 @@ struct Call {
   PyObject* timeout;
 };
 
-/// Methods whose name may be sent as it stands, and whether they may be sent twice.
+/// False for a method that Python has to check.
 bool known_method(std::string_view name, bool& idempotent) {
-  idempotent = pool::is_idempotent(name);
+  idempotent = name == "GET" || name == "HEAD" || name == "PUT" || name == "DELETE";
   return idempotent || name == "POST" || name == "PATCH";
 }
 
-// 0 and None are no bound. False for anything that is no number: Python code says what is wrong.
+// 0 and None mean no timeout. False for anything but a number: Python reports that.
 bool timeout_of(PyObject* config, PyObject* name, double& seconds) {
   const Ref value = Ref::steal(PyObject_GetAttr(config, name));
   seconds = !value ? -1.0 : value.get() == Py_None ? 0.0 : PyFloat_AsDouble(value.get());
@@ -134,37 +144,25 @@ bool timeouts_of(PyObject* given, PyObject* config, double& connect_s, double& t
          read_s <= 0.0;
 }
 
-Ref options_of(const Call& call) {
-  Ref options = Ref::steal(PyDict_New());
-  for (const auto& [name, value] : {std::pair("json", call.json), std::pair("headers", call.headers),
-                                    std::pair("params", call.params), std::pair("timeout", call.timeout)}) {
-    if (options && value != nullptr && PyDict_SetItemString(options.get(), name, value) < 0) {
-      return {};
-    }
-  }
-  return options;
-}
-
 Step begin(PyObject* pool, const Call& call, PyObject** result) {
-  HttpPeerObject* peer = find_peer(pool, call.peer_id);
-  if (peer == nullptr) {
+  Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
+  if (!entry || !PyTuple_CheckExact(entry.get()) ||
+      PyTuple_GET_SIZE(entry.get()) != static_cast<Py_ssize_t>(Field::count)) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
-  pool::CircuitBreaker* breaker = plain_breaker_of(peer->breaker);
+  const std::shared_ptr<HttpPeer>& peer = peer_of(field_of(entry.get(), Field::native));
+  pool::CircuitBreaker* breaker = plain_breaker_of(field_of(entry.get(), Field::breaker));
   const char* method = PyUnicode_Check(call.method) ? PyUnicode_AsUTF8(call.method) : nullptr;
   double connect_s = 0.0, total_s = 0.0;
   net::HttpRequest request;
   if (peer->has_cookies || breaker == nullptr || method == nullptr || !known_method(method, request.idempotent) ||
-      !timeouts_of(call.timeout, peer->config, connect_s, total_s)) {
+      !timeouts_of(call.timeout, field_of(entry.get(), Field::config), connect_s, total_s)) {
     PyErr_Clear();
     return Step::delegate;
   }
-  RequestArguments arguments;
-  arguments.params = call.params;
-  arguments.headers = call.headers;
-  arguments.json = call.json;
+  const RequestArguments arguments{.params = call.params, .headers = call.headers, .json = call.json};
   std::string target;
-  switch (build_request(**peer->peer, method, call.path, arguments, request, target)) {
+  switch (build_request(*peer, method, call.path, arguments, request, target)) {
     case Built::ready:
       break;
     case Built::unusual:
@@ -179,21 +177,15 @@ Step begin(PyObject* pool, const Call& call, PyObject** result) {
   auto state = std::make_unique<PoolCall>();
   state->permit = std::move(*permit);
   state->manager = Ref::share(pool);
-  state->peer = Ref::share(reinterpret_cast<PyObject*>(peer));
-  state->method = Ref::share(call.method);
-  state->path = Ref::share(call.path);
-  state->options = call.json == nullptr && call.headers == nullptr && call.params == nullptr && call.timeout == nullptr
-                       ? Ref()
-                       : options_of(call);
-  *result = new_exchange(*peer->peer, std::move(request), std::move(target), connect_s, total_s);
+  state->entry = std::move(entry);
+  state->arguments = {Ref::share(call.method),  Ref::share(call.path),   Ref::share(call.json),
+                      Ref::share(call.headers), Ref::share(call.params), Ref::share(call.timeout)};
+  *result = new_exchange(peer, std::move(request), std::move(target), connect_s, total_s);
   if (*result == nullptr) {
     settle(*state, pool::Outcome::neutral);
     return Step::raised;
   }
-  Exchange& exchange = exchange_of(*result);
-  exchange.call = std::move(state);
-  exchange.step_directly = peer->step_directly;
-  exchange.receive_spin = peer->receive_spin;
+  exchange_of(*result).call = std::move(state);
   return Step::await;
 }
 
@@ -202,6 +194,40 @@ Step run_request(PyObject* const* arguments, PyObject** result) {
                {arguments[1], arguments[2], arguments[3], arguments[4], arguments[5], arguments[6], arguments[7]},
                result);
 }
+
+// Has a Task continue a request that the fast path cannot finish. False with a Python error set.
+bool hand_to_python(PyObject* exchange, PyObject* outcome) {
+  const Ref manager = Ref::share(exchange_of(exchange).call->manager.get());
+  const Ref rest = Ref::steal(continue_call(exchange));
+  const Ref task =
+      rest ? Ref::steal(PyObject_CallMethod(manager.get(), "_finish_in_task", "OO", rest.get(), outcome)) : Ref();
+  if (task) {
+    set_future_source(outcome, task.get());
+  }
+  return static_cast<bool>(task);
+}
+
+// Completes a submitted future from the exchange that is its source.
+PyObject* deliver(PyObject* /*unused*/, PyObject* outcome) {
+  const Ref exchange = Ref::share(source_of(outcome));
+  if (!exchange) {  // cancelled
+    Py_RETURN_NONE;
+  }
+  PyObject* result = nullptr;
+  const Step step = finish_call(exchange_of(exchange.get()), &result);
+  const Ref value = Ref::steal(result);
+  if (step == Step::returned) [[likely]] {
+    set_future_result(outcome, value.get());
+  } else if (step == Step::raised || !hand_to_python(exchange.get(), outcome)) {
+    if (PyErr_ExceptionMatches(PyExc_Exception) == 0) {
+      return nullptr;  // KeyboardInterrupt ends the loop's run
+    }
+    set_future_exception(outcome, take_exception().get());
+  }
+  Py_RETURN_NONE;
+}
+
+PyMethodDef deliver_method = {"deliver", Guarded<deliver>::call, METH_O, "deliver(future): set its result."};
 
 Step run_submit(PyObject* const* arguments, PyObject** result) {
   if (!guard_.pristine(Py_TYPE(arguments[0]), as_pool(arguments[0])->dict)) {
@@ -213,7 +239,8 @@ Step run_submit(PyObject* const* arguments, PyObject** result) {
   if (begun != Step::await) {
     return begun;
   }
-  *result = submit(exchange.get());
+  static PyObject* const callback = PyCFunction_New(&deliver_method, nullptr);
+  *result = exchange_of(exchange.get()).submit(callback);
   return *result != nullptr ? Step::returned : Step::raised;
 }
 
@@ -262,7 +289,7 @@ constexpr NativeOperation kPost{
     .positional = 2,
 };
 
-// ---- answers
+// ---- responses
 
 bool contains_ignoring_case(std::string_view text, std::string_view part) {
   const auto same = [](char a, char b) {
@@ -273,10 +300,10 @@ bool contains_ignoring_case(std::string_view text, std::string_view part) {
 
 /// What v1.2's `request` gives for a body in UTF-8. New reference; null, perhaps with an error set, when Python has to
 /// look at it.
-PyObject* value_of(const net::HttpAnswer& answer) {
-  const std::string_view type = answer.content_type();
-  const std::string_view body = answer.content();
-  if (type == "application/json") {  // what nearly every agent says
+PyObject* value_of(const net::HttpResponse& response) {
+  const std::string_view type = response.content_type();
+  const std::string_view body = response.content();
+  if (type == "application/json") {  // the usual case
     return read_json_body(body);
   }
   if (contains_ignoring_case(type, "charset") && !contains_ignoring_case(type, "charset=utf-8")) {
@@ -306,30 +333,30 @@ PyMethodDef functions[] = {
 
 }  // namespace
 
-PyTypeObject* http_pool_type() noexcept { return type_; }
-
-HttpPeerObject* find_peer(PyObject* pool, PyObject* peer_id) {
-  PyObject* found = PyDict_GetItemWithError(as_pool(pool)->natives, peer_id);
-  return found != nullptr && Py_TYPE(found) == http_peer_type() ? as_peer(found) : nullptr;
+void settle(PoolCall& call, pool::Outcome outcome) {
+  if (call.permit) {  // only a failure needs the time, and Python records those
+    breaker_object(field_of(call.entry.get(), Field::breaker))->breaker.settle(std::move(call.permit), outcome, {});
+  }
 }
 
 Step finish_call(Exchange& exchange, PyObject** result) {
   const net::HttpExchange& http = exchange.http();
-  const int status = http.answer.status;
+  const int status = http.response.status;
   PoolCall& call = *exchange.call;
-  const HttpPeerObject* peer = as_peer(call.peer.get());
-  if (http.error || status >= 500 || is_redirect(status) || (status >= 400 && peer->raise_for_status) ||
-      (http.answer.sets_cookie && !peer->ignores_cookies)) {
+  const HttpPeer& peer = exchange.peer();
+  if (http.error || status >= 500 || is_redirect(status) || (status >= 400 && peer.raise_for_status) ||
+      (http.response.sets_cookie && !peer.ignores_cookies)) {
     return Step::delegate;
   }
-  const Ref value = Ref::steal(value_of(http.answer));
+  const Ref value = Ref::steal(value_of(http.response));
   if (!value) {
     PyErr_Clear();  // raised again, and accounted for, in Python
     return Step::delegate;
   }
   settle(call, pool::Outcome::success);
   const Ref took = Ref::steal(PyFloat_FromDouble(exchange.elapsed().count() * 1e3));
-  const Ref recorded = took ? Ref::steal(PyObject_CallMethodOneArg(peer->metrics, record_success_, took.get())) : Ref();
+  PyObject* metrics = field_of(call.entry.get(), Field::metrics);
+  const Ref recorded = took ? Ref::steal(PyObject_CallMethodOneArg(metrics, record_success_, took.get())) : Ref();
   if (!recorded) {
     return Step::raised;
   }
@@ -339,12 +366,18 @@ Step finish_call(Exchange& exchange, PyObject** result) {
 
 PyObject* continue_call(PyObject* exchange) {
   PoolCall& call = *exchange_of(exchange).call;
-  const Ref options = call.options ? Ref::share(call.options.get()) : Ref::steal(PyDict_New());
-  const HttpPeerObject* peer = as_peer(call.peer.get());
-  const Ref admission = Ref::steal(new_admission(peer->breaker, std::move(call.permit)));
-  return options && admission
-             ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, peer->owner, call.method.get(),
-                                          call.path.get(), options.get(), admission.get(), exchange, nullptr)
+  const auto& [method, path, json, headers, params, timeout] = call.arguments;
+  const Ref options = Ref::steal(PyDict_New());
+  for (const auto& [name, value] : {std::pair("json", json.get()), std::pair("headers", headers.get()),
+                                    std::pair("params", params.get()), std::pair("timeout", timeout.get())}) {
+    if (!options || (value != nullptr && PyDict_SetItemString(options.get(), name, value) < 0)) {
+      return nullptr;
+    }
+  }
+  const Ref admission = Ref::steal(new_admission(field_of(call.entry.get(), Field::breaker), std::move(call.permit)));
+  return admission
+             ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, field_of(call.entry.get(), Field::owner),
+                                          method.get(), path.get(), options.get(), admission.get(), exchange, nullptr)
              : nullptr;
 }
 

@@ -1,5 +1,6 @@
 // From Python's arguments to the bytes of a request.
-#include <array>
+#include <algorithm>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -7,7 +8,7 @@
 #include "base/errors.hpp"
 #include "peercore/wire/http/request_writer.hpp"
 #include "peercore/wire/http/target.hpp"
-#include "pool/http_pool.hpp"
+#include "pool/http_request.hpp"
 #include "wire/json_writer.hpp"
 
 namespace peercore::bindings {
@@ -18,7 +19,7 @@ using wire::http::Framing;
 using wire::http::Header;
 using wire::http::QueryParameter;
 
-// False for what is no str, or holds lone surrogates; no error is set then.
+// False, with no error set, unless the object is a str without lone surrogates.
 bool text_of(PyObject* object, std::string_view& text) {
   if (!PyUnicode_Check(object)) {
     return false;
@@ -62,13 +63,9 @@ bool each_pair(PyObject* pairs, const Use& use) {
   return true;
 }
 
-bool contains(const std::vector<Header>& fields, std::string_view name) noexcept {
-  for (const Header& field : fields) {
-    if (equals_ignoring_case(field.name, name)) {
-      return true;
-    }
-  }
-  return false;
+bool contains(std::span<const Header> fields, std::string_view name) noexcept {
+  return std::any_of(fields.begin(), fields.end(),
+                     [name](const Header& field) { return equals_ignoring_case(field.name, name); });
 }
 
 bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
@@ -95,9 +92,7 @@ bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
 }
 
 // Methods for which aiohttp names a content type even without a body.
-bool has_body_by_nature(std::string_view method) noexcept {
-  return method == "POST" || method == "PUT" || method == "PATCH";
-}
+bool expects_body(std::string_view method) noexcept { return method == "POST" || method == "PUT" || method == "PATCH"; }
 
 // Methods for which aiohttp sends no Content-Length without a body.
 bool only_reads(std::string_view method) noexcept {
@@ -114,7 +109,7 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   }
   request.head_method = method == "HEAD";
   request.upload = arguments.upload;
-  const bool plain = arguments.nothing();
+  const bool plain = arguments.is_plain();
   if (const PlainRequests::Entry* known = plain ? peer.plain_requests().find(method, path_text) : nullptr) {
     request.bytes = known->bytes;
     target = known->target;
@@ -148,16 +143,12 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
     }
     body = json;
   }
-  if ((has_json || has_body_by_nature(method)) && !contains(fields, "content-type")) {
+  if ((has_json || expects_body(method)) && !contains(fields, "content-type")) {
     fields.push_back({"Content-Type", has_json ? "application/json" : "application/octet-stream"});
   }
   const std::size_t given = fields.size();
   for (const auto& [name, value] : peer.default_fields()) {
-    bool overridden = false;
-    for (std::size_t i = 0; i < given && !overridden; ++i) {
-      overridden = equals_ignoring_case(fields[i].name, name);
-    }
-    if (!overridden) {
+    if (!contains(std::span(fields).first(given), name)) {
       fields.push_back({name, value});
     }
   }
@@ -169,7 +160,7 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
     return Built::failed;
   }
   target = std::move(quoted).value();
-  const bool framed = has_json || arguments.has_body || !only_reads(method);
+  const bool framed = has_json || !body.empty() || !only_reads(method);
   const Framing framing = arguments.upload ? (arguments.length < 0 ? Framing::chunked : Framing::length)
                           : framed         ? Framing::length
                                            : Framing::none;

@@ -70,7 +70,7 @@ void register_websocket_handshake(py::module_& module) {
       .def(
           "read",
           [](Handshake& self, const py::bytes& received) { return self.read(static_cast<std::string>(received)); },
-          py::arg("received"), "Return how many of all received bytes the answer is; 0: it is not whole.");
+          py::arg("received"), "Return the length of the response in the received bytes; 0 while incomplete.");
 }
 
 }  // namespace peercore::bindings

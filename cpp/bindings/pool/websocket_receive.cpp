@@ -1,5 +1,5 @@
-// The awaitable of one message of a WebSocketStream. The message stays in the stream's queue until the one who waits is
-// stepped: so messages are received in their order, whoever is cancelled meanwhile.
+// The awaitable of one message of a WebSocketStream. The message stays in the stream's queue until the waiter is
+// stepped, so messages are received in order even when a waiter is cancelled.
 
 #include "base/errors.hpp"
 #include "pool/websocket_stream.hpp"
@@ -87,8 +87,8 @@ PySendResult guarded_step(PyObject* object, PyObject* value, PyObject** result) 
   }
 }
 
-// A step for those who know no am_send; the value travels in StopIteration, wrapped so that a tuple stays one.
-PyObject* answer(PySendResult state, PyObject* result) {
+// A step for callers without am_send; the value travels in StopIteration, wrapped so that a tuple stays one.
+PyObject* step_result(PySendResult state, PyObject* result) {
   if (state != PYGEN_RETURN) {
     return result;
   }
@@ -102,13 +102,13 @@ PyObject* answer(PySendResult state, PyObject* result) {
 PyObject* iternext(PyObject* object) {
   PyObject* result = nullptr;
   const PySendResult state = guarded_step(object, Py_None, &result);
-  return answer(state, result);
+  return step_result(state, result);
 }
 
 PyObject* send(PyObject* object, PyObject* value) {
   PyObject* result = nullptr;
   const PySendResult state = guarded_step(object, value, &result);
-  return answer(state, result);
+  return step_result(state, result);
 }
 
 void give_up(Receive* self) {

@@ -16,7 +16,7 @@ using wire::websocket::Opcode;
 using wire::websocket::WebSocketCodec;
 using Event = WebSocketCodec::Event;
 
-// What may wait for somebody to receive it before the transport is told to stop reading.
+// Unread messages and bytes at which reading pauses.
 constexpr std::size_t kQueuedMessages = 256;
 constexpr std::size_t kQueuedBytes = std::size_t{1} << 20U;
 // While closing, reading goes on to reach the server's close frame. Beyond so many times as much, messages are dropped.
@@ -41,7 +41,7 @@ PyObject* message_of(Event event, std::string_view payload) {
                               : PyBytes_FromStringAndSize(payload.data(), size);
 }
 
-// The same exception for everybody who asks, without the tracebacks of those before.
+// The same exception for every caller, without earlier tracebacks.
 void raise_again(PyObject* exception) noexcept {
   PyException_SetTraceback(exception, Py_None);
   PyErr_SetObject(reinterpret_cast<PyObject*>(Py_TYPE(exception)), exception);
@@ -99,8 +99,8 @@ bool WebSocketStream::handle(Event event) {
       return message && deliver(std::move(message));
     }
     case Event::ping:
-      unanswered_ping_ = codec_.payload();
-      return answer_ping();
+      pending_ping_ = codec_.payload();
+      return send_pong();
     case Event::pong:
       return tell_owner(names_.on_pong, 0, codec_.payload());
     case Event::close:
@@ -110,19 +110,19 @@ bool WebSocketStream::handle(Event event) {
   }
 }
 
-// Under backpressure only the latest ping is kept (RFC 6455 §5.5.3): pongs for a peer that reads nothing would pile up.
-bool WebSocketStream::answer_ping() {
-  if (write_paused_ || !unanswered_ping_ || ended_ || codec_.close_sent()) {
+// Under backpressure only the latest ping is kept (RFC 6455 §5.5.3): otherwise pongs would pile up.
+bool WebSocketStream::send_pong() {
+  if (write_paused_ || !pending_ping_ || ended_ || codec_.close_sent()) {
     return true;
   }
-  const std::string payload = std::move(*unanswered_ping_);
-  unanswered_ping_.reset();
+  const std::string payload = std::move(*pending_ping_);
+  pending_ping_.reset();
   return send(Opcode::pong, payload);
 }
 
 bool WebSocketStream::set_write_paused(bool paused) {
   write_paused_ = paused;
-  return answer_ping();
+  return send_pong();
 }
 
 bool WebSocketStream::deliver(Ref message) {
@@ -159,7 +159,7 @@ bool WebSocketStream::wake_next() noexcept {
   return false;
 }
 
-// The connection is not to blame for what its user does; Ctrl-C and the like go on to the loop.
+// A callback's error does not end the connection; Ctrl-C and the like go on to the loop.
 bool WebSocketStream::report_callback() {
   if (PyErr_ExceptionMatches(PyExc_Exception) == 0) {
     return false;

@@ -43,7 +43,7 @@ class WebSocketStream {
   /// Nothing goes to the socket any more. Before the transport is closed: its descriptor may then be another's.
   void detach() noexcept { fd_ = -1; }
   void set_callback(PyObject* callback) noexcept { callback_ = Ref::share(callback == Py_None ? nullptr : callback); }
-  /// When the pause ends, the latest ping that came during it is answered. False with a Python error set.
+  /// When the pause ends, the latest ping that came during it gets its pong. False with a Python error set.
   [[nodiscard]] bool set_write_paused(bool paused);
   [[nodiscard]] bool write_paused() const noexcept { return write_paused_; }
 
@@ -56,7 +56,7 @@ class WebSocketStream {
   /// Sends `message` as JSON text.
   [[nodiscard]] bool send_json(PyObject* message);
 
-  // ---- for the one who waits for a message
+  // ---- for waiters
 
   [[nodiscard]] bool has_message() const noexcept { return !messages_.empty(); }
   /// A new reference to the oldest message.
@@ -64,11 +64,11 @@ class WebSocketStream {
   /// A future (new reference) that is done when a message has come, which another may take first. Null with the error
   /// set that ended the connection.
   [[nodiscard]] PyObject* wait();
-  /// Nobody waits on this future any more: a message that it told of is told to the next one.
+  /// Removes a waiter; if it was woken for a message, the next one is woken instead.
   void forget(PyObject* future) noexcept;
   /// Our close frame is sent: sending raises this exception, and messages that cross the frame are still queued.
   void begin_closing(PyObject* exception) noexcept { closing_ = Ref::share(exception); }
-  /// No more messages come: whoever waits, or asks once the queue is empty, gets this exception.
+  /// No more messages come: waiters, and callers that find the queue empty, get this exception.
   void end(PyObject* exception);
 
   int traverse(visitproc visit, void* arg) const;
@@ -76,9 +76,9 @@ class WebSocketStream {
 
  private:
   [[nodiscard]] bool handle(wire::websocket::WebSocketCodec::Event event);
-  [[nodiscard]] bool answer_ping();
+  [[nodiscard]] bool send_pong();
   [[nodiscard]] bool deliver(Ref message);
-  /// Tells the one who waits longest that a message has come; false if nobody waits.
+  /// Wakes the oldest waiter; false if there is none.
   bool wake_next() noexcept;
   [[nodiscard]] bool report_callback();
   [[nodiscard]] bool tell_owner(PyObject* method, int code, std::string_view text);
@@ -92,12 +92,12 @@ class WebSocketStream {
   Py_buffer view_{};
   Ref transport_;
   Ref callback_;
-  std::vector<Ref> waiters_;  // futures, the one that waits longest first
+  std::vector<Ref> waiters_;  // futures, oldest first
   Ref closing_;
   Ref ended_;
   std::deque<Ref> messages_;
   std::size_t queued_bytes_ = 0;
-  std::optional<std::string> unanswered_ping_;
+  std::optional<std::string> pending_ping_;
   std::string out_;
   std::string json_;
   int fd_ = -1;

@@ -19,24 +19,23 @@ using wire::http::ResponseHead;
 using Event = wire::http::ResponseParser::Event;
 using Kind = Stream::Io::Kind;
 
-/// Bytes of a streamed body that wait to be taken before reading stops. Four reads; the socket's own buffer and then
-/// the peer hold the rest.
-constexpr std::size_t kMostUntaken = 4 * HttpLoop::kReadSize;
+/// Unread bytes of a streamed body at which reading pauses. The socket's buffer and then the peer hold the rest.
+constexpr std::size_t kMaxUnread = 4 * HttpLoop::kReadSize;
 
-/// What a read has brought is decoded at once. It may come to as much, which is what gzip makes of a read of zeros.
-constexpr std::uint64_t kMostDecoded = std::uint64_t{65} << 20U;
+/// Each read is decoded at once. This is what gzip can make of one read of zeros.
+constexpr std::uint64_t kMaxDecoded = std::uint64_t{65} << 20U;
 
 /// For bodies that are handed out as they come.
 constexpr std::uint64_t kNoLimit = std::numeric_limits<std::uint64_t>::max();
 
-/// Reads of one turn; then others have theirs.
-constexpr int kMostReads = 16;
+/// Reads in one loop iteration, so that other connections are not starved.
+constexpr int kMaxReads = 16;
 
-/// A connection that rested for no longer is taken to be as it was: a look at it would hardly show more than the last
-/// read did. Many answers that came together are all followed by their callers' next requests within that time.
+/// A connection idle for less than this is not checked again: that would hardly show more than the last read did.
+/// After a batch of responses, the next requests all follow within this time.
 constexpr Seconds kFresh{1e-3};
 
-/// uvicorn answers an unhandled exception as if it kept the connection, logs it, and only then closes. The status is
+/// After an unhandled exception uvicorn responds as if it kept the connection, and then closes it. The status is
 /// this one, or a higher one that the application has chosen.
 constexpr int kInternalServerError = 500;
 
@@ -112,7 +111,7 @@ void HttpConnection::take(HttpExchange& exchange) noexcept {
 void HttpConnection::end_lease() {
   std::exchange(lease_, nullptr)->connection_ = nullptr;
   if (exchange_ == nullptr) {
-    // Whoever waits for it takes it to have been in use until now.
+    // A waiter treats it as in use until now.
     const Seconds now = origin_.loop_.driver.now();
     origin_.put_back(*this, !stale(now, false), now, keep_for_);
   }
@@ -120,7 +119,7 @@ void HttpConnection::end_lease() {
 
 void HttpConnection::begin() {
   if (exchange_->request.only_connect) {
-    origin_.on_answered(*this, true, keep_for_);
+    origin_.on_response(*this, true, keep_for_);
     return;
   }
   parser_.limit_body(exchange_->request.streaming ? kNoLimit : origin_.settings_.parser.body_bytes);
@@ -130,7 +129,7 @@ void HttpConnection::begin() {
   HttpLoop& loop = origin_.loop_;
   if (loop.corked) {
     loop.unsent.push_back(this);
-    if (loop.unsent.size() == HttpLoop::kMostUnsent) {
+    if (loop.unsent.size() == HttpLoop::kMaxUnsent) {
       loop.uncork();  // this connection may have gone afterwards
       loop.cork();
     }
@@ -162,7 +161,7 @@ bool HttpConnection::flush() {
       break;
     }
     if (io.kind != Kind::done) {
-      // The peer may have answered before it stopped reading: what it said comes first.
+      // The peer may have responded before it stopped reading: its response takes precedence.
       exchange.os_error = errno;
       write_error_ = stream_->error();
       read();
@@ -185,7 +184,7 @@ void HttpConnection::watch() {
   if (events == 0) {
     poller.remove(stream_->fd(), *this);  // or the end of the connection would be reported again and again
   } else if (!poller.modify(stream_->fd(), events, *this)) {
-    // A set that refuses this as well has lost the descriptor: the next time-out ends the exchange.
+    // A set that refuses this as well has lost the descriptor: the next timeout ends the exchange.
     static_cast<void>(poller.add(stream_->fd(), events, *this));
   }
 }
@@ -252,16 +251,16 @@ void HttpConnection::note_activity() noexcept {
 
 // The rest of a body that has its own room goes there; everything else into the buffer that all share.
 std::span<char> HttpConnection::room_for_read() const noexcept {
-  const HttpAnswer& answer = exchange_->answer;
-  return leftover_.empty() && answer.in_room < answer.room.size()
-             ? answer.room.subspan(answer.in_room)
+  const HttpResponse& response = exchange_->response;
+  return leftover_.empty() && response.in_room < response.room.size()
+             ? response.room.subspan(response.in_room)
              : std::span<char>(origin_.loop_.buffer.get(), HttpLoop::kReadSize);
 }
 
 void HttpConnection::read() {
   // The poller would say nothing of what TLS holds already.
   bool more = true;
-  for (int reads = 0; more && !reading_paused_ && (reads < kMostReads || stream_->has_buffered()); ++reads) {
+  for (int reads = 0; more && !reading_paused_ && (reads < kMaxReads || stream_->has_buffered()); ++reads) {
     const std::span<char> into = room_for_read();
     const Stream::Io io = stream_->read(into.data(), into.size());
     switch (io.kind) {
@@ -333,27 +332,28 @@ bool HttpConnection::feed(std::string_view bytes) {
 bool HttpConnection::take_head() {
   const ResponseHead& head = parser_.head();
   keep_for_ = keep_for(head);  // now: its fields are views of what has just been read
-  HttpAnswer& answer = exchange_->answer;
+  HttpResponse& response = exchange_->response;
   exchange_->head_arrived_ = true;
   if (exchange_->request.streaming) {
     exchange_->ended_at_ = origin_.loop_.driver.now();
   }
-  answer.status = last_status_ = head.status;
-  answer.minor_version = head.minor_version;
-  answer.sets_cookie = !head.find("set-cookie").empty();
-  answer.reason = head.reason;
+  response.status = last_status_ = head.status;
+  response.minor_version = head.minor_version;
+  response.sets_cookie = !head.find("set-cookie").empty();
+  response.reason = head.reason;
   if (!head.headers.empty()) {
     const char* const begin = head.headers.front().name.data();
     const std::string_view last = head.headers.back().value;
-    answer.fields.assign(begin, last.data() + last.size());
-    answer.content_type_size = head.content_type.size();
-    answer.content_type_at = head.content_type.empty() ? 0 : static_cast<std::size_t>(head.content_type.data() - begin);
+    response.fields.assign(begin, last.data() + last.size());
+    response.content_type_size = head.content_type.size();
+    response.content_type_at =
+        head.content_type.empty() ? 0 : static_cast<std::size_t>(head.content_type.data() - begin);
   }
   if (exchange_->request.decode && !head.content_encoding.empty() && ContentDecoder::supports(head.content_encoding)) {
     wire::http::DecoderLimits limits = origin_.settings_.decoder;
     if (exchange_->request.streaming) {
       limits.output_bytes = kNoLimit;
-      limits.untaken_bytes = kMostDecoded;
+      limits.untaken_bytes = kMaxDecoded;
     }
     auto decoder = ContentDecoder::create(head.content_encoding, limits);
     if (!decoder) {
@@ -364,27 +364,27 @@ bool HttpConnection::take_head() {
   } else if (head.content_length && !exchange_->request.streaming && !exchange_->request.head_method) {
     const auto size = static_cast<std::size_t>(*head.content_length);
     if (char* const room = size > HttpLoop::kReadSize ? exchange_->observer_->room_for_body(size) : nullptr) {
-      answer.room = {room, size};
+      response.room = {room, size};
       return true;
     }
-    // What the peer announces is believed as far as one read: a lie costs it more than this side.
-    answer.body.reserve(std::min<std::uint64_t>(*head.content_length, HttpLoop::kReadSize));
+    // The declared length is trusted only up to one read, so a false one costs little memory.
+    response.body.reserve(std::min<std::uint64_t>(*head.content_length, HttpLoop::kReadSize));
   }
   return true;
 }
 
 bool HttpConnection::take_data(std::string_view data) {
-  HttpAnswer& answer = exchange_->answer;
-  std::string& body = answer.body;
-  if (!answer.room.empty()) {
-    char* const end = answer.room.data() + answer.in_room;
+  HttpResponse& response = exchange_->response;
+  std::string& body = response.body;
+  if (!response.room.empty()) {
+    char* const end = response.room.data() + response.in_room;
     if (data.data() != end) {  // the part that came with the head
       std::copy(data.begin(), data.end(), end);
     }
-    answer.in_room += data.size();
+    response.in_room += data.size();
   } else if (decoder_ == nullptr) {
     if (body.size() + data.size() > body.capacity() && parser_.head().content_length && !exchange_->request.streaming) {
-      // More than one read has come: the rest is believed in as well, and moves nothing.
+      // More than one read has arrived: reserve the rest too, to avoid moving it.
       body.reserve(*parser_.head().content_length);
     }
     body.append(data);
@@ -392,11 +392,11 @@ bool HttpConnection::take_data(std::string_view data) {
     broke(decoded.error());
     return false;
   }
-  reading_paused_ = exchange_->request.streaming && body.size() >= kMostUntaken;
+  reading_paused_ = exchange_->request.streaming && body.size() >= kMaxUnread;
   return true;
 }
 
-// The observers of streams are told once per turn, of all that has come. Last: they may end the exchange.
+// Observers of streams are notified once per loop iteration. Last, because they may end the exchange.
 void HttpConnection::notify() noexcept {
   if (exchange_ != nullptr && exchange_->request.streaming && exchange_->head_arrived_) {
     exchange_->observer_->on_progress(*exchange_);
@@ -414,8 +414,8 @@ void HttpConnection::resume() {
 }
 
 void HttpConnection::take_end(bool clean) {
-  // Into its own room no more was read than belongs there: what follows would be taken for the next answer.
-  const Kind rest = exchange_->answer.room.empty() ? Kind::would_block : stream_->peek().kind;
+  // Into its own room no more was read than belongs there: what follows would be taken for the next response.
+  const Kind rest = exchange_->response.room.empty() ? Kind::would_block : stream_->peek().kind;
   clean = clean && rest != Kind::done;
   if (decoder_ != nullptr) {
     if (auto finished = decoder_->finish(); !finished) {
@@ -434,7 +434,7 @@ void HttpConnection::take_end(bool clean) {
     reading_paused_ = false;
     watch();
   }
-  origin_.on_answered(*this, reusable, keep_for_);
+  origin_.on_response(*this, reusable, keep_for_);
 }
 
 // ---- the end

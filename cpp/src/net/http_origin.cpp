@@ -11,7 +11,7 @@ using pool::PeerSlots;
 
 namespace {
 
-/// How long connecting may take where nobody has set a bound.
+/// How long connecting may take without a timeout.
 constexpr Seconds kNever{1.0e9};
 
 }  // namespace
@@ -74,7 +74,8 @@ void HttpOrigin::submit(HttpExchange& exchange, Seconds now) {
     }
   }
   // No tag is needed: `waiting_` is indexed by the waiter's number.
-  const PeerSlots::Acquired acquired = slots_.acquire(now);
+  const PeerSlots::Acquired acquired =
+      exchange.request.placeholder ? slots_.acquire_placeholder(now) : slots_.acquire(now);
   switch (acquired.kind) {
     case PeerSlots::Acquired::Kind::reuse:
       reuse(exchange, acquired.connection, now);
@@ -95,7 +96,7 @@ void HttpOrigin::submit(HttpExchange& exchange, Seconds now) {
   start_timer(exchange, exchange.deadlines.connect_by);
 }
 
-// The earlier of `when` and the end of the whole.
+// The earlier of `when` and the total deadline.
 void HttpOrigin::start_timer(HttpExchange& exchange, const std::optional<Seconds>& when) {
   loop_.driver.cancel(exchange.timer_);
   const std::optional<Seconds>& last = exchange.deadlines.done_by;
@@ -156,7 +157,7 @@ void HttpOrigin::grant(const PeerSlots::Grant& granted, Seconds now) {
 
 // ---- release, evict
 
-void HttpOrigin::on_answered(HttpConnection& from, bool reusable, Seconds keep_for) {
+void HttpOrigin::on_response(HttpConnection& from, bool reusable, Seconds keep_for) {
   HttpExchange& exchange = *from.exchange();
   from.detach();
   exchange.connection_ = nullptr;
@@ -187,7 +188,7 @@ void HttpOrigin::put_back(HttpConnection& from, bool reusable, Seconds now, Seco
   }
 }
 
-void HttpOrigin::on_broken(HttpConnection& from, Error error, bool answer_started) {
+void HttpOrigin::on_broken(HttpConnection& from, Error error, bool response_started) {
   HttpExchange* exchange = from.exchange();
   const bool harmless = exchange != nullptr && (exchange->request.idempotent || from.undelivered());
   from.detach();
@@ -195,7 +196,7 @@ void HttpOrigin::on_broken(HttpConnection& from, Error error, bool answer_starte
   if (exchange == nullptr) {
     return;
   }
-  const bool again = exchange->reused_ && !answer_started && !exchange->resent_ && harmless &&
+  const bool again = exchange->reused_ && !response_started && !exchange->resent_ && harmless &&
                      !exchange->request.upload && error.code == Errc::connection_lost;
   if (again) {
     ++counters_.resent;
@@ -204,7 +205,7 @@ void HttpOrigin::on_broken(HttpConnection& from, Error error, bool answer_starte
     }
     exchange->rewind();
     exchange->resent_ = true;
-    // Others that were kept have most likely died as well: the peer was restarted, or its time-out has passed.
+    // Others that were kept have most likely died as well: the peer was restarted, or its timeout has passed.
     for (const ConnectionId id : slots_.retire()) {
       drop(id);
     }
@@ -276,7 +277,7 @@ void HttpOrigin::watch_expiry() {
   }
 }
 
-// ---- the caller's other wishes
+// ---- cancelling, streaming, closing
 
 void HttpOrigin::cancel(HttpExchange& exchange) {
   if (!exchange.pending()) {
@@ -312,7 +313,7 @@ void HttpOrigin::send(HttpExchange& exchange, std::string_view bytes, bool last)
 }
 
 std::string HttpOrigin::take_body(HttpExchange& exchange) {
-  std::string taken = std::exchange(exchange.answer.body, {});
+  std::string taken = std::exchange(exchange.response.body, {});
   if (exchange.connection_ != nullptr && exchange.pending()) {
     exchange.connection_->resume();
   }

@@ -32,7 +32,7 @@ std::uint64_t CircuitBreaker::add_slot(Seconds now) {
   return last_slot_;
 }
 
-void CircuitBreaker::take_back(Seconds now) {
+void CircuitBreaker::reclaim_slots(Seconds now) {
   const auto held = std::find_if(slots_.begin(), slots_.end(), [this, now](const Slot& slot) {
     return !(now - slot.since > config_.recovery_timeout);
   });
@@ -55,7 +55,7 @@ std::optional<std::uint64_t> CircuitBreaker::take(Seconds now) {
     return config_.v1_2 ? 0 : add_slot(now);
   }
   if (!has_room() && !config_.v1_2) {
-    take_back(now);
+    reclaim_slots(now);
   }
   if (!has_room()) {
     return std::nullopt;
@@ -145,7 +145,7 @@ void CircuitBreaker::note(const Permit& permit, Outcome outcome, Seconds now) {
   }
 }
 
-// ---- by hand
+// ---- setters
 
 void CircuitBreaker::set_state(State state, Seconds now) {
   enter(state);

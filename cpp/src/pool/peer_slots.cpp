@@ -36,7 +36,7 @@ PeerSlots::ConnectionId PeerSlots::open() {
   return connections_.insert({});
 }
 
-// Precondition: somebody waits.
+// Precondition: there is a waiter.
 PeerSlots::Grant PeerSlots::grant(ConnectionId id, bool open) {
   const WaiterId first = waiters_.front();
   const std::uint64_t tag = waiters_.find(first)->tag;
@@ -44,7 +44,7 @@ PeerSlots::Grant PeerSlots::grant(ConnectionId id, bool open) {
   return {first, tag, id, open};
 }
 
-void PeerSlots::give_up(ConnectionId id, Connection& connection, Eviction why) noexcept {
+void PeerSlots::evict(ConnectionId id, Connection& connection, Eviction why) noexcept {
   connections_.unlink(id);
   connection.use = Use::closing;
   ++closing_;
@@ -81,6 +81,10 @@ PeerSlots::Acquired PeerSlots::acquire(Seconds now, std::uint64_t tag) {
   return {Acquired::Kind::wait, 0, waiter};
 }
 
+PeerSlots::Acquired PeerSlots::acquire_placeholder(Seconds now) {
+  return waiters_.linked() == 0 && room() ? Acquired{Acquired::Kind::open, open(), 0} : acquire(now);
+}
+
 PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds now, Seconds keep_for) {
   Connection* connection = connections_.find(id);
   if (connection == nullptr || connection->use != Use::in_use) {
@@ -98,7 +102,7 @@ PeerSlots::Released PeerSlots::released(ConnectionId id, bool reusable, Seconds 
     why = Eviction::expired;
   }
   if (why) {
-    give_up(id, *connection, *why);
+    evict(id, *connection, *why);
     return {Released::Kind::close, {}};
   }
   if (waiters_.linked() != 0) {
@@ -119,7 +123,7 @@ std::optional<PeerSlots::Grant> PeerSlots::closed(ConnectionId id) {
     return std::nullopt;
   }
   if (connection->use != Use::closing) {
-    give_up(id, *connection, connection->use == Use::idle ? Eviction::stale : Eviction::failed);
+    evict(id, *connection, connection->use == Use::idle ? Eviction::stale : Eviction::failed);
   }
   connections_.erase(id);
   --closing_;
@@ -161,14 +165,14 @@ std::vector<PeerSlots::ConnectionId> PeerSlots::expire(Seconds now) {
     const ConnectionId next = connections_.after(id);
     Connection& connection = *connections_.find(id);
     if (!(expiry(connection) > now)) {
-      give_up(id, connection, Eviction::expired);
+      evict(id, connection, Eviction::expired);
       old.push_back(id);
     }
     id = next;
   }
   while (surplus_expiry() <= now) {
     old.push_back(connections_.front());
-    give_up(old.back(), *connections_.find(old.back()), Eviction::idle_limit);
+    evict(old.back(), *connections_.find(old.back()), Eviction::idle_limit);
   }
   update_next_expiry();
   return old;
@@ -181,7 +185,7 @@ PeerSlots::Changes PeerSlots::reconfigure(const SlotLimits& limits, Seconds now)
   while (connections_.linked() > limits_.max_keepalive || (connections_.linked() != 0 && over_limit())) {
     const ConnectionId oldest = connections_.front();
     const bool idle_limit = connections_.linked() > limits_.max_keepalive;
-    give_up(oldest, *connections_.find(oldest), idle_limit ? Eviction::idle_limit : Eviction::retired);
+    evict(oldest, *connections_.find(oldest), idle_limit ? Eviction::idle_limit : Eviction::retired);
     changes.close.push_back(oldest);
   }
   update_next_expiry();
@@ -197,7 +201,7 @@ std::vector<PeerSlots::ConnectionId> PeerSlots::retire() {
   connections_.for_each([&](ConnectionId id, Connection& connection) {
     connection.retired = true;
     if (connection.use == Use::idle) {
-      give_up(id, connection, Eviction::retired);
+      evict(id, connection, Eviction::retired);
       idle.push_back(id);
     }
   });

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.url import parse_url
-from peercore.pool.call import OWN, SHORTEST
+from peercore.pool.call import MIN_TIMEOUT_S, OWN
 from peercore.pool.error_import import import_errors
 from peercore.pool.response import PooledResponse, RequestInfo
 
@@ -31,7 +31,7 @@ MAX_TLS_SETTINGS = 16
 class Sessions:
     """A peer's aiohttp sessions, one for each event loop, and so their open connections.
 
-    Each is held by an async generator: `asyncio.run` closes those at its end, also when nobody stops the pool.
+    Each is held by an async generator: `asyncio.run` closes those at its end, even if the pool is never stopped.
     """
 
     def __init__(self) -> None:
@@ -131,7 +131,7 @@ class AiohttpExchange:
             raise self._error
 
     def take(self) -> bytes:
-        """Return what has come of the body and was not taken yet."""
+        """Return the part of the body received since the last call."""
         body, self._body = self._body, bytearray()
         return bytes(body)
 
@@ -155,22 +155,22 @@ class AiohttpExchange:
         if self.failed or content.at_eof():
             self.cancel()
 
-    async def send(self, peer: Peer, native: _core.HttpPeer, call: Call, total: float | None) -> RequestInfo:
-        """Make the attempt within `total` seconds, in one of `native`'s slots; return the request that was answered.
+    async def send(self, peer: Peer, call: Call, total: float | None) -> RequestInfo:
+        """Make the attempt within `total` seconds, in one of the peer's slots; return the last request.
 
         Raises what fails before the head of the response; TypeError without aiohttp; ValueError for a peer whose keys
         are pinned, which aiohttp cannot check, and for certificates that cannot be read."""
         began = time.monotonic()
         try:
-            response = await self._request(peer, native, call, total)
+            response = await self._request(peer, call, total)
             info = self._take_head(response, tuple(map(_redirect, response.history)))
             if self._slot is not None:
                 response.content.on_eof(self._slot.cancel)
-            most = peer.options.max_answer_bytes
+            limit = peer.options.max_answer_bytes
             while not self.complete and (call.read_response or response.content.is_eof()):
                 await self.progress()
-                if call.read_response and len(self._body) > most:
-                    raise (await import_errors()).AnswerTooLarge(f"the answer has more than {most} bytes")
+                if call.read_response and len(self._body) > limit:
+                    raise (await import_errors()).AnswerTooLarge(f"the response has more than {limit} bytes")
         except BaseException:
             self.cancel()
             raise
@@ -180,7 +180,7 @@ class AiohttpExchange:
         self.elapsed = time.monotonic() - began
         return info
 
-    async def _request(self, peer: Peer, native: _core.HttpPeer, call: Call, total: float | None) -> Any:
+    async def _request(self, peer: Peer, call: Call, total: float | None) -> Any:
         aiohttp = await require_aiohttp(call.foreign)
         tls = peer.tls_for(call)
         if tls.get("spki_pins"):
@@ -195,12 +195,12 @@ class AiohttpExchange:
         elif tls:
             options["ssl"] = await peer.sessions.ssl_for(tls)
         await peer.cookies.open_jar()
-        if call.lease is None:  # a lease is a place already
-            self._slot = native.reserve(call.timeouts.connect or 0.0, total or 0.0)
+        if call.lease is None:  # a lease holds a slot already
+            self._slot = peer.reserve(call, total)
             began = time.monotonic()
             await self._slot
             self._slot.raise_for_failure()
-            total = total and max(total - (time.monotonic() - began), SHORTEST)
+            total = total and max(total - (time.monotonic() - began), MIN_TIMEOUT_S)
         if peer.closed:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())

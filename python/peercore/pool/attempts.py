@@ -1,14 +1,13 @@
-"""One request to its end: attempts, redirects, retries, what the breaker and the metrics are told (contract 4.1).
+"""One request from start to end: attempts, redirects, retries, the circuit breaker and the metrics.
 
-The usual request, answered at the first attempt with a status below 500, never comes here: it is done natively. What
-did not end that way is taken over with its first outcome.
+The fast path finishes a request whose first attempt succeeds. It hands any other over with that attempt's outcome.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
-import random
 import re
 import time
 from collections.abc import AsyncIterator, Callable
@@ -20,17 +19,18 @@ from peercore.base.url import ascii_url
 from peercore.base.waiting import end_task
 from peercore.pool.aiohttp_session import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
-from peercore.pool.call import SHORTEST, Call
+from peercore.pool.call import MIN_TIMEOUT_S, Call
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
+from peercore.pool.retry import is_retryable, retry_delay
 
 if TYPE_CHECKING:
     Exchange = _core.HttpExchange | AiohttpExchange
 
 UPLOAD_BUFFER = 1 << 18
-"""Bytes of a body that wait to be sent before its source is asked for more."""
+"""Unsent bytes of a body at which reading from its source pauses."""
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
@@ -50,16 +50,15 @@ async def perform(
     admission: _core.Admission | OverriddenAdmission | None = None,
     first: _core.HttpExchange | None = None,
 ) -> Any:
-    """Return what the call's answer is for its caller; raise what contract section 4.1 has.
+    """Return what `request` returns, or raise what it raises.
 
-    admission, first: the breaker's leave and the finished first attempt, when the native path has come so far.
+    `admission` and `first` are the breaker's permit and the finished first attempt, if the fast path got that far.
     """
-    schedule = peer.schedule(call)
     ends = None if call.deadline is None else time.monotonic() + call.deadline
     if admission is None:
         admission = await admit(peer)
     try:
-        while True:
+        for retries in itertools.count():
             error: Exception
             try:
                 taken_over, first = first, None
@@ -70,32 +69,32 @@ async def perform(
                 await import_errors()
                 error = failed
             else:
-                if call.only_connect:  # which says nothing yet of how the peer answers
+                if call.only_connect:  # a connection alone is no success for the breaker
                     return None
                 await _settle(admission, "success")
                 peer.metrics.record_success(exchange.elapsed * 1000)
                 if isinstance(value, _Refusal):
                     raise value.error
                 return value
-            delay = _next_delay(schedule, error, call.sent)
-            if not await _go_on(peer, admission, error, delay):
-                raise _named(peer, error) from None
+            delay = _next_delay(peer, call, error, retries, ends)
+            if not await _record_failure(peer, admission, error, delay):
+                raise _public_error(peer, error) from None
             await _pause(peer, delay or 0.0)
             if peer.closed or not admission.still_admitted:  # unregistered, or opened by others, in the meantime
                 peer.metrics.record_failure()
-                raise _named(peer, error) from None
+                raise _public_error(peer, error) from None
             peer.metrics.record_retry()
     finally:
-        await _settle(admission, "neutral")  # nothing, when it was settled already
+        await _settle(admission, "neutral")  # does nothing if it is settled already
 
 
 async def _prepare_to_raise(call: Call, exchange: Exchange) -> None:
-    """Import the exceptions if this answer may need one, now or once its caller has it."""
-    least = SERVER_ERROR if call.read_response and not call.raise_for_status else 400
-    if exchange.failed or exchange.status >= least:
+    """Import the exceptions if this response may need one, now or once its caller has it."""
+    min_status = SERVER_ERROR if call.read_response and not call.raise_for_status else 400
+    if exchange.failed or exchange.status >= min_status:
         try:
             await import_errors()
-        except BaseException:  # given up meanwhile
+        except BaseException:  # cancelled meanwhile
             exchange.cancel()
             raise
 
@@ -111,22 +110,18 @@ async def _pause(peer: Peer, seconds: float) -> None:
         sleeping.cancel()
 
 
-def _next_delay(schedule: _core.HttpRetrySchedule, error: Exception, sent: bool) -> float | None:
-    """Seconds to wait before the next attempt, None when there is none."""
-    from peercore.pool import errors
+def _next_delay(peer: Peer, call: Call, error: Exception, retries: int, ends: float | None) -> float | None:
+    """Return the seconds to wait before the next attempt, None when there is none."""
+    from peercore.pool.errors import ServerError
 
-    retry_after: str | None = None
-    if isinstance(error, errors.ServerError):
-        why, retry_after = "server_error", error.headers.get("retry-after")
-    elif isinstance(error, errors.FINAL):
-        why = "final"
-    elif isinstance(error, errors.ClientError):
-        why = "connection"
-    elif isinstance(error, asyncio.TimeoutError):
-        why = "timeout"
-    else:
-        why = "final"
-    return schedule.next_delay(why, sent, retry_after, random.random())
+    options = peer.options
+    if retries + 1 >= peer.config.max_retries or call.body.pieces is not None or not is_retryable(error, options):
+        return None
+    if call.sent and not (call.idempotent or options.retry_non_idempotent):
+        return None
+    retry_after = error.headers.get("retry-after") if isinstance(error, ServerError) else None
+    delay = retry_delay(retries, options.retry_jitter or 0.0, retry_after)
+    return None if delay is None or (ends is not None and time.monotonic() + delay >= ends) else delay
 
 
 async def _settle(admission: _core.Admission | OverriddenAdmission, outcome: str) -> None:
@@ -135,10 +130,10 @@ async def _settle(admission: _core.Admission | OverriddenAdmission, outcome: str
         await pending
 
 
-async def _go_on(
+async def _record_failure(
     peer: Peer, admission: _core.Admission | OverriddenAdmission, error: Exception, delay: float | None
 ) -> bool:
-    """Account a failed attempt; whether there is another: not once the breaker has opened (fault F11)."""
+    """Record a failed attempt. Return whether to retry: not once the breaker has opened."""
     from peercore.pool import errors
 
     ours = (errors.PoolSaturated, errors.AnswerTooLarge, errors.BodyIsGone, ValueError, TypeError)
@@ -156,13 +151,13 @@ async def _go_on(
     return False
 
 
-def _named(peer: Peer, error: Exception) -> Exception:
-    """The one documented exception for a peer that was unregistered under its requests (fault F31)."""
+def _public_error(peer: Peer, error: Exception) -> Exception:
+    """Return PeerNotRegisteredError in place of any error if the peer was unregistered meanwhile."""
     return PeerNotRegisteredError(f"Peer {peer.peer_id} not registered") if peer.closed else error
 
 
 async def admit(peer: Peer) -> _core.Admission | OverriddenAdmission:
-    """Return the breaker's leave to make one request. Raises CircuitBreakerOpenError, counted."""
+    """Return the breaker's permit for one request. Raises CircuitBreakerOpenError, and counts that."""
     admission = await peer.admit()
     if admission is None:
         peer.metrics.record_circuit_break()
@@ -173,19 +168,51 @@ async def admit(peer: Peer) -> _core.Admission | OverriddenAdmission:
 async def attempt(
     peer: Peer, call: Call, first: _core.HttpExchange | None = None, ends: float | None = None
 ) -> tuple[Exchange, RequestInfo]:
-    """Send the request once and follow where it leads. Return the last exchange, which may have failed and is open when
-    the caller reads the body, and its request. `first`: what came of sending it, when that was done already. `ends`:
-    seconds of the monotonic clock when the attempt is over, if `total_timeout` does not end it before."""
+    """Send the request once and follow its redirects. Return the last exchange and its request.
+
+    The exchange may have failed, and is still open if the caller reads the body. `first` is the outcome of sending the
+    request, if that was done already. `ends` is the deadline of all attempts, on the monotonic clock.
+    """
     ends = _end(call, ends, 0.0 if first is None else first.elapsed)
     native = await _connections(peer, call)
     if call.foreign:
         foreign = AiohttpExchange()
         peer.through_aiohttp += 1
-        return foreign, await foreign.send(peer, native, call, _left(ends))
+        return foreign, await foreign.send(peer, call, _left(ends))
     hop = _Hop(peer, call, native)
+    if first is not None or native is peer.native or call.lease is not None:
+        return await _send_and_follow(hop, first, ends)
+    # Other TLS settings have their own connections, but share the peer's max_connections.
+    slot = peer.reserve(call, _left(ends))
+    await slot
+    if slot.failed:
+        return slot, hop.info(slot)
+    peer.shared_slots.add(slot)
+    try:
+        exchange, info = await _send_and_follow(hop, None, ends)
+    except BaseException:
+        _release_slot(peer, slot, None)
+        raise
+    _release_slot(peer, slot, exchange)
+    return exchange, info
+
+
+def _release_slot(peer: Peer, slot: _core.HttpExchange, user: _core.HttpExchange | None) -> None:
+    """Release a slot as soon as the exchange that uses it is complete."""
+    if user is None or user.complete:
+        peer.shared_slots.discard(slot)
+        slot.cancel()
+    else:
+        user.drained().add_done_callback(lambda _: _release_slot(peer, slot, user))
+
+
+async def _send_and_follow(
+    hop: _Hop, first: _core.HttpExchange | None, ends: float | None
+) -> tuple[_core.HttpExchange, RequestInfo]:
+    peer, call = hop.peer, hop.call
     if call.only_connect:
         assert call.lease is not None
-        connecting = hop.target.connect(call.lease, call.timeouts.connect)
+        connecting = hop.target.connect(call.lease, call.timeouts.connect or 0.0)
         await connecting
         return connecting, hop.info(connecting)
     if hop.cookies:
@@ -242,7 +269,7 @@ class _Hop:
         if self.body.pieces is None:
             await exchange
         else:
-            self.call.uploading = await _answer_to_upload(exchange, aiter(self.body.pieces), self.body.length)
+            self.call.uploading = await _send_with_upload(exchange, aiter(self.body.pieces), self.body.length)
         return exchange
 
     def _exchange(self, headers: list[tuple[str, str]], ends: float | None) -> _core.HttpExchange:
@@ -258,11 +285,8 @@ class _Hop:
             streaming=not call.read_response,
             idempotent=call.idempotent or self.method == "GET",
             decode=call.decode,
-            connect_timeout=call.timeouts.connect,
-            total_timeout=_left(ends),
             lease=call.lease if self.target is self.own else None,
-            dial_timeout=call.timeouts.sock_connect or 0.0,
-            read_timeout=call.timeouts.sock_read or 0.0,
+            timeouts=[float(seconds or 0.0) for seconds in (_left(ends), *call.timeouts[1:])],
             redirected=bool(self.history),
         )
 
@@ -289,7 +313,7 @@ class _Hop:
             self.method, self.body = "GET", EMPTY
             self._drop_headers(lambda name: name.startswith("content-") or name == "transfer-encoding")
         elif self.body.consumed:
-            raise (await import_errors()).BodyIsGone(f"{location} wants the body again, which can be read only once")
+            raise (await import_errors()).BodyIsGone(f"{location} needs the body again, which can be read only once")
         await self._move_to(location, exchange.target)
         return True
 
@@ -316,8 +340,7 @@ class _Hop:
 
 
 def _end(call: Call, ends: float | None, spent: float) -> float | None:
-    """When an attempt that began `spent` seconds ago is over, redirects included, on the monotonic clock: after
-    `total_timeout`, but not after `ends`, the deadline of all attempts (fault F10). None is no bound."""
+    """Return the deadline of an attempt that began `spent` seconds ago: `total_timeout`, but not after `ends`."""
     if call.timeouts.total is None:
         return ends
     own = time.monotonic() + call.timeouts.total - spent
@@ -325,16 +348,17 @@ def _end(call: Call, ends: float | None, spent: float) -> float | None:
 
 
 def _left(ends: float | None) -> float | None:
-    return None if ends is None else max(ends - time.monotonic(), SHORTEST)
+    return None if ends is None else max(ends - time.monotonic(), MIN_TIMEOUT_S)
 
 
-async def _answer_to_upload(
+async def _send_with_upload(
     exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None
 ) -> asyncio.Task[None]:
-    """Send a request with its body, and wait for the answer: all of it, or its head if the caller reads it by himself.
+    """Send a request with a streamed body; wait for the response, or only its head if the caller reads the body.
 
-    Return the task that sends the body. It may go on after the head: a peer that answers while it reads, an echo for
-    one, reads no further until somebody takes its answer. Raises what `_feed` raises until then."""
+    Return the task that sends the body. It may outlast the head: an echo server reads no further until its response is
+    read. Raises what `_feed` raises until then.
+    """
     exchange.start()
     uploading = asyncio.create_task(_upload(exchange, pieces, length))
     try:
@@ -348,8 +372,7 @@ async def _answer_to_upload(
 
 
 async def _upload(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None) -> None:
-    """Send the body until all of it is there or the exchange is over, which its source may not notice: it may wait for
-    long. Raises what `_feed` raises."""
+    """Send the body, but stop when the exchange ends: its source may block for long and not notice."""
     feeding = asyncio.ensure_future(_feed(exchange, pieces, length))
     try:
         try:
@@ -366,9 +389,10 @@ async def _upload(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], le
 
 
 async def _feed(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None) -> None:
-    """Send the body piece by piece, no faster than the peer takes it.
+    """Send the body piece by piece, with backpressure. A generator is closed, so that it can clean up.
 
-    Raises ValueError when it is not as long as was said of it. A generator is closed, so that it can clean up."""
+    Raises ValueError if the body does not have the declared length.
+    """
     sent = 0
     try:
         async for piece in pieces:
@@ -377,7 +401,7 @@ async def _feed(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], leng
                 raise ValueError(f"the body has more than the {length} bytes that were announced")
             exchange.feed(piece)
             if sent == length:
-                break  # said at once: the answer may come before its source knows that this was the end
+                break  # the response may arrive before the source notices its end
             while exchange.buffered > UPLOAD_BUFFER and not exchange.complete:
                 await exchange.drained()
             if exchange.complete:
@@ -391,8 +415,9 @@ async def _feed(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], leng
 
 
 async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
-    """Return the body object of v1.2, an open response, (`request_full`) the whole response, or a `_Refusal`. Raises
-    what the exchange failed with, ServerError for a status of 500 or more, and what a body that does not decode raises.
+    """Return the decoded body, an open response, a FullResponse or a `_Refusal`, as the call asks.
+
+    Raises the exchange's error, ServerError for a status of 500 or more, and errors of decoding the body.
     """
     if exchange.failed:
         raise (await import_errors()).failure_of(exchange, info)

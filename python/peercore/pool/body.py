@@ -1,4 +1,4 @@
-"""Request bodies: what callers give as `json=` and `data=`, as bytes or as pieces that follow (contract section 4).
+"""Request bodies: what callers give as `json=` and `data=`, as bytes or as a stream.
 
 The content types are aiohttp's, so that a server sees what it saw from v1.2.
 """
@@ -18,9 +18,9 @@ CHUNK = 1 << 16
 
 
 class Body(NamedTuple):
-    """A request body. `pieces` is None when `data` is all of it; such a request has only one attempt.
+    """A request body. `pieces` is None when `data` is all of it; a streamed one is never retried.
 
-    length: bytes in all, or None when nobody knows before the end. headers: what an aiohttp payload says of itself.
+    length: bytes in all, or None if unknown. headers: what an aiohttp payload says of itself.
     """
 
     data: bytes = b""
@@ -43,12 +43,12 @@ def body_of(data: Any, json_value: Any) -> Body:
 
     json_value: anything that `json.dumps` takes, or None for no body. data: bytes-like, str, mapping or pairs of form
     fields, a file object, an iterable or async iterable of bytes, an aiohttp `FormData` or `Payload`. Raises
-    ValueError for both at once, TypeError for what is none of these (json.dumps's own errors for `json=`).
+    ValueError for both at once, TypeError for what is none of these (the errors of `json_text` for `json=`).
     """
     if json_value is not None:
         if data is not None:
             raise ValueError("data and json parameters can not be used at the same time")
-        return _whole(json.dumps(json_value).encode(), "application/json")
+        return _whole(json_text(json_value).encode(), "application/json")
     if data is None:
         return EMPTY
     if isinstance(data, (bytes, bytearray, memoryview)):
@@ -75,6 +75,14 @@ def body_of(data: Any, json_value: Any) -> Body:
     raise TypeError(f"data must be bytes, str, a form, a file or an iterable of bytes, not {type(data).__name__}")
 
 
+def json_text(value: Any, separators: tuple[str, str] | None = None) -> str:
+    """Return `json.dumps(value)`, but raise ValueError in place of RecursionError."""
+    try:
+        return json.dumps(value, separators=separators)
+    except RecursionError:
+        raise ValueError("the value is nested too deeply to be written as JSON: flatten it") from None
+
+
 def _whole(data: bytes, content_type: str) -> Body:
     return Body(data, None, len(data), content_type)
 
@@ -93,7 +101,7 @@ def _form(fields: list[tuple[Any, Any]]) -> Body:
 
 
 def _file(file: io.IOBase) -> Body:
-    import mimetypes  # only now: few send files, and all would wait for it
+    import mimetypes  # slow to import, and rarely needed
 
     name = getattr(file, "name", None)
     guessed = mimetypes.guess_type(os.path.basename(name))[0] if isinstance(name, str) else None
@@ -114,7 +122,7 @@ def _is_at_start(file: io.IOBase) -> bool:
 
 
 def _bytes_left(file: Any) -> int | None:
-    """Bytes from here to the end of a file, None for what cannot be sought in."""
+    """Bytes from here to the end of a file, None for one that is not seekable."""
     try:
         here = file.tell()
         end = file.seek(0, io.SEEK_END)

@@ -1,9 +1,10 @@
-"""CircuitBreaker: v1.2's breaker on the native decider (contract connection_pool, section 3)."""
+"""v1.2's CircuitBreaker on the native state machine."""
 
 from __future__ import annotations
 
 import asyncio
 import copyreg
+import operator
 from collections.abc import Callable
 from typing import Any
 
@@ -12,37 +13,97 @@ from peercore.base.native import native
 from peercore.compat import V1_2, check_compat
 from peercore.pool.config import CircuitState
 
-_ATTRIBUTES = (
-    "failure_threshold",
-    "recovery_timeout",
-    "half_open_max_calls",
-    "state",
-    "failure_count",
-    "success_count",
-    "last_failure_time",
-    "_in_flight",
-)
-"""What a v1.2 object has in its `__dict__` beside `_lock`. The last failure comes after the state that it dates."""
+_STATES = (CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)
+_MAX_IN_FLIGHT = 65536
+
+
+class _Attribute:
+    """An attribute whose value the native breaker holds. A number reads back as it was given, until it changes there.
+
+    It can be deleted, because that is how `unittest.mock.patch` undoes itself.
+    """
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, breaker: CircuitBreaker | None, owner: type | None = None) -> Any:
+        if breaker is None:
+            return self
+        given = breaker._given.get(self._name, ())
+        if given is None:
+            raise AttributeError(f"{self._name} was deleted from this circuit breaker")
+        stored = getattr(_core.BreakerState(breaker), self._name)
+        if self._name == "state":
+            return _STATES[stored]
+        return given[0] if given and given[1] == stored else stored
+
+    def __set__(self, breaker: CircuitBreaker, value: Any) -> None:
+        state = _core.BreakerState(breaker)
+        if self._name == "_in_flight" and not 0 <= operator.index(value) <= _MAX_IN_FLIGHT:
+            raise ValueError(f"_in_flight must be from 0 to {_MAX_IN_FLIGHT}, got {value!r}")
+        setattr(state, self._name, _state_index(value) if self._name == "state" else value)
+        breaker._given[self._name] = value, getattr(state, self._name)
+
+    def __delete__(self, breaker: CircuitBreaker) -> None:
+        breaker._given[self._name] = None
+
+
+def _state_index(state: Any) -> int:
+    """By value, so that a member of another copy of the enum is accepted too."""
+    try:
+        return _STATES.index(CircuitState(state.value))
+    except (AttributeError, ValueError):
+        raise TypeError(f"state must be a CircuitState, got {state!r}") from None
 
 
 class CircuitBreaker(_core.CircuitBreaker):
-    """Keeps calls from a peer that fails. Thread-safe; needs no running event loop.
+    """Stops calls to a peer that keeps failing. Thread-safe; needs no running event loop.
 
-    failure_threshold: failures in a row (int) that open it. recovery_timeout: seconds that it stays open, counted from
-    the moment it opened, and that a probe may hold its slot. half_open_max_calls: probes (int) that it then admits, and
-    successes that close it; below 1 counts as 1.
-    clock: callable returning seconds as float, used for everything in place of the machine's clocks.
-    compat: "v1.2" selects v1.2's half-open admission: one probe more than configured, and only `record_completion`
-    frees a slot.
+    A success or failure frees its probe's slot; a `record_completion` after it frees no second one. `can_execute_now`
+    and the other `_now` methods are the same without the await.
 
-    Attributes, all of which can be set: the three parameters, `state` (CircuitState), `failure_count`, `success_count`,
-    `last_failure_time` (epoch seconds or None). `trips`: how often it has opened (int), read only. A success or failure
-    frees the slot of its probe; the `record_completion` that v1.2's callers let follow frees no second one (F13, F14).
-    Time is the monotonic clock's (F35). `can_execute_now` and so on are the same without the await. Raises TypeError
-    for settings that are no numbers, ValueError for another `compat`.
+    Parameters
+    ----------
+    failure_threshold
+        Consecutive failures that open it.
+    recovery_timeout
+        Seconds that it stays open, and that a probe may hold its slot.
+    half_open_max_calls
+        Probes that it admits while half open, and successes that close it. Below 1 counts as 1.
+    clock
+        Returns seconds; replaces the monotonic and the wall clock.
+    compat
+        "v1.2" admits one probe more than configured, and only `record_completion` frees a slot.
+
+    Attributes
+    ----------
+    state, failure_count, success_count, last_failure_time
+        Can be set, like the first three parameters. The time is epoch seconds, or None.
+
+    Raises
+    ------
+    TypeError, ValueError
+        A setting is not a number, or `compat` is unknown.
     """
 
-    __slots__ = ("_loop_lock",)
+    __slots__ = ("__weakref__", "_given", "_loop_lock")
+    _given: dict[str, tuple[Any, Any] | None]
+
+    # In the order in which a pickle is restored: the last failure dates the state.
+    failure_threshold = _Attribute()
+    recovery_timeout = _Attribute()
+    half_open_max_calls = _Attribute()
+    state = _Attribute()
+    failure_count = _Attribute()
+    success_count = _Attribute()
+    last_failure_time = _Attribute()
+    _in_flight = _Attribute()
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        """Return a breaker whose attributes work even if a subclass never calls `__init__`."""
+        self = super().__new__(cls)
+        self._given = {}
+        return self
 
     def __init__(
         self,
@@ -53,9 +114,13 @@ class CircuitBreaker(_core.CircuitBreaker):
         clock: Callable[[], float] | None = None,
         compat: str | None = None,
     ) -> None:
-        super().__init__(
-            failure_threshold, recovery_timeout, half_open_max_calls, v1_2=check_compat(compat), clock=clock
-        )
+        if clock is not None and not callable(clock):
+            raise TypeError(f"clock must be callable, got {clock!r}")
+        _core.BreakerState(self).reset(check_compat(compat), clock)
+        self._given = {}
+        self.failure_threshold = failure_threshold
+        self.recovery_timeout = recovery_timeout
+        self.half_open_max_calls = half_open_max_calls
         self._loop_lock: asyncio.Lock | None = None
 
     @native("circuit_breaker.can_execute")
@@ -75,8 +140,17 @@ class CircuitBreaker(_core.CircuitBreaker):
 
     @native("circuit_breaker.record_completion")
     async def record_completion(self) -> None:
-        """Record that a call has ended, however. Needed only where neither success nor failure was recorded."""
+        """Record that a call has ended, in any way. Needed only where neither success nor failure was recorded."""
         self.record_completion_now()
+
+    @property
+    def trips(self) -> int:
+        """How often it has opened."""
+        return _core.BreakerState(self).trips
+
+    @property
+    def _v1_2(self) -> bool:
+        return _core.BreakerState(self).v1_2
 
     @property
     def _lock(self) -> asyncio.Lock:
@@ -121,4 +195,5 @@ class CircuitBreaker(_core.CircuitBreaker):
         )
 
 
-CircuitBreaker._bind(CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)
+_ATTRIBUTES = tuple(name for name, value in vars(CircuitBreaker).items() if isinstance(value, _Attribute))
+CircuitBreaker._bind()

@@ -1,4 +1,4 @@
-"""One call of `request`: its options read and checked, before anything is sent (contract section 4)."""
+"""One call of `request`: its options read and checked, before anything is sent."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ OWN = frozenset(
         "fingerprint", "trace_request_ctx",
     }
 )  # fmt: skip
-"""Options that aiohttp is not handed: they are done around it, or said to it in another way."""
+"""Options that aiohttp is not handed: they are done around it, or passed in another form."""
 
 AIOHTTP_ONLY = frozenset(
     {
@@ -40,8 +40,8 @@ AIOHTTP_ONLY = frozenset(
 )  # fmt: skip
 """Options that go through an aiohttp session, as everything did in v1.2, unless they have their default value."""
 
-SHORTEST = 0.001
-"""Seconds that stand for "no time left": 0 would be no bound at all."""
+MIN_TIMEOUT_S = 0.001
+"""Seconds that stand for "no time left": 0 would mean no timeout."""
 
 MAX_REDIRECTS = 10
 
@@ -50,7 +50,7 @@ UNLIMITED_REDIRECTS = 1000
 
 
 class Timeouts(NamedTuple):
-    """Seconds, named as in aiohttp's ClientTimeout; None is no bound.
+    """Seconds, named as in aiohttp's ClientTimeout; None is no timeout.
 
     connect: waiting for a connection and making one. sock_connect: only making one. sock_read: the peer's silence.
     """
@@ -65,8 +65,7 @@ class Timeouts(NamedTuple):
 class Call:
     """What one request asks for. `headers`: pairs in the caller's order, names as given.
 
-    uploading: once the answer has begun, the task that sends the body, if that came in pieces. sent: bytes of it may
-    have left, in any attempt, whatever became of where their answer led."""
+    uploading: the task that sends a streamed body. sent: some attempt may have sent bytes of the request."""
 
     method: str
     path: str
@@ -101,7 +100,7 @@ def read_call(
 ) -> Call:
     """Return the call that `options`, the keywords of `request`, describe.
 
-    Raises TypeError for an option nobody knows, or a value of the wrong type; ValueError for a value out of range.
+    Raises TypeError for an unknown option, or a value of the wrong type; ValueError for a value out of range.
     """
     unknown = [name for name in options if name not in NATIVE and name not in AIOHTTP_ONLY]
     if unknown:
@@ -202,7 +201,7 @@ def _text(what: str, value: Any) -> str:
 
 
 def _timeouts(options: dict[str, Any], defaults: Timeouts) -> Timeouts:
-    """`timeout=` is seconds in all, or an aiohttp ClientTimeout, or None for no bound at all."""
+    """`timeout=` is seconds in all, or an aiohttp ClientTimeout, or None for no timeout."""
     if "timeout" not in options:
         return defaults
     given = options["timeout"]

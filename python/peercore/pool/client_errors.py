@@ -11,7 +11,7 @@ class ClientError(Exception):
 
 
 class ClientConnectionError(ClientError):
-    """Something about the connection."""
+    """The connection failed."""
 
 
 class ClientOSError(ClientConnectionError, OSError):
@@ -19,11 +19,11 @@ class ClientOSError(ClientConnectionError, OSError):
 
 
 class ClientConnectorError(ClientOSError):
-    """No connection came about."""
+    """Connecting failed."""
 
 
 class ClientSSLError(ClientConnectorError):
-    """Something about TLS."""
+    """TLS failed."""
 
 
 class ClientConnectorSSLError(ClientSSLError, ssl.SSLError):
@@ -31,11 +31,11 @@ class ClientConnectorSSLError(ClientSSLError, ssl.SSLError):
 
 
 class ClientConnectorCertificateError(ClientSSLError, ssl.CertificateError):
-    """The certificate is not one to trust."""
+    """The certificate is not trusted."""
 
 
 class ServerConnectionError(ClientConnectionError):
-    """The server ended the connection, or did not answer."""
+    """The server ended the connection, or did not respond."""
 
 
 class ServerDisconnectedError(ServerConnectionError):
@@ -51,11 +51,11 @@ class ConnectionTimeoutError(ServerTimeoutError):
 
 
 class ClientPayloadError(ClientError):
-    """The answer's body is not whole, or not what its head says."""
+    """The response's body is incomplete, or does not match its head."""
 
 
 class ClientResponseError(ClientError):
-    """The answer says that the request failed."""
+    """The response says that the request failed."""
 
 
 class ContentTypeError(ClientResponseError):
@@ -67,4 +67,4 @@ class TooManyRedirects(ClientResponseError):
 
 
 class InvalidURL(ClientError, ValueError):
-    """A URL is none."""
+    """A URL is invalid."""

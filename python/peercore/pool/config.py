@@ -1,4 +1,4 @@
-"""v1.2's dataclasses and enums of the connection pool (contract connection_pool, sections 1 and 2)."""
+"""v1.2's dataclasses and enums of the connection pool."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ class WebSocketState(Enum):
 class PeerConnectionPool:
     """How to reach a peer over HTTP. Times in seconds.
 
-    max_connections: most at once. max_keepalive: most that stay idle for over 2 s, up to keepalive_timeout.
+    max_connections: limit on connections. max_keepalive: limit on those idle for over 2 s, up to keepalive_timeout.
     connect_timeout: for a connection, or for waiting until one of this side's is free. total_timeout: for one attempt.
-    max_retries: attempts in total, 3 is three. failure_threshold, recovery_timeout, half_open_max_calls: of the
+    max_retries: attempts in total, the first included. failure_threshold, recovery_timeout, half_open_max_calls: of the
     peer's CircuitBreaker.
     """
 
@@ -72,7 +72,7 @@ class WebSocketConnectionConfig:
 class ConnectionMetrics:
     """Counters of the requests to a peer.
 
-    avg_response_time_ms: over the requests that were answered (fault F18: v1.2 counts failed ones in, with 0 ms).
+    avg_response_time_ms: over successful requests only; v1.2 includes failed ones as 0 ms.
     last_failure: epoch seconds, or None.
     """
 
@@ -85,7 +85,7 @@ class ConnectionMetrics:
     last_failure: Optional[float] = None  # noqa: UP045
 
     def record_success(self, response_time_ms: float) -> None:
-        """Count a request that was answered after `response_time_ms` milliseconds."""
+        """Count a request that succeeded after `response_time_ms` milliseconds."""
         self.total_requests += 1
         self.successful_requests += 1
         before = self.avg_response_time_ms * (self.successful_requests - 1)
@@ -110,8 +110,7 @@ class ConnectionMetrics:
 class WebSocketMetrics:
     """Counters of the WebSocket of a peer.
 
-    last_heartbeat: epoch seconds of the last one, or None. avg_latency_ms: over the heartbeats that were answered
-    (fault F19: v1.2 weighs with the number of messages, and measures how long sending took).
+    last_heartbeat: epoch seconds of the last one, or None. avg_latency_ms: the mean round trip of heartbeats.
     """
 
     connections_established: int = 0
@@ -139,11 +138,11 @@ class WebSocketMetrics:
             self.messages_received += 1
 
     def record_reconnection(self) -> None:
-        """Count a connection made anew."""
+        """Count a reconnection."""
         self.reconnections += 1
 
     def record_heartbeat(self, latency_ms: float) -> None:
-        """Count a heartbeat that was answered now, `latency_ms` milliseconds after it was sent."""
+        """Count a heartbeat whose response arrived now, `latency_ms` milliseconds after it was sent."""
         self.last_heartbeat = time.time()
         self._heartbeats += 1
         self.avg_latency_ms = (self.avg_latency_ms * (self._heartbeats - 1) + latency_ms) / self._heartbeats

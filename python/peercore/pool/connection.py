@@ -10,11 +10,11 @@ from typing import Any
 from peercore.pool.response import FullResponse, PooledResponse
 
 Send = Callable[[str, str, bool, dict[str, Any], bool], Awaitable[Any]]
-"""Sends over the connection: method, path, read_response, keywords, whether the whole answer is wanted."""
+"""Sends over the connection: method, path, read_response, keywords, whether the whole response is wanted."""
 
 
 class PeerConnection:
-    """A connection that nobody else uses meanwhile: ``async with pool.acquire(peer_id) as connection``.
+    """A connection reserved for one caller: ``async with pool.acquire(peer_id) as connection``.
 
     Its methods take, return and raise what those of the pool do. Requests wait for each other. When the peer ends the
     connection, or it breaks, the next request takes another one from the pool. Belongs to the event loop it was
@@ -24,13 +24,13 @@ class PeerConnection:
     def __init__(self, send: Send) -> None:
         self._send = send
         self._loop = asyncio.get_running_loop()
-        self._turn = asyncio.Lock()
+        self._busy = asyncio.Lock()
         self._open: weakref.ref[PooledResponse] | None = None
         self._ended = False
 
     async def request(self, method: str, path: str, read_response: bool = True, **kwargs: Any) -> Any:
-        """As the pool's `request`. An open answer has to be read or released before the next request."""
-        return await self._ask(method, path, read_response, kwargs, False)
+        """As the pool's `request`. An open response has to be read or released before the next request."""
+        return await self._request(method, path, read_response, kwargs, False)
 
     async def get(self, path: str, **kwargs: Any) -> Any:
         """`request` with GET."""
@@ -41,26 +41,26 @@ class PeerConnection:
         return await self.request("POST", path, **kwargs)
 
     async def request_full(self, method: str, path: str, **kwargs: Any) -> FullResponse:
-        """`request` whose answer comes whole: status, headers and body."""
-        answer: FullResponse = await self._ask(method, path, True, kwargs, True)
-        return answer
+        """As `request`, but return the status and the headers with the body."""
+        response: FullResponse = await self._request(method, path, True, kwargs, True)
+        return response
 
     def end(self) -> None:
         """Take no further requests."""
         self._ended = True
 
-    async def _ask(self, method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:
+    async def _request(self, method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("this connection belongs to another event loop, the one on which it was acquired")
-        async with self._turn:
+        async with self._busy:
             if self._ended:
                 raise RuntimeError("this connection was given back to its pool")
             before = self._open() if self._open is not None else None
             if before is not None and not before.closed:
-                raise RuntimeError("the last answer on this connection was neither read to its end nor released")
-            answer = await self._send(method, path, read_response, options, whole)
-            self._open = weakref.ref(answer) if isinstance(answer, PooledResponse) else None
-            return answer
+                raise RuntimeError("the last response on this connection was neither read to its end nor released")
+            response = await self._send(method, path, read_response, options, whole)
+            self._open = weakref.ref(response) if isinstance(response, PooledResponse) else None
+            return response
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {'given back' if self._ended else 'in use'}>"

@@ -12,7 +12,7 @@ _imported: ModuleType | None = None
 async def import_errors() -> ModuleType:
     """Return `peercore.pool.errors`. The first time it is imported in another thread, and the loop goes on meanwhile.
 
-    Asked for when there is something to raise, and not before: most processes never need it."""
+    Call it only when there is something to raise: most processes never need it."""
     global _imported
     if _imported is None:
         _imported = await asyncio.to_thread(importlib.import_module, "peercore.pool.errors")

@@ -1,7 +1,7 @@
-"""What a request fails with: kinds of aiohttp's classes where aiohttp is installed, of equal-named ones otherwise.
+"""What a request fails with: subclasses of aiohttp's classes where aiohttp is installed, of equal-named ones otherwise.
 
-Callers of v1.2 catch `aiohttp.ClientError` and its subclasses (contract/connection_pool, section 4.1). aiohttp takes
-half a second to import, so this module is imported when the first request fails, by `error_import`.
+Callers of v1.2 catch `aiohttp.ClientError` and its subclasses. aiohttp takes half a second to import, so
+`error_import` imports this module when the first request fails.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class PeerTlsError(_Connecting, base.ClientConnectorSSLError):
 
 
 class PeerCertificateError(_Connecting, base.ClientConnectorCertificateError):
-    """The peer's certificate is not one to trust; the text says why."""
+    """The peer's certificate is not trusted; the text says why."""
 
     @property
     def certificate_error(self) -> OSError | None:
@@ -108,7 +108,7 @@ class PeerCertificateError(_Connecting, base.ClientConnectorCertificateError):
 
 
 class PeerConnectTimeout(ConnectionTimeoutError):  # type: ignore[misc]
-    """No connection to the peer came about within `connect_timeout`."""
+    """No connection to the peer was made within `connect_timeout`."""
 
 
 class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
@@ -120,7 +120,7 @@ class PeerReadTimeout(_SocketTimeout):  # type: ignore[misc]
 
 
 class PeerDisconnected(base.ServerDisconnectedError):
-    """The connection ended before the answer was whole."""
+    """The connection ended before the response was complete."""
 
 
 class PeerReset(PeerDisconnected, base.ClientOSError):
@@ -132,11 +132,11 @@ class BodyTruncated(PeerDisconnected, base.ClientPayloadError):
 
 
 class BadAnswer(base.ClientPayloadError):
-    """The answer is not HTTP/1.1, or its content does not decode."""
+    """The response is not HTTP/1.1, or its content does not decode."""
 
 
 class AnswerTooLarge(BadAnswer):
-    """The answer is larger than the limits allow, as sent or once decoded."""
+    """The response is larger than the limits allow, as sent or once decoded."""
 
 
 class WebSocketError(base.ClientError):
@@ -176,14 +176,14 @@ class _ResponseError(_Text):
 
 
 class StatusError(_ResponseError, base.ClientResponseError):
-    """The peer answered with a status of 400 or more, and the caller asked for an exception."""
+    """The peer responded with a status of 400 or more, and the caller asked for an exception."""
 
     def _text(self) -> str:
         return f"{self.status} {self.message}".rstrip()
 
 
 class ServerError(_ResponseError, base.ClientError):
-    """The peer answered with a status of 500 or more, the last time it was tried.
+    """The peer responded with a status of 500 or more, the last time it was tried.
 
     Attributes: those of aiohttp's ClientResponseError, and `body`: bytes.
     """
@@ -232,7 +232,7 @@ class BodyIsGone(base.ClientPayloadError):
 
 
 class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
-    """The peer's base URL is no URL. Attribute: `url`."""
+    """The peer's base URL is invalid. Attribute: `url`."""
 
     url = ""
 
@@ -241,7 +241,7 @@ class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
 
 
 class InvalidRedirect(InvalidAddress, BadAnswer, _InvalidRedirect):  # type: ignore[misc]
-    """A redirect leads to what is no URL."""
+    """A redirect leads to an invalid URL."""
 
 
 class NonHttpRedirect(BadAnswer, _NonHttpRedirect):  # type: ignore[misc]

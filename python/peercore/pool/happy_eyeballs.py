@@ -18,14 +18,14 @@ async def connect(host: str, port: int) -> socket.socket:
     """Return a connected socket. Raises OSError: the host has no address, or what each of them failed with."""
     loop = asyncio.get_running_loop()
     waiting = _alternating(await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-    under_way: set[asyncio.Task[socket.socket]] = set()
+    running: set[asyncio.Task[socket.socket]] = set()
     errors: list[BaseException] = []
     try:
-        while waiting or under_way:
+        while waiting or running:
             if waiting:
-                under_way.add(loop.create_task(_attempt(waiting.pop(0))))
-            done, under_way = await asyncio.wait(
-                under_way, timeout=ATTEMPT_DELAY_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
+                running.add(loop.create_task(_attempt(waiting.pop(0))))
+            done, running = await asyncio.wait(
+                running, timeout=ATTEMPT_DELAY_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
             )
             connected = [each.result() for each in done if each.exception() is None]
             for late in connected[1:]:
@@ -34,7 +34,7 @@ async def connect(host: str, port: int) -> socket.socket:
                 return connected[0]
             errors += [error for each in done if (error := each.exception())]
     finally:
-        for each in under_way:
+        for each in running:
             if not (each.cancel() or each.cancelled() or each.exception()):  # connected as the caller gave up
                 each.result().close()
     raise errors[0] if len(errors) == 1 else OSError("; ".join(map(str, errors)))
@@ -53,7 +53,7 @@ async def _attempt(address: Any) -> socket.socket:
 
 
 def _alternating(addresses: list[Any]) -> list[Any]:
-    """The families take turns, beginning with that of the first (RFC 8305, section 4)."""
+    """Interleave the address families, beginning with that of the first (RFC 8305, section 4)."""
     first = [each for each in addresses if each[0] == addresses[0][0]]
     others = [each for each in addresses if each[0] != addresses[0][0]]
     return [each for each in chain(*zip_longest(first, others)) if each is not None]

@@ -1,10 +1,10 @@
-"""PooledConnectionManager: v1.2's HTTP pool on the native client (contract connection_pool, section 4)."""
+"""PooledConnectionManager: v1.2's HTTP pool on the native client."""
 
 from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import fields
 from typing import Any
@@ -53,20 +53,30 @@ class SessionsView(Mapping[str, Peer]):
 class PooledConnectionManager(_core.HttpPool):
     """HTTP/1.1 requests to registered peers over kept connections, with retries and a circuit breaker for each.
 
-    default_max_connections, default_max_keepalive, default_keepalive_timeout: of peers registered without their own.
-    raise_for_status: raise for every status of 400 or more; also per call.
-    retry_timeouts: repeat idempotent requests that took too long. retry_non_idempotent: repeat POST and PATCH although
-    the peer may have acted on them. retry_jitter: share (0 to 1) by which delays vary.
-    breaker_per_attempt: the breaker counts attempts instead of requests.
-    ignore_unknown_options: keywords that `register_peer` does not know are ignored instead of refused.
-    max_answer_bytes: most bytes of an answer that is read as a whole, as sent and decoded.
-    step_directly: resume the Task that awaits an answer when the answer has been read, one turn of the loop earlier
-    than asyncio would. receive_spin: seconds (at most 0.01; 0.00006 is a good value) for which a request that is alone
-    under way holds its loop up and looks for the answer: quicker than waking an idle core, and the core is busy.
-    compat: "v1.2" selects v1.2's side of every one of these decisions.
+    Works on several event loops and without `start()`; a connection belongs to the loop that opened it.
 
-    Usable from several event loops, also one after the other, and without `start()`; connections belong to the loop
-    they were made on. Constructors and `register_peer` need no running loop. Source: contract sections 4, 7, 8.
+    Parameters
+    ----------
+    default_max_connections, default_max_keepalive, default_keepalive_timeout
+        For peers that are registered without their own.
+    raise_for_status
+        Raise for every status of 400 or more. Can also be given per call.
+    retry_timeouts, retry_non_idempotent
+        Retry after a timeout; retry POST and PATCH although the peer may have acted on them.
+    retry_jitter
+        Fraction (0 to 1) by which delays vary.
+    breaker_per_attempt
+        The circuit breaker counts attempts instead of requests.
+    ignore_unknown_options
+        `register_peer` ignores unknown keywords instead of raising.
+    max_answer_bytes
+        Limit on a response that is read as a whole, both as sent and decoded.
+    step_directly
+        Resume the awaiting Task as soon as its response is read, one loop iteration earlier than asyncio would.
+    receive_spin
+        Seconds (at most 0.01; try 0.00006) to busy-poll for the response to the only request in flight.
+    compat
+        "v1.2" makes v1.2's behaviour the default of these options.
     """
 
     def __init__(
@@ -119,14 +129,14 @@ class PooledConnectionManager(_core.HttpPool):
             self._loop_lock = asyncio.Lock()
         return self._loop_lock
 
-    # -- life
+    # -- lifetime
 
     async def start(self) -> None:
         """Nothing needs starting: connections are made when they are needed. May be called again."""
         loop_io.sweep()
 
     async def stop(self) -> None:
-        """End every connection, fail what is under way, and forget the peers with their statistics (fault F34).
+        """Close every connection, fail the requests in flight, and forget the peers with their statistics.
 
         `compat="v1.2"` keeps the statistics. The manager can be used again afterwards.
         """
@@ -138,20 +148,28 @@ class PooledConnectionManager(_core.HttpPool):
         for session in sessions:
             await session.aclose()
         loop_io.sweep()
-        await asyncio.sleep(0)  # those who waited learn of it
+        await asyncio.sleep(0)  # lets the failed requests run
 
     # -- peers
 
     def register_peer(self, peer_id: str, base_url: str, **kwargs: Any) -> PeerConnectionPool:
-        """Register a peer, or give a registered one new settings (fault F29).
+        """Register a peer, or give a registered one new settings. Needs no running loop.
 
-        Its statistics stay, and so does its breaker, unless the URL is another: what failed was the old address.
+        A registered peer keeps its statistics, and the state of its breaker unless the URL changes.
 
-        base_url: `http://`, `https://`, or `http+unix://%2Fpath%2Fof.sock`, with a path prefix if any; a slash at its
-        end is dropped. A URL that is none is reported by the first request. Keywords: the fields of PeerConnectionPool;
-        for https also `verify` (bool), `ca_file` (path), `client_cert` and `client_key` (paths of PEM files) and
-        `spki_pins` (SHA-256 digests of public keys, bytes or hex). Returns the configuration, which may be changed in
-        place for the time-outs and `max_retries`. Raises TypeError for other keywords.
+        Parameters
+        ----------
+        base_url
+            `http://`, `https://` or `http+unix://%2Fpath%2Fof.sock`, with an optional path prefix. An invalid one is
+            reported by the first request.
+        **kwargs
+            The fields of PeerConnectionPool. For https also `verify`, `ca_file`, `client_cert`, `client_key` (paths of
+            PEM files) and `spki_pins` (SHA-256 digests of public keys, bytes or hex). Others raise TypeError.
+
+        Returns
+        -------
+        PeerConnectionPool
+            The configuration. Its timeouts and `max_retries` may be changed in place.
         """
         tls = client_tls({name: kwargs.pop(name) for name in _TLS if name in kwargs})
         if not self._options.ignore_unknown_options:
@@ -162,7 +180,7 @@ class PooledConnectionManager(_core.HttpPool):
             "max_connections": self.default_max_connections,
             "max_keepalive": self.default_max_keepalive,
             "keepalive_timeout": self.default_keepalive_timeout,
-            **{name: value for name, value in kwargs.items() if name in self._honoured},
+            **{name: value for name, value in kwargs.items() if name in self._config_fields},
         }
         config = PeerConnectionPool(peer_id, base_url.rstrip("/"), **given)
         known = self._peers.get(peer_id)
@@ -187,21 +205,21 @@ class PooledConnectionManager(_core.HttpPool):
         return config
 
     @property
-    def _honoured(self) -> tuple[str, ...]:
-        """v1.2 does not take `half_open_max_calls` (fault F27)."""
+    def _config_fields(self) -> tuple[str, ...]:
+        """v1.2 does not take `half_open_max_calls`."""
         return tuple(name for name in _CONFIG if name != "half_open_max_calls" or not self._options.v1_2)
 
     def _publish(self, peer: Peer) -> None:
         """Let the native methods find the peer, unless Python has to look at every request to it."""
         if peer.native is not None and not self._options.breaker_per_attempt and not self._options.v1_2:
-            self._natives[peer.peer_id] = peer.native
+            self._natives[peer.peer_id] = (peer.native, peer, peer.config, peer.breaker, peer.metrics)
         else:
             self._natives.pop(peer.peer_id, None)
 
     def unregister_peer(self, peer_id: str) -> None:
-        """Forget a peer and end its connections; requests under way fail with PeerNotRegisteredError (F30, F31).
+        """Forget a peer and close its connections; requests in flight fail with PeerNotRegisteredError.
 
-        Needs no running loop. Unknown ids are fine.
+        Needs no running loop. An unknown id is ignored.
         """
         self._natives.pop(peer_id, None)
         self._pools.pop(peer_id, None)
@@ -215,20 +233,34 @@ class PooledConnectionManager(_core.HttpPool):
 
     @native("http_pool.request")
     async def request(self, peer_id: str, method: str, path: str, read_response: bool = True, **kwargs: Any) -> Any:
-        """Send a request; return its answer's body: parsed JSON (None when empty) or text, by the content type.
+        """Send a request and return the response's body.
 
-        path: appended to the peer's URL, after a slash if it has none. read_response: False returns an open
-        PooledResponse instead, for the caller to read and release.
-        Keywords: those of `aiohttp.ClientSession.request`, with its defaults: redirects are followed and the peer's
-        cookies are sent back. `data` may also be an iterable of bytes, and `ssl` a CA file. Besides them: `deadline`
-        (seconds for all attempts together) and `retry` (True: may be repeated whatever its method). Cookies need
-        aiohttp to be installed. So do the rare keywords (`proxy`, `compress`, `middlewares` …), with which the request
-        goes through an aiohttp session.
+        Parameters
+        ----------
+        path
+            Appended to the peer's URL, after a slash if it has none.
+        read_response
+            False returns an open PooledResponse, which the caller reads and releases.
+        **kwargs
+            Those of `aiohttp.ClientSession.request`, with its defaults. `data` may also be an iterable of bytes, and
+            `ssl` a CA file. Also `deadline` (seconds for all attempts) and `retry` (True: retry whatever the method).
+            Cookies need aiohttp, and so do `proxy`, `compress`, `middlewares` and other rare ones.
 
-        Raises PeerNotRegisteredError, CircuitBreakerOpenError; aiohttp.ClientError when the last attempt failed (its
-        subclass ServerError, with `status`, for 500 and more); TimeoutError when `total_timeout` passed; TypeError and
-        ValueError, before anything is sent, for what may not be sent; JSONDecodeError and UnicodeDecodeError for a body
-        that is not what its content type says. Source: contract section 4.1.
+        Returns
+        -------
+        object
+            Parsed JSON (None when empty) or text, by the content type.
+
+        Raises
+        ------
+        PeerNotRegisteredError, CircuitBreakerOpenError, TypeError, ValueError
+            Before anything is sent.
+        aiohttp.ClientError
+            The last attempt failed. For a status of 500 or more it is a ServerError, with `status`.
+        TimeoutError
+            `total_timeout` passed.
+        json.JSONDecodeError, UnicodeDecodeError
+            The body does not match its content type.
         """
         peer = self._peer(peer_id)
         call = self._read(peer, method, path, read_response, kwargs)
@@ -246,10 +278,9 @@ class PooledConnectionManager(_core.HttpPool):
 
     @native("http_pool.submit")
     def submit(self, peer_id: str, method: str, path: str, **kwargs: Any) -> asyncio.Future[Any]:
-        """Send a request at once; return a future of what `request` returns or raises. Keywords as there.
+        """Send a request at once; return a future of what `request` returns or raises. Needs a running loop.
 
-        For many at a time: `gather`, `wait`, `wait_for` and `await` take the future as it is, where `request` needs a
-        Task for each. Cancelling it gives the request up. Raises RuntimeError without a running event loop.
+        Cheaper for many requests at a time, as it needs no Task. Cancelling the future abandons the request.
         """
         loop = asyncio.get_running_loop()
         return loop.create_task(self.request(peer_id, method, path, **kwargs))
@@ -259,7 +290,7 @@ class PooledConnectionManager(_core.HttpPool):
         task = asyncio.get_running_loop().create_task(rest)
         self._finishing.add(task)
 
-        def tell(task: asyncio.Task[Any]) -> None:
+        def forward(task: asyncio.Task[Any]) -> None:
             self._finishing.discard(task)
             error = None if task.cancelled() else task.exception()
             if outcome.done():
@@ -271,23 +302,22 @@ class PooledConnectionManager(_core.HttpPool):
             else:
                 outcome.set_result(task.result())
 
-        task.add_done_callback(tell)
+        task.add_done_callback(forward)
         return task
 
     async def request_full(self, peer_id: str, method: str, path: str, **kwargs: Any) -> FullResponse:
-        """`request` whose answer comes whole: status, headers and body (fault F7). Keywords and errors as there."""
+        """As `request`, but return the status and the headers with the body."""
         peer = self._peer(peer_id)
         call = self._read(peer, method, path, True, kwargs)
         call.whole = True
-        answer: FullResponse = await self._perform(peer, call)
-        return answer
+        response: FullResponse = await self._perform(peer, call)
+        return response
 
     @asynccontextmanager
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:
-        """Get one connection for several requests: ``async with pool.acquire(peer_id) as connection``.
+        """Reserve one connection for several requests: ``async with pool.acquire(peer_id) as connection``.
 
-        It is an idle one that is still good, or is made; it counts as one in use, and goes back at the end. Waiting
-        for it and failing to get it are as for `request`, whose errors it raises.
+        It counts as in use until the block ends. Waiting for it, and the errors, are as for `request`.
         """
         peer, lease = self._peer(peer_id), _core.HttpLease()
 
@@ -321,7 +351,7 @@ class PooledConnectionManager(_core.HttpPool):
         admission: _core.Admission,
         exchange: _core.HttpExchange,
     ) -> Any:
-        """Go on with a request whose first attempt was made natively and was not plainly answered."""
+        """Continue a request whose first attempt the fast path made but cannot finish."""
         return await perform(peer, self._read(peer, method, path, True, options), admission, exchange)
 
     def _peer(self, peer_id: str) -> Peer:
@@ -333,10 +363,10 @@ class PooledConnectionManager(_core.HttpPool):
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:
         return read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
 
-    # -- what it tells
+    # -- metrics
 
     async def get_metrics(self, peer_id: str | None = None) -> dict[str, Any]:
-        """Return the statistics of a peer, {} for an unknown one, or those of all by id. Keys: contract section 4."""
+        """Return the statistics of a peer, {} for an unknown one, or those of all peers by id."""
         if peer_id:
             metrics = self._metrics.get(peer_id)
             return {} if metrics is None else http_metrics(peer_id, metrics)
@@ -363,8 +393,7 @@ class PooledConnectionManager(_core.HttpPool):
 
 def _close_all(peers: Mapping[str, Peer]) -> None:
     """A manager that is dropped without `stop()` leaves no connection behind."""
-    each: Iterable[Peer] = list(peers.values())
-    for peer in each:
+    for peer in list(peers.values()):
         peer.close()
 
 

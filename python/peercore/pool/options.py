@@ -1,4 +1,4 @@
-"""The choices of contract/connection_pool section 8 for HTTP, each checked."""
+"""The options of the HTTP pool, checked."""
 
 from __future__ import annotations
 
@@ -7,15 +7,14 @@ from typing import NamedTuple
 from peercore.compat import V1_2, check_compat, side
 
 DEFAULT_MAX_ANSWER_BYTES = 64 << 20
-"""An answer is held in memory: 64 MiB of it, as sent and once decoded. Larger ones are read as a stream."""
+"""A response is held in memory. A larger one has to be read as a stream."""
 
-LONGEST_SPIN = 0.01
-"""Seconds for which a request may hold its event loop up."""
+MAX_SPIN_S = 0.01
+"""Seconds for which a request may block its event loop."""
 
 
 class HttpPoolOptions(NamedTuple):
-    """Every option of a PooledConnectionManager that v1.2 does not have. None stands for the default side, or for
-    v1.2's under `compat="v1.2"`."""
+    """The options that v1.2 does not have. None is the default, which `compat` decides."""
 
     raise_for_status: bool = False
     retry_timeouts: bool | None = None
@@ -30,7 +29,7 @@ class HttpPoolOptions(NamedTuple):
 
     @property
     def v1_2(self) -> bool:
-        """Whether v1.2's side was chosen as a whole. For resolved options."""
+        """Whether v1.2's behaviour was chosen. For resolved options."""
         return self.compat == V1_2
 
     def resolved(self) -> HttpPoolOptions:
@@ -41,8 +40,8 @@ class HttpPoolOptions(NamedTuple):
             raise ValueError(f"retry_jitter must be from 0 to 1, got {self.retry_jitter!r}")
         if self.max_answer_bytes < 1:
             raise ValueError(f"max_answer_bytes must be at least 1, got {self.max_answer_bytes!r}")
-        if not 0 <= self.receive_spin <= LONGEST_SPIN:
-            raise ValueError(f"receive_spin must be from 0 to {LONGEST_SPIN} seconds, got {self.receive_spin!r}")
+        if not 0 <= self.receive_spin <= MAX_SPIN_S:
+            raise ValueError(f"receive_spin must be from 0 to {MAX_SPIN_S} seconds, got {self.receive_spin!r}")
         return HttpPoolOptions(
             raise_for_status=self.raise_for_status,
             retry_timeouts=_choice(self.retry_timeouts, not v1_2),

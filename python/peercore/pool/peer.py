@@ -19,7 +19,7 @@ from peercore.pool.options import HttpPoolOptions
 from peercore.pool.tls import tls_settings
 
 MAX_VARIANTS = 16
-"""Other addresses and other TLS settings that calls led to, whose connections are kept, per peer."""
+"""Other origins and TLS settings per peer whose connections are kept."""
 
 
 class Peer:
@@ -34,6 +34,7 @@ class Peer:
         "native",
         "closed",
         "through_aiohttp",
+        "shared_slots",
         "pauses",
         "cookies",
         "sessions",
@@ -58,17 +59,18 @@ class Peer:
         self.options = options
         self.closed = False
         self.through_aiohttp = 0  # attempts
+        self.shared_slots: set[_core.HttpExchange] = set()  # reserved for connections of a variant
         self.pauses: set[asyncio.Future[None]] = set()  # of requests that wait for their next attempt
         self.cookies = Cookies()
         self.sessions = Sessions()
         self._tls = tls
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
-        self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish what they are at
-        self._past: dict[str, Any] = {}  # counters of connections that are no more
+        self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish those in flight
+        self._past: dict[str, Any] = {}  # counters of closed connections
         self.native = self._connect(config.base_url, tls)
 
     def _connect(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer | None:
-        """Return the connections to a URL; None when it is not one, which its requests are told."""
+        """Return the connections to a URL; None if it is invalid, which each request then reports."""
         with suppress(ValueError, TypeError):
             return self._connect_to(url, tls)
         return None
@@ -78,10 +80,6 @@ class Peer:
         try:
             return _core.HttpPeer(
                 ascii_url(url),
-                owner=self,
-                config=config,
-                breaker=self.breaker,
-                metrics=self.metrics,
                 raise_for_status=options.raise_for_status,
                 step_directly=options.step_directly,
                 receive_spin=options.receive_spin,
@@ -110,23 +108,16 @@ class Peer:
             self.native.has_cookies = bool(self.cookies.jar)
 
     def timeouts(self) -> Timeouts:
-        """Return the configured bounds; 0 is none, as in aiohttp."""
+        """Return the configured timeouts; 0 is none, as in aiohttp."""
         return Timeouts(self.config.total_timeout or None, self.config.connect_timeout or None)
 
-    def schedule(self, call: Call) -> _core.HttpRetrySchedule:
-        """Return the plan of the call's attempts."""
-        options, attempts = self.options, self.config.max_retries
-        return _core.HttpRetrySchedule(
-            attempts=attempts if call.body.pieces is None else min(attempts, 1),  # the body is gone after the first
-            jitter=options.retry_jitter or 0.0,
-            retry_non_idempotent=bool(options.retry_non_idempotent),
-            retry_timeouts=bool(options.retry_timeouts),
-            repeatable=call.idempotent,
-            deadline=call.deadline,
-        )
+    def reserve(self, call: Call, total: float | None) -> _core.HttpExchange:
+        """Return an exchange that waits for one of `max_connections`, and holds it until it is cancelled."""
+        assert self.native is not None
+        return self.native.reserve(call.timeouts.connect or 0.0, total or 0.0)
 
     async def admit(self) -> _core.Admission | OverriddenAdmission | None:
-        """Return the breaker's leave to make a request, or None."""
+        """Return the breaker's permit for a request, or None."""
         admission: _core.Admission | None = _core.admit(self.breaker)
         if admission is not NotImplemented:
             return admission
@@ -164,10 +155,10 @@ class Peer:
                 self._variants.move_to_end(key)
         return native
 
-    # -- life
+    # -- lifetime
 
     def reconfigure(self, config: PeerConnectionPool, tls: dict[str, Any]) -> None:
-        """Take over new settings (fault F29): connections of the old ones serve what they are at, and end."""
+        """Apply new settings. Existing connections finish their requests and close."""
         has_moved = config.base_url != self.config.base_url
         old, self.config, self._tls = self.native, config, tls
         while self._variants:
@@ -184,7 +175,7 @@ class Peer:
             self._retire(old)
 
     def close(self) -> None:
-        """End every connection. Requests under way fail."""
+        """Close every connection. Requests in flight fail."""
         self.closed = True
         for each in (*self._natives(), *self._retired):
             each.close()
@@ -199,7 +190,7 @@ class Peer:
         self._retire(self._variants.popitem(last=False)[1])
 
     def _retire(self, old: _core.HttpPeer) -> None:
-        """Let connections end what they are at. Of those that have ended, keep what they have counted."""
+        """Let connections finish their requests. Keep only the counters of those that have closed."""
         old.retire()
         done = [each for each in self._retired if not each.connections]
         self._retired = [each for each in self._retired if each not in done] + [old]
@@ -212,11 +203,13 @@ class Peer:
     def counters(self) -> dict[str, Any]:
         """Return the counters of the peer's connections, those of other addresses and earlier settings included."""
         own = {"connections": {"through_aiohttp": self.through_aiohttp}}
+        if self.shared_slots:  # the variant counts each of them too
+            own["connections"]["in_use"] = -len(self.shared_slots)
         return merged_counters([own, self._past, *(each.counters() for each in (*self._natives(), *self._retired))])
 
 
 class OverriddenAdmission:
-    """The leave of a breaker whose methods callers have overridden: every outcome goes through those."""
+    """The permit of a breaker whose methods callers have overridden: every outcome goes through those."""
 
     still_admitted = True
 

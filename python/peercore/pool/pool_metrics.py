@@ -1,4 +1,4 @@
-"""What pools tell about themselves, as plain dicts (contract connection_pool, section 4; more under `snapshot`)."""
+"""The metrics of the pools, as plain dicts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from peercore.pool.config import ConnectionMetrics
 
 
 class SupportsSnapshot(Protocol):
-    """A pool that tells its figures."""
+    """A pool that reports its metrics."""
 
     def snapshot(self) -> Mapping[str, Mapping[str, Any]]:
         """Return peer id -> figures of that peer.
@@ -19,13 +19,13 @@ class SupportsSnapshot(Protocol):
         `queued` (int, messages that wait for the peer); `circuit_state` (str) and `circuit_trips` (int, times that the
         breaker has opened); `connections`: `in_use`, `idle`, `waiting` (int, now), `opened`, `reused`, `waited` (int so
         far), `evicted` (reason -> int so far), and whatever else the pool counts (name -> int so far); `latency`:
-        `count` (int), `sum_s` (float), `buckets` (longest time in s -> int, how many took no longer).
+        `count` (int), `sum_s` (float), `buckets` (upper bound in s -> cumulative count).
         """
         ...
 
 
 def http_metrics(peer_id: str, metrics: ConnectionMetrics) -> dict[str, Any]:
-    """Return the nine figures of a peer that v1.2's `get_metrics` tells, under v1.2's keys.
+    """Return the nine figures of a peer that v1.2's `get_metrics` returns, under v1.2's keys.
 
     success_rate: percent of all requests, 0.0 when there were none; it and the average are rounded to 2 decimals.
     """

@@ -1,4 +1,4 @@
-"""What the pool itself refuses, v1.2's three classes (contract/connection_pool, section 1)."""
+"""v1.2's three exception classes, for requests that the pool itself refuses."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ class ConnectionPoolError(Exception):
 
 
 class CircuitBreakerOpenError(ConnectionPoolError):
-    """The peer failed too often of late: its circuit breaker lets no request through.
+    """The peer failed too often: its circuit breaker lets no request through.
 
-    In v1.2 no `ConnectionPoolError`; who catches that catches this as well now.
+    Unlike in v1.2, it is a `ConnectionPoolError`.
     """
 
 
 class PeerNotRegisteredError(ConnectionPoolError):
-    """No peer of that id is registered, or it was unregistered while the request was under way."""
+    """No peer of that id is registered, or it was unregistered while the request was in flight."""

@@ -195,7 +195,7 @@ class FullResponse(_ResponseHead):
 
     def json(self) -> Any:
         """Parse the content as JSON, whatever its content type. Raises json.JSONDecodeError."""
-        return json.loads(self.content.decode(charset_of(self.content_type)))
+        return _loads(self.content.decode(charset_of(self.content_type)))
 
 
 class _Done:
@@ -209,7 +209,7 @@ class PooledResponse(_ResponseHead):
     """An open response, from `request(..., read_response=False)`: its head is there, its body is still to be read.
 
     The caller owns it: read it to the end, or `release()` it, or use it with `async with`. Until then it keeps its
-    connection; one that nobody refers to any more is released. Attributes and methods are those of aiohttp's
+    connection; one that is garbage collected is released. Attributes and methods are those of aiohttp's
     `ClientResponse`.
     """
 
@@ -239,7 +239,7 @@ class PooledResponse(_ResponseHead):
         return BodyReader(self._source.next_part)
 
     def iter_chunks(self) -> AsyncIterator[bytes]:
-        """Yield the body in parts as they arrive, decoded. The peer is slowed down when nobody takes them.
+        """Yield the body in parts as they arrive, decoded. The peer is slowed down while they are not read.
 
         Raises aiohttp.ClientConnectionError when the response was released before its end, RuntimeError while another
         Task waits for a part, and what the source of the request's body raises while that is still being sent."""
@@ -270,7 +270,7 @@ class PooledResponse(_ResponseHead):
         is_json = self.content_type.endswith(("/json", "+json"))
         if not content_type or content_type in self.content_type or (is_json and content_type == "application/json"):
             try:
-                return loads(text) if text else None
+                return _loads(text, loads) if text else None
             except json.JSONDecodeError:
                 if is_json:
                     raise
@@ -334,13 +334,20 @@ class _Source:
                     self._uploading.result()
                 return b""
             await exchange.progress()
-        raise (await import_errors()).ClientConnectionError("the answer was released before its end")
+        raise (await import_errors()).ClientConnectionError("the response was released before its end")
 
     def __del__(self) -> None:
-        """Release it later: this may run in any thread, and amid anything that its own thread is at."""
+        """Release it later: this may run in any thread, at any point."""
         if not self._exchange.complete:
             with suppress(RuntimeError):  # the loop was closed, and the connection with it
                 self._loop.call_soon_threadsafe(self._exchange.cancel)
+
+
+def _loads(text: str, loads: Callable[[str], Any] = json.loads) -> Any:
+    try:
+        return loads(text)
+    except RecursionError:
+        raise json.JSONDecodeError("JSON is nested too deeply", text, 0) from None
 
 
 def _named_charset(content_type: str) -> str | None:
@@ -366,5 +373,5 @@ def body_value(content: bytes, content_type: str) -> Any:
     "application/json" (None when empty), else text. Raises json.JSONDecodeError, UnicodeDecodeError."""
     if "application/json" in content_type.lower():
         content = content.strip()
-        return json.loads(content.decode(charset_of(content_type))) if content else None
+        return _loads(content.decode(charset_of(content_type))) if content else None
     return content.decode(charset_of(content_type))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import os
 import ssl as ssl_module
@@ -81,6 +82,15 @@ def _restrictions(context: ssl_module.SSLContext) -> Hashable:
             revocation_lists = context.cert_store_stats()["crl"]
     versions = (context.minimum_version, context.maximum_version, context.options)
     return context.verify_mode, context.check_hostname, context.verify_flags, revocation_lists, versions
+
+
+def raise_soon(interrupt: BaseException) -> None:
+    """Have the running loop raise what interrupted a ContextConnection."""
+
+    def throw() -> None:
+        raise interrupt
+
+    asyncio.get_running_loop().call_soon(throw)
 
 
 class ContextConnection:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 import weakref
 from collections.abc import Callable
 from typing import Any
 
 from peercore import _core
-from peercore.base.logs import get_logger
-
-logger = get_logger("services.connection_pool")
+from peercore.pool.body import json_text
 
 READ_BUFFER_BYTES = 64 * 1024
 NORMAL_CLOSURE = 1000
@@ -36,13 +33,13 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     send(str | bytes), send_json(object), receive() -> str | bytes, receive_json() -> object are awaited, as are `ping`
     and `close`. A message is on its way when `send` returns; awaiting it waits for a peer that reads slowly. Tasks that
-    wait for messages get one each, in turn; one that is cancelled loses none. With `on_message` every message goes to
-    that callback instead, which is called on the loop and must not block. Pings are answered by itself.
+    wait for messages get one each, in order; one that is cancelled loses none. With `on_message` every message goes to
+    that callback instead, which is called on the loop and must not block. It responds to pings itself.
 
     subprotocol: str, what the server chose, "" for none. closed: bool.
     When it is over, the methods raise WebSocketClosed (with `code` and `reason`), or WebSocketError if the server broke
     the protocol or sent a message above the limit; messages that came before are received first. permessage-deflate is
-    not spoken: wslay, which frames the messages, does not have it.
+    not supported: wslay, which frames the messages, does not have it.
     """
 
     def __init__(
@@ -82,8 +79,8 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         return self._error is not None
 
     @property
-    def holds_back(self) -> bool:
-        """Whether the server has to wait, as too many messages are unread. Its pongs come behind those."""
+    def reading_paused(self) -> bool:
+        """Whether reading is paused because too many messages are unread. Pongs are behind those."""
         transport = self._transport
         return transport is not None and not transport.is_closing() and not transport.is_reading()
 
@@ -101,11 +98,11 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         """Send a ping and wait for its pong; seconds between the two. Raises WebSocketClosed if none comes any more."""
         self._pings_sent += 1
         payload = self._pings_sent.to_bytes(8, "big")
-        answered: asyncio.Future[float] = self._loop.create_future()
-        self._pings[payload] = (time.monotonic(), answered)
+        pong: asyncio.Future[float] = self._loop.create_future()
+        self._pings[payload] = (time.monotonic(), pong)
         try:
             self._send_control(_PING, payload)
-            return await answered
+            return await pong
         finally:
             self._pings.pop(payload, None)
 
@@ -122,14 +119,16 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             self._send_close(code, reason.encode())
             self._error = _closed(code, reason)
             self._begin_closing(self._error)
-            if self._transport is not None and self.holds_back:  # the server's close frame is behind unread messages
+            if (
+                self._transport is not None and self.reading_paused
+            ):  # the server's close frame is behind unread messages
                 self._transport.resume_reading()
         if not receive_on:
             self._finish(self.error, cut=False)
         try:
             if not self._over.done():
                 await asyncio.wait([self._over], timeout=timeout)
-        finally:  # who gives up waiting wants it closed all the more
+        finally:  # also when the caller is cancelled
             self.abort()
 
     def abort(self) -> None:
@@ -154,7 +153,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             self.feed(received)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The transport's part: nothing comes or goes any more."""
+        """Fail all waiters and call `on_closed`."""
         self._finish(_closed(_ABNORMAL_CLOSURE, "" if exc is None else f"{type(exc).__name__}: {exc}"), cut=False)
         self._transport = None
         if self._cut_off is not None:
@@ -167,16 +166,16 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             on_closed(self)
 
     def eof_received(self) -> None:
-        """The transport's part: closes, since nobody who sends no more frames can answer a close frame."""
+        """Let the transport close: the server cannot send a close frame any more."""
         self._detach()
 
     def pause_writing(self) -> None:
-        """The transport's part: the peer does not read as fast as is sent."""
+        """Apply backpressure to senders."""
         self._set_write_paused(True)
         self._may_write.clear()
 
     def resume_writing(self) -> None:
-        """The transport's part: it does again."""
+        """Release the senders."""
         self._drains += 1
         self._may_write.set()
         self._set_write_paused(False)
@@ -190,13 +189,13 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def _dumps(self, message: Any) -> str:
         """JSON text of what the native writer does not know, or its error."""
-        return json.dumps(message, separators=(",", ":"))
+        return json_text(message, (",", ":"))
 
     def _on_pong(self, _code: int, payload: bytes) -> None:
-        if payload in self._pings:  # it answers the earlier ones too (RFC 6455, section 5.5.3)
-            for number, (sent, answered) in self._pings.items():
-                if number <= payload and not answered.done():
-                    answered.set_result(time.monotonic() - sent)
+        if payload in self._pings:  # it stands for the earlier ones too (RFC 6455, section 5.5.3)
+            for number, (sent, pong) in self._pings.items():
+                if number <= payload and not pong.done():
+                    pong.set_result(time.monotonic() - sent)
 
     def _on_close(self, code: int, reason: bytes) -> None:
         self._send_close(code, reason)
@@ -213,12 +212,12 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         self._loop.call_exception_handler(context)
 
     def _finish(self, error: Exception, *, cut: bool) -> None:
-        """Nothing is sent any more, and whoever waits is told. cut: close the transport, once all has gone out."""
+        """Stop sending and wake all waiters. cut: close the transport, once all has gone out."""
         error = self._error = self._error or error
         self._end(error)
-        for _, answered in self._pings.values():
-            if not answered.done():
-                answered.set_exception(error)
+        for _, pong in self._pings.values():
+            if not pong.done():
+                pong.set_exception(error)
         if cut and self._transport is not None:
             self._detach()
             self._transport.close()

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from bisect import insort
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from operator import itemgetter
 from typing import Any
 
 from peercore.base.logs import get_logger
+from peercore.base.wait_queue import WaitQueue
 from peercore.base.waiting import wait_for
 
 logger = get_logger("services.connection_pool")
 
-_PINGS_KEPT = 8
+_MAX_PINGS = 8
 
 
 class Heartbeat(dict[str, Any]):
@@ -23,45 +22,26 @@ class Heartbeat(dict[str, Any]):
 
 
 QUEUED, FAILED, LIVE = range(3)
-"""In which order messages go out: those that were queued, a live one whose connection failed, the other live ones."""
+"""Send priorities: queued messages, a live one whose connection failed, the other live ones."""
 
 
-class Line(list[tuple[int, asyncio.Event]]):
-    """Who may send to a peer next: places by rank, and then in the order in which they were taken. The event of the
-    first one is set.
-
-    loop: the event loop that it was made on; the places of one that was closed are never given up.
-    """
+class Line(WaitQueue):
+    """The senders that wait for one peer. `loop` is where it was made: the waiters of a closed loop never leave."""
 
     __slots__ = ("loop",)
+    enter, leave = WaitQueue.add, WaitQueue.remove
 
     def __init__(self) -> None:
         super().__init__()
         self.loop = running_loop()
 
-    async def turn(self, rank: int) -> None:
-        """Wait until those before this one have given up their places."""
-        place = self.enter(rank)
+    async def turn(self, priority: int) -> None:
+        """Wait until all earlier and more urgent waiters have left."""
+        waiter = self.add(priority)
         try:
-            while not place[1].is_set():  # one that was told of its turn may have been put back since
-                await place[1].wait()
+            await waiter.wait()
         finally:
-            self.leave(place)
-
-    def enter(self, rank: int) -> tuple[int, asyncio.Event]:
-        """Take a place, which is to be given up by `leave`."""
-        place = rank, asyncio.Event()
-        if self:
-            self[0][1].clear()
-        insort(self, place, key=itemgetter(0))
-        self[0][1].set()
-        return place
-
-    def leave(self, place: tuple[int, asyncio.Event]) -> None:
-        """Give a place up: it is over, or no longer waited for."""
-        self.remove(place)
-        if self:
-            self[0][1].set()
+            self.remove(waiter)
 
 
 @dataclass
@@ -87,14 +67,14 @@ class Link:
     received: what the metrics counted when last looked at; callers that read the socket themselves count only there.
     reopen: how this side opened it, and opens it again; None for one that was accepted.
     probation: the timer after which one that this side opened counts as stable; None from then on.
-    given_up: the pool itself disconnects the peer, as it is not heard any more: a `connect` that is under way goes on.
+    dropped_by_pool: the pool disconnects a silent peer; a `connect` in progress continues.
     """
 
     __slots__ = (
         "_pings",
         "closing",
         "flushing",
-        "given_up",
+        "dropped_by_pool",
         "last_traffic",
         "loop",
         "probation",
@@ -109,7 +89,7 @@ class Link:
         self.last_traffic = now
         self.received = received
         self.reopen = reopen
-        self.given_up = False
+        self.dropped_by_pool = False
         self.probation: asyncio.TimerHandle | None = None
         self.flushing: asyncio.Task[None] | None = None
         self.closing: asyncio.Task[None] | None = None
@@ -117,19 +97,19 @@ class Link:
 
     @property
     def unread(self) -> bool:
-        """Whether messages came that nobody has received yet; only known of a connection that this side opened."""
+        """Whether it has unread messages; known only for a connection that this side opened."""
         return self.reopen is not None and bool(self.websocket._has_message())
 
     def pinged(self, timestamp: str, now: float) -> None:
         """A ping with this timestamp went out."""
         self._pings[timestamp] = now
-        while len(self._pings) > _PINGS_KEPT:
+        while len(self._pings) > _MAX_PINGS:
             del self._pings[next(iter(self._pings))]
 
     def round_trip(self, message: Any, now: float) -> float | None:
-        """Seconds since the ping that `message` answers, as ``{"type": "pong", "timestamp": <that of the ping>}``.
+        """Seconds since the ping for which `message` is ``{"type": "pong", "timestamp": <that of the ping>}``.
 
-        None if it answers none.
+        None for any other message.
         """
         if not self._pings or not isinstance(message, dict) or message.get("type") != "pong":
             return None
@@ -167,8 +147,8 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
     return None
 
 
-def goes_on(task: asyncio.Task[None] | None) -> bool:
-    """Tell whether a task is under way on this loop; one of a loop that was closed never ends."""
+def is_running(task: asyncio.Task[None] | None) -> bool:
+    """Tell whether a task is running on this loop; one of a loop that was closed never ends."""
     return task is not None and not task.done() and task.get_loop() is running_loop()
 
 

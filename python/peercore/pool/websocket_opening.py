@@ -38,28 +38,38 @@ async def open_websocket(
     max_message_bytes: int = DEFAULT_MAX_MESSAGE_BYTES,
     timeout: float = DEFAULT_TIMEOUT_S,
 ) -> WebSocketConnection:
-    """Connect to `url` (ws:// or wss://) and return the open connection.
+    """Connect to a ws:// or wss:// URL and return the open connection.
 
-    headers: sent with the handshake. subprotocols: in order of preference. ssl: for wss, instead of a context that
-    verifies with the system's authorities. on_message: callable taking each message (str or bytes) as it comes.
-    on_closed: callable taking the connection, once it is over. max_message_bytes: what a message may have at most.
-    timeout: seconds for all of it.
-
-    Redirects are followed, but never from wss to ws. From the first one to another scheme, host or port on, the headers
+    Redirects are followed, but never from wss to ws. After one to another scheme, host or port, the headers
     Authorization, Cookie, Proxy-Authorization and Host are left out.
 
-    Raises ValueError for a URL or header that may not be sent, before anything is; kinds of aiohttp.ClientError (of
-    peercore.pool.client_errors without aiohttp) for what fails on the way: no connection, TLS, a refused handshake.
+    Parameters
+    ----------
+    headers, subprotocols
+        Sent with the handshake; subprotocols in order of preference.
+    ssl
+        For wss. The default verifies with the system's certificate authorities.
+    on_message, on_closed
+        Called with each message (str or bytes), and with the connection when it has closed.
+    timeout
+        Seconds for connecting and all handshakes.
+
+    Raises
+    ------
+    ValueError
+        The URL or a header cannot be sent.
+    aiohttp.ClientError
+        Connecting, TLS or the handshake failed. Without aiohttp, the class of `peercore.pool.client_errors`.
     """
     pairs = headers.items() if isinstance(headers, Mapping) else headers
     fields = [(str(name), str(value)) for name, value in pairs]
     connection = WebSocketConnection(max_message_bytes=max_message_bytes, on_message=on_message, on_closed=on_closed)
-    await import_errors()  # how it ended is told with one of them, however it ends
+    await import_errors()  # every end of a connection is reported with one of them
     try:
         await wait_for(_follow_redirects(url, fields, list(subprotocols), ssl, connection), timeout)
     except BaseException as error:
         connection.abort()
-        named = _named(error, url)
+        named = _client_error(error, url)
         if named is error:
             raise
         raise named from error
@@ -95,7 +105,7 @@ async def _follow_redirects(
 
 
 def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core.WebSocketHandshake]:
-    """Return where the answer to the handshake with `url` leads, and a handshake for that."""
+    """Return where the refused handshake with `url` redirects to, and a handshake for that."""
     from urllib.parse import quote, urljoin  # slow to import, and rarely needed
 
     from peercore.pool.errors import WebSocketError
@@ -127,7 +137,7 @@ async def _connected(opening: _Opening, url: Url, ssl: ssl_module.SSLContext | N
     await opening.done
 
 
-def _named(error: BaseException, url: str) -> BaseException:
+def _client_error(error: BaseException, url: str) -> BaseException:
     """Return the exception that callers know for what the operating system, or Python's TLS, raised."""
     if not isinstance(error, (OSError, asyncio.TimeoutError)):
         return error
@@ -140,12 +150,12 @@ def _named(error: BaseException, url: str) -> BaseException:
     if isinstance(error, ssl_module.SSLError):
         return errors.PeerTlsError(f"{url}: {error.reason or error}")
     if isinstance(error, asyncio.TimeoutError):
-        return errors.PeerConnectTimeout(f"{url}: no WebSocket in time")
+        return errors.PeerConnectTimeout(f"{url}: the WebSocket handshake timed out")
     return errors.PeerConnectError(f"{url}: {error}")
 
 
 class _Opening(asyncio.Protocol):
-    """The handshake's turn on a transport, which it then hands over."""
+    """Performs the handshake on a transport, then hands it over."""
 
     def __init__(self, handshake: Any, request: bytes, connection: WebSocketConnection) -> None:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -177,7 +187,7 @@ class _Opening(asyncio.Protocol):
         if not self.done.done():
             from peercore.pool.errors import PeerDisconnected
 
-            self.done.set_exception(exc or PeerDisconnected("the server closed the connection amid the handshake"))
+            self.done.set_exception(exc or PeerDisconnected("the server closed the connection during the handshake"))
 
     def abort(self) -> None:
         """End it, unless the transport has been handed over."""

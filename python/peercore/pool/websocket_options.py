@@ -1,4 +1,4 @@
-"""Options of the WebSocket pool, and what `register_peer` makes of its keywords (contract sections 5 and 8)."""
+"""Options of the WebSocket pool, and what `register_peer` makes of its keywords."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from peercore.base.options import check_int
 from peercore.compat import NATIVE, V1_2, check_compat
 from peercore.pool.config import WebSocketConnectionConfig
 
@@ -31,11 +32,13 @@ class WebSocketPoolOptions(NamedTuple):
 
 
 def checked(options: WebSocketPoolOptions) -> WebSocketPoolOptions:
-    """Return the options, on v1.2's side of each decision if `compat` says so. Raises ValueError and TypeError."""
+    """Return the options, with v1.2's behaviour if `compat` says so. Raises ValueError and TypeError."""
     v1_2 = check_compat(options.compat)
-    _check("max_queued_per_peer", options.max_queued_per_peer, least=0)
-    _check("max_messages_per_minute", options.max_messages_per_minute, least=1)
-    _check("max_message_bytes", options.max_message_bytes, least=1)
+    if options.max_queued_per_peer is not None:
+        check_int("max_queued_per_peer", options.max_queued_per_peer, minimum=0)
+    if options.max_messages_per_minute is not None:
+        check_int("max_messages_per_minute", options.max_messages_per_minute)
+    check_int("max_message_bytes", options.max_message_bytes)
     if options.queue_ttl is not None and not options.queue_ttl > 0:
         raise ValueError(f"queue_ttl must be seconds above 0, or None, got {options.queue_ttl!r}")
     if not 0 < options.idle_timeout < math.inf:
@@ -58,7 +61,7 @@ def checked(options: WebSocketPoolOptions) -> WebSocketPoolOptions:
 def peer_config(
     peer_id: str, endpoint_url: str, given: Mapping[str, Any], defaults: Mapping[str, Any], ignore_unknown: bool
 ) -> WebSocketConnectionConfig:
-    """Return the configuration of a peer: its own keywords, else the pool's defaults (fault F27).
+    """Return the configuration of a peer: its own keywords, else the pool's defaults.
 
     Raises TypeError naming the keywords that are no field of it, unless those are to be ignored.
     """
@@ -67,12 +70,3 @@ def peer_config(
         raise TypeError(f"register_peer() got unknown options: {', '.join(unknown)}")
     known = {name: value for name, value in given.items() if name in _FIELDS}
     return WebSocketConnectionConfig(peer_id, endpoint_url, **{**defaults, **known})
-
-
-def _check(name: str, value: Any, *, least: int) -> None:
-    if value is None and name != "max_message_bytes":
-        return
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise TypeError(f"{name} must be an int, got {value!r}")
-    if value < least:
-        raise ValueError(f"{name} must be at least {least}, got {value!r}")

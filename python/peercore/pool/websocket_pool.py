@@ -5,49 +5,86 @@ from __future__ import annotations
 import asyncio
 import random as random_module
 import time
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextvars import ContextVar
+from datetime import datetime, timezone
+from functools import partial
 from ssl import SSLContext
 from typing import Any, Optional
 
+from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
-from peercore.pool import websocket_flush, websocket_outgoing, websocket_upkeep
-from peercore.pool.config import WebSocketState
-from peercore.pool.websocket_link import FAILED, Heartbeat, Link, cancel, goes_on, running_loop
-from peercore.pool.websocket_opening import Headers
-from peercore.pool.websocket_options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, checked
-from peercore.pool.websocket_rate import RateWindow
-from peercore.pool.websocket_tables import PeerTables
+from peercore.base.waiting import wait_for
+from peercore.pool import websocket_flush
+from peercore.pool.breaker import CircuitBreaker
+from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
+from peercore.pool.pool_metrics import breaker_figures
+from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
+from peercore.pool.websocket_link import FAILED, Heartbeat, Link, Reopen, cancel, is_running, running_loop
+from peercore.pool.websocket_offline import OfflineMap, OfflineMessages
+from peercore.pool.websocket_opening import Headers, open_websocket
+from peercore.pool.websocket_options import DEFAULT_MESSAGES_PER_MINUTE, WebSocketPoolOptions, checked, peer_config
+from peercore.pool.websocket_rate import RateMap, RateWindow
 from peercore.ratelimit.errors import RateLimitExceeded
 
 logger = get_logger("services.connection_pool")
 
-_UNREADABLE_IN_A_ROW = 16
-# How long `stop` lets handlers and closing sockets end by themselves.
+MessageHandler = Callable[[dict[str, Any]], Awaitable[Any]]
+
+# Clients choose ids that were never registered, so only the latest of them keep a state or queued messages.
+MAX_UNKNOWN_PEERS = 10_000
+# Closed connections per peer that are kept for their unread messages; the oldest is dropped.
+MAX_UNREAD_CONNECTIONS = 8
+_MAX_UNREADABLE_IN_A_ROW = 16
+# For a socket's own close(), where the peer has no configuration.
+CLOSE_TIMEOUT_S = 10.0
+# How long `stop` waits for handlers and closing sockets before it cancels them.
 STOP_TIMEOUT_S = 10.0
+CLEANUP_INTERVAL_S = 60.0
+MAX_RECONNECT_DELAY_S = 60.0
+RECONNECT_JITTER = 0.2
+# A connection that has lasted this long resets the back-off. Many servers accept first and check the client then.
+STABLE_AFTER_S = 5.0
+# Close codes that are no failure of the peer: normal closure, going away.
+_ORDERLY = {1000, 1001}
+# Codes that are no refusal if the server sent messages before: also no code, a broken connection, a restart.
+_NO_REFUSAL = {*_ORDERLY, 1005, 1006, 1012}
+# The task that calls a peer's handler, as seen from the handler and from the tasks that it starts.
+_reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=None)
 
 
-class WebSocketConnectionPool(PeerTables):
-    """Peers by id, each with at most one WebSocket, its queue of messages for later, breaker and metrics.
+class WebSocketConnectionPool:
+    """Peers by id, each with at most one WebSocket, an offline queue, a circuit breaker and metrics.
 
-    A websocket is a FastAPI or Starlette `WebSocket`, or any object with async `accept()`, `close()`,
-    `send_json(obj)` and `receive_json()`; `connect` opens one to a peer's `endpoint_url`.
+    A websocket is a FastAPI or Starlette `WebSocket`, or any object with async `accept()`, `close()`, `send_json(obj)`
+    and `receive_json()`; `connect` opens one itself. Use the pool from one event loop at a time. A slow peer delays no
+    other. Queued messages arrive at least once: a send that fails half-way is repeated.
 
-    default_reconnect_interval: seconds (float) before the first try to reconnect, doubled by each that fails.
-    default_max_reconnect_attempts: int. default_heartbeat_interval: seconds (float) between pings; 0 or less: none.
-    max_messages_per_minute: live messages to one peer within any 60 s, where `register_peer` says nothing; None: no
-    limit. flush_on_accept: send what waits as soon as the peer is connected, outside that limit.
-    max_queued_per_peer: messages that wait for one peer (None: no bound), the oldest makes room; queue_ttl: seconds
-    (float, None: for ever) that one is worth sending. queue_unknown_peers: also keep messages to ids that were never
-    registered. ignore_unknown_options: let `register_peer` pass over keywords that it does not know.
-    idle_timeout: seconds without traffic in either direction after which the cleanup disconnects a peer.
-    max_message_bytes: largest message taken on connections that `connect` opened.
-    clock: callable returning monotonic seconds, for the breakers as well. random: callable returning a float in
-    [0, 1), for the jitter.
-    compat: "v1.2" for no flush, no bound, no limit, queues for unknown peers, and v1.2's half-open admission.
-
-    Used from one event loop at a time, without a lock across I/O: a slow peer holds up nobody else. After `stop` it can
-    be used again, on another loop too. What was queued arrives at least once: a send that fails half-way is repeated.
-    Raises ValueError and TypeError for options out of range. Source: contract connection_pool, sections 5 to 8.
+    Parameters
+    ----------
+    default_reconnect_interval, default_max_reconnect_attempts
+        Seconds before the first attempt to reconnect, doubled after each failure; and the number of attempts.
+    default_heartbeat_interval
+        Seconds between pings; 0 or less sends none.
+    max_messages_per_minute
+        Live messages to one peer in any 60 s, unless `register_peer` sets it. None is no limit.
+    flush_on_accept
+        Send the queue as soon as the peer connects, outside that limit.
+    max_queued_per_peer, queue_ttl
+        Length of a queue (the oldest is dropped) and seconds until a message expires. None is no limit.
+    queue_unknown_peers
+        Also queue messages to ids that were never registered.
+    ignore_unknown_options
+        `register_peer` ignores unknown keywords instead of raising.
+    idle_timeout
+        Seconds without traffic after which a peer is disconnected.
+    max_message_bytes
+        Limit on received messages, on connections that `connect` opened.
+    clock, random
+        Return monotonic seconds, and a float in [0, 1) for the jitter.
+    compat
+        "v1.2": no flush, no limits, queues for unknown peers, and v1.2's half-open admission.
     """
 
     def __init__(
@@ -83,7 +120,26 @@ class WebSocketConnectionPool(PeerTables):
                 compat=compat,
             )
         )
-        super().__init__(options)
+        self._options = options
+        self._connections: dict[str, Any] = {}
+        self._states: dict[str, WebSocketState] = {}
+        self._configs: dict[str, WebSocketConnectionConfig] = {}
+        self._circuit_breakers: dict[str, CircuitBreaker] = {}
+        self._metrics: dict[str, WebSocketMetrics] = {}
+        # Not a bound method: the pool would hold itself, and live on until the garbage collector comes by.
+        new_queue = partial(OfflineMessages, options.max_queued_per_peer, options.queue_ttl, options.clock)
+        self._message_queues = OfflineMap(new_queue)
+        self._message_handlers: dict[str, MessageHandler] = {}
+        self._message_counters = RateMap(options.clock)
+        self._heartbeat_tasks: dict[str, asyncio.Task[None]] = {}
+        self._reconnect_tasks: dict[str, asyncio.Task[None]] = {}
+        self._links: dict[str, Link] = {}
+        self._reopen: dict[str, Reopen] = {}
+        self._unread: dict[str, deque[Link]] = {}
+        self._readers: dict[str, asyncio.Task[None]] = {}
+        self._unregistered_ids: dict[str, None] = {}  # those with a state or a queue, least recent first
+        self._links_to_close: list[Link] = []  # their own loop is closed
+        self._background_tasks: set[asyncio.Task[None]] = set()
         self.default_reconnect_interval = default_reconnect_interval
         self.default_max_reconnect_attempts = default_max_reconnect_attempts
         self.default_heartbeat_interval = default_heartbeat_interval
@@ -92,24 +148,24 @@ class WebSocketConnectionPool(PeerTables):
 
     @property
     def _lock(self) -> asyncio.Lock:
-        """v1.2's lock; nothing here waits for it (fault F22)."""
+        """v1.2's lock; nothing here waits for it."""
         if self._loop_lock is None:
             self._loop_lock = asyncio.Lock()
         return self._loop_lock
 
-    # -- life
+    # -- lifetime
 
     async def start(self) -> None:
         """Begin the cleanup: every 60 s, connections without traffic for `idle_timeout` are closed. Can be repeated."""
-        if not goes_on(self._cleanup_task):
+        if not is_running(self._cleanup_task):
             cancel(self._cleanup_task)
-            self._cleanup_task = asyncio.create_task(websocket_upkeep.clean_up(self))
+            self._cleanup_task = asyncio.create_task(self._cleanup_loop())
             logger.info("WebSocket connection pool started")
 
     async def stop(self) -> None:
         """End all tasks, close all sockets, forget all peers and what was queued; then start and use it again.
 
-        Handlers that the pool reads for (`connect`) may end what they are at; after 10 s they are cancelled.
+        Handlers of connections that `connect` opened get 10 s to finish; then they are cancelled.
         """
         tasks = [self._cleanup_task, *self._heartbeat_tasks.values(), *self._reconnect_tasks.values()]
         self._cleanup_task = None
@@ -118,20 +174,152 @@ class WebSocketConnectionPool(PeerTables):
             self.unregister_peer(peer_id)
         for table in (self._states, self._message_queues, self._message_counters, self._unregistered_ids):
             table.clear()
-        self._close_left_links()
-        self._background_tasks -= {websocket_outgoing.reader.get()}  # which waits for us, if a handler stops the pool
-        await _settled([*awaited, *self._background_tasks], STOP_TIMEOUT_S)
-        await _settled(cancel(*self._background_tasks))
+        self._close_orphaned_links()
+        self._background_tasks -= {_reader.get()}  # which waits for us, if a handler stops the pool
+        await _wait_for_tasks([*awaited, *self._background_tasks], STOP_TIMEOUT_S)
+        await _wait_for_tasks(cancel(*self._background_tasks))
         logger.info("WebSocket connection pool stopped")
+
+    # -- registration
+
+    def register_peer(
+        self,
+        peer_id: str,
+        endpoint_url: str,
+        message_handler: Optional[MessageHandler] = None,  # noqa: UP045
+        **kwargs: Any,
+    ) -> WebSocketConnectionConfig:
+        """Register a peer and return its configuration, which may be changed later. Needs no event loop.
+
+        Registering again replaces configuration, breaker and metrics. The connection stays, and so does the handler if
+        none is given.
+
+        Parameters
+        ----------
+        endpoint_url
+            The ws:// or wss:// URL for `connect`.
+        message_handler
+            Awaited with each received message.
+        **kwargs
+            The fields of WebSocketConnectionConfig. Others raise TypeError, unless `ignore_unknown_options` is set.
+        """
+        defaults = {
+            "reconnect_interval": self.default_reconnect_interval,
+            "max_reconnect_attempts": self.default_max_reconnect_attempts,
+            "heartbeat_interval": self.default_heartbeat_interval,
+            "max_messages_per_minute": self._options.max_messages_per_minute,
+        }
+        config = peer_config(peer_id, endpoint_url, kwargs, defaults, self._options.ignore_unknown_options)
+        self._configs[peer_id] = config
+        self._circuit_breakers[peer_id] = CircuitBreaker(
+            config.failure_threshold,
+            config.recovery_timeout,
+            config.half_open_max_calls,
+            clock=None if self._options.clock is time.monotonic else self._options.clock,
+            compat=self._options.compat,
+        )
+        self._metrics[peer_id] = WebSocketMetrics()
+        self._unregistered_ids.pop(peer_id, None)
+        if message_handler is not None:
+            self._message_handlers[peer_id] = message_handler
+        link = self._links.get(peer_id)
+        if link is not None:
+            link.received = 0
+        logger.info("Registered WebSocket peer %s at %s", peer_id, endpoint_url, extra={"peer_id": peer_id})
+        return config
+
+    def unregister_peer(self, peer_id: str) -> None:
+        """Forget all about a peer, its queued messages too; unknown ids are fine. Needs no event loop.
+
+        An open socket is closed on the loop that it belongs to, once that runs again.
+        """
+        self._detach(peer_id)
+        for table in (self._configs, self._circuit_breakers, self._metrics, self._message_handlers, self._states):
+            table.pop(peer_id, None)
+        self._message_counters.pop(peer_id, None)
+        self._reopen.pop(peer_id, None)
+        self._unread.pop(peer_id, None)
+        self._message_queues.forget(peer_id)
+        self._unregistered_ids.pop(peer_id, None)
+        cancel(self._reconnect_tasks.pop(peer_id, None))
+        logger.info("Unregistered WebSocket peer %s", peer_id, extra={"peer_id": peer_id})
+
+    # -- state and metrics
+
+    def get_connection_state(self, peer_id: str) -> Optional[WebSocketState]:  # noqa: UP045
+        """Return the state of a peer's connection; None for a peer that never had one and is not registered."""
+        return self._states.get(peer_id)
+
+    def is_connected(self, peer_id: str) -> bool:
+        """Tell whether messages to this peer go out at once."""
+        return self._states.get(peer_id) == WebSocketState.CONNECTED
+
+    def get_connected_peers(self) -> list[str]:
+        """Return the ids of the connected peers, in the order in which they first had a state."""
+        return [peer_id for peer_id, state in self._states.items() if state == WebSocketState.CONNECTED]
+
+    async def get_metrics(self, peer_id: Optional[str] = None) -> dict[str, Any]:  # noqa: UP045
+        """Return a registered peer's figures as a dict, {} for an unknown id; without an id, id -> figures of all.
+
+        Keys: `peer_id`, `connections_established`, `connections_failed`, `messages_sent`, `messages_received`,
+        `reconnections` (int), `last_heartbeat` (epoch seconds or None), `avg_latency_ms` (float, 2 decimals; the round
+        trip of pings), `state` (str).
+        """
+        if peer_id:
+            metrics = self._metrics.get(peer_id)
+            return {} if metrics is None else self._peer_metrics(peer_id, metrics)
+        return {each: self._peer_metrics(each, metrics) for each, metrics in list(self._metrics.items())}
+
+    def snapshot(self) -> dict[str, dict[str, Any]]:
+        """Return id -> all figures of a registered peer, for `peercore.metrics` among others.
+
+        The keys of `get_metrics`, `queued` (int, messages that wait for the peer), `circuit_state` (str) and
+        `circuit_trips` (int, times that its breaker has opened).
+        """
+        return {
+            peer_id: {
+                **self._peer_metrics(peer_id, metrics),
+                "queued": 0 if (queue := self._message_queues.get(peer_id)) is None else queue.waiting,
+                **breaker_figures(breaker),
+            }
+            for peer_id, metrics in list(self._metrics.items())
+            # Peers come and go on the loop while a health check asks in a thread.
+            if (breaker := self._circuit_breakers.get(peer_id)) is not None
+        }
+
+    async def get_circuit_states(self) -> dict[str, str]:
+        """Return peer id -> "closed", "open" or "half_open"."""
+        return {peer_id: breaker.state.value for peer_id, breaker in list(self._circuit_breakers.items())}
+
+    def _peer_metrics(self, peer_id: str, metrics: WebSocketMetrics) -> dict[str, Any]:
+        return {
+            "peer_id": peer_id,
+            "connections_established": metrics.connections_established,
+            "connections_failed": metrics.connections_failed,
+            "messages_sent": metrics.messages_sent,
+            "messages_received": metrics.messages_received,
+            "reconnections": metrics.reconnections,
+            "last_heartbeat": metrics.last_heartbeat,
+            "avg_latency_ms": round(metrics.avg_latency_ms, 2),
+            "state": self._states.get(peer_id, WebSocketState.DISCONNECTED).value,
+        }
+
+    def __repr__(self) -> str:
+        connected = len(self.get_connected_peers())
+        return f"<{type(self).__name__} peers={len(self._configs)} connected={connected}>"
 
     # -- connections
 
     async def accept_connection(self, peer_id: str, websocket: Any) -> bool:
-        """Accept a peer's socket, in place of the one it had, and send what waits for it; False if refused.
+        """Accept a peer's socket in place of its previous one, and send its queued messages.
 
-        Refused, without a call to the socket: the peer's breaker is open. Ids that are not registered are accepted
-        too, without breaker, metrics and heartbeat. What `accept()` raises is raised here; the connection that was
-        there stays then (fault F21). False as well when the socket died while the queue went out.
+        An unregistered id is accepted too, without breaker, metrics and heartbeat. If `accept()` raises, so does this,
+        and the previous connection stays.
+
+        Returns
+        -------
+        bool
+            False if the peer's breaker is open (the socket is not touched), or the socket failed during the flush.
         """
         breaker, metrics = self._circuit_breakers.get(peer_id), self._metrics.get(peer_id)
         if breaker is not None and not await breaker.can_execute():
@@ -145,7 +333,7 @@ class WebSocketConnectionPool(PeerTables):
             failed = isinstance(error, Exception)
             if failed and metrics is not None:
                 metrics.record_connection(False)
-            if breaker is not None:  # the admission is given back whatever happened (fault F14)
+            if breaker is not None:  # the permit is returned in any case
                 await (breaker.record_failure() if failed else breaker.record_completion())
             raise
         return await self._attach(peer_id, Link(websocket, self._options.clock(), self._received(peer_id)), breaker)
@@ -158,43 +346,60 @@ class WebSocketConnectionPool(PeerTables):
         subprotocols: Sequence[str] = (),
         ssl: SSLContext | None = None,
     ) -> None:
-        """Open a connection to a peer's `endpoint_url` and keep it: when it is lost, it is opened again.
+        """Open a connection to a peer's `endpoint_url`, in place of its previous one, and reconnect when it is lost.
 
-        headers, subprotocols, ssl: see `open_websocket`; used for every attempt. Reconnecting takes up to
-        `max_reconnect_attempts`, with back-off and jitter from `reconnect_interval` on (state RECONNECTING, in the end
-        ERROR); what is sent meanwhile waits in the queue. A connection that ends within 5 s does not end the back-off,
-        and counts as a failed attempt unless it brought messages and no close code that refuses. With a message handler
-        that was registered before, messages are read and given to it without `receive_message`. Pings of the protocol
-        measure the latency. permessage-deflate is not offered.
+        Reconnecting uses back-off with jitter (state RECONNECTING, then ERROR after `max_reconnect_attempts`); messages
+        are queued meanwhile. A connection that ends within 5 s does not reset the back-off, and counts as a failed
+        attempt unless it brought messages and no refusing close code. If the peer has a message handler, the pool reads
+        for it. Heartbeats are ping frames. permessage-deflate is not offered.
 
-        Returns when connected, in place of a connection that was there, which stays if this fails. Raises, without
-        trying again: PeerNotRegisteredError, CircuitBreakerOpenError, ValueError for a URL or header that may not be
-        sent, kinds of aiohttp.ClientError for what fails on the way within `connection_timeout`, or if `disconnect` was
-        called meanwhile.
+        Parameters
+        ----------
+        headers, subprotocols, ssl
+            As for `open_websocket`; used for every attempt.
+
+        Raises
+        ------
+        PeerNotRegisteredError, CircuitBreakerOpenError
+        ValueError
+            The URL or a header cannot be sent.
+        aiohttp.ClientError
+            The first attempt failed, or `disconnect` was called meanwhile. It is not retried.
         """
-        options = {"headers": headers, "subprotocols": subprotocols, "ssl": ssl}
         cancel(self._reconnect_tasks.pop(peer_id, None))
-        await websocket_outgoing.connect(self, peer_id, options)
+        if peer_id not in self._configs:
+            raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
+        options = {"headers": headers, "subprotocols": subprotocols, "ssl": ssl}
+        reopen = self._reopen[peer_id] = Reopen(options, turned_away=self._reopen.get(peer_id, Reopen()).turned_away)
+        if self._link(peer_id) is None:
+            self._states[peer_id] = WebSocketState.CONNECTING
+        try:
+            await self._open(peer_id, reopen)
+        finally:
+            if self._states.get(peer_id) == WebSocketState.CONNECTING:
+                self._states[peer_id] = WebSocketState.DISCONNECTED
 
     async def disconnect(self, peer_id: str, websocket: Any = None) -> None:
-        """Close a peer's connection and end its heartbeat and reconnecting; unknown ids are fine.
+        """Close a peer's connection and stop its heartbeat and reconnecting. An unknown id is ignored.
 
-        websocket: end only this connection, if it is still the peer's. A handler that was refused, or whose socket has
-        been replaced, leaves the other alone then (fault F23), and a `connect` that is under way goes on. Returns when
-        the socket is closed, or did not close in time.
+        Parameters
+        ----------
+        websocket
+            Close only this connection, if it is still the peer's. A handler whose socket was refused or replaced then
+            leaves the other one alone, and a `connect` in progress continues.
         """
         if websocket is not None and self._connections.get(peer_id) is not websocket:
             return
         link = self._links.get(peer_id)
-        if websocket is None and not (link is not None and link.given_up):
+        if websocket is None and not (link is not None and link.dropped_by_pool):
             cancel(self._reconnect_tasks.pop(peer_id, None))
-            self._reopen.pop(peer_id, None)  # for a `connect` that is under way
+            self._reopen.pop(peer_id, None)  # for a `connect` in progress
         self._unread.pop(peer_id, None)
         closing = self._detach(peer_id)
         self._states[peer_id] = WebSocketState.DISCONNECTED
         self._bound_unregistered(peer_id)
         if closing is not None:
-            await _settled([closing])
+            await _wait_for_tasks([closing])
 
     async def _attach(self, peer_id: str, link: Link, breaker: Any) -> bool:
         """Make an open socket the peer's connection: state, metrics, heartbeat, then what waits for it."""
@@ -210,21 +415,21 @@ class WebSocketConnectionPool(PeerTables):
             metrics.record_connection(True)
         if config is not None and config.heartbeat_interval > 0:
             self._heartbeat_tasks[peer_id] = asyncio.create_task(self._heartbeat_loop(peer_id))
-        websocket_outgoing.read_on(self, peer_id)
+        self._start_reader(peer_id)
         before = None if old is None else old.flushing
         if self._options.flush_on_accept and (before is not None or self._message_queues.get(peer_id)):
             websocket_flush.begin(self, peer_id, link, before)
         if breaker is not None:
             await breaker.record_success()
             await breaker.record_completion()  # v1.2's breaker frees its slot only so
-        self._close_left_links()
+        self._close_orphaned_links()
         if old is not None and old.websocket is not link.websocket:
-            self._close(old, peer_id)  # not waited for: if its network is lost, nobody answers
+            self._close(old, peer_id)  # not waited for: its network may be down
         await websocket_flush.finished(self, peer_id, link)
         return self._connections.get(peer_id) is link.websocket
 
     async def _lost(self, peer_id: str, link: Link, error: Exception) -> None:
-        """A socket failed: it is no longer the peer's connection (fault F24)."""
+        """A socket failed: it is no longer the peer's connection."""
         if self._links.get(peer_id) is not link:
             return
         logger.warning(
@@ -234,9 +439,9 @@ class WebSocketConnectionPool(PeerTables):
         self._keep_unread(peer_id, link)
         self._states[peer_id] = WebSocketState.DISCONNECTED
         self._bound_unregistered(peer_id)
-        failed = websocket_outgoing.note_loss(self, peer_id, link, error)
+        failed = self._note_loss(peer_id, link, error)
         if link.reopen is not None:
-            websocket_outgoing.reconnect_soon(self, peer_id, link.reopen)
+            self._start_reconnecting(peer_id, link.reopen)
         if not failed:
             return
         metrics, breaker = self._metrics.get(peer_id), self._circuit_breakers.get(peer_id)
@@ -245,27 +450,257 @@ class WebSocketConnectionPool(PeerTables):
         if breaker is not None:
             await breaker.record_failure()
 
-    def _close_left_links(self) -> None:
+    def _close_orphaned_links(self) -> None:
         links, self._links_to_close = self._links_to_close, []
         for link in links:
             link.loop = running_loop()
             self._close(link, "")
 
+    def _link(self, peer_id: str) -> Link | None:
+        """Return the live connection of a peer, by v1.2's two maps, which callers may have written to themselves."""
+        websocket = self._connections.get(peer_id)
+        if websocket is None or self._states.get(peer_id) != WebSocketState.CONNECTED:
+            return None
+        link = self._links.get(peer_id)
+        if link is None or link.websocket is not websocket:
+            link = self._links[peer_id] = Link(websocket, self._options.clock(), self._received(peer_id))
+        return link
+
+    def _keep_unread(self, peer_id: str, link: Link) -> None:
+        """Keep a closed connection for its unread messages."""
+        if link.unread:
+            self._unread.setdefault(peer_id, deque(maxlen=MAX_UNREAD_CONNECTIONS)).append(link)
+
+    def _source(self, peer_id: str) -> Link | None:
+        """Return the connection that the peer's next message comes from."""
+        over = self._unread.get(peer_id)
+        while over and not over[0].unread:
+            over.popleft()
+        return over[0] if over else self._link(peer_id)
+
+    def _detach(self, peer_id: str) -> asyncio.Task[None] | None:
+        """Take a peer's connection out, end its heartbeat, and close it on its own loop; the task that does so."""
+        websocket = self._connections.pop(peer_id, None)
+        link = self._links.pop(peer_id, None)
+        cancel(self._heartbeat_tasks.pop(peer_id, None))
+        if peer_id not in self._configs:
+            self._message_counters.pop(peer_id, None)
+        if link is None and websocket is not None:  # a caller wrote it into `_connections`
+            link = Link(websocket, 0.0, 0)
+        return self._close(link, peer_id) if link is not None else None
+
+    def _close(self, link: Link, peer_id: str) -> asyncio.Task[None] | None:
+        """Begin to close a connection, on its own loop; one whose loop is closed waits for the pool's next loop."""
+        config = self._configs.get(peer_id)
+        timeout = config.connection_timeout if config is not None else CLOSE_TIMEOUT_S
+        cancel(link.flushing)
+
+        def begin(which: Link) -> None:
+            which.closing = self._spawn(which.close(timeout))
+
+        if not link.close_soon(begin):
+            self._links_to_close.append(link)
+        return link.closing
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a background task, which `stop` waits for."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._background_tasks.add(task)
+        task.add_done_callback(self._background_tasks.discard)
+        return task
+
+    def _received(self, peer_id: str) -> int:
+        metrics = self._metrics.get(peer_id)
+        return 0 if metrics is None else metrics.messages_received
+
+    def _bound_unregistered(self, peer_id: str) -> None:
+        """Bound the state of unregistered ids: the least recently used one is forgotten."""
+        if peer_id in self._configs:
+            return
+        self._unregistered_ids.pop(peer_id, None)
+        self._unregistered_ids[peer_id] = None
+        if len(self._unregistered_ids) > MAX_UNKNOWN_PEERS:
+            oldest = next(iter(self._unregistered_ids))
+            del self._unregistered_ids[oldest]
+            self._message_queues.forget(oldest)
+            if oldest not in self._connections:
+                self._states.pop(oldest, None)
+
+    # -- connections that this side opens
+
+    async def _open(self, peer_id: str, reopen: Reopen) -> None:
+        config, breaker, metrics = self._configs[peer_id], self._circuit_breakers[peer_id], self._metrics[peer_id]
+        if not await breaker.can_execute():
+            metrics.record_connection(False)
+            raise CircuitBreakerOpenError(f"Circuit breaker is OPEN for peer {peer_id}")
+        link: Link | None = None
+
+        def on_closed(_connection: object) -> None:
+            if link is not None:
+                self._on_closed(peer_id, link)
+
+        try:
+            connection = await open_websocket(
+                config.endpoint_url,
+                max_message_bytes=self._options.max_message_bytes,
+                timeout=config.connection_timeout,
+                on_closed=on_closed,
+                **reopen.options,
+            )
+        except BaseException as error:
+            failed = isinstance(error, Exception)
+            if failed:
+                metrics.record_connection(False)
+            await (breaker.record_failure() if failed else breaker.record_completion())
+            raise
+        now = self._configs.get(peer_id)
+        reconnecting = self._reconnect_tasks.get(peer_id) is asyncio.current_task()
+        wanted = peer_id in self._reopen and not (reconnecting and self.is_connected(peer_id))
+        if now is None or now.endpoint_url != config.endpoint_url or not wanted:
+            connection.abort()
+            await breaker.record_completion()
+            if now is None:
+                raise PeerNotRegisteredError(f"Peer {peer_id} was unregistered while connecting")
+            from peercore.pool.errors import PeerDisconnected
+
+            raise PeerDisconnected(f"Peer {peer_id} was disconnected, changed its URL, or connected to us meanwhile")
+        link = Link(connection, self._options.clock(), self._received(peer_id), reopen=reopen)
+        link.probation = asyncio.get_running_loop().call_later(STABLE_AFTER_S, _mark_stable, link, reopen, breaker)
+        try:
+            if reopen.turned_away:  # this server's handshake proves nothing: success waits until it is stable
+                await breaker.record_completion()
+            await self._attach(peer_id, link, None if reopen.turned_away else breaker)
+        finally:
+            if connection.closed:
+                on_closed(connection)
+
+    def _on_closed(self, peer_id: str, link: Link) -> None:
+        """Treat a closed connection as lost, unless the pool itself closed it."""
+        if link.probation is not None:
+            link.probation.cancel()
+        if self._links.get(peer_id) is link:
+            self._spawn(self._lost(peer_id, link, link.websocket.error))
+
+    def _note_loss(self, peer_id: str, link: Link, error: Exception) -> bool:
+        """Note for the back-off how a connection ended; return whether that counts as a failure of the peer."""
+        code, reopen = getattr(error, "code", None), link.reopen
+        if reopen is None or link.probation is None:
+            return code not in _ORDERLY
+        link.probation.cancel()
+        served = code in _NO_REFUSAL and (link.unread or self._received(peer_id) != link.received)
+        if served:  # short but useful: the delays keep growing, and the pool does not give up
+            reopen.attempts = 0
+        again, reopen.turned_away = reopen.turned_away and not served, not served
+        return again or code not in _ORDERLY
+
+    def _start_reader(self, peer_id: str) -> None:
+        """Have a task give what comes to the peer's handler, if it has one and this side opened the connection."""
+        if not is_running(self._readers.get(peer_id)) and self._has_reader_work(peer_id):
+            self._readers[peer_id] = self._spawn(self._read(peer_id))
+
+    def _has_reader_work(self, peer_id: str) -> bool:
+        link = self._source(peer_id)
+        return link is not None and link.reopen is not None and peer_id in self._message_handlers
+
+    async def _read(self, peer_id: str) -> None:
+        """One task for all of a peer's connections, so that messages stay in order. Handler errors are logged."""
+        task = asyncio.current_task()
+        _reader.set(task)
+        try:
+            while self._has_reader_work(peer_id):
+                try:
+                    await self.receive_message(peer_id)
+                except Exception as error:
+                    logger.error(
+                        "Handler of %s: %s: %s", peer_id, type(error).__name__, error, extra={"peer_id": peer_id}
+                    )
+        finally:
+            if self._readers.get(peer_id) is task:
+                del self._readers[peer_id]
+
+    def _start_reconnecting(self, peer_id: str, reopen: Reopen) -> None:
+        """Start reconnecting, unless that is in progress."""
+        if peer_id in self._configs and not is_running(self._reconnect_tasks.get(peer_id)):
+            self._reopen[peer_id] = reopen
+            self._states[peer_id] = WebSocketState.RECONNECTING
+            self._reconnect_tasks[peer_id] = asyncio.create_task(self._reconnect_loop(peer_id))
+
+    async def _reconnect_loop(self, peer_id: str) -> None:
+        """Reconnect with back-off; after `max_reconnect_attempts` the peer's state is ERROR.
+
+        Delays and attempts keep counting across connections that end within `STABLE_AFTER_S`.
+        """
+        task = asyncio.current_task()
+        try:
+            await self._reconnect(peer_id)
+        finally:
+            if self._reconnect_tasks.get(peer_id) is task:
+                del self._reconnect_tasks[peer_id]
+
+    async def _reconnect(self, peer_id: str) -> None:
+        reopen = self._reopen.get(peer_id, Reopen())
+        while (config := self._configs.get(peer_id)) is not None and reopen.attempts < config.max_reconnect_attempts:
+            if not self.is_connected(peer_id):
+                self._states[peer_id] = WebSocketState.RECONNECTING
+            interval, random = config.reconnect_interval, self._options.random
+            await asyncio.sleep(
+                backoff_delay(reopen.delays, interval, MAX_RECONNECT_DELAY_S, jitter=RECONNECT_JITTER, random=random)
+            )
+            if self.is_connected(peer_id):  # the peer has connected to us
+                return
+            reopen.delays += 1
+            attempt = reopen.attempts = reopen.attempts + 1
+            metrics = self._metrics.get(peer_id)
+            try:
+                await self._open(peer_id, reopen)
+            except PeerNotRegisteredError:
+                return
+            except Exception as error:
+                logger.info(
+                    "Attempt %d to reconnect to %s: %s: %s",
+                    attempt,
+                    peer_id,
+                    type(error).__name__,
+                    error,
+                    extra={"peer_id": peer_id, "attempts": attempt},
+                )
+            else:
+                if metrics is not None:
+                    metrics.record_reconnection()
+                if self.is_connected(peer_id):  # not lost again while the queue went out
+                    logger.info("Reconnected to %s", peer_id, extra={"peer_id": peer_id})
+                    return
+        if config is not None and not self.is_connected(peer_id):
+            logger.error(
+                "Gave up reconnecting to %s after %d attempts",
+                peer_id,
+                reopen.attempts,
+                extra={"peer_id": peer_id, "attempts": reopen.attempts},
+            )
+            self._states[peer_id] = WebSocketState.ERROR
+
     # -- messages
 
     async def send_message(self, peer_id: str, message: dict) -> bool:  # type: ignore[type-arg]
-        """Send a message (dict) to a peer; True when it went out.
+        """Send a message to a peer.
 
-        False: it waits in the peer's queue, as a copy, because the peer is not connected or its socket failed; nothing
-        is kept for an id that is not registered (fault F5). Raises RateLimitExceeded beyond the peer's
-        `max_messages_per_minute`, which counts only what is really sent; TypeError or ValueError for a message that is
-        not JSON.
+        Returns
+        -------
+        bool
+            False if the peer is not connected or its socket failed. A copy is queued then, if the peer is registered.
+
+        Raises
+        ------
+        RateLimitExceeded
+            Beyond `max_messages_per_minute`, which counts only messages that were sent.
+        TypeError, ValueError
+            The message has no JSON form.
         """
         link = await websocket_flush.ready(self, peer_id)
         if link is None:
             websocket_flush.keep(self, peer_id, message)
             return False
-        window, sent = self._take_turn(peer_id, message), False
+        window, sent = self._count_against_rate(peer_id, message), False
         try:
             while link is not None and not sent:  # if it fails, another may have taken its place
                 sent = await websocket_flush.deliver(self, peer_id, link, message)
@@ -277,8 +712,8 @@ class WebSocketConnectionPool(PeerTables):
             websocket_flush.keep(self, peer_id, message)
         return sent
 
-    def _take_turn(self, peer_id: str, message: dict[str, Any]) -> RateWindow | None:
-        """Count a live message; where it was counted. None without a limit. Raises RateLimitExceeded."""
+    def _count_against_rate(self, peer_id: str, message: dict[str, Any]) -> RateWindow | None:
+        """Count a live message and return its window, None without a limit. Raises RateLimitExceeded."""
         config = self._configs.get(peer_id)
         limit = self._options.max_messages_per_minute if config is None else config.max_messages_per_minute
         if limit is None or type(message) is Heartbeat:
@@ -295,7 +730,7 @@ class WebSocketConnectionPool(PeerTables):
     ) -> dict[str, bool]:
         """`send_message` to all connections but `exclude`, at the same time; id -> whether it went out, in their order.
 
-        An error with one peer is False for it. A cancelled send cancels the broadcast (fault F36).
+        An error with one peer is False for it. A cancelled send cancels the broadcast.
         """
         peers = [peer_id for peer_id in self._connections if peer_id != exclude]
         results = await asyncio.gather(*(self.send_message(each, message) for each in peers), return_exceptions=True)
@@ -305,21 +740,25 @@ class WebSocketConnectionPool(PeerTables):
         return {peer_id: result is True for peer_id, result in zip(peers, results, strict=True)}
 
     async def receive_message(self, peer_id: str) -> Optional[dict]:  # type: ignore[type-arg] # noqa: UP045
-        """Wait for a peer's next message, give it to the peer's handler, return it (dict).
+        """Wait for a peer's next message, pass it to the peer's handler, and return it.
 
-        None: not connected, or no longer, because the socket was closed or failed. What came before a connection of
-        `connect` was lost can still be received, until `disconnect`. A message that is no JSON is passed over; after
-        16 in a row the peer is disconnected. What the handler raises is raised here (fault F25). On a connection of
-        `connect`, calls at the same time get a message each in turn; so does the pool, which reads for a handler.
+        A message that is not JSON is skipped; after 16 in a row the peer is disconnected. The handler's errors are
+        raised here. On a connection that `connect` opened, concurrent calls get one message each, and messages that
+        arrived before it was lost can be received until `disconnect`.
+
+        Returns
+        -------
+        dict or None
+            None if the peer is not connected, or its socket closed or failed.
         """
         link, failure = self._source(peer_id), Exception()
         if link is None:
             return None
         websocket = link.websocket
-        for _ in range(_UNREADABLE_IN_A_ROW):
+        for _ in range(_MAX_UNREADABLE_IN_A_ROW):
             try:
                 data = await websocket.receive_json()
-            except (ValueError, KeyError) as error:
+            except (ValueError, KeyError, RecursionError) as error:
                 logger.warning("Unreadable message from %s: %s", peer_id, error, extra={"peer_id": peer_id})
                 failure = error
                 continue
@@ -329,16 +768,16 @@ class WebSocketConnectionPool(PeerTables):
                 )
                 failure = error
                 break
-            await self._take_in(peer_id, link, data)
+            await self._dispatch(peer_id, link, data)
             return data  # type: ignore[no-any-return]
         if link.reopen is not None:
             await self._lost(peer_id, link, failure)
         elif self._connections.get(peer_id) is websocket:
-            link.given_up = True
+            link.dropped_by_pool = True
             await self.disconnect(peer_id)
         return None
 
-    async def _take_in(self, peer_id: str, link: Link, data: Any) -> None:
+    async def _dispatch(self, peer_id: str, link: Link, data: Any) -> None:
         metrics, handler = self._metrics.get(peer_id), self._message_handlers.get(peer_id)
         link.last_traffic = self._options.clock()
         if metrics is not None:
@@ -349,24 +788,92 @@ class WebSocketConnectionPool(PeerTables):
         if handler is not None:
             await handler(data)
 
+    # -- heartbeats and idle connections
+
+    async def _cleanup_loop(self) -> None:
+        """Every 60 s, disconnect the peers without traffic for `idle_timeout`."""
+        while True:
+            await asyncio.sleep(CLEANUP_INTERVAL_S)
+            stale = [peer_id for peer_id in list(self._connections) if self._is_idle(peer_id)]
+            for peer_id in stale:
+                logger.warning("No traffic on the WebSocket of %s: disconnecting", peer_id, extra={"peer_id": peer_id})
+                self._links[peer_id].dropped_by_pool = True
+            results = await asyncio.gather(*(self.disconnect(peer_id) for peer_id in stale), return_exceptions=True)
+            for result in results:
+                if isinstance(result, Exception):
+                    logger.error("Cleaning up WebSockets: %s: %s", type(result).__name__, result)
+
+    def _is_idle(self, peer_id: str) -> bool:
+        """Tell whether nothing was sent or received for `idle_timeout`.
+
+        A caller that reads its socket itself shows only in the metrics, so that traffic is dated when first seen.
+        """
+        link = self._link(peer_id)
+        if link is None:
+            return False
+        now, received = self._options.clock(), self._received(peer_id)
+        if received != link.received:
+            link.received, link.last_traffic = received, now
+        return now - link.last_traffic > self._options.idle_timeout
+
     async def _heartbeat_loop(self, peer_id: str) -> None:
-        """Send ``{"type": "ping", "timestamp": <ISO-8601 UTC>}`` every `heartbeat_interval`, as long as it lasts."""
-        await websocket_upkeep.beat(self, peer_id)
+        """Ping a peer every `heartbeat_interval` seconds for as long as its present connection lasts."""
+        link = self._link(peer_id)
+        while link is not None and (config := self._configs.get(peer_id)) is not None and config.heartbeat_interval > 0:
+            await asyncio.sleep(config.heartbeat_interval)
+            if self._link(peer_id) is not link:
+                return
+            try:
+                await self._ping(peer_id, link)
+            except Exception as error:
+                logger.warning(
+                    "Heartbeat to %s: %s: %s", peer_id, type(error).__name__, error, extra={"peer_id": peer_id}
+                )
 
-    async def _reconnect_loop(self, peer_id: str) -> None:
-        """Reconnect to a peer that `connect` had connected; in the end the state is CONNECTED or ERROR."""
-        await websocket_outgoing.reconnect(self, peer_id)
+    async def _ping(self, peer_id: str, link: Link) -> None:
+        """Send one ping and measure its round trip.
+
+        A connection that this side opened gets a ping frame. An accepted one gets a message through `send_message`,
+        outside the rate limit, which is measured when its pong is received.
+        """
+        if link.reopen is not None:
+            await self._ping_frame(peer_id, link)
+            return
+        timestamp = datetime.now(timezone.utc).isoformat()
+        link.pinged(timestamp, self._options.clock())
+        sent = await self.send_message(peer_id, Heartbeat(type="ping", timestamp=timestamp))
+        metrics = self._metrics.get(peer_id)
+        if sent and metrics is not None:
+            metrics.last_heartbeat = time.time()
+
+    async def _ping_frame(self, peer_id: str, link: Link) -> None:
+        """Treat a server as lost if its pong does not arrive within `connection_timeout`.
+
+        Not if reading was paused for a slow handler, since the pong is behind the unread messages. Nor while the server
+        reads a backlog of ours, since the ping is behind that.
+        """
+        received, still_reads = self._received(peer_id), link.websocket.watch_sending()
+        try:
+            seconds = await wait_for(link.websocket.ping(), self._configs[peer_id].connection_timeout)
+        except Exception as error:
+            if not link.websocket.reading_paused and self._received(peer_id) == received and not still_reads():
+                await self._lost(peer_id, link, error)
+            return
+        link.last_traffic = self._options.clock()
+        metrics = self._metrics.get(peer_id)
+        if metrics is not None:
+            metrics.record_heartbeat(seconds * 1000.0)
 
 
-# To those who look, v1.2's methods are this class's own (general contract, G10).
-for _name, _method in vars(PeerTables).items():
-    if not _name.startswith("_"):
-        _method.__qualname__ = f"{WebSocketConnectionPool.__name__}.{_name}"
-del _name, _method
+def _mark_stable(link: Link, reopen: Reopen, breaker: CircuitBreaker) -> None:
+    link.probation = None
+    if reopen.turned_away:
+        breaker.record_success_now()
+    reopen.delays, reopen.attempts, reopen.turned_away = 0, 0, False
 
 
-async def _settled(tasks: list[asyncio.Task[None]], timeout: float | None = None) -> None:
-    """Wait until the tasks of this loop have ended, whatever comes of them, or `timeout` seconds have passed."""
+async def _wait_for_tasks(tasks: list[asyncio.Task[None]], timeout: float | None = None) -> None:
+    """Wait until the tasks of this loop have ended, or `timeout` seconds have passed."""
     here = asyncio.get_running_loop()
     own = [task for task in tasks if task.get_loop() is here]
     if own:

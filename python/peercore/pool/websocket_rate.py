@@ -1,4 +1,4 @@
-"""The rate of live messages to one peer: a window that slides over the last minute (contract section 5, fault F37)."""
+"""The rate of live messages to one peer: a sliding window of one minute."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class RateWindow:
         return True
 
     def give_back(self) -> None:
-        """A message that was counted was not sent after all: the latest goes, which never frees a turn too early."""
+        """Uncount a message that was not sent. The latest entry is removed."""
         if self._sent:
             self._sent.pop()
 

@@ -1,4 +1,4 @@
-"""v1.2's `services.connection_pool`, native (contract: connection_pool).
+"""v1.2's `services.connection_pool`, native.
 
 Importing it needs neither aiohttp nor FastAPI, configures no logging, opens no socket and starts no thread.
 """
@@ -49,25 +49,25 @@ __all__ = [
 logger = get_logger("services.connection_pool")
 
 
-def _fastapi_there() -> bool:
+def _has_fastapi() -> bool:
     try:
         return find_spec("fastapi") is not None
-    except (ImportError, ValueError):  # a name that somebody has blocked, or put a module without a spec in place of
+    except (ImportError, ValueError):  # the name is blocked, or stands for a module without a spec
         return False
 
 
-WEBSOCKET_AVAILABLE = _fastapi_there()
-"""Whether FastAPI is installed. Sockets of others do as well."""
+WEBSOCKET_AVAILABLE = _has_fastapi()
+"""Whether FastAPI is installed. Other WebSocket classes work too."""
 
 _pool_manager: PooledConnectionManager | None = None
 _ws_pool: WebSocketConnectionPool | None = None
-_making = threading.Lock()
+_creation_lock = threading.Lock()
 
 
 def get_connection_pool() -> PooledConnectionManager:
     """The process's HTTP pool, made on first use: always the same object until it is shut down."""
     global _pool_manager
-    with _making:
+    with _creation_lock:
         if _pool_manager is None:
             _pool_manager = PooledConnectionManager()
         return _pool_manager
@@ -83,7 +83,7 @@ async def init_connection_pool() -> PooledConnectionManager:
 async def shutdown_connection_pool() -> None:
     """Stop the process's HTTP pool, if there is one; the next `get_connection_pool` makes a new one."""
     global _pool_manager
-    with _making:
+    with _creation_lock:
         pool, _pool_manager = _pool_manager, None
     if pool is not None:
         await pool.stop()
@@ -92,7 +92,7 @@ async def shutdown_connection_pool() -> None:
 def get_websocket_pool() -> WebSocketConnectionPool:
     """The process's WebSocket pool, made on first use: always the same object until it is shut down."""
     global _ws_pool
-    with _making:
+    with _creation_lock:
         if _ws_pool is None:
             _ws_pool = WebSocketConnectionPool()
         return _ws_pool
@@ -108,13 +108,13 @@ async def init_websocket_pool() -> WebSocketConnectionPool:
 async def shutdown_websocket_pool() -> None:
     """Stop the process's WebSocket pool, if there is one; the next `get_websocket_pool` makes a new one."""
     global _ws_pool
-    with _making:
+    with _creation_lock:
         pool, _ws_pool = _ws_pool, None
     if pool is not None:
         await pool.stop()
 
 
-# What others see, pickle above all, is where v1.2 had it; how the parts are laid out is this package's own affair.
+# Pickles and reprs name this module, as in v1.2.
 for _public in (
     CircuitBreaker,
     CircuitBreakerOpenError,

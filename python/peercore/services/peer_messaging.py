@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable
 from typing import Any
 
+from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.node.errors import LinkLost
 from peercore.node.http_post import HANDLING_FAILED, MessageRefused, envelope, post
@@ -61,7 +63,7 @@ async def send_message(
     cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
     for attempt in range(0 if encrypt else max(max_retries, 1)):
         if attempt:
-            await asyncio.sleep(base_delay * 2 ** (attempt - 1))
+            await asyncio.sleep(backoff_delay(attempt - 1, base_delay, math.inf))
         if target_id not in self.peers:
             cause = "it is not among the peers; call add_peer first"
             break

@@ -26,8 +26,8 @@ TEST_F(HttpConnectionTest, ReadsAnAnswerCutAtEveryPlace) {
     send(server, answer.substr(cut));
     run_until_done(request);
     ASSERT_FALSE(request.exchange.error) << cut << ": " << request.exchange.error->message();
-    EXPECT_EQ(request.exchange.answer.body, "hello world") << cut;
-    EXPECT_EQ(request.exchange.answer.fields, "Transfer-Encoding: chunked\r\nX-A: b");
+    EXPECT_EQ(request.exchange.response.body, "hello world") << cut;
+    EXPECT_EQ(request.exchange.response.fields, "Transfer-Encoding: chunked\r\nX-A: b");
   }
 }
 
@@ -44,7 +44,7 @@ TEST_F(HttpConnectionTest, AnIdleConnectionHoldsNoBuffer) {
     loop.driver->turn();
     send(server, answer.substr(10));
     run_until_done(request);
-    EXPECT_EQ(request.exchange.answer.body.size(), 50'000U);
+    EXPECT_EQ(request.exchange.response.body.size(), 50'000U);
   }
   EXPECT_EQ(origin->slots().idle(), 1U);
   EXPECT_LT(::mallinfo2().uordblks, before + 10'000);
@@ -60,7 +60,7 @@ TEST_F(HttpConnectionTest, TheEndOfTheConnectionEndsTheBody) {
   }
   run_until_done(request);
   EXPECT_FALSE(request.exchange.error);
-  EXPECT_EQ(request.exchange.answer.body, "all of it");
+  EXPECT_EQ(request.exchange.response.body, "all of it");
   EXPECT_EQ(origin->slots().connections(), 0U);
 }
 
@@ -89,7 +89,7 @@ TEST_F(HttpConnectionTest, BytesAfterTheAnswerEndTheConnection) {
   Request request;
   const FileDescriptor server = serve(request, std::string(kOk) + "HTTP/1.1 200 OK\r\n");
   EXPECT_FALSE(request.exchange.error);
-  EXPECT_EQ(request.exchange.answer.body, "ok");
+  EXPECT_EQ(request.exchange.response.body, "ok");
   EXPECT_EQ(origin->slots().connections(), 0U);
   EXPECT_EQ(origin->counters().unsolicited, 1U);
 }
@@ -109,7 +109,7 @@ TEST_F(HttpConnectionTest, HalfARequestAtATime) {
   EXPECT_EQ(receive(server, request), "GET / HTTP/1.1\r\nHost: h\r\n\r\n");
   send(server, kOk);
   run_until_done(request);
-  EXPECT_EQ(request.exchange.answer.body, "ok");
+  EXPECT_EQ(request.exchange.response.body, "ok");
 }
 
 TEST_F(HttpConnectionTest, AnEarlyAnswerCountsAlthoughTheRequestWasNotTaken) {
@@ -120,7 +120,7 @@ TEST_F(HttpConnectionTest, AnEarlyAnswerCountsAlthoughTheRequestWasNotTaken) {
   send(server, "HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\n\r\n");
   run_until_done(request);
   EXPECT_FALSE(request.exchange.error);
-  EXPECT_EQ(request.exchange.answer.status, 413);
+  EXPECT_EQ(request.exchange.response.status, 413);
   EXPECT_EQ(origin->slots().connections(), 0U) << "the rest of the body never went out";
 }
 
@@ -138,7 +138,7 @@ TEST_F(HttpConnectionTest, AResetAmidALargeRequestHasItSentAgain) {
   loop.run_until([&] { return put.exchange.sent(); });
   send(server, kOk);
   run_until_done(put);
-  EXPECT_EQ(put.exchange.answer.body, "ok");
+  EXPECT_EQ(put.exchange.response.body, "ok");
 }
 
 TEST_F(HttpConnectionTest, TheLastOfABatchMayBreakWhenItIsSent) {
@@ -187,7 +187,7 @@ TEST_F(HttpConnectionTest, AStreamedBodyWaitsForItsReader) {
     loop.driver->turn();
   }
   EXPECT_LT(sent, std::size_t{16} << 20U);
-  EXPECT_LE(request.exchange.answer.body.size(), 5 * HttpLoop::kReadSize);
+  EXPECT_LE(request.exchange.response.body.size(), 5 * HttpLoop::kReadSize);
   std::size_t taken = 0;
   while (!request.exchange.done()) {
     taken += origin->take_body(request.exchange).size();
@@ -210,7 +210,7 @@ TEST_F(HttpConnectionTest, AResetWhileNobodyReadsIsNotReportedForEver) {
     const FileDescriptor server = listener.accept(0);
     EXPECT_NE(receive(server, request), "");
     send(server, "HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n");
-    while (request.exchange.answer.body.size() < 4 * HttpLoop::kReadSize) {
+    while (request.exchange.response.body.size() < 4 * HttpLoop::kReadSize) {
       send(server, std::string(1000, 'y'));
       loop.driver->turn();
     }
@@ -240,7 +240,7 @@ TEST_F(HttpConnectionTest, AnUploadGoesOutPartByPart) {
   EXPECT_EQ(receive(server, request), "0\r\n\r\n");
   send(server, kOk);
   run_until_done(request);
-  EXPECT_EQ(request.exchange.answer.body, "ok");
+  EXPECT_EQ(request.exchange.response.body, "ok");
   EXPECT_EQ(origin->slots().idle(), 1U);
 }
 

@@ -20,7 +20,7 @@ std::uint64_t evicted(const HttpOrigin& origin, Eviction why) {
 TEST_F(HttpOriginTest, KeepsAConnectionForTheNextRequest) {
   Request first;
   const FileDescriptor server = serve(first, kOk);
-  EXPECT_EQ(first.exchange.answer.body, "ok");
+  EXPECT_EQ(first.exchange.response.body, "ok");
   EXPECT_EQ(origin->slots().idle(), 1U);
   Request second;
   origin->submit(second.exchange);
@@ -83,7 +83,7 @@ TEST_F(HttpOriginTest, ACancelledRequestTakesItsConnectionWithIt) {
   EXPECT_NE(receive(server, next), "");
   send(server, kOk);
   run_until_done(next);
-  EXPECT_EQ(next.exchange.answer.body, "ok") << "never the answer to another request";
+  EXPECT_EQ(next.exchange.response.body, "ok") << "never the answer to another request";
 }
 
 TEST_F(HttpOriginTest, ACancelledWaiterLeavesTheLine) {
@@ -202,7 +202,7 @@ TEST_F(HttpOriginTest, F39_AlsoIfTheLoopHasNotSeenThem) {
   let_pass(Seconds{0.001});
   Request second;
   serve(second, kOk);
-  EXPECT_EQ(second.exchange.answer.body, "ok");
+  EXPECT_EQ(second.exchange.response.body, "ok");
 }
 
 TEST_F(HttpOriginTest, F17_SaturationIsNoFaultOfThePeer) {

@@ -223,7 +223,7 @@ INSTANTIATE_TEST_SUITE_P(Configurations, BreakerModel,
                                            BreakerConfig{.failure_threshold = 2, .v1_2 = true}));
 
 // However calls come and end: no more run at once while half open than are configured, unless some were taken back.
-TEST(BreakerModel, F13NeverMoreProbesAtOnceThanConfigured) {
+TEST(BreakerModel, NeverMoreProbesAtOnceThanConfigured) {
   const std::uint64_t seed = std::random_device{}();
   SCOPED_TRACE(::testing::Message() << "seed " << seed);
   std::mt19937_64 random(seed);

@@ -107,7 +107,7 @@ TEST(CircuitBreaker, ThatAdmitsNoProbesAdmitsOne) {
   EXPECT_EQ(admit_all(breaker, kLater).size(), 1U);
 }
 
-TEST(CircuitBreaker, F13ExactlyTheConfiguredNumberOfProbesRun) {
+TEST(CircuitBreaker, ExactlyTheConfiguredNumberOfProbesRun) {
   CircuitBreaker breaker = tripped(3);
   int admitted = 0;
   for (int i = 0; i < 10; ++i) {
@@ -117,7 +117,7 @@ TEST(CircuitBreaker, F13ExactlyTheConfiguredNumberOfProbesRun) {
   EXPECT_EQ(breaker.in_flight(), 3U);
 }
 
-TEST(CircuitBreaker, F13ACompletionAfterASuccessFreesNobodyElsesSlot) {
+TEST(CircuitBreaker, ACompletionAfterASuccessFreesNobodyElsesSlot) {
   CircuitBreaker breaker = tripped(3);
   ASSERT_EQ(admit_all(breaker, kLater).size(), 3U);
   breaker.record_success();
@@ -130,14 +130,14 @@ TEST(CircuitBreaker, F13ACompletionAfterASuccessFreesNobodyElsesSlot) {
   EXPECT_TRUE(breaker.can_execute(kLater));
 }
 
-TEST(CircuitBreaker, F14ASlotThatNobodyFreesIsTakenBackAfterTheTimeout) {
+TEST(CircuitBreaker, ASlotThatNobodyFreesIsTakenBackAfterTheTimeout) {
   CircuitBreaker breaker = tripped(3);
   const auto dropped = admit_all(breaker, kLater);
   EXPECT_FALSE(breaker.can_execute(kLater + Seconds{30.0}));
   EXPECT_EQ(admit_all(breaker, kLater + Seconds{30.1}).size(), 3U);
 }
 
-TEST(CircuitBreaker, F14SuccessesAloneCloseIt) {
+TEST(CircuitBreaker, SuccessesAloneCloseIt) {
   CircuitBreaker breaker = tripped(3);
   for (int i = 0; i < 3; ++i) {
     ASSERT_TRUE(breaker.can_execute(kLater));
@@ -146,7 +146,7 @@ TEST(CircuitBreaker, F14SuccessesAloneCloseIt) {
   EXPECT_EQ(breaker.state(), State::closed);
 }
 
-TEST(CircuitBreaker, F15AProbeThatNeverReachedAnAttemptFreesItsSlot) {
+TEST(CircuitBreaker, AProbeThatNeverReachedAnAttemptFreesItsSlot) {
   CircuitBreaker breaker = tripped(1);
   for (int i = 0; i < 5; ++i) {
     std::optional<Permit> permit = breaker.admit(kLater);
@@ -158,7 +158,7 @@ TEST(CircuitBreaker, F15AProbeThatNeverReachedAnAttemptFreesItsSlot) {
   EXPECT_EQ(breaker.in_flight(), 0U);
 }
 
-TEST(CircuitBreaker, F16LateFailuresDoNotProlongTheOpenPeriod) {
+TEST(CircuitBreaker, LateFailuresDoNotProlongTheOpenPeriod) {
   CircuitBreaker breaker = tripped();
   for (double second = 101; second < 130; ++second) {
     breaker.record_failure(Seconds{second});
@@ -168,7 +168,7 @@ TEST(CircuitBreaker, F16LateFailuresDoNotProlongTheOpenPeriod) {
   EXPECT_TRUE(breaker.can_execute(Seconds{130.1}));
 }
 
-TEST(CircuitBreaker, F16AnOutcomeOfAnEarlierTimeCountsForNothing) {
+TEST(CircuitBreaker, AnOutcomeOfAnEarlierTimeCountsForNothing) {
   CircuitBreaker breaker({.failure_threshold = 1});
   Permit slow = std::move(*breaker.admit(kTrip));
   Permit slower = std::move(*breaker.admit(kTrip));
@@ -182,7 +182,7 @@ TEST(CircuitBreaker, F16AnOutcomeOfAnEarlierTimeCountsForNothing) {
   EXPECT_EQ(breaker.in_flight(), 1U);
 }
 
-TEST(CircuitBreaker, F11OneOutcomeAPermitAndNoAttemptOnceOpen) {
+TEST(CircuitBreaker, OneOutcomeAPermitAndNoAttemptOnceOpen) {
   CircuitBreaker breaker({.failure_threshold = 2});
   Permit first = std::move(*breaker.admit(kTrip));
   Permit other = std::move(*breaker.admit(kTrip));

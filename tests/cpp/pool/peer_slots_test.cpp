@@ -92,7 +92,15 @@ TEST(PeerSlots, WaitersAreServedInOrder) {
   EXPECT_FALSE(slots.closed(connection));
 }
 
-TEST(PeerSlots, F17AWaiterThatGivesUpLeavesNothingBehind) {
+TEST(PeerSlots, APlaceholderTakesAnIdleConnectionOnlyAtTheLimit) {
+  PeerSlots slots({.max_connections = 2});
+  ASSERT_EQ(slots.released(open_one(slots), true, kNow).kind, Release::kept);
+  EXPECT_EQ(slots.acquire_placeholder(kNow).kind, Acquire::open);
+  EXPECT_EQ(slots.acquire_placeholder(kNow).kind, Acquire::reuse);
+  EXPECT_EQ(slots.acquire_placeholder(kNow).kind, Acquire::wait);
+}
+
+TEST(PeerSlots, AWaiterThatGivesUpLeavesNothingBehind) {
   PeerSlots slots({.max_connections = 1});
   const auto connection = open_one(slots);
   EXPECT_TRUE(slots.cancel(wait(slots)));
@@ -169,7 +177,7 @@ TEST(PeerSlots, APeerThatKeepsNothingIsBelieved) {
   EXPECT_EQ(evicted(slots, Eviction::expired), 1U);
 }
 
-TEST(PeerSlots, F39AnIdleConnectionThatEndsIsForgotten) {
+TEST(PeerSlots, AnIdleConnectionThatEndsIsForgotten) {
   PeerSlots slots;
   const auto connection = open_one(slots);
   EXPECT_EQ(slots.released(connection, true, kNow).kind, Release::kept);
@@ -213,7 +221,7 @@ TEST(PeerSlots, AnIdThatIsGoneDoesNoHarm) {
   EXPECT_EQ(slots.in_use(), 1U);
 }
 
-TEST(PeerSlots, F29HigherLimitsServeThoseWhoWait) {
+TEST(PeerSlots, HigherLimitsServeThoseWhoWait) {
   PeerSlots slots({.max_connections = 1});
   open_one(slots);
   wait(slots, 1);
@@ -228,7 +236,7 @@ TEST(PeerSlots, F29HigherLimitsServeThoseWhoWait) {
   EXPECT_EQ(slots.waiting(), 1U);
 }
 
-TEST(PeerSlots, F29LowerLimitsHoldForWhatIsThere) {
+TEST(PeerSlots, LowerLimitsHoldForWhatIsThere) {
   PeerSlots slots({.max_connections = 4, .max_keepalive = 4});
   const auto a = open_one(slots);
   const auto b = open_one(slots);

@@ -1,4 +1,4 @@
-"""The connection pool, as the tests of the general contract (G1-G10) need it."""
+"""The connection pool, as the tests of what all services share need it."""
 
 from __future__ import annotations
 

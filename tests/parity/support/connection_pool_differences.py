@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import time
 import warnings
 from collections.abc import Callable
 from contextlib import closing
@@ -58,9 +57,8 @@ async def _retry_after(side: Side) -> Any:
     script = [request(), send(answer(status=503, headers={"Retry-After": "2"})), forever(request(), send(WHOLE))]
     with ScriptedServer(script) as server:
         manager = side.manager(server.url, max_retries=2)
-        start = time.monotonic()
         await manager.get(PEER, "/")
-        return round(time.monotonic() - start)
+        return round(sum(side.delays))
 
 
 async def _server_error_status(side: Side) -> Any:

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Any
+from unittest import mock
 
 from baseline_modules import baseline
+
+from peercore.pool import attempts
 
 BASELINE = "baseline"
 NATIVE = "native"
@@ -18,13 +22,31 @@ SIDES = (BASELINE, NATIVE, NATIVE_V1_2)
 PEER = "agent-4"
 
 
+class _ShortDelays:
+    """Stands for asyncio where attempts are made: notes the delays before retries, and waits a hundredth of each."""
+
+    def __init__(self, noted: list[float]) -> None:
+        self._noted = noted
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(asyncio, name)
+
+    async def sleep(self, seconds: float) -> None:
+        if 0 < seconds < 10:  # v1.2's cleanup sleeps here too, for longer
+            self._noted.append(seconds)
+            seconds /= 100
+        await asyncio.sleep(seconds)
+
+
 @dataclass
 class Side:
     """One implementation: its module, and how to make its objects. `close` stops what `manager` and `sockets` made."""
 
     name: str
     module: ModuleType
+    delays: list[float] = field(default_factory=list)
     _made: list[Any] = field(default_factory=list)
+    _patches: ExitStack = field(default_factory=ExitStack)
 
     @property
     def compat(self) -> dict[str, Any]:
@@ -33,6 +55,8 @@ class Side:
 
     def manager(self, url: str | None = None, **options: Any) -> Any:
         """Make a manager; url: of `PEER`, which is registered with one attempt per request unless told otherwise."""
+        retrying = self.module if self.name == BASELINE else attempts
+        self._patches.enter_context(mock.patch.object(retrying, "asyncio", _ShortDelays(self.delays)))
         made = self.module.PooledConnectionManager(**self.compat)
         self._made.append(made)
         if url is not None:
@@ -52,6 +76,7 @@ class Side:
 
     async def close(self) -> None:
         """Stop everything that was made."""
+        self._patches.close()
         for each in self._made:
             await each.stop()
         await asyncio.sleep(0)

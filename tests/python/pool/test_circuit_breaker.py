@@ -1,4 +1,4 @@
-"""CircuitBreaker: contract connection_pool, section 3, and what its callers rely on."""
+"""CircuitBreaker: what its callers rely on."""
 
 import asyncio
 import copy

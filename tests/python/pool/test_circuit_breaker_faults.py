@@ -1,4 +1,4 @@
-"""Faults of v1.2's breaker that this one has not (contract connection_pool, section 7), each by its number."""
+"""Faults of v1.2's breaker that this one has not."""
 
 import asyncio
 import time

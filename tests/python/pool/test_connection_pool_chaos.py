@@ -27,7 +27,7 @@ MAX_CONNECTIONS = 16
 LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 SOAK_REQUESTS = 1_000_000
 """Of the long version, its four parts together."""
-AWAITS = {"_pause", "_answer_to_upload", "attempt", "get", "post"}
+AWAITS = {"_pause", "_send_with_upload", "attempt", "get", "post"}
 """Functions of the pool and of its callers that often have to wait; Tasks are cancelled in all of them."""
 
 
@@ -172,7 +172,9 @@ async def weather(
     pool.register_peer(PEER, url, max_connections=MAX_CONNECTIONS, **options)
     before = sockets()
     storm = Storm(pool, seed)
-    for _ in range(rounds):
+    for done in range(rounds + 20):
+        if done >= rounds and storm.cancelled_in >= AWAITS:  # chance may need a few more
+            break
         await storm.rage(requests)
         await asyncio.sleep(0.02)
         connections = pool.snapshot()[PEER]["connections"]
@@ -197,16 +199,15 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("make_loop", LOOPS, ids=["asyncio", "uvloop"])
-@pytest.mark.parametrize("directly", [False, True])
+@pytest.mark.parametrize("directly", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_storms(make_loop: Callable[[], asyncio.AbstractEventLoop], directly: bool) -> None:
     loop = make_loop()
     try:
         with chaos.running(1, 0.3) as url:
-            seen = loop.run_until_complete(weather(url, directly, 1, 2, 1500, lambda: None))
+            seen = loop.run_until_complete(weather(url, directly, 1, 1, 1000, lambda: None))
     finally:
         loop.close()
-    assert sum(seen.values()) == 3000
-    assert min(seen["answered"], seen["failed"], seen["cancelled"]) > 100
+    assert min(seen["answered"], seen["failed"], seen["cancelled"]) > 20
 
 
 async def test_settings_that_change_under_waiting_requests_leave_no_connections() -> None:

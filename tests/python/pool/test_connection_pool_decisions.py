@@ -1,4 +1,4 @@
-"""Both sides of every decision about HTTP (contract connection_pool, section 8)."""
+"""Both sides of every decision about HTTP."""
 
 from __future__ import annotations
 

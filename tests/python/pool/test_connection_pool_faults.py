@@ -1,8 +1,4 @@
-"""Faults of v1.2's HTTP pool that this one has not (contract connection_pool, section 7), each by its number.
-
-F38, a caller's PeerService that ignores what it is asked for, is mended where that service is; what the pool offers it
-is tested here.
-"""
+"""Faults of v1.2's HTTP pool that this one has not."""
 
 from __future__ import annotations
 
@@ -40,7 +36,7 @@ from tests.servers.scripted import (
     wait_for,
 )
 
-# -- F6, F7: what the caller gets
+# -- what the caller gets
 
 
 async def test_decision_read_response_is_open_until_its_caller_releases_it() -> None:
@@ -76,7 +72,7 @@ async def test_decision_result_with_the_status() -> None:
                 assert response.status == 404
 
 
-# -- F8, F9, F10: what is tried again, and when
+# -- what is tried again, and when
 
 
 async def test_an_idempotent_request_that_took_too_long_is_tried_again(delays: Delays) -> None:
@@ -167,7 +163,7 @@ async def test_redirects_are_part_of_their_attempt() -> None:
             assert len(server.requests) <= 3
 
 
-# -- F11, F12, F15, F17, F18: what is counted
+# -- what is counted
 
 
 async def test_a_request_is_one_failure_however_often_it_was_tried(delays: Delays) -> None:
@@ -275,7 +271,7 @@ async def test_failures_do_not_dilute_the_average() -> None:
             assert (await manager.get_metrics(PEER))["avg_response_time_ms"] >= 50.0
 
 
-# -- F27, F28, F29: settings
+# -- settings
 
 
 async def test_every_setting_is_honoured_and_no_other_is_taken() -> None:
@@ -287,6 +283,7 @@ async def test_every_setting_is_honoured_and_no_other_is_taken() -> None:
         assert "other" not in manager._pools
 
 
+@pytest.mark.slow
 async def test_no_more_idle_connections_than_max_keepalive() -> None:
     with ScriptedServer([forever(request(), pause(0.02), send(WHOLE))]) as server:
         async with manager_for(server.url, max_connections=6, max_keepalive=2) as manager:
@@ -350,7 +347,7 @@ async def test_a_peer_at_another_address_is_asked_at_once() -> None:
             assert await manager.get(PEER, "/") == OK
 
 
-# -- F30, F31, F32: lives of peers and of loops
+# -- lives of peers and of loops
 
 
 def test_a_peer_is_unregistered_without_a_running_loop() -> None:
@@ -424,7 +421,7 @@ def test_a_manager_serves_several_loops() -> None:
         asyncio.run(manager.stop())
 
 
-# -- F33, F34: life of the manager
+# -- life of the manager
 
 
 async def test_start_twice_starts_nothing_twice() -> None:
@@ -460,7 +457,7 @@ async def test_stop_is_complete_and_no_end() -> None:
             assert (await manager.get_metrics(PEER))["total_requests"] == 1
 
 
-# -- F38, F39
+# -- PeerService, and unsolicited bytes
 
 
 async def test_what_a_peer_service_needs_of_the_pool() -> None:
@@ -485,3 +482,17 @@ async def test_bytes_on_an_idle_connection_are_nobodys_answer() -> None:
             await asyncio.to_thread(server.connections[0].done.wait, 10)
             assert await manager.get(PEER, "/") == OK
             assert [len(each.requests) for each in server.connections] == [1, 1]
+
+
+async def test_json_that_is_nested_too_deeply_is_a_value_error() -> None:
+    nested: list[Any] = []
+    for _ in range(200_000):
+        nested = [nested]
+    deep = answer(b"[" * 200_000, headers={"Content-Type": "application/json"})
+    with ScriptedServer([forever(request(), send(deep))]) as server:
+        async with manager_for(server.url) as manager:
+            with pytest.raises(ValueError, match="nested too deeply"):
+                await manager.post(PEER, "/", json=nested)
+            assert server.requests == []
+            with pytest.raises(json.JSONDecodeError, match="nested too deeply"):
+                await manager.get(PEER, "/")

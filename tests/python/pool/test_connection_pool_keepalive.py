@@ -18,6 +18,7 @@ from tests.servers.asgi import AsgiServer
 from tests.servers.scripted import ScriptedServer, forever, json_answer, request, send, wait_for
 
 
+@pytest.mark.slow
 async def test_connections_that_nginx_ends() -> None:
     with (
         TemporaryDirectory(prefix="nginx-") as folder,

@@ -60,8 +60,10 @@ async def test_one_request(pool: PooledConnectionManager, misbehaviour: Misbehav
         assert len(server.connections) == 1
         metrics = await pool.get_metrics(PEER)
         assert (metrics["successful_requests"], metrics["failed_requests"]) == (int(found == OK), int(found is None))
+        assert pool.snapshot()[PEER]["connections"]["in_use"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MISBEHAVIOURS)
 async def test_the_slot_is_free_again(pool: PooledConnectionManager, name: str) -> None:
     with ScriptedServer(MISBEHAVIOURS[name].script, FLAWLESS) as server:

@@ -245,6 +245,65 @@ async def test_the_server_name_that_is_sent(
     assert names == [sent, sent]
 
 
+@pytest.mark.parametrize("options", [{}, {"skip_auto_headers": ["X"]}], ids=["native", "aiohttp"])
+async def test_max_connections_holds_across_contexts(
+    pool: PooledConnectionManager, authority: Authority, server_tls: ssl.SSLContext, options: dict[str, Any]
+) -> None:
+    def fresh() -> ssl.SSLContext:
+        return ssl.create_default_context(cafile=authority.ca_file)
+
+    with ScriptedServer([start_tls(server_tls), forever(request(), send(answer(content_length=5)))]) as server:
+        register(pool, server, ca_file=authority.ca_file, max_connections=2)
+        held = [await pool.get(PEER, "/", ssl=each, read_response=False, **options) for each in (fresh(), None)]
+        waiting = asyncio.ensure_future(pool.get(PEER, "/", ssl=fresh(), read_response=False, **options))
+        with pytest.raises(aiohttp.ConnectionTimeoutError, match="all 2 connections"):
+            await pool.get(PEER, "/", ssl=fresh(), timeout=aiohttp.ClientTimeout(connect=0.05), **options)
+        counted = pool.snapshot()[PEER]["connections"]
+        assert (counted["in_use"], counted["waiting"]) == (2, 1)
+        held[0].release()
+        (await waiting).release()
+        held[1].release()
+
+
+async def test_calls_with_and_without_a_context_keep_their_connections(
+    pool: PooledConnectionManager, authority: Authority, server_tls: ssl.SSLContext, context: ssl.SSLContext
+) -> None:
+    with serving(server_tls) as server:
+        register(pool, server, ca_file=authority.ca_file)
+        assert [await pool.get(PEER, "/", ssl=each) for each in (context, None) * 3] == [OK] * 6
+        assert len(server.connections) == 2
+
+
+@pytest.mark.parametrize("options", [{}, {"skip_auto_headers": ["X"]}], ids=["native", "aiohttp"])
+async def test_it_holds_after_a_redirect_to_another_origin(
+    pool: PooledConnectionManager, server_tls: ssl.SSLContext, context: ssl.SSLContext, options: dict[str, Any]
+) -> None:
+    with serving(server_tls) as target:
+        moved = answer(status=302, headers={"Location": f"https://localhost:{target.port}/"})
+        with ScriptedServer([forever(request(), send(moved))]) as server:
+            pool.register_peer(PEER, server.url, max_retries=1)
+            assert await pool.get(PEER, "/", ssl=context, **options) == OK
+            with pytest.raises(aiohttp.ClientConnectorCertificateError):
+                await pool.get(PEER, "/", ssl=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), **options)
+
+
+@pytest.mark.parametrize("own_context", [False, True])
+async def test_pins_hold_after_a_redirect_to_another_origin(
+    pool: PooledConnectionManager,
+    authority: Authority,
+    server_tls: ssl.SSLContext,
+    context: ssl.SSLContext,
+    own_context: bool,
+) -> None:
+    with serving(server_tls) as target:
+        moved = answer(status=302, headers={"Location": f"https://localhost:{target.port}/"})
+        with ScriptedServer([forever(request(), send(moved))]) as server:
+            pool.register_peer(PEER, server.url, max_retries=1, ca_file=authority.ca_file, spki_pins=[bytes(32)])
+            with pytest.raises(aiohttp.ClientConnectorCertificateError):
+                await pool.get(PEER, "/", ssl=context if own_context else None)
+        assert target.requests == []
+
+
 async def test_another_thread_unregisters_the_peer_in_the_middle_of_a_read(
     pool: PooledConnectionManager, server_tls: ssl.SSLContext, context: ssl.SSLContext
 ) -> None:

@@ -330,7 +330,7 @@ async def test_the_loop_rests_while_the_source_waits(pool: PooledConnectionManag
         yield b"one"
         await asyncio.sleep(0.1)  # the answer has begun
         busy -= time.thread_time()
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(0.1)
         busy += time.thread_time()
         yield b"two"
 

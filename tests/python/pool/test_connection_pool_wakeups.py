@@ -102,5 +102,5 @@ async def test_a_large_body_that_ends_early_is_an_error() -> None:
     told = answer(b"x" * 200_000, content_length=300_000)
     with ScriptedServer([request(), send(told)]) as server:
         async with manager_for(server.url) as manager:
-            with pytest.raises(Exception, match="in the middle of an answer"):
+            with pytest.raises(Exception, match="in the middle of a response"):
                 await manager.get(PEER, "/")

@@ -1,4 +1,4 @@
-"""Dataclasses, enums and exceptions of the connection pool (contract connection_pool, sections 1 and 2)."""
+"""Dataclasses, enums and exceptions of the connection pool."""
 
 import copy
 import dataclasses

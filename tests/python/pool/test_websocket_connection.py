@@ -130,6 +130,7 @@ def test_many_messages_at_once_stay_in_order(run):
     run(main)
 
 
+@pytest.mark.slow
 def test_a_slow_reader_stops_the_server_and_a_slow_server_the_sender(run):
     async def main():
         sent = []

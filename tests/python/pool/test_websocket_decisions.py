@@ -1,4 +1,4 @@
-"""Both sides of every decision about WebSockets (contract connection_pool, section 8)."""
+"""Both sides of every decision about WebSockets."""
 
 import pytest
 from websocket_fakes import FakeWebSocket, connected, make_pool

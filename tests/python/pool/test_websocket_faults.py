@@ -1,7 +1,4 @@
-"""Faults of v1.2's WebSocket pool that are gone (contract connection_pool, section 7).
-
-F19 of the metrics and F26, the outgoing connections, have tests of their own as well: test_websocket_connect.
-"""
+"""Faults of v1.2's WebSocket pool that are gone."""
 
 import asyncio
 import contextlib
@@ -13,7 +10,7 @@ from manual_clock import ManualClock
 from waiting import until
 from websocket_fakes import FakeWebSocket, connected, make_pool
 
-from peercore.pool import websocket_tables
+from peercore.pool import websocket_pool
 from peercore.services.connection_pool import WebSocketConnectionPool, WebSocketState
 from peercore.services.rate_limiter import RateLimitExceeded
 
@@ -161,7 +158,7 @@ async def test_a_queued_message_that_is_not_json_is_dropped_not_tried_for_ever()
 
 
 async def test_messages_to_unknown_ids_leave_nothing(monkeypatch):
-    monkeypatch.setattr(websocket_tables, "MAX_UNKNOWN_PEERS", 10)
+    monkeypatch.setattr(websocket_pool, "MAX_UNKNOWN_PEERS", 10)
     pool = make_pool()
     for number in range(100):
         assert await pool.send_message(f"x{number}", {}) is False

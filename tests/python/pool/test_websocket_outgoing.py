@@ -11,7 +11,7 @@ from waiting import until
 from websocket_fakes import Raw, connected, make_pool
 from websockets.asyncio.server import serve
 
-from peercore.pool import websocket_outgoing, websocket_pool, websocket_upkeep
+from peercore.pool import websocket_pool
 from peercore.pool.errors import PeerDisconnected
 from peercore.services.connection_pool import WebSocketConnectionPool, WebSocketState
 
@@ -241,7 +241,7 @@ async def test_reconnecting_goes_on_when_that_connection_is_lost_too():
 
 @pytest.mark.parametrize("how", ["fails", "is idle"])
 async def test_connecting_goes_on_when_the_connection_that_is_there(how, monkeypatch):
-    monkeypatch.setattr(websocket_upkeep, "CLEANUP_INTERVAL_S", 0.001)
+    monkeypatch.setattr(websocket_pool, "CLEANUP_INTERVAL_S", 0.001)
     clock = ManualClock()
     asked, agreed = asyncio.Event(), asyncio.Event()
 
@@ -345,7 +345,7 @@ async def test_a_connection_that_lasts_ends_the_back_off_and_is_a_success(monkey
     async def admit_the_third(connection):
         visits.append(connection)
         if len(visits) == 3:
-            monkeypatch.setattr(websocket_outgoing, "STABLE_AFTER_S", 0.01)
+            monkeypatch.setattr(websocket_pool, "STABLE_AFTER_S", 0.01)
         await (connection.close(1013) if len(visits) < 3 else connection.wait_closed())
 
     async with pool_of(admit_the_third, interval=0.001) as pool:

@@ -1,4 +1,4 @@
-"""WebSocketConnectionPool with accepted sockets: contract connection_pool, section 5."""
+"""WebSocketConnectionPool with accepted sockets."""
 
 import asyncio
 import gc

@@ -18,10 +18,10 @@
 
 namespace peercore::net {
 
-/// One connection to a peer: comes about, carries a request and its answer, waits for the next. Part of HttpOrigin,
-/// which owns it and decides what it is used for.
+/// One connection to a peer: connects, carries a request and its response, waits for the next. HttpOrigin owns it and
+/// decides what it is used for.
 ///
-/// What ends a use (`on_answered`, `on_broken`, `on_ended_idle` of the origin) may destroy the connection or start its
+/// What ends a use (`on_response`, `on_broken`, `on_ended_idle` of the origin) may destroy the connection or start its
 /// next use: nothing of it is touched after such a report.
 class HttpConnection final : private Poller::Handler {
  public:
@@ -33,29 +33,28 @@ class HttpConnection final : private Poller::Handler {
 
   /// Begins to connect, until `deadline`; the exchange is sent once that is done.
   void dial(Seconds deadline);
-  /// Sends the exchange on a connection that rested.
+  /// Sends the exchange on an idle connection.
   void start(HttpExchange& exchange);
-  /// Its last use is over. `keep_for`: how long the peer keeps it.
+  /// Becomes idle. `keep_for`: how long the peer keeps it.
   void rest(Seconds now, Seconds keep_for) noexcept {
     idle_since_ = now;
     keep_for_ = keep_for;
   }
-  /// Writes what of the request is not written yet, as far as the peer takes it. False when the connection may have
-  /// gone meanwhile.
+  /// Writes as much of the rest of the request as the socket takes. False when the connection may have been destroyed.
   bool flush();
-  /// The observer has taken what had come of the body.
+  /// Resumes reading after the observer has taken the buffered body.
   void resume();
-  /// Whether the peer ended it, or sent what nobody asked for, while it rested. A request that can be sent again if
-  /// need be is not worth a system call right after the last one.
+  /// Whether the peer closed it, or sent unsolicited bytes, while it was idle. Right after the last response, a request
+  /// that can be resent is not worth the system call.
   [[nodiscard]] bool stale(Seconds now, bool repeatable);
-  /// Whether it is the peer's turn: the request is sent whole, and the response is being read.
+  /// Whether the request is sent completely and the response is being read.
   [[nodiscard]] bool waits_for_peer() const noexcept;
   /// Whether the peer cannot have received any of the request: nothing was written, or the peer had closed its side
   /// before the first byte arrived.
   [[nodiscard]] bool undelivered() const noexcept;
 
   [[nodiscard]] pool::PeerSlots::ConnectionId id() const noexcept { return id_; }
-  /// Null while it rests.
+  /// Null while it is idle.
   [[nodiscard]] HttpExchange* exchange() const noexcept { return exchange_; }
   void detach() noexcept { exchange_ = nullptr; }
   [[nodiscard]] const HttpOrigin& origin() const noexcept { return origin_; }

@@ -19,32 +19,32 @@ namespace peercore::net {
 class HttpConnection;
 class HttpOrigin;
 
-/// What is to be sent, ready for the wire, and how its answer is to be treated.
+/// A serialized request, and how to treat its response.
 struct HttpRequest {
   std::string bytes;          ///< the head, and the body unless it is in `body` or an `upload`
   std::string_view body;      ///< sent after `bytes`; its owner keeps it as long as the exchange
-  bool head_method = false;   ///< HEAD: the answer has no body, whatever its head says
+  bool head_method = false;   ///< HEAD: the response has no body, whatever its head says
   bool idempotent = false;    ///< may be sent again when a kept connection turns out to have died
   bool upload = false;        ///< the body follows part by part: `HttpOrigin::send`
-  bool streaming = false;     ///< the observer is told of the head and of each part; reading stops while nobody takes
+  bool streaming = false;     ///< the observer is told of the head and of each part; unread parts pause reading
   bool decode = true;         ///< undo Content-Encoding
   bool only_connect = false;  ///< nothing is sent: done as soon as there is a connection
   /// Nothing is sent and nothing connects: it holds one of `max_connections` for another client until it is cancelled.
-  /// `head_arrived` says that it has its place.
+  /// `head_arrived` says that it has its slot.
   bool placeholder = false;
 };
 
-/// An answer, owned: it outlives its connection.
-struct HttpAnswer {
+/// A response that owns its data: it outlives its connection.
+struct HttpResponse {
   int status = 0;
   int minor_version = 1;
   bool sets_cookie = false;
   std::string reason;
   std::string fields;  ///< the lines as the peer sent them, with CRLF between them
-  std::string body;    ///< all of it; with `streaming`, what has come and was not taken yet
+  std::string body;    ///< all of it; with `streaming`, the part received and not taken yet
   /// Where it is instead when the observer gave room for it (`room_for_body`).
   std::span<char> room;
-  std::size_t in_room = 0;  ///< bytes of it that have come
+  std::size_t in_room = 0;  ///< bytes of it received
 
   [[nodiscard]] std::string_view content() const noexcept {
     return room.empty() ? std::string_view(body) : std::string_view(room.data(), in_room);
@@ -57,8 +57,8 @@ struct HttpAnswer {
   std::size_t content_type_size = 0;
 };
 
-/// When `connect_by` passes before the request is on a connection, or `done_by` before the answer is whole, the
-/// exchange fails. Nothing: no bound.
+/// When `connect_by` passes before the request is on a connection, or `done_by` before the response is whole, the
+/// exchange fails. Empty: no deadline.
 struct HttpDeadlines {
   std::optional<Seconds> connect_by;
   std::optional<Seconds> done_by;
@@ -68,19 +68,19 @@ struct HttpDeadlines {
   std::optional<Seconds> read_timeout{};
 };
 
-/// One request and its answer, from `HttpOrigin::submit` to the last call of its observer.
+/// One request and its response, from `HttpOrigin::submit` to the last call of its observer.
 ///
 /// Thread safety: that of its origin. Owned by the caller, who keeps it in place until it is done or was cancelled.
 class HttpExchange final : private TimerHeap::Handler {
  public:
   class Observer {
    public:
-    /// The exchange has got further: its head has come or a part of its body (`streaming`), what was to be sent went
+    /// The exchange made progress: its head has arrived or a part of its body (`streaming`), what was to be sent went
     /// out (`upload`), or it is done. May submit and cancel exchanges, this one too; must not throw.
     virtual void on_progress(HttpExchange& exchange) noexcept = 0;
 
     /// A body of `size` bytes follows, larger than one read: where to receive it, so that it need not be moved. It is
-    /// the observer's, and stays until the exchange is over. Null: into `HttpAnswer::body`, as all others.
+    /// the observer's, and stays until the exchange is over. Null: into `HttpResponse::body`, as all others.
     virtual char* room_for_body(std::size_t /*size*/) noexcept { return nullptr; }
 
    protected:
@@ -90,15 +90,15 @@ class HttpExchange final : private TimerHeap::Handler {
     ~Observer() = default;
   };
 
-  HttpExchange(HttpRequest to_send, const HttpDeadlines& bounds, Observer& observer)
-      : request(std::move(to_send)), deadlines(bounds), observer_(&observer) {}
+  HttpExchange(HttpRequest to_send, const HttpDeadlines& limits, Observer& observer)
+      : request(std::move(to_send)), deadlines(limits), observer_(&observer) {}
   HttpExchange(const HttpExchange&) = delete;
   HttpExchange& operator=(const HttpExchange&) = delete;
   ~HttpExchange() = default;
 
   HttpRequest request;
   HttpDeadlines deadlines;
-  HttpAnswer answer;
+  HttpResponse response;
   std::optional<Error> error;   ///< why it failed, once done
   int os_error = 0;             ///< the `errno` behind `error`, or 0
   bool read_timed_out = false;  ///< `error` is that `read_timeout` has passed
@@ -107,12 +107,12 @@ class HttpExchange final : private TimerHeap::Handler {
   [[nodiscard]] bool done() const noexcept { return state_ == State::done; }
   /// Waiting for a connection, or on one.
   [[nodiscard]] bool pending() const noexcept { return state_ == State::waiting || state_ == State::connected; }
-  /// A byte of the request may have left: whoever sends it again may have it done twice.
+  /// A byte of the request may have been sent, so a retry may execute it twice.
   [[nodiscard]] bool sent() const noexcept { return sent_; }
   [[nodiscard]] bool head_arrived() const noexcept { return head_arrived_; }
   /// Bytes of the request that are not with the operating system yet.
   [[nodiscard]] std::size_t unsent() const noexcept { return request.bytes.size() + request.body.size() - written_; }
-  /// From `submit` to the end of the answer; while a `streaming` one is still to come, to its head.
+  /// From `submit` to the end of the response; while a `streaming` one is still to come, to its head.
   [[nodiscard]] Seconds elapsed() const noexcept { return ended_at_ - submitted_at_; }
 
  private:
@@ -121,7 +121,7 @@ class HttpExchange final : private TimerHeap::Handler {
   enum class State : std::uint8_t { fresh, waiting, connected, done };
 
   void on_timer(Timer timer, std::uint64_t tag) override;
-  /// Makes it what it was before it was submitted, to be sent once more.
+  /// Resets it to be sent again.
   void rewind() noexcept;
 
   Observer* observer_;

@@ -4,8 +4,8 @@ namespace peercore::net {
 
 class HttpConnection;
 
-/// One connection for all requests of whoever holds this, one after the other. The first request brings it from the
-/// pool, and others get it once the lease has ended. When it is gone, or busy with a request, the next request takes
+/// One connection reserved for its holder's requests, one after the other. The first request takes it from the
+/// pool, and it returns there when the lease ends. When it is gone, or busy with a request, the next request takes
 /// another one from the pool. A request to another origin of the same loop ends the lease and begins one there.
 ///
 /// Thread safety: that of its origin. Outlives the exchanges that it is given to.
@@ -16,7 +16,7 @@ class HttpLease {
   HttpLease& operator=(const HttpLease&) = delete;
   ~HttpLease() { end(); }
 
-  /// Gives the connection back; one at a request goes back when that is answered.
+  /// Returns the connection to the pool; a busy one returns after its response.
   void end();
   [[nodiscard]] HttpConnection* connection() const noexcept { return connection_; }
 

@@ -33,18 +33,17 @@ struct HttpLoop {
   Dialer dialer;
   std::unique_ptr<char[]> buffer = std::make_unique<char[]>(kReadSize);  // NOLINT(modernize-avoid-c-arrays)
 
-  /// From here on requests are kept until `uncork`, which sends them in one go: their server then finds the next one
-  /// there when it has answered the first, and need not be woken for each.
+  /// Batches requests until `uncork` sends them together, so that the server is not woken once for each.
   void cork() noexcept { corked = true; }
-  /// So many are sent at the latest: what other Tasks do meanwhile may take long.
-  static constexpr std::size_t kMostUnsent = 8;
+  /// A batch of this size is sent at once: other Tasks may run for long.
+  static constexpr std::size_t kMaxUnsent = 8;
   void uncork();
 
   bool corked = false;
   std::vector<HttpConnection*> unsent;  ///< null where the connection has gone meanwhile
 };
 
-/// Where an origin's requests go, how many connections it may have, and what its answers may cost.
+/// Where an origin's requests go, how many connections it may have, and the limits on its responses.
 struct HttpOriginSettings {
   DialTarget target;
   pool::SlotLimits slots;
@@ -57,14 +56,14 @@ struct HttpOriginSettings {
 ///
 /// Thread safety: none; everything happens on the loop's thread. Ownership: exchanges are their callers', connections
 /// the origin's. What goes wrong with a request reaches its exchange, never the caller of `submit`.
-/// Life of a connection: acquire (an idle one, or opened) -> validate (one that was idle is looked at before it is used
+/// Life of a connection: acquire (an idle one, or opened) -> validate (one that was idle is checked before it is used
 /// again) -> use -> release -> evict.
 class HttpOrigin final : private TimerHeap::Handler {
  public:
   struct Counters {
     std::uint64_t requests = 0;
     std::uint64_t resent = 0;       ///< sent again because their kept connection had died
-    std::uint64_t unsolicited = 0;  ///< connections closed because bytes came that nobody had asked for (F39)
+    std::uint64_t unsolicited = 0;  ///< connections closed for bytes that arrived without a request
   };
 
   HttpOrigin(HttpLoop& loop, HttpOriginSettings settings);
@@ -77,15 +76,14 @@ class HttpOrigin final : private TimerHeap::Handler {
   /// it fails at once, or has nothing to send.
   void submit(HttpExchange& exchange) { submit(exchange, loop_.driver.now()); }
   void submit(HttpExchange& exchange, Seconds now);
-  /// The caller has lost interest: no call of the observer follows. A connection that was at it is closed.
+  /// Abandons the exchange and closes its connection. The observer is not called again.
   void cancel(HttpExchange& exchange);
   /// `upload`: the next part of the body, framed already.
   void send(HttpExchange& exchange, std::string_view bytes, bool last);
-  /// `streaming`: what has come of the body, which lets the peer send more.
+  /// `streaming`: takes the part of the body received so far, which resumes reading.
   [[nodiscard]] std::string take_body(HttpExchange& exchange);
 
-  /// Others will take the requests to come: connections in use end with their answers, also those that are opened yet
-  /// for requests that wait, and none is kept.
+  /// Keeps no connection from now on. Pending requests finish, and then their connections close.
   void retire();
   /// Ends all connections; what is pending fails with `error`.
   void close(const Error& error);
@@ -102,7 +100,7 @@ class HttpOrigin final : private TimerHeap::Handler {
   void start_timer(HttpExchange& exchange, const std::optional<Seconds>& when);
   void start_read_timer(HttpExchange& exchange, Seconds silent_since);
   void timed_out(HttpExchange& exchange);
-  /// One that waits if there is any: it would be given the connection of one that is cancelled. Null: none is pending.
+  /// Prefers a waiter, which would otherwise get the connection of a cancelled exchange. Null: none is pending.
   [[nodiscard]] HttpExchange* any_pending() noexcept;
   void open(HttpExchange& exchange, ConnectionId id);
   void reuse(HttpExchange& exchange, ConnectionId id, Seconds now);
@@ -110,18 +108,18 @@ class HttpOrigin final : private TimerHeap::Handler {
   void watch_expiry();
   [[nodiscard]] HttpConnection& connection(ConnectionId id) const noexcept;
   void destroy(ConnectionId id) noexcept;
-  /// Takes the connection out of the pool; whoever waits may open another one.
+  /// Takes the connection out of the pool; a waiter may open another one.
   void drop(ConnectionId id);
   void complete(HttpExchange& exchange, std::optional<Error> error) {
     complete(exchange, std::move(error), loop_.driver.now());
   }
   void complete(HttpExchange& exchange, std::optional<Error> error, Seconds now);
-  /// A connection is free: to whoever waits for one, among the idle ones, or closed.
+  /// A connection is free: it goes to a waiter, becomes idle, or is closed.
   void put_back(HttpConnection& from, bool reusable, Seconds now, Seconds keep_for);
 
   // What connections report. The connection may be gone afterwards.
-  void on_answered(HttpConnection& from, bool reusable, Seconds keep_for);
-  void on_broken(HttpConnection& from, Error error, bool answer_started);
+  void on_response(HttpConnection& from, bool reusable, Seconds keep_for);
+  void on_broken(HttpConnection& from, Error error, bool response_started);
   void on_ended_idle(HttpConnection& from, bool unsolicited);
 
   HttpLoop& loop_;

@@ -31,7 +31,7 @@ enum class Outcome {
   neutral,
 };
 
-/// Leave to make one call, given by `CircuitBreaker::admit` and handed back with `settle`, once. One that is dropped
+/// Permission for one call, given by `CircuitBreaker::admit` and returned with `settle`, once. One that is dropped
 /// frees its slot after `recovery_timeout`. Moved from, it is empty.
 class Permit {
  public:
@@ -56,16 +56,15 @@ class Permit {
   std::uint64_t slot_ = 0;   // 0: takes none
 };
 
-/// Circuit breaker of one peer (contract connection_pool, section 3). A decider: times are readings of one monotonic
-/// clock and come in as arguments (fault F35). Not thread-safe.
+/// Circuit breaker of one peer. Times are readings of one monotonic clock, passed as arguments. Not thread-safe.
 ///
 /// Two ways of use. `can_execute` and `record_*` are v1.2's: a success or a failure frees the oldest slot, and the
 /// `record_completion` that may follow frees no second one. `admit` and `settle` carry a permit: the outcome of a call
-/// that was admitted before the state last changed is accounted nowhere, so that late failures neither prolong the
-/// open period nor fail somebody else's probe (F16).
+/// that was admitted before the state last changed is ignored, so that late failures neither prolong the
+/// open period nor fail another call's probe.
 ///
-/// Differences from v1.2: exactly `half_open_max_calls` probes (F13); a slot is freed by any outcome or taken back
-/// after `recovery_timeout` (F14, F15); the open period counts from the moment of opening (F16).
+/// Differences from v1.2: exactly `half_open_max_calls` probes; a slot is freed by any outcome or reclaimed
+/// after `recovery_timeout`; the open period counts from the moment of opening.
 class CircuitBreaker {
  public:
   enum class State { closed, open, half_open };
@@ -76,21 +75,21 @@ class CircuitBreaker {
   /// Whether `can_execute` and `admit` look at the time; closed, they do not.
   [[nodiscard]] bool needs_time() const noexcept { return state_ != State::closed; }
 
-  /// May a call be made? Takes a slot while half open. Opens halfway once `recovery_timeout` has passed.
+  /// May a call be made? Takes a slot while half open. Becomes half open once `recovery_timeout` has passed.
   [[nodiscard]] bool can_execute(Seconds now) { return state_ == State::closed || take(now).has_value(); }
   void record_success();
   void record_failure(Seconds now);
-  /// A call has ended, however. Needed only for one that recorded neither success nor failure.
+  /// A call has ended, in any way. Needed only for one that recorded neither success nor failure.
   void record_completion();
 
   /// `can_execute` with a permit instead of true.
   [[nodiscard]] std::optional<Permit> admit(Seconds now);
-  /// Ends an admitted call: frees its slot, and accounts its outcome if the state is still the one that admitted it.
+  /// Ends an admitted call: frees its slot, and records its outcome if the state is still the one that admitted it.
   /// An empty permit does nothing.
   void settle(Permit permit, Outcome outcome, Seconds now);
-  /// Accounts one attempt of a call that goes on (`breaker_per_attempt`); its slot stays taken.
+  /// Records one attempt of a call that goes on (`breaker_per_attempt`); its slot stays taken.
   void note(const Permit& permit, Outcome outcome, Seconds now);
-  /// Whether a call may go on to its next attempt: not once the breaker has opened (F11).
+  /// Whether a call may go on to its next attempt: not once the breaker has opened.
   [[nodiscard]] bool still_admitted(const Permit& permit) const noexcept {
     return permit.epoch_ == epoch_ || state_ == State::closed;
   }
@@ -129,7 +128,7 @@ class CircuitBreaker {
   [[nodiscard]] std::uint64_t add_slot(Seconds now);
   [[nodiscard]] bool has_room() const noexcept;
   [[nodiscard]] std::int64_t calls() const noexcept;
-  void take_back(Seconds now);
+  void reclaim_slots(Seconds now);
   void free_slot(std::uint64_t id);
   void count_success();
   void count_failure(Seconds now);
@@ -143,7 +142,7 @@ class CircuitBreaker {
   std::optional<Seconds> last_failure_;
   Seconds opened_at_{0.0};
   std::uint64_t trips_ = 0;
-  std::uint64_t epoch_ = 1;  // one more with every change of state
+  std::uint64_t epoch_ = 1;  // incremented at every change of state
   std::uint64_t last_slot_ = 0;
   std::vector<Slot> slots_;  // in order of admission, so by id and by time
   /// Outcomes that have freed a slot and whose `record_completion` may still come.

@@ -8,8 +8,8 @@
 namespace peercore::pool {
 
 /// Values under ids that are never given twice, some of them in one list, by order of joining it. All operations are
-/// O(1) and, once it has grown, allocate nothing. An id holds a small index (`index_of`), below the most values there
-/// have ever been at once, for callers that keep something of their own per value. Pointers are valid until the next
+/// O(1) and, once it has grown, allocate nothing. An id holds a small index (`index_of`), below the peak number of
+/// values, for callers that keep something of their own per value. Pointers are valid until the next
 /// `insert`. Not thread-safe.
 template <class Value>
 class LinkedArena {

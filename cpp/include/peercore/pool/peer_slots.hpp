@@ -22,30 +22,30 @@ struct SlotLimits {
   Seconds keepalive_timeout{30.0};
 };
 
-/// Why a connection was given up.
+/// Why a connection was closed.
 enum class Eviction {
   /// More than `max_keepalive` were idle.
   idle_limit,
   /// Idle for too long.
   expired,
-  /// `retire`, or more than may be after `reconfigure`.
+  /// `retire`, or over the limit after `reconfigure`.
   retired,
-  /// Its answer left it unusable, or the peer asked to close it.
+  /// Its response left it unusable, or the peer asked to close it.
   not_reusable,
-  /// It ended or got bytes that nobody asked for while idle (F39).
+  /// It was closed, or received unsolicited bytes, while idle.
   stale,
-  /// It broke while in use, or never came about.
+  /// It broke while in use, or could not be opened.
   failed,
 };
 inline constexpr std::size_t kEvictions = 6;
 
-/// The connections of one peer and who waits for one: acquire → use → release → evict. A decider: it holds no
-/// connection, says what is to be done with them, and takes the time as an argument. Not thread-safe.
+/// The connections of one peer and their wait queue: acquire → use → release → evict. It holds no socket,
+/// says what to do with each connection, and takes the time as an argument. Not thread-safe.
 ///
-/// First come, first served: while somebody waits, nobody else gets a connection. The one released last is used first,
-/// so that the others can become old. Everything is O(1) but `expire`, `reconfigure` and `retire`, which look at all.
+/// First come, first served: no request overtakes a waiter. The one released last is used first,
+/// so that the others can expire. Everything is O(1) but `expire`, `reconfigure` and `retire`, which look at all.
 ///
-/// Invariant: nobody waits while a connection is idle or one more may be opened.
+/// Invariant: there is no waiter while a connection is idle or one more may be opened.
 class PeerSlots {
  public:
   /// Never 0, never given twice. `index_of` is a small number for arrays of the caller's own.
@@ -69,7 +69,7 @@ class PeerSlots {
     WaiterId waiter = 0;
   };
 
-  /// A waiter's turn. It no longer waits, and has the connection as if it had acquired it.
+  /// A waiter leaves the queue with a connection, as if it had acquired it.
   struct Grant {
     WaiterId waiter = 0;
     /// What the waiter passed to `acquire`.
@@ -111,19 +111,22 @@ class PeerSlots {
   /// if `next_expiry() <= now`; what is too old is not handed out in any case.
   [[nodiscard]] Acquired acquire(Seconds now, std::uint64_t tag = 0);
 
-  /// The user of a connection is done with it. `reusable`: the whole answer was read and both sides keep it open.
+  /// As `acquire`, but it takes an idle connection only when no more may be opened: a placeholder would close it.
+  [[nodiscard]] Acquired acquire_placeholder(Seconds now);
+
+  /// The user of a connection is done with it. `reusable`: the whole response was read and both sides keep it open.
   /// `keep_for`: how long the peer will keep it, from its `Keep-Alive` field.
   [[nodiscard]] Released released(ConnectionId id, bool reusable, Seconds now, Seconds keep_for = kForever);
 
-  /// A connection is gone: in use it broke or could not be opened, idle it ended, or it was to be closed. Somebody who
-  /// waits may open a new one then. Nothing for an id that is gone already.
+  /// A connection is gone: in use it broke or could not be opened, idle it ended, or it was to be closed. A waiter
+  /// may open a new one then. Nothing for an id that is gone already.
   [[nodiscard]] std::optional<Grant> closed(ConnectionId id);
 
   /// A connection that was idle turned out to be dead before its new user could send anything: it is gone, and the same
   /// user opens the returned one in its place. Precondition: `id` is in use.
   [[nodiscard]] ConnectionId replace(ConnectionId id);
 
-  /// `id`, just opened, only holds a place under `max_connections`: it counts neither as opened nor as evicted.
+  /// `id`, just opened, only holds a slot under `max_connections`: it counts neither as opened nor as evicted.
   void mark_placeholder(ConnectionId id) noexcept;
 
   /// A waiter no longer wants one. False when it has been given one already (that is to be released then).
@@ -134,7 +137,7 @@ class PeerSlots {
   /// When `expire` has something to do: not later, perhaps earlier. `kForever` when nothing is idle.
   [[nodiscard]] Seconds next_expiry() const noexcept { return next_expiry_; }
 
-  /// New limits, for what is there as well (fault F29).
+  /// New limits, also for existing connections.
   [[nodiscard]] Changes reconfigure(const SlotLimits& limits, Seconds now);
   /// No connection that exists now is used again: the idle ones are returned, the others close when released.
   [[nodiscard]] std::vector<ConnectionId> retire();
@@ -169,7 +172,7 @@ class PeerSlots {
   [[nodiscard]] Seconds expiry(const Connection& connection) const noexcept;
   /// When the oldest idle connection is closed for being beyond `max_keepalive`; `kForever` when none is.
   [[nodiscard]] Seconds surplus_expiry() noexcept;
-  void give_up(ConnectionId id, Connection& connection, Eviction why) noexcept;
+  void evict(ConnectionId id, Connection& connection, Eviction why) noexcept;
   void update_next_expiry() noexcept;
 
   SlotLimits limits_;

@@ -17,7 +17,7 @@ constexpr std::size_t kPiece = std::size_t{16} << 10U;  // decoded at a time: fi
 
 Error broken(const char* what) { return {Errc::http_encoding, what}; }
 
-// Counts what comes out, and says when that is too much.
+// Counts the output against the limits.
 class Budget {
  public:
   explicit Budget(const DecoderLimits& limits) noexcept : limits_(limits) {}
@@ -107,9 +107,9 @@ class Inflate final : public ContentCoding {
 
   Result<void> inflate_all(std::string_view in, std::string& out) {
     // zlib counts in 32 bits.
-    constexpr std::size_t kMost = std::size_t{1} << 30U;
+    constexpr std::size_t kMaxInput = std::size_t{1} << 30U;
     while (!in.empty()) {
-      const std::string_view part = in.substr(0, kMost);
+      const std::string_view part = in.substr(0, kMaxInput);
       in.remove_prefix(part.size());
       if (Result<void> done = inflate_part(part, out); !done) {
         return done;
@@ -264,13 +264,13 @@ Result<std::unique_ptr<ContentDecoder>> ContentDecoder::create(std::string_view 
        name = take_list_element(content_encoding)) {
     const Coding coding = coding_of(name);
     if (coding == Coding::unknown) {
-      return Error{Errc::http_encoding, "the body comes in a Content-Encoding that is not known"};
+      return Error{Errc::http_encoding, "unsupported Content-Encoding: expected gzip, deflate, zstd or identity"};
     }
     if (coding == Coding::identity) {
       continue;
     }
     if (decoder->codings_.size() == limits.codings) {
-      return Error{Errc::http_too_large, "the body comes in more than " + std::to_string(limits.codings) + " codings"};
+      return Error{Errc::http_too_large, "the body has more than " + std::to_string(limits.codings) + " codings"};
     }
     auto made = make_coding(coding, limits);
     if (!made) {

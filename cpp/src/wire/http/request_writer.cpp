@@ -8,7 +8,7 @@ namespace peercore::wire::http {
 namespace {
 
 constexpr std::string_view kLineEnd = "\r\n";
-constexpr std::size_t kMostDigits = 20;  // of a 64-bit number
+constexpr std::size_t kMaxDigits = 20;  // of a 64-bit number
 
 Error refused(std::string text) { return {Errc::request_refused, std::move(text)}; }
 
@@ -66,7 +66,7 @@ Result<void> check_connection(std::string_view list) {
 }
 
 Result<void> check_header(const Header& header, Framing framing, std::uint64_t length, Given& given) {
-  // A name or value that is refused may be a secret, or hold control characters: neither is repeated but good names.
+  // A name or value that is refused may be a secret, or hold control characters: errors show only valid names.
   if (!is_token(header.name)) {
     return refused("a header name is empty or holds a character that names may not have");
   }
@@ -92,7 +92,7 @@ Result<void> check_header(const Header& header, Framing framing, std::uint64_t l
 Result<Given> check(std::string_view method, std::string_view target, std::string_view host,
                     std::span<const Header> headers, Framing framing, std::uint64_t length) {
   if (!is_token(method)) {
-    return refused("the method is not a name");
+    return refused("the method is not a valid HTTP token");
   }
   if (!is_visible_ascii(target) || !(target.starts_with('/') || target == "*")) {
     return refused(
@@ -132,7 +132,7 @@ Result<void> append_request_head(std::string& out, std::string_view method, std:
     append_field(out, header.name, without_outer_space(header.value));
   }
   if (framing == Framing::length && !given.value().length) {
-    std::array<char, kMostDigits> digits;  // NOLINT(cppcoreguidelines-pro-type-member-init): to_chars fills it
+    std::array<char, kMaxDigits> digits;  // NOLINT(cppcoreguidelines-pro-type-member-init): to_chars fills it
     const auto end = std::to_chars(digits.data(), digits.data() + digits.size(), length).ptr;
     append_field(out, "Content-Length", {digits.data(), static_cast<std::size_t>(end - digits.data())});
   } else if (framing == Framing::chunked && !given.value().chunked) {
@@ -144,7 +144,7 @@ Result<void> append_request_head(std::string& out, std::string_view method, std:
 
 void append_chunk_line(std::string& out, std::uint64_t size) {
   constexpr int kHexadecimal = 16;
-  std::array<char, kMostDigits> digits;  // NOLINT(cppcoreguidelines-pro-type-member-init): to_chars fills it
+  std::array<char, kMaxDigits> digits;  // NOLINT(cppcoreguidelines-pro-type-member-init): to_chars fills it
   const auto end = std::to_chars(digits.data(), digits.data() + digits.size(), size, kHexadecimal).ptr;
   out.append(digits.data(), static_cast<std::size_t>(end - digits.data())).append(kLineEnd);
 }

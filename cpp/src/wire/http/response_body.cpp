@@ -1,4 +1,4 @@
-// The bodies of answers: the part of ResponseParser that comes after the head.
+// The bodies of responses: the part of ResponseParser that comes after the head.
 #include <algorithm>
 
 #include "peercore/wire/http/chunk_line.hpp"
@@ -107,7 +107,7 @@ ResponseParser::Line ResponseParser::read_chunk_end(std::string_view input, std:
   const std::string_view end = input.substr(at).starts_with('\n') ? "\n" : kLineEnd;
   const std::string_view rest = input.substr(at, end.size());
   if (!end.starts_with(rest)) {
-    fail(Errc::http_malformed, "a chunk is longer than it says");
+    fail(Errc::http_malformed, "a chunk exceeds its declared size");
     return Line::failed;
   }
   if (rest.size() < end.size()) {

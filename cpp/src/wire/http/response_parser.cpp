@@ -21,7 +21,7 @@ constexpr std::string_view kProtocol = "HTTP/";
 constexpr std::size_t kStatusAt = 9;
 constexpr std::size_t kReasonAt = 13;
 // Heads are addressed by 32 bits.
-constexpr std::size_t kLongestHead = std::numeric_limits<std::uint32_t>::max();
+constexpr std::size_t kMaxHeadBytes = std::numeric_limits<std::uint32_t>::max();
 constexpr std::size_t kUsualFields = 16;
 
 constexpr bool is_digit(char c) noexcept { return c >= '0' && c <= '9'; }
@@ -40,7 +40,7 @@ std::string_view ResponseHead::find(std::string_view name) const noexcept {
 }
 
 ResponseParser::ResponseParser(const ParserLimits& limits) : limits_(limits) {
-  limits_.head_bytes = std::min(limits_.head_bytes, kLongestHead);
+  limits_.head_bytes = std::min(limits_.head_bytes, kMaxHeadBytes);
   fields_.reserve(kUsualFields);
   headers_.reserve(kUsualFields);
 }
@@ -106,8 +106,8 @@ Result<ResponseParser::Step> ResponseParser::end_of_stream() {
     state_ = State::complete;
   }
   if (!failure_ && state_ != State::complete) {
-    fail(Errc::connection_lost, started_ ? "the connection was closed in the middle of an answer"
-                                         : "the connection was closed before an answer came");
+    fail(Errc::connection_lost, started_ ? "the connection was closed in the middle of a response"
+                                         : "the connection was closed before a response arrived");
   }
   if (failure_) {
     return *failure_;
@@ -178,7 +178,7 @@ bool ResponseParser::note_informational() {
   }
   doubtful_end_ = doubtful_end_ || announces_body || close_ || head_.minor_version == 0;
   if (++informational_ > limits_.informational) {
-    return fail(Errc::http_too_large, "more than " + std::to_string(limits_.informational) + " interim answers");
+    return fail(Errc::http_too_large, "more than " + std::to_string(limits_.informational) + " interim responses");
   }
   return true;
 }
@@ -191,7 +191,7 @@ ResponseParser::Line ResponseParser::read_head_lines(std::string_view input) {
   while (true) {
     if (!has_status_) {
       line_at_ = std::min({input.find_first_not_of(kLineEnd, line_at_), input.size(), limits_.head_bytes});
-      // Said before its line is whole: a server of another protocol may wait for us after a greeting without an end.
+      // Reported before the line is complete: a server of another protocol may wait after an unterminated greeting.
       if (!kProtocol.starts_with(input.substr(line_at_, std::min(kProtocol.size(), limits_.head_bytes - line_at_)))) {
         fail(Errc::http_malformed, "the response does not begin with HTTP/");
         return Line::failed;
@@ -276,7 +276,7 @@ std::string_view ResponseParser::rewrite_fields(std::string_view input) {
   return rewritten_;
 }
 
-// The bytes lie still from here on: offsets become views, and the fields that matter are read.
+// The bytes do not move from here on: offsets become views, and the fields that matter are read.
 bool ResponseParser::understand(std::string_view input) {
   head_.reason = input.substr(reason_at_, reason_size_);
   const std::string_view text = irregular_ ? rewrite_fields(input) : input;
@@ -334,7 +334,7 @@ bool ResponseParser::understand_field(const Header& header) {
 
 bool ResponseParser::read_content_length(std::string_view value) {
   if (head_.content_length) {
-    return fail(Errc::http_malformed, "Content-Length is there twice");
+    return fail(Errc::http_malformed, "duplicate Content-Length");
   }
   std::uint64_t length = 0;
   const auto [end, error] = std::from_chars(value.data(), value.data() + value.size(), length);

@@ -13,7 +13,7 @@ namespace {
 
 constexpr std::uint16_t kHttpPort = 80;
 constexpr std::uint16_t kHttpsPort = 443;
-constexpr std::size_t kLongestHost = 255;  // of a name in the DNS
+constexpr std::size_t kMaxHostBytes = 255;  // of a name in the DNS
 constexpr std::string_view kUnixScheme = "http+unix";
 
 Error refused(std::string text) { return {Errc::request_refused, std::move(text)}; }
@@ -103,7 +103,7 @@ Result<void> read_address(std::string_view host, Url& url) {
   in6_addr address{};
   if (!host.ends_with(']') || ::inet_pton(AF_INET6, url.host.c_str(), &address) != 1 ||
       !std::all_of(zone.begin(), zone.end(), is_name_character) || (has_zone && zone.empty())) {
-    return refused("the host of the URL is no IPv6 address in brackets");
+    return refused("the host of the URL is not a valid IPv6 address in brackets");
   }
   if (has_zone) {
     url.host.append("%").append(zone);
@@ -112,8 +112,8 @@ Result<void> read_address(std::string_view host, Url& url) {
 }
 
 Result<void> read_name(std::string_view name, Url& url) {
-  if (server_name_of(name).empty() || name.size() > kLongestHost) {
-    return refused(name.size() > kLongestHost ? "the host of the URL is too long" : "the URL names no host");
+  if (server_name_of(name).empty() || name.size() > kMaxHostBytes) {
+    return refused(name.size() > kMaxHostBytes ? "the host of the URL is too long" : "the URL names no host");
   }
   if (!std::all_of(name.begin(), name.end(), is_name_character)) {
     return refused("the host of the URL has characters other than ASCII letters, digits, '-', '.' and '_'");

@@ -13,8 +13,8 @@ namespace {
 
 constexpr std::uint8_t kContinuation = 0;
 
-// What held a larger message is given back with the next ping, as an idle connection gets them. Not before: a busy one
-// would need it again at once, and memory that is new to the process costs more than all else about a message.
+// A larger buffer is freed at the next ping, which idle connections get. Not earlier: a busy connection would need it
+// again at once, and fresh memory costs more than everything else about a message.
 constexpr std::size_t kKeptBytes = std::size_t{64} << 10U;
 
 bool is_control(std::uint8_t opcode) noexcept { return (opcode & 8U) != 0; }
@@ -205,7 +205,7 @@ WebSocketCodec::Event WebSocketCodec::take_data(const Chunk& chunk) {
   }
   state_ = State::idle;
   if (text_ && !utf8_.complete()) {
-    return fail(Errc::websocket_protocol, kInvalidPayload, "a text message ends amid a character");
+    return fail(Errc::websocket_protocol, kInvalidPayload, "a text message ends inside a character");
   }
   return text_ ? Event::text : Event::binary;
 }
@@ -258,8 +258,8 @@ void WebSocketCodec::append_frame(std::string& out, Opcode opcode, std::string_v
   frame.mask = role_ == Role::client ? 1 : 0;
   frame.data = reinterpret_cast<const std::uint8_t*>(payload.data());
   frame.data_length = payload.size();
-  constexpr std::size_t kLongestHeader = 14;
-  out.reserve(out.size() + kLongestHeader + payload.size());
+  constexpr std::size_t kMaxHeaderBytes = 14;
+  out.reserve(out.size() + kMaxHeaderBytes + payload.size());
   frames_->out = &out;
   // Cannot fail: the callbacks take everything, and the arguments were checked.
   static_cast<void>(wslay_frame_send(frames_->context, &frame));

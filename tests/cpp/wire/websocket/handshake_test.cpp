@@ -12,13 +12,9 @@ namespace {
 constexpr std::array<std::uint8_t, 16> kNonce = {'t', 'h', 'e', ' ', 's', 'a', 'm', 'p',
                                                  'l', 'e', ' ', 'n', 'o', 'n', 'c', 'e'};
 
-const std::string kAnswer =
+const std::string kResponse =
     "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     "Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
-
-const std::string kRequest =
-    "GET /chat?x=1 HTTP/1.1\r\nHost: server.example.com\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n";
 
 std::string replaced(std::string text, std::string_view what, std::string_view by) {
   text.replace(text.find(what), what.size(), by);
@@ -32,7 +28,7 @@ ClientHandshake asked(std::span<const std::string> subprotocols = {}) {
   return client;
 }
 
-TEST(HandshakeTest, AnswersTheKeyOfTheRfc) {
+TEST(HandshakeTest, AcceptsTheKeyOfTheRfc) {
   EXPECT_EQ(accept_token("dGhlIHNhbXBsZSBub25jZQ==").value(), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
 }
 
@@ -65,20 +61,20 @@ TEST(ClientHandshakeTest, RefusesHeadersThatBreakIt) {
   EXPECT_FALSE(client.append_request(out, "h", "/", {}, bad));
 }
 
-TEST(ClientHandshakeTest, ReadsTheAnswerWhereverItIsSplitAndLeavesTheFrames) {
-  const std::string bytes = kAnswer + "\x81\x05Hello";
+TEST(ClientHandshakeTest, ReadsTheResponseWhereverItIsSplitAndLeavesTheFrames) {
+  const std::string bytes = kResponse + "\x81\x05Hello";
   ClientHandshake client = asked();
-  for (std::size_t size = 0; size < kAnswer.size(); ++size) {
+  for (std::size_t size = 0; size < kResponse.size(); ++size) {
     const Result<std::size_t> read = client.read(std::string_view(bytes).substr(0, size));
     ASSERT_TRUE(read) << read.error().message();
     ASSERT_EQ(read.value(), 0U);
   }
-  EXPECT_EQ(client.read(bytes).value(), kAnswer.size());
+  EXPECT_EQ(client.read(bytes).value(), kResponse.size());
   EXPECT_EQ(client.status(), 101);
 }
 
-TEST(ClientHandshakeTest, PassesOverInterimAnswers) {
-  const std::string bytes = "HTTP/1.1 103 Early Hints\r\n\r\n" + kAnswer;
+TEST(ClientHandshakeTest, PassesOverInterimResponses) {
+  const std::string bytes = "HTTP/1.1 103 Early Hints\r\n\r\n" + kResponse;
   for (std::size_t split = 0; split < bytes.size(); ++split) {
     ClientHandshake client = asked();
     ASSERT_EQ(client.read(std::string_view(bytes).substr(0, split)).value(), 0U);
@@ -88,46 +84,46 @@ TEST(ClientHandshakeTest, PassesOverInterimAnswers) {
 
 TEST(ClientHandshakeTest, TakesAnyCaseAndListsAsTheRfcSays) {
   ClientHandshake client = asked();
-  const std::string answer = replaced(replaced(kAnswer, "Upgrade: websocket", "upgrade: WebSocket"),
-                                      "Connection: Upgrade", "connection: keep-alive, upgrade");
-  EXPECT_EQ(client.read(answer).value(), answer.size());
+  const std::string response = replaced(replaced(kResponse, "Upgrade: websocket", "upgrade: WebSocket"),
+                                        "Connection: Upgrade", "connection: keep-alive, upgrade");
+  EXPECT_EQ(client.read(response).value(), response.size());
 }
 
 TEST(ClientHandshakeTest, ChoosesNothingThatWasNotOffered) {
   const std::array<std::string, 2> offered{"pcp.v2", "pcp.v1"};
   const auto with = [](std::string_view field) {
-    return replaced(kAnswer, "\r\n\r\n", std::string(field) + "\r\n\r\n");
+    return replaced(kResponse, "\r\n\r\n", std::string(field) + "\r\n\r\n");
   };
   ClientHandshake client = asked(offered);
   ASSERT_TRUE(client.read(with("\r\nSec-WebSocket-Protocol: pcp.v1")));
   EXPECT_EQ(client.subprotocol(), "pcp.v1");
-  EXPECT_TRUE(asked(offered).read(kAnswer)) << "the server may choose none";
+  EXPECT_TRUE(asked(offered).read(kResponse)) << "the server may choose none";
   EXPECT_FALSE(asked(offered).read(with("\r\nSec-WebSocket-Protocol: pcp.v3")));
   EXPECT_FALSE(asked(offered).read(with("\r\nSec-WebSocket-Protocol: pcp.v1, pcp.v2")));
   EXPECT_FALSE(asked().read(with("\r\nSec-WebSocket-Protocol: pcp.v1")));
   EXPECT_FALSE(asked().read(with("\r\nSec-WebSocket-Extensions: permessage-deflate")));
 }
 
-TEST(ClientHandshakeTest, RefusesAnswersThatDoNotFit) {
+TEST(ClientHandshakeTest, RefusesResponsesThatDoNotFit) {
   const std::vector<std::pair<std::string, Errc>> bad = {
       {"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", Errc::websocket_protocol},
       {"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", Errc::websocket_protocol},
-      {replaced(kAnswer, "s3pP", "t3pP"), Errc::websocket_protocol},
-      {replaced(kAnswer, "Sec-WebSocket-Accept", "X"), Errc::websocket_protocol},
-      {replaced(kAnswer, "Upgrade: websocket", "Upgrade: h2c"), Errc::websocket_protocol},
-      {replaced(kAnswer, "Connection: Upgrade\r\n", ""), Errc::websocket_protocol},
-      {replaced(kAnswer, "\r\n\r\n", "\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"),
+      {replaced(kResponse, "s3pP", "t3pP"), Errc::websocket_protocol},
+      {replaced(kResponse, "Sec-WebSocket-Accept", "X"), Errc::websocket_protocol},
+      {replaced(kResponse, "Upgrade: websocket", "Upgrade: h2c"), Errc::websocket_protocol},
+      {replaced(kResponse, "Connection: Upgrade\r\n", ""), Errc::websocket_protocol},
+      {replaced(kResponse, "\r\n\r\n", "\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"),
        Errc::websocket_protocol},
       {"SSH-2.0-OpenSSH_9.2\r\n", Errc::http_malformed},
       {"HTTP/1.1 101 X\r\nA: " + std::string(2 * kHandshakeBytes, 'a') + "\r\n\r\n", Errc::http_too_large},
   };
-  for (const auto& [answer, code] : bad) {
-    const Result<std::size_t> read = asked().read(answer);
-    ASSERT_FALSE(read) << answer.substr(0, 200);
+  for (const auto& [response, code] : bad) {
+    const Result<std::size_t> read = asked().read(response);
+    ASSERT_FALSE(read) << response.substr(0, 200);
     EXPECT_EQ(read.error().code, code) << read.error().message();
   }
   ClientHandshake client = asked();
-  EXPECT_EQ(client.read(bad[0].first).error().message(), "the WebSocket handshake was answered with status 403");
+  EXPECT_EQ(client.read(bad[0].first).error().message(), "the WebSocket handshake was refused with status 403");
   EXPECT_EQ(client.status(), 403);
 }
 
@@ -140,61 +136,6 @@ TEST(ClientHandshakeTest, OnlyARedirectWithOneLocationLeadsOn) {
   EXPECT_EQ(location("302 Found\r\nlocation: /new"), "/new");
   EXPECT_EQ(location("302 Found\r\nLocation: /a\r\nLocation: /b"), "");
   EXPECT_EQ(location("201 Created\r\nLocation: /new"), "");
-}
-
-TEST(ServerHandshakeTest, AcceptsTheRequestOfTheRfc) {
-  for (std::size_t size = 0; size < kRequest.size(); ++size) {
-    ASSERT_FALSE(accept_request(std::string_view(kRequest).substr(0, size)).value());
-  }
-  const ServerHandshake made = accept_request(kRequest + "\x81").value().value();
-  EXPECT_EQ(made.consumed, kRequest.size());
-  EXPECT_EQ(made.target, "/chat?x=1");
-  EXPECT_EQ(made.host, "server.example.com");
-  EXPECT_EQ(made.subprotocol, "");
-  EXPECT_EQ(asked().read(made.answer).value(), made.answer.size());
-}
-
-TEST(ServerHandshakeTest, ChoosesTheSubprotocolItLikesBest) {
-  const std::string request = replaced(kRequest, "\r\n\r\n", "\r\nSec-WebSocket-Protocol: b, a\r\n\r\n");
-  const std::array<std::string, 3> known{"c", "a", "b"};
-  const ServerHandshake made = accept_request(request, known).value().value();
-  EXPECT_EQ(made.subprotocol, "a");
-  const std::array<std::string, 2> offered{"b", "a"};
-  ClientHandshake client = asked(offered);
-  ASSERT_TRUE(client.read(made.answer));
-  EXPECT_EQ(client.subprotocol(), "a");
-}
-
-TEST(ServerHandshakeTest, RefusesWhatIsNoOpeningHandshake) {
-  const std::vector<std::string> bad = {
-      replaced(kRequest, "GET", "POST"),
-      replaced(kRequest, "HTTP/1.1", "HTTP/1.0"),
-      replaced(kRequest, "/chat?x=1", "http://h/chat"),
-      replaced(kRequest, "/chat?x=1", "/ch at"),
-      replaced(kRequest, "Host: server.example.com\r\n", ""),
-      replaced(kRequest, "Host: server.example.com\r\n", "Host: a\r\nHost: b\r\n"),
-      replaced(kRequest, "Upgrade: websocket\r\n", ""),
-      replaced(kRequest, "Connection: Upgrade", "Connection: keep-alive"),
-      replaced(kRequest, "Version: 13", "Version: 8"),
-      replaced(kRequest, "dGhlIHNhbXBsZSBub25jZQ==", "dGhl"),
-      replaced(kRequest, "dGhlIHNhbXBsZSBub25jZQ==", "dGhlIHNhbXBsZSBub25jZR=="),
-      replaced(kRequest, "Host:", "Host :"),
-      replaced(kRequest, "\r\nHost", "\r\n folded\r\nHost"),
-      replaced(kRequest, "\r\nHost", "\r\nno field\r\nHost"),
-      replaced(kRequest, "\r\n\r\n", "\r\nContent-Length: 5\r\n\r\nhello"),
-      "\r\n" + kRequest,
-  };
-  for (const std::string& request : bad) {
-    const auto made = accept_request(request);
-    ASSERT_FALSE(made) << request;
-    EXPECT_EQ(made.error().code, Errc::websocket_protocol) << made.error().message();
-  }
-  EXPECT_TRUE(refusal().starts_with("HTTP/1.1 400 "));
-}
-
-TEST(ServerHandshakeTest, BoundsTheRequest) {
-  const std::string endless = kRequest.substr(0, kRequest.size() - 2) + "X: " + std::string(kHandshakeBytes, 'x');
-  EXPECT_EQ(accept_request(endless).error().code, Errc::http_too_large);
 }
 
 }  // namespace

@@ -12,13 +12,13 @@
 
 namespace peercore::wire::http {
 
-/// What decoding one body may cost. Going beyond any of them is `Errc::http_too_large`.
+/// Limits on decoding one body. Exceeding one is `Errc::http_too_large`.
 struct DecoderLimits {
   /// Bytes of the decoded body, and of what any coding in between decodes to. As `ParserLimits::body_bytes`.
   std::uint64_t output_bytes = std::uint64_t{64} << 20U;
 
   /// Bytes that `out` of `feed` may come to hold, for a body without any other bound that is taken part by part: a few
-  /// kilobytes can decode to all memory there is, before anybody can take a part.
+  /// kilobytes can decode to all memory there is, before the reader takes a part.
   std::uint64_t untaken_bytes = std::numeric_limits<std::uint64_t>::max();
 
   /// Largest window a zstd frame may ask for, as a power of two: 8 MB, what RFC 9659 allows for this coding. The memory
@@ -51,7 +51,7 @@ class ContentCoding {
 /// must not be used again.
 class ContentDecoder {
  public:
-  /// Whether `create` knows every coding in the list. An answer in another coding can still be handed on undecoded.
+  /// Whether `create` knows every coding in the list. A response in another coding can still be handed on undecoded.
   [[nodiscard]] static bool supports(std::string_view content_encoding) noexcept;
 
   /// For the value of a Content-Encoding field; an empty one is identity. Errors: `http_encoding` for a coding that is

@@ -4,7 +4,7 @@
 
 namespace peercore::wire::http {
 
-/// One header field. The views are into somebody else's bytes: for an answer into what the parser was given.
+/// One header field. The views do not own their bytes: in a response they point into the parser's input.
 struct Header {
   std::string_view name;
   std::string_view value;

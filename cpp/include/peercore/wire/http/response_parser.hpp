@@ -13,7 +13,7 @@
 
 namespace peercore::wire::http {
 
-/// What one answer may cost the one who reads it. Going beyond any of them is `Errc::http_too_large`.
+/// Limits on one response. Exceeding one is `Errc::http_too_large`.
 struct ParserLimits {
   /// Bytes of the status line and the fields with their line ends, final CRLF included; at most 4 GB. Room for what
   /// aiohttp takes: 128 fields of 8 KB. Each interim (1xx) response has as much, and so have the trailers.
@@ -28,13 +28,13 @@ struct ParserLimits {
   /// Interim responses (100, 102, 103) before the final one: hours of one `102 Processing` a second.
   std::size_t informational = 10'000;
 
-  /// Bytes of the body as sent, before its content is decoded. Answers are held in memory: 64 MB is more than any JSON
+  /// Bytes of the body as sent, before decoding. Responses are held in memory: 64 MB is more than any JSON
   /// service sends, and a caller who streams a download sets it higher. Chunk extensions may add as much again.
   std::uint64_t body_bytes = std::uint64_t{64} << 20U;
 };
 
-/// Status line and fields of an answer. All views are into the bytes that `ResponseParser::next` was given, or into the
-/// parser: valid until those bytes change or the parser starts on the next answer.
+/// The status line and fields. All views point into the bytes that `ResponseParser::next` was given, or into the
+/// parser: valid until those bytes change or the parser starts on the next response.
 struct ResponseHead {
   int status = 0;                   ///< three digits; of 100 to 199 only 101
   int minor_version = 1;            ///< 1 for HTTP/1.1, else 0
@@ -50,7 +50,7 @@ struct ResponseHead {
 
   std::optional<std::uint64_t> content_length;  ///< as sent, also for HEAD; says nothing about a body then
   bool chunked = false;
-  /// Whether the connection may carry another request after this answer (RFC 9112 §9.3): not for a body that ends with
+  /// Whether the connection may be reused after this response (RFC 9112 §9.3): not for a body that ends with
   /// the connection, not after `Connection: close` or 101, not for HTTP/1.0 unless it says keep-alive, not where the
   /// end of the response is open to doubt, which a chunk may still show.
   bool keep_alive = false;
@@ -59,13 +59,13 @@ struct ResponseHead {
   [[nodiscard]] std::string_view find(std::string_view name) const noexcept;
 };
 
-/// Reads one HTTP/1.x answer after the other from bytes that somebody else received (RFC 9112), as leniently as
+/// Reads HTTP/1.x responses in sequence from bytes that the caller received (RFC 9112), as leniently as
 /// aiohttp's client. Where the server may have meant a response to end elsewhere, the connection is not kept, since
 /// that is how a response ends up with the wrong request.
 ///
-/// Use: `expect()` before every answer; then `next()` with all bytes received and not consumed, drop `consumed` bytes,
+/// Use: `expect()` before every response; then `next()` with all unconsumed bytes, drop `consumed` bytes,
 /// act on the event, again until `complete` or `need_more`. Bytes after `complete` are not looked at: what to do with
-/// bytes nobody asked for is the caller's decision.
+/// unsolicited bytes is the caller's decision.
 ///
 /// Not thread-safe. Holds no bytes, only offsets into the head that is being read: until `head` came, the bytes not
 /// consumed must be given again, with more behind them (at any address). Allocates only while its field list grows.
@@ -77,36 +77,36 @@ struct ResponseHead {
 class ResponseParser {
  public:
   enum class Event : std::uint8_t {
-    need_more,  ///< nothing more can be said; `consumed` may still be > 0 (an interim answer, a chunk line)
+    need_more,  ///< more input is needed; `consumed` may still be > 0 (an interim response, a chunk line)
     head,       ///< `head()` is there
     data,       ///< `data` is the next part of the body, never empty
-    complete,   ///< the answer is over; comes once after its head, with no data
+    complete,   ///< the response is over; comes once after its head, with no data
   };
   struct Step {
     Event event = Event::need_more;
-    std::size_t consumed = 0;  ///< bytes of the input that are dealt with; `data` lies within them
+    std::size_t consumed = 0;  ///< bytes of the input that were consumed; `data` lies within them
     std::string_view data{};
   };
 
   explicit ResponseParser(const ParserLimits& limits = {});
 
-  /// Before every answer. `head_request`: it answers a HEAD, so it has no body whatever its fields say.
+  /// Before every response. `head_request`: it responds to a HEAD, so it has no body whatever its fields say.
   void expect(bool head_request) noexcept;
 
-  /// From the next answer on, `ParserLimits::body_bytes`: one that is read as a stream needs no bound.
+  /// From the next response on, `ParserLimits::body_bytes`: one that is read as a stream needs no bound.
   void limit_body(std::uint64_t bytes) noexcept { limits_.body_bytes = bytes; }
 
-  /// The next event. Errors: `http_malformed`, `http_too_large`. Interim answers (1xx but 101) are skipped.
+  /// The next event. Errors: `http_malformed`, `http_too_large`. Interim responses (1xx but 101) are skipped.
   [[nodiscard]] Result<Step> next(std::string_view input);
 
-  /// The peer closed the connection: `complete` when that is how this body ends, or when the answer was complete
-  /// already; else `connection_lost`, after which `started()` tells whether a part of an answer had come.
+  /// The peer closed the connection: `complete` when that is how this body ends, or when the response was complete
+  /// already; else `connection_lost`, after which `started()` tells whether a part of a response had come.
   [[nodiscard]] Result<Step> end_of_stream();
 
   /// Valid from the event `head` on; see ResponseHead about how long its views are.
   [[nodiscard]] const ResponseHead& head() const noexcept { return head_; }
 
-  /// Whether at least one byte came since `expect()`, of an interim answer too. A request whose answer has not started
+  /// Whether any byte arrived since `expect()`, of an interim response too. A request whose response has not started
   /// when a kept connection dies was most likely never read.
   [[nodiscard]] bool started() const noexcept { return started_; }
 

@@ -31,7 +31,7 @@ struct Redirect {
   std::string target;  ///< for the request line
 };
 
-/// Resolves a Location field against the request it answers (RFC 3986 §5.2; `target` as sent to `base`).
+/// Resolves a Location field against its request (RFC 3986 §5.2; `target` as sent to `base`).
 /// `http_malformed` when it is not a URL of http or https. An absolute location with the host of a Unix-socket peer
 /// stays on its socket. Whether another origin may be told the caller's credentials is for the caller to decide:
 /// `Url::same_origin`.

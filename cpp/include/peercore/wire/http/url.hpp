@@ -34,7 +34,7 @@ struct Url {
 /// Where in `text` the host stands, unchecked, brackets included. Empty when there is none.
 [[nodiscard]] std::string_view host_in(std::string_view text);
 
-/// Reads "scheme://authority" of any scheme (RFC 3986 §3.2); `rest` is what follows: path, query, fragment. The host is
+/// Reads "scheme://authority" of any scheme (RFC 3986 §3.2); `rest` is path, query and fragment. The host is
 /// empty for "scheme:///path". Errors: `request_refused`, saying what is wrong.
 [[nodiscard]] Result<Url> parse_any_url(std::string_view text, std::string_view& rest);
 
@@ -52,7 +52,7 @@ struct Url {
 [[nodiscard]] Result<Url> parse_url(std::string_view text);
 
 /// The scheme, host and port of `text` as parse_url reads them; `rest` is what follows the host: path, query, fragment.
-/// For those who follow redirects.
+/// For following redirects.
 [[nodiscard]] Result<Url> parse_origin(std::string_view text, std::string_view& rest);
 
 }  // namespace peercore::wire::http

@@ -38,13 +38,13 @@ struct CodecLimits {
   std::size_t message_bytes = std::size_t{1} << 20U;
 };
 
-/// Fills a masking key with bytes that nobody can predict (RFC 6455 §10.3). Called once for each frame of a client.
+/// Fills a masking key with unpredictable bytes (RFC 6455 §10.3). Called once for each frame of a client.
 using MaskSource = std::function<void(std::span<std::uint8_t, 4>)>;
 
 /// Frames and messages of one WebSocket connection after its handshake (RFC 6455 §5, by wslay): bytes in, events out;
 /// messages in, bytes out. No extension is known, so every reserved bit is an error.
 ///
-/// Answering is the caller's part: a `ping` with `append(pong)`, a `close` with `append_close`, an `error` with
+/// The caller responds: to a `ping` with `append(pong)`, a `close` with `append_close`, an `error` with
 /// `append_close(close_code())`, after which the connection ends. Not thread-safe; not to be moved.
 class WebSocketCodec {
  public:
@@ -53,7 +53,7 @@ class WebSocketCodec {
     text,       ///< a whole message, its UTF-8 checked; in `payload()`
     binary,     ///< a whole message in `payload()`
     ping,       ///< `payload()` has to be sent back in a pong
-    pong,       ///< `payload()` is that of the ping, if it answers one
+    pong,       ///< `payload()` is that of the ping, if there was one
     close,      ///< `close_code()` and the reason in `payload()`; whatever follows is not looked at
     error,      ///< the other side broke the protocol or a limit: `error()`, and `close_code()` to be sent
   };

@@ -16,7 +16,7 @@ namespace peercore::wire::websocket {
 
 using Nonce = std::span<const std::uint8_t, 16>;
 
-/// Bytes of the other side's head, at most: request or answer, cookies and tokens included.
+/// Maximum bytes of the response head, cookies included.
 inline constexpr std::size_t kHandshakeBytes = std::size_t{16} << 10U;
 
 /// Sec-WebSocket-Accept for a key (RFC 6455 §4.2.2).
@@ -35,14 +35,14 @@ class ClientHandshake {
                                             std::span<const http::Header> headers = {},
                                             std::span<const std::string> subprotocols = {});
 
-  /// Looks at the bytes received so far, all from the start: how many of them the answer is, 0 while it is not whole.
-  /// What follows are frames. Errors: `websocket_protocol` for a refusal (with its status) and for any answer that does
-  /// not fit the request, `http_malformed` and `http_too_large` for what is no HTTP.
+  /// Takes all bytes received so far. Returns the length of the response, 0 while it is incomplete; frames follow.
+  /// Errors: `websocket_protocol` for a refusal or a response that does not fit the request; `http_malformed` and
+  /// `http_too_large`.
   [[nodiscard]] Result<std::size_t> read(std::string_view input);
 
-  /// Status of the answer; 0 before it came.
+  /// Status of the response; 0 before it came.
   [[nodiscard]] int status() const noexcept { return status_; }
-  /// Where a refusal redirects to, as the server wrote it; empty for any other answer.
+  /// Where a refusal redirects to, as the server wrote it; empty for any other response.
   [[nodiscard]] const std::string& location() const noexcept { return location_; }
   /// What the server chose of the subprotocols; empty for none.
   [[nodiscard]] const std::string& subprotocol() const noexcept { return subprotocol_; }
@@ -57,23 +57,5 @@ class ClientHandshake {
   std::string location_;
   std::string subprotocol_;
 };
-
-/// A client's request that was understood, and the answer that accepts it.
-struct ServerHandshake {
-  std::size_t consumed = 0;  ///< bytes of the request; frames may follow
-  std::string target;        ///< path and query, as sent
-  std::string host;
-  std::string subprotocol;  ///< chosen from the client's list; empty for none
-  std::string answer;       ///< to be sent
-};
-
-/// The server's half (RFC 6455 §4.2). `input`: all bytes received so far; nothing while the request is not whole.
-/// `subprotocols`: those that this side knows, in its order of preference. Errors: `websocket_protocol` for whatever is
-/// no opening handshake of version 13, `http_too_large` beyond `kHandshakeBytes`; `refusal()` is then sent.
-[[nodiscard]] Result<std::optional<ServerHandshake>> accept_request(std::string_view input,
-                                                                    std::span<const std::string> subprotocols = {});
-
-/// The answer to a request that is refused: 400, with the version that is understood (RFC 6455 §4.4).
-[[nodiscard]] std::string_view refusal() noexcept;
 
 }  // namespace peercore::wire::websocket
