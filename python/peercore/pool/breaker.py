@@ -29,7 +29,7 @@ class _Attribute:
     def __get__(self, breaker: CircuitBreaker | None, owner: type | None = None) -> Any:
         if breaker is None:
             return self
-        given = breaker._given.get(self._name, ())
+        given = _given(breaker).get(self._name, ())
         if given is None:
             raise AttributeError(f"{self._name} was deleted from this circuit breaker")
         stored = getattr(_core.BreakerState(breaker), self._name)
@@ -42,10 +42,17 @@ class _Attribute:
         if self._name == "_in_flight" and not 0 <= operator.index(value) <= _MAX_IN_FLIGHT:
             raise ValueError(f"_in_flight must be from 0 to {_MAX_IN_FLIGHT}, got {value!r}")
         setattr(state, self._name, _state_index(value) if self._name == "state" else value)
-        breaker._given[self._name] = value, getattr(state, self._name)
+        _given(breaker)[self._name] = value, getattr(state, self._name)
 
     def __delete__(self, breaker: CircuitBreaker) -> None:
-        breaker._given[self._name] = None
+        _given(breaker)[self._name] = None
+
+
+def _given(breaker: CircuitBreaker) -> dict[str, tuple[Any, Any] | None]:
+    """Return name -> (value as given, value as stored), or None for a deleted attribute."""
+    if not hasattr(breaker, "_given"):  # a subclass has not called `__init__`
+        breaker._given = {}
+    return breaker._given
 
 
 def _state_index(state: Any) -> int:
@@ -87,7 +94,6 @@ class CircuitBreaker(_core.CircuitBreaker):
     """
 
     __slots__ = ("__weakref__", "_given", "_loop_lock")
-    _given: dict[str, tuple[Any, Any] | None]
 
     # In the order in which a pickle is restored: the last failure dates the state.
     failure_threshold = _Attribute()
@@ -98,12 +104,6 @@ class CircuitBreaker(_core.CircuitBreaker):
     success_count = _Attribute()
     last_failure_time = _Attribute()
     _in_flight = _Attribute()
-
-    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
-        """Return a breaker whose attributes work even if a subclass never calls `__init__`."""
-        self = super().__new__(cls)
-        self._given = {}
-        return self
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class CircuitBreaker(_core.CircuitBreaker):
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be callable, got {clock!r}")
         _core.BreakerState(self).reset(check_compat(compat), clock)
-        self._given = {}
+        self._given: dict[str, tuple[Any, Any] | None] = {}
         self.failure_threshold = failure_threshold
         self.recovery_timeout = recovery_timeout
         self.half_open_max_calls = half_open_max_calls

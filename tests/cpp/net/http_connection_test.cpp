@@ -145,7 +145,7 @@ TEST_F(HttpConnectionTest, TheLastOfABatchMayBreakWhenItIsSent) {
   Request first;
   const FileDescriptor server = serve(first, kOk);
   http.cork();
-  http.unsent.resize(HttpLoop::kMostUnsent - 1);  // whose connections have gone
+  http.unsent.resize(HttpLoop::kMaxUnsent - 1);  // whose connections have gone
   Request last(Request::post("x"));
   calls.fail_at = calls.made + 1;  // the connection is looked at, then written to
   origin->submit(last.exchange);
