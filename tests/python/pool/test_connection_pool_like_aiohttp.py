@@ -305,6 +305,7 @@ async def test_a_refused_connection_and_an_address_that_is_none() -> None:
     assert isinstance(await alike("http://localhost:port", lambda sending: sending("GET", "/")), aiohttp.InvalidURL)
 
 
+@pytest.mark.slow
 async def test_sock_read_bounds_only_the_peers_silence() -> None:
     async def slow_source() -> AsyncIterator[bytes]:
         await asyncio.sleep(0.4)

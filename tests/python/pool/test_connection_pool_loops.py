@@ -237,6 +237,7 @@ loop.close()
 
 @pytest.mark.parametrize("kind", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("left", ["idle", "open"])
+@pytest.mark.slow
 def test_an_interpreter_exits_quietly(kind: str, left: str) -> None:
     with ScriptedServer(FLAWLESS) as server:
         done = subprocess.run(

@@ -75,6 +75,7 @@ async def test_the_slot_is_free_again(pool: PooledConnectionManager, name: str) 
 
 
 @pytest.mark.parametrize("name", KEPT)
+@pytest.mark.slow
 async def test_no_connection_is_used_again_that_should_not_be(pool: PooledConnectionManager, name: str) -> None:
     with ScriptedServer(MISBEHAVIOURS[name].script, FLAWLESS) as server:
         register(pool, server.url)

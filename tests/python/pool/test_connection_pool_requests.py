@@ -178,6 +178,7 @@ async def test_timeout(pool: PooledConnectionManager, register: Callable[..., No
 
 
 @pytest.mark.parametrize("timeout", [None, 0, aiohttp.ClientTimeout()])
+@pytest.mark.slow
 async def test_no_timeout(pool: PooledConnectionManager, register: Callable[..., None], timeout: Any) -> None:
     with ScriptedServer([forever(request(), lambda connection: connection.pause(0.2), send(json_answer()))]) as server:
         register(server.url, total_timeout=0.05)

@@ -211,6 +211,7 @@ async def test_a_large_upload(pool: PooledConnectionManager, asgi_server: AsgiSe
     assert (await pool.post(PEER, "/form", data=pieces(), headers={"Content-Length": str(4 << 20)}))["size"] == 4 << 20
 
 
+@pytest.mark.slow
 async def test_the_source_is_slowed_down(pool: PooledConnectionManager) -> None:
     made, go = 0, threading.Event()
 

@@ -55,6 +55,7 @@ def test_an_interrupt_in_a_directly_stepped_task_leaves_the_others_their_answers
         loop.run_until_complete(manager.stop())
 
 
+@pytest.mark.slow
 async def test_the_spin_holds_the_loop_no_longer_than_it_was_told_to() -> None:
     with ScriptedServer([request(), send(WHOLE), request(), hang()]) as server:
         async with manager_for(server.url, {"receive_spin": 0.01}, total_timeout=0.5) as manager:

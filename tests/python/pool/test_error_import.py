@@ -48,6 +48,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.mark.parametrize("way", ["failure", "cookies", "websocket"])
+@pytest.mark.slow
 def test_imported_when_needed_and_beside_the_loop(way: str) -> None:
     fails = send(answer(status=500))
     with ScriptedServer([request(), send(answer()), request(), fails], [forever(request(), fails)]) as server:

@@ -51,6 +51,7 @@ class Dead:
 
 
 @LOOPS
+@pytest.mark.slow
 def test_a_dead_address_before_a_good_one(new_loop):
     async def main():
         async with serve(lambda connection: connection.wait_closed(), "127.0.0.1", 0) as server:

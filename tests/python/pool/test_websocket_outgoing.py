@@ -58,6 +58,7 @@ async def test_a_slow_handler_gets_the_messages_of_all_connections_in_order():
         assert got == list(range(30))
 
 
+@pytest.mark.slow
 async def test_messages_that_wait_for_a_slow_handler_are_no_sign_that_the_server_is_lost():
     got, connections = [], []
 
@@ -354,6 +355,7 @@ async def test_a_connection_that_lasts_ends_the_back_off_and_is_a_success(monkey
         assert (pool._reopen["p"].delays, pool._reopen["p"].attempts) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_a_server_that_still_reads_a_backlog_is_not_lost_for_a_late_pong():
     async def read_slowly(answer, reader, writer):
         writer.write(answer)
