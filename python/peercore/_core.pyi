@@ -134,34 +134,30 @@ class EndpointLimiter:
 
 @disjoint_base
 class CircuitBreaker:
-    failure_threshold: float
-    recovery_timeout: float
-    half_open_max_calls: float
-    state: Any
-    failure_count: int
-    success_count: int
-    last_failure_time: float | None
-    _in_flight: int
-    _v1_2: bool
-    def __init__(
-        self,
-        failure_threshold: float = 5,
-        recovery_timeout: float = 30.0,
-        half_open_max_calls: float = 3,
-        *,
-        v1_2: bool = False,
-        clock: Callable[[], float] | None = None,
-    ) -> None: ...
     @property
     def _clock(self) -> Callable[[], float] | None: ...
-    @property
-    def trips(self) -> int: ...
     def can_execute_now(self) -> bool: ...
     def record_success_now(self) -> None: ...
     def record_failure_now(self) -> None: ...
     def record_completion_now(self) -> None: ...
     @classmethod
-    def _bind(cls, closed: Any, open: Any, half_open: Any, /) -> None: ...
+    def _bind(cls) -> None: ...
+
+class BreakerState:
+    failure_threshold: float
+    recovery_timeout: float
+    half_open_max_calls: float
+    state: int
+    failure_count: int
+    success_count: int
+    last_failure_time: float | None
+    _in_flight: int
+    def __init__(self, breaker: CircuitBreaker) -> None: ...
+    def reset(self, v1_2: bool, clock: Callable[[], float] | None) -> None: ...
+    @property
+    def v1_2(self) -> bool: ...
+    @property
+    def trips(self) -> int: ...
 
 WORKER_DIED: str
 RECORD_COLUMNS: tuple[str, ...]
@@ -472,10 +468,6 @@ class HttpPeer:
         url: str,
         /,
         *,
-        owner: Any,
-        config: Any,
-        breaker: Any,
-        metrics: Any,
         raise_for_status: bool,
         step_directly: bool,
         receive_spin: float,
@@ -492,7 +484,6 @@ class HttpPeer:
     def secure(self) -> bool: ...
     @property
     def connections(self) -> int: ...
-    owner: Any
     ignores_cookies: bool
     has_cookies: bool
     def exchange(
@@ -508,15 +499,12 @@ class HttpPeer:
         streaming: bool,
         idempotent: bool,
         decode: bool,
-        connect_timeout: float | None,
-        total_timeout: float | None,
         lease: HttpLease | None,
-        dial_timeout: float,
-        read_timeout: float,
+        timeouts: list[float],
         redirected: bool,
     ) -> HttpExchange: ...
     def reserve(self, connect_timeout: float, total_timeout: float, /) -> HttpExchange: ...
-    def connect(self, lease: HttpLease, connect_timeout: float | None, /) -> HttpExchange: ...
+    def connect(self, lease: HttpLease, connect_timeout: float, /) -> HttpExchange: ...
     def redirect(self, target: str, location: bytes, /) -> tuple[str | None, str, str]: ...
     def counters(self) -> dict[str, Any]: ...
     def retire(self) -> None: ...
@@ -524,7 +512,7 @@ class HttpPeer:
 
 @disjoint_base
 class HttpPool:
-    _natives: dict[str, HttpPeer]
+    _natives: dict[str, tuple[HttpPeer, Any, Any, Any, Any]]
 
 def _bind_http_pool(manager: type, /) -> None: ...
 
@@ -561,19 +549,6 @@ class Admission:
     def still_admitted(self) -> bool: ...
 
 def admit(breaker: Any) -> Any: ...
-
-class HttpRetrySchedule:
-    def __init__(
-        self,
-        *,
-        attempts: int,
-        jitter: float,
-        retry_non_idempotent: bool,
-        retry_timeouts: bool,
-        repeatable: bool,
-        deadline: float | None,
-    ) -> None: ...
-    def next_delay(self, why: str, sent: bool, retry_after: str | None, chance: float) -> float | None: ...
 
 class HopForwarding:
     direct: bool

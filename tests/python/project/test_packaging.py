@@ -35,7 +35,8 @@ peercore._core.WebSocketHandshake
 peercore._core.LoopIo
 peercore._core.HttpLease
 peercore._core.Admission
-peercore._core.HttpRetrySchedule
+peercore._core.BreakerState
+peercore._core.HttpPeer
 peercore._core.Node
 peercore._core.Relay
 peercore._core.HopForwarding
