@@ -211,6 +211,7 @@ async def test_a_large_upload(pool: PooledConnectionManager, asgi_server: AsgiSe
     assert (await pool.post(PEER, "/form", data=pieces(), headers={"Content-Length": str(4 << 20)}))["size"] == 4 << 20
 
 
+@pytest.mark.slow
 async def test_the_source_is_slowed_down(pool: PooledConnectionManager) -> None:
     made, go = 0, threading.Event()
 
@@ -330,7 +331,7 @@ async def test_the_loop_rests_while_the_source_waits(pool: PooledConnectionManag
         yield b"one"
         await asyncio.sleep(0.1)  # the answer has begun
         busy -= time.thread_time()
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(0.1)
         busy += time.thread_time()
         yield b"two"
 

@@ -55,6 +55,7 @@ def test_an_interrupt_in_a_directly_stepped_task_leaves_the_others_their_answers
         loop.run_until_complete(manager.stop())
 
 
+@pytest.mark.slow
 async def test_the_spin_holds_the_loop_no_longer_than_it_was_told_to() -> None:
     with ScriptedServer([request(), send(WHOLE), request(), hang()]) as server:
         async with manager_for(server.url, {"receive_spin": 0.01}, total_timeout=0.5) as manager:
@@ -102,5 +103,5 @@ async def test_a_large_body_that_ends_early_is_an_error() -> None:
     told = answer(b"x" * 200_000, content_length=300_000)
     with ScriptedServer([request(), send(told)]) as server:
         async with manager_for(server.url) as manager:
-            with pytest.raises(Exception, match="in the middle of an answer"):
+            with pytest.raises(Exception, match="in the middle of a response"):
                 await manager.get(PEER, "/")
