@@ -17,7 +17,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_entry_table(module);
   pc::register_loop_io(module);
   pc::register_http_peer(module);
-  pc::register_http_retry(module);
+  pc::register_breaker_state(module);
   pc::register_websocket_handshake(module);
   pc::register_multi_hop(module);
   pc::register_node(module);

@@ -22,7 +22,7 @@ void check(TestNode& node, const link::Link& link, const Result<void>& taken) {
   require(taken.ok() || link.ended(), "an error ends the link");
   require(taken.ok() || taken.error().code == Errc::link_protocol || taken.error().code == Errc::link_lost,
           "an error is one of a link");
-  require(node.commons().memory_bytes() <= kMaxMemory, "memory is bounded");
+  require(node.link_context().memory_bytes() <= kMaxMemory, "memory is bounded");
 }
 
 }  // namespace

@@ -106,7 +106,7 @@ void LinkHistory::connect() {
   for (std::size_t side = 0; side < kSides; ++side) {
     const auto role = side == dials ? crypto::LinkHandshake::Role::initiator : crypto::LinkHandshake::Role::responder;
     connection.ends[side] =
-        std::make_unique<Link>(sides_[side]->node.commons(), *sides_[side], Link::Options{role, {}}, now_);
+        std::make_unique<Link>(sides_[side]->node.link_context(), *sides_[side], Link::Options{role, {}}, now_);
   }
   connections_open_.push_back(std::move(connection));
   ++connections_;
@@ -211,8 +211,8 @@ void LinkHistory::check_memory() {
   for (const auto& side : sides_) {
     // The queue, the message that was one too many, the unfinished ones, output buffers and what the pool keeps.
     constexpr std::size_t kMost = (std::size_t{400 + 200 + 250} << 10U) + 4 * OutputBuffers::kBytes + (16U << 10U) * 8;
-    if (side->node.commons().memory_bytes() > kMost) {
-      fault("a node holds " + std::to_string(side->node.commons().memory_bytes()) + " bytes");
+    if (side->node.link_context().memory_bytes() > kMost) {
+      fault("a node holds " + std::to_string(side->node.link_context().memory_bytes()) + " bytes");
     }
   }
 }

@@ -98,11 +98,11 @@ TEST(LinkHostileSim, ANodeOutlivesPeersThatSayAnything) {
       EXPECT_EQ(taken.ok(), !link->error());
       static_cast<void>(peer.read());
     }
-    EXPECT_LE(node.commons().memory_bytes(), std::size_t{8} << 20U);
+    EXPECT_LE(node.link_context().memory_bytes(), std::size_t{8} << 20U);
   }
   EXPECT_GT(records, 2000U);
   EXPECT_GT(node.received, 2000U);
-  EXPECT_GT(node.commons().counters().violations, 300U);
+  EXPECT_GT(node.link_context().counters().violations, 300U);
 
   const auto link = node.connect(crypto::LinkHandshake::Role::initiator, kNow);
   const auto other = stranger.connect(crypto::LinkHandshake::Role::responder, kNow);

@@ -120,7 +120,7 @@ TEST_F(NodePeersTest, AClientThatSendsNothingIsClosedAtTheHandshakeTimeout) {
   run_until([&] { return silent != nullptr; });
   char byte = 0;
   EXPECT_NEAR(time_until([&] { return silent->read(&byte, 1).kind == net::ByteStream::Io::Kind::closed; }), 10, 0.01);
-  EXPECT_EQ(right.node->commons().counters().handshakes_failed, 1U);
+  EXPECT_EQ(right.node->link_context().counters().handshakes_failed, 1U);
 }
 
 TEST_F(NodePeersTest, FindsAPeerThatComesBack) {
@@ -297,12 +297,12 @@ TEST_F(NodePeersTest, EvictsThePeerThatHasBeenAwayLongest) {
     run_until([&] { return right.node->quiet(); });
   }
   EXPECT_EQ(right.node->peers().size(), 2U);
-  for (const bool in_hand : {true, false}) {
+  for (const bool pinned : {true, false}) {
     for (const auto& [id, peer] : right.node->peers()) {
-      peer->in_hand = in_hand;
+      peer->pinned = pinned;
     }
     SimNode guest(network, 15);
-    EXPECT_EQ(dial(guest, at)->ok(), !in_hand);
+    EXPECT_EQ(dial(guest, at)->ok(), !pinned);
     guest.node->cut({Errc::link_lost, ""});
     run_until([&] { return right.node->quiet(); });
   }

@@ -6,7 +6,7 @@
 
 namespace peercore::registry::sim {
 
-/// The message as Python's `json.dumps` writes its dict (docs/registry_gossip.md). Texts of simulated entries need
+/// The message as Python's `json.dumps` writes its dict (docs/formats/registry_gossip.md). Texts of simulated entries need
 /// no escapes.
 [[nodiscard]] std::string wire_text(const testing::Message& message);
 

@@ -28,7 +28,7 @@ def framed(message: bytes) -> bytes:
 
 
 class NoisePeer:
-    """One side of a link, written from docs/wire_format.md."""
+    """One side of a link, written from docs/formats/wire_format.md."""
 
     def __init__(
         self, initiator: bool, identity: bytes, static: bytes, ephemeral: bytes | None = None, features: int = 0

@@ -62,7 +62,7 @@ void refuse_pickling(pybind11::module_& module);
 
 void register_loop_io(pybind11::module_& module);
 void register_http_peer(pybind11::module_& module);
-void register_http_retry(pybind11::module_& module);
+void register_breaker_state(pybind11::module_& module);
 
 void register_multi_hop(pybind11::module_& module);
 void register_node(pybind11::module_& module);

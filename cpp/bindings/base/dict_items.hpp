@@ -14,24 +14,6 @@ namespace peercore::bindings {
   return PyDict_Next(dict, &position, &key, &value) != 0;
 }
 
-/// Whether `test(key, value)` is true for all items, in their order.
-template <class Test>
-[[nodiscard]] bool all_items(PyObject* dict, const Test& test) {
-  PyObject *key = nullptr, *value = nullptr;
-  for (Py_ssize_t position = 0; next_item(dict, position, key, value);) {
-    if (!test(key, value)) {
-      return false;
-    }
-  }
-  return true;
-}
-
-[[nodiscard]] inline PyObject* item_named(PyObject* dict, PyObject* name) noexcept {
-  return PyDict_GetItemWithError(dict, name);
-}
-[[nodiscard]] inline PyObject* item_under(PyObject* dict, PyObject* key) noexcept { return item_named(dict, key); }
-inline void expect_items(PyObject* /*dict*/, std::size_t /*count*/) noexcept {}
-
 /// Whether `key` is a str with the text of `name`, an interned ASCII str. Much faster than PyUnicode_Compare.
 [[nodiscard]] inline bool ascii_equals(PyObject* key, PyObject* name) noexcept {
   return key == name ||

@@ -155,7 +155,7 @@ bool LoopIo::notify_clients() {
 }
 
 bool LoopIo::clients_have_events() const noexcept {
-  return std::any_of(clients_.begin(), clients_.end(), [](const auto* each) { return each->has_news(); });
+  return std::any_of(clients_.begin(), clients_.end(), [](const auto* each) { return each->has_pending_events(); });
 }
 
 bool LoopIo::alive() const noexcept { return weak_loop_ && referent(weak_loop_.get()) != nullptr; }
@@ -205,7 +205,7 @@ bool LoopIo::linger() {
   bool fine = true;
   std::size_t done = 0;
   for (Seconds last = begun; fine && now() < std::min(last + linger_, begun + kMaxPollTime);) {
-    fine = run_once(done, driver_->look_out() ? net::LoopDriver::kMemoryOnly : kMaxEvents);
+    fine = run_once(done, driver_->poll_briefly() ? net::LoopDriver::kMemoryOnly : kMaxEvents);
     last = done > 0 ? now() : last;
   }
   return fine;
@@ -226,15 +226,15 @@ bool LoopIo::run_once(std::size_t& done, std::size_t max_events) {
   return fine;
 }
 
-void LoopIo::move_in(LoopResident& client) {
+void LoopIo::add_client(LoopClient& client) {
   clients_.push_back(&client);
   linger_ = std::max(linger_, client.linger());
 }
 
-void LoopIo::move_out(LoopResident& client) noexcept {
+void LoopIo::remove_client(LoopClient& client) noexcept {
   std::erase(clients_, &client);
   linger_ = Seconds{0};
-  for (const LoopResident* const each : clients_) {
+  for (const LoopClient* const each : clients_) {
     linger_ = std::max(linger_, each->linger());
   }
 }
@@ -246,7 +246,7 @@ void LoopIo::spin(const std::function<bool()>& pending, Seconds max_time) {
   const Seconds end = now() + max_time;
   driver_->turn();
   while (pending() && now() < end) {
-    driver_->turn(driver_->look_out() ? net::LoopDriver::kMemoryOnly : net::Poller::kMostEvents);
+    driver_->turn(driver_->poll_briefly() ? net::LoopDriver::kMemoryOnly : net::Poller::kMaxEvents);
   }
   http_->corked = corked;
   if (clients_have_events()) {
@@ -262,7 +262,7 @@ void LoopIo::close() {
     close_origin(origins_.begin()->first, {Errc::connection_lost, "the event loop was closed"});
   }
   while (!clients_.empty()) {  // closing one may remove others
-    LoopResident* const client = clients_.back();
+    LoopClient* const client = clients_.back();
     clients_.pop_back();
     client->on_close();
   }

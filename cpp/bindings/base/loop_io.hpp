@@ -17,10 +17,10 @@ namespace peercore::bindings {
 
 /// A user of a loop's native I/O, other than HTTP, that has Python code to call: a node or the offline queue. Called on
 /// the loop's thread.
-class LoopResident {
+class LoopClient {
  public:
   /// Whether `after_turn` has anything to do.
-  [[nodiscard]] virtual bool has_news() const noexcept = 0;
+  [[nodiscard]] virtual bool has_pending_events() const noexcept = 0;
   /// One round of I/O has been processed. False with a Python error set, KeyboardInterrupt or SystemExit.
   [[nodiscard]] virtual bool after_turn() = 0;
   /// Python code has run that may have sent something.
@@ -31,10 +31,10 @@ class LoopResident {
   [[nodiscard]] virtual Seconds linger() const noexcept = 0;
 
  protected:
-  LoopResident() = default;
-  LoopResident(const LoopResident&) = default;
-  LoopResident& operator=(const LoopResident&) = default;
-  ~LoopResident() = default;
+  LoopClient() = default;
+  LoopClient(const LoopClient&) = default;
+  LoopClient& operator=(const LoopClient&) = default;
+  ~LoopClient() = default;
 };
 
 /// The native I/O of one asyncio or uvloop loop: what `loop.add_reader(driver.fileno(), driver.drain)` keeps going.
@@ -79,9 +79,8 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   void close_origin(std::uint64_t peer, const Error& error);
 
   [[nodiscard]] net::LoopDriver& io() noexcept { return *driver_; }
-  [[nodiscard]] static LargeBytes large_bytes() noexcept { return {}; }
-  void move_in(LoopResident& client);
-  void move_out(LoopResident& client) noexcept;
+  void add_client(LoopClient& client);
+  void remove_client(LoopClient& client) noexcept;
   /// Requests `after_batch`: at the end of the current batch, if there is one, else in the loop's next iteration.
   void want_batch() noexcept;
   /// Requests `after_turn` in the loop's next iteration.
@@ -123,7 +122,7 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   std::optional<net::LoopDriver::Awake> awake_;  ///< during `drain`; a nested one ends that of the one around it
   std::unique_ptr<net::HttpLoop> http_;
   std::unordered_map<std::uint64_t, std::unique_ptr<net::HttpOrigin>> origins_;
-  std::vector<LoopResident*> clients_;
+  std::vector<LoopClient*> clients_;
   Seconds linger_{0};  ///< the maximum over the clients
   net::Timer nesting_guard_;
   bool in_batch_ = false;

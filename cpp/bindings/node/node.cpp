@@ -48,7 +48,7 @@ node::Peer& peer_of(NodeHost& host, std::string_view peer_id) {
 node::Config read_config(const py::kwargs& given) {
   const auto seconds = [&](const char* name) { return Seconds{given[name].cast<double>()}; };
   node::Config config;
-  config.acts_later = true;
+  config.defers_acks = true;
   config.connect_timeout = config.link.handshake_timeout = seconds("connection_timeout");
   config.link.keep_alive = seconds("keep_alive_interval");
   config.link.answer_within = seconds("answer_timeout");
@@ -140,7 +140,7 @@ std::pair<std::uint64_t, std::uint64_t> round_trips(const node::Node& node) {
 py::dict stats(NodeHost& host) {
   node::Node& node = node_of(host);
   const node::Counters& counters = node.counters();
-  const link::Counters& links = node.commons().counters();
+  const link::Counters& links = node.link_context().counters();
   py::dict all;
   std::size_t linked = 0;
   std::size_t waiting = 0;
@@ -155,7 +155,7 @@ py::dict stats(NodeHost& host) {
       {"connections", node.connections()},
       {"handshakes", node.handshakes()},
       {"waiting_bytes", waiting},
-      {"memory_bytes", node.commons().memory_bytes()},
+      {"memory_bytes", node.link_context().memory_bytes()},
       {"round_trip_us", round_trip},
       {"longest_round_trip_us", longest_round_trip},
       {"accepted", counters.accepted},

@@ -58,7 +58,7 @@ class CollectionPaused {
 
 /// Null with a Python error set when it does not decode.
 Ref payload_of(const link::Message& message) {
-  if (message.tail != nullptr) {  // what `site_for` has made
+  if (message.tail != nullptr) {  // what `allocate_tail` has made
     return Ref::share(static_cast<PyObject*>(const_cast<void*>(message.tail->owner.get())));
   }
   return Ref::steal(read_cbor(message.payload));
@@ -81,7 +81,7 @@ std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const
     return nullptr;
   }
   made->node_ = std::move(node).value();
-  made->driver_->move_in(*made);
+  made->driver_->add_client(*made);
   return made;
 }
 
@@ -95,7 +95,7 @@ void NodeHost::close(const char* reason) {
   const Ref deliver = std::move(deliver_);
   const Ref link_callback = std::move(on_link_);
   const std::deque<Call> calls = std::exchange(calls_, {});
-  driver_->move_out(*this);
+  driver_->remove_client(*this);
   node_->cut({Errc::link_lost, reason});
   finish_leaving();
   while (!hooks_.empty()) {
@@ -220,10 +220,10 @@ void NodeHost::write_ahead(node::Peer& peer, std::size_t bytes) {
     return;
   }
   unwritten_ = 0;
-  peer.in_hand = true;
+  peer.pinned = true;
   node::Node::write_ahead(peer);
   driver_->spin([] { return false; }, Seconds{0});
-  peer.in_hand = false;
+  peer.pinned = false;
 }
 
 bool NodeHost::send_nowait(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
@@ -364,16 +364,16 @@ void NodeHost::deliver_again(PyObject* messages) {
 // ---- events of the node
 
 NodeHost::PeerState& NodeHost::state_of(node::Peer& peer) {
-  if (peer.companion == nullptr) {
+  if (peer.user_data == nullptr) {
     const auto state = std::make_shared<PeerState>();
     state->id = text_of(peer.id);
-    peer.companion = state;
+    peer.user_data = state;
   }
-  return *static_cast<PeerState*>(peer.companion.get());
+  return *static_cast<PeerState*>(peer.user_data.get());
 }
 
 // A large bytes payload is received straight into its Python object.
-link::Landing::Site NodeHost::site_for(std::string_view beginning, std::size_t size) {
+link::TailAllocator::TailBuffer NodeHost::allocate_tail(std::string_view beginning, std::size_t size) {
   constexpr char kLong = wire::cbor::first_byte(wire::cbor::Major::bytes, wire::cbor::kFourBytesFollow);
   constexpr std::size_t kHead = 1 + 4;
   link::ReceivedMessage begun;
@@ -383,7 +383,7 @@ link::Landing::Site NodeHost::site_for(std::string_view beginning, std::size_t s
   }
   const std::size_t head = beginning.size() - begun.message.payload.size() + kHead;
   const std::uint64_t length = get_number<4>(begun.message.payload.data() + 1);
-  Ref made = head + length == size ? driver_->large_bytes().make(length) : Ref();
+  Ref made = head + length == size ? new_large_bytes(length) : Ref();
   if (!made) {
     return {};
   }
@@ -478,7 +478,7 @@ void NodeHost::on_failed(node::Ticket ticket, const Error& error) {
 }
 
 void NodeHost::on_room(node::Peer& peer) {
-  if (peer.companion != nullptr) {
+  if (peer.user_data != nullptr) {
     for (const Ref& future : std::exchange(state_of(peer).room_waiters, {})) {
       set_future_result(future.get(), Py_None);
     }

@@ -46,9 +46,9 @@ class ReceiveHook {
 /// The messages of one loop iteration go to `deliver` as a list of Message, with their type if all have the same and
 /// none is a request, else None. `on_link(peer id, bool)` is called in order with them. What is sent in one iteration
 /// is written at its end. Thread safety: the GIL, on the loop's thread. Ownership: its driver, and pending futures.
-class NodeHost final : private node::Node::Observer, private LoopResident {
+class NodeHost final : private node::Node::Observer, private LoopClient {
  public:
-  /// Null with a Python error set. `linger` as in `LoopResident`.
+  /// Null with a Python error set. `linger` as in `LoopClient`.
   [[nodiscard]] static std::unique_ptr<NodeHost> create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
                                                         const node::Config& config, PyObject* deliver,
                                                         PyObject* on_link, Seconds linger);
@@ -143,9 +143,9 @@ class NodeHost final : private node::Node::Observer, private LoopResident {
   void on_failed(node::Ticket ticket, const Error& error) override;
   void on_room(node::Peer& peer) override;
   void on_link(node::Peer& peer, bool up) override;
-  link::Landing::Site site_for(std::string_view beginning, std::size_t size) override;
+  link::TailAllocator::TailBuffer allocate_tail(std::string_view beginning, std::size_t size) override;
 
-  [[nodiscard]] bool has_news() const noexcept override { return has_undelivered() || left_; }
+  [[nodiscard]] bool has_pending_events() const noexcept override { return has_undelivered() || left_; }
   [[nodiscard]] bool after_turn() override;
   void after_batch() noexcept override;
   void on_close() noexcept override { close("the event loop was closed"); }

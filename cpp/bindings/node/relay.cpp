@@ -72,7 +72,7 @@ class RelayHost {
   }
   void close() {
     if (thread_ != nullptr && !call(std::exchange(thread_, nullptr), [this] { relay_.reset(); })) {
-      net::leave_to_parent(std::move(relay_));
+      net::leak_in_child(std::move(relay_));
     }
   }
 

@@ -226,9 +226,9 @@ class CircuitHook final : public ReceiveHook, private CircuitCarrier::Host {
     const node::Peer* const peer = find(id);
     return peer != nullptr ? peer->session->acknowledged(link::Lane::small).end : 0;
   }
-  bool has_left(const std::string& id, const link::Place& place) override {
+  bool was_transmitted(const std::string& id, const link::Place& place) override {
     const node::Peer* const peer = find(id);
-    return peer != nullptr && peer->session->has_left(place);
+    return peer != nullptr && peer->session->was_transmitted(place);
   }
   void withdraw(const std::string& id, const link::Place& place) override {
     if (const node::Peer* const peer = find(id)) {

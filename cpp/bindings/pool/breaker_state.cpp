@@ -116,7 +116,7 @@ PyObject* new_admission(PyObject* breaker, pool::Permit permit) {
   }
 }
 
-void register_http_retry(py::module_& module) {
+void register_breaker_state(py::module_& module) {
   using Self = const BreakerState&;
   py::class_<BreakerState>(module, "BreakerState", "The values behind a CircuitBreaker's attributes.")
       .def(py::init<py::object>(), py::arg("breaker"))

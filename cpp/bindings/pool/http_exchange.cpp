@@ -102,7 +102,7 @@ void Exchange::on_progress(net::HttpExchange& /*exchange*/) noexcept {
 }
 
 char* Exchange::room_for_body(std::size_t size) noexcept {
-  large_body_ = driver_->large_bytes().make(size);
+  large_body_ = new_large_bytes(size);
   // If this allocation fails, the body is received the usual way.
   return large_body_ ? PyBytes_AS_STRING(large_body_.get()) : nullptr;
 }

@@ -57,7 +57,7 @@ std::optional<std::string> take_response(ResponseParser& parser, bool head, std:
   }
 }
 
-py::tuple parse_http_answers(const py::bytes& data, bool head) {
+py::tuple parse_http_responses(const py::bytes& data, bool head) {
   py::list responses;
   std::optional<std::string> error;
   std::string_view rest = data;
@@ -115,7 +115,7 @@ void register_http_parser(pybind11::module_& module) {
   module.def("split_at_host", &split_at_host, py::arg("text"), "Return a URL before its host, the host, and the rest.");
   module.def("public_key_digest", &spki_digest, py::arg("der"), "Return SHA-256 of a certificate's public key.");
   module.def(
-      "parse_http_answers", &parse_http_answers, py::arg("data"), py::arg("head"),
+      "parse_http_responses", &parse_http_responses, py::arg("data"), py::arg("head"),
       "Return the responses that the bytes hold, each a dict, and the text of the error that ended them, or None.");
   module.def("http_request_target", &http_request_target, py::arg("base"), py::arg("path"), py::arg("parameters"),
              "Return the target of a request to a path below a base URL. Raises ValueError.");

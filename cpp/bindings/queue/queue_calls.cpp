@@ -59,7 +59,7 @@ std::shared_ptr<QueueCalls> QueueCalls::of(LoopIo& io) {
   if (calls == nullptr) {
     calls = std::make_shared<QueueCalls>(io);
     calls->sink_ = std::make_shared<InboxSink>(io.io().inbox(), calls);
-    io.move_in(*calls);
+    io.add_client(*calls);
   }
   return calls;
 }
@@ -103,7 +103,7 @@ bool QueueCalls::after_turn() {
 void QueueCalls::after_batch() noexcept {
   for (const std::shared_ptr<storage::QueueEngine>& engine : std::exchange(batching_, {})) {
     if (io_.io().forked()) {
-      net::leave_to_parent(engine);  // its lock may be held by a thread that the child does not have
+      net::leak_in_child(engine);  // its lock may be held by a thread that the child does not have
     } else {
       engine->end_turn();
     }

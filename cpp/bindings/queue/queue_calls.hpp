@@ -17,7 +17,7 @@ namespace peercore::bindings {
 /// and complete LoopFutures.
 ///
 /// Thread safety: the GIL, on the loop's thread. Ownership: it exists from the first call until its LoopIo closes.
-class QueueCalls final : public std::enable_shared_from_this<QueueCalls>, private LoopResident {
+class QueueCalls final : public std::enable_shared_from_this<QueueCalls>, private LoopClient {
  public:
   using Sink = std::shared_ptr<storage::CompletionSink>;
   /// Gives the work to an engine. Returns its job, or null if it cannot be withdrawn.
@@ -42,7 +42,7 @@ class QueueCalls final : public std::enable_shared_from_this<QueueCalls>, privat
     storage::JobPtr job;
   };
 
-  [[nodiscard]] bool has_news() const noexcept override { return !arrived_.empty(); }
+  [[nodiscard]] bool has_pending_events() const noexcept override { return !arrived_.empty(); }
   [[nodiscard]] bool after_turn() override;
   void after_batch() noexcept override;
   void on_close() noexcept override;

@@ -38,7 +38,7 @@ class Engine {
   // Finishes accepted work and closes the file. A forked child does not have the threads, and leaves everything alone.
   void finish() {
     if (process_.forked()) {
-      net::leave_to_parent(std::move(engine_));
+      net::leak_in_child(std::move(engine_));
       return;
     }
     const ReleasedGil released;

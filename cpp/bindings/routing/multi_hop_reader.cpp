@@ -6,8 +6,8 @@
 
 #include "base/dict_items.hpp"
 #include "peercore/base/iso_time.hpp"
-#include "peercore/queue/json_text.hpp"
 #include "peercore/routing/wire_reader.hpp"
+#include "peercore/wire/json/value.hpp"
 #include "routing/multi_hop.hpp"
 #include "wire/json_writer.hpp"
 
@@ -103,9 +103,9 @@ std::optional<std::string_view> payload_text(PyObject* payload, std::string& spi
   if (!append_json(spill, payload)) {
     return std::nullopt;
   }
-  if (!queue::is_json(spill)) {
+  if (!wire::json::is_json(spill)) {
     PyErr_Format(PyExc_ValueError, "payload is nested deeper than %zu, or has a number too long to read",
-                 queue::kMaxJsonDepth);
+                 wire::json::kMaxJsonDepth);
     return std::nullopt;
   }
   return spill;

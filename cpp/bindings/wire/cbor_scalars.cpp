@@ -66,7 +66,7 @@ bool CborScalars::time(PyObject* datetime) {
     case TimeRefusal::raised:
       return false;
   }
-  char text[kLongestIso];
+  char text[kMaxIsoBytes];
   std::size_t size = write_iso(time, text);
   if (constexpr std::string_view kUtc = "+00:00"; std::string_view(text, size).ends_with(kUtc)) {
     size -= kUtc.size();

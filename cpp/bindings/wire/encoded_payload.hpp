@@ -38,7 +38,7 @@ class EncodedPayload {
 
  private:
   // Larger bytes objects are sent from where they are. Those that may be compressed are not among them.
-  static constexpr std::size_t kCopiedBytes = link::PayloadCodec::kMostUnpacked;
+  static constexpr std::size_t kCopiedBytes = link::PayloadCodec::kMaxUnpacked;
 
   [[nodiscard]] std::size_t write_bytes(PyObject* payload) {
     const std::string_view bytes(PyBytes_AS_STRING(payload), static_cast<std::size_t>(PyBytes_GET_SIZE(payload)));

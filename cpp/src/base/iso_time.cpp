@@ -268,7 +268,7 @@ bool parse_usual(std::string_view text, RecentDate& recent, std::int64_t& us_sin
 }  // namespace
 
 void append_iso(ZonedTime time, std::string& out) {
-  char text[kLongestIso];
+  char text[kMaxIsoBytes];
   out.append(text, write_iso(time, text));
 }
 

@@ -109,7 +109,7 @@ bool IncomingLane::find_memory(std::string_view beginning) {
   }
   reserved_ = true;
   if (tail_allocator_ != nullptr && !unfinished_ && size_ >= kMinTailBytes) {
-    tail_ = tail_allocator_->site_for(beginning, size_);
+    tail_ = tail_allocator_->allocate_tail(beginning, size_);
   }
   Memory larger = allocate_memory(tail_.at != nullptr ? tail_.head : size_);
   if (have_ > 0) {

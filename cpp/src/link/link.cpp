@@ -450,7 +450,7 @@ Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds 
   ReceivedMessage received;
   received.message.urgent = static_cast<Lane>(lane) == Lane::urgent;
   while (!bytes.empty()) {
-    if (context_.unpacked_ >= PayloadCodec::kMostUnpacked) {
+    if (context_.unpacked_ >= PayloadCodec::kMaxUnpacked) {
       deferred_[lane] = bytes;
       behind_ = true;
       break;

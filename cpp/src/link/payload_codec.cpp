@@ -13,7 +13,7 @@ namespace {
 constexpr int kLevel = 1;
 
 bool is_bomb(std::size_t packed, std::uint64_t unpacked) noexcept {
-  return unpacked > PayloadCodec::kMostUnpacked ||
+  return unpacked > PayloadCodec::kMaxUnpacked ||
          (unpacked > PayloadCodec::kFreeBytes &&
           (unpacked - PayloadCodec::kFreeBytes) / PayloadCodec::kMaxRatio > packed);
 }
@@ -58,7 +58,7 @@ PayloadCodec::PayloadCodec() = default;
 PayloadCodec::~PayloadCodec() = default;
 
 std::optional<std::string_view> PayloadCodec::pack(std::string_view payload) {
-  if (payload.size() > kMostUnpacked || looks_random(payload)) {
+  if (payload.size() > kMaxUnpacked || looks_random(payload)) {
     return std::nullopt;
   }
   if (!packing_) {

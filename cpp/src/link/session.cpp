@@ -75,7 +75,7 @@ void Session::withdraw(const Place& place) {
   }
 }
 
-bool Session::has_left(const Place& place) const noexcept {
+bool Session::was_transmitted(const Place& place) const noexcept {
   const OutgoingLane& lane = outgoing_[static_cast<std::size_t>(place.lane)];
   return place.session == id_ && place.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
 }

@@ -14,7 +14,7 @@ ForkGuard::ForkGuard() noexcept : generation_(forks_seen_.load(std::memory_order
       pthread_atfork(nullptr, nullptr, [] { forks_seen_.fetch_add(1, std::memory_order_relaxed); });
 }
 
-void leave_to_parent(std::shared_ptr<void> part) {
+void leak_in_child(std::shared_ptr<void> part) {
   static auto* const left = new std::vector<std::shared_ptr<void>>;
   left->push_back(std::move(part));
 }

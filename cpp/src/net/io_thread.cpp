@@ -71,7 +71,7 @@ IoThread::IoThread() : core_(std::make_shared<Core>()) {}
 IoThread::~IoThread() {
   if (guard_.forked()) {
     // asio's locks may be held forever in the child.
-    leave_to_parent(std::move(core_));
+    leak_in_child(std::move(core_));
     return;
   }
   close();

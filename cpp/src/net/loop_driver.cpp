@@ -99,7 +99,7 @@ std::size_t LoopDriver::turn(std::size_t max) {
   return done;
 }
 
-bool LoopDriver::look_out() noexcept {
+bool LoopDriver::poll_briefly() noexcept {
   constexpr int kMaxPolls = 8;
   constexpr Seconds kMaxSpin{10e-6};  // another thread may keep the core for long
   if (!polled_) {
@@ -123,7 +123,7 @@ bool LoopDriver::look_out() noexcept {
 // does not time out.
 bool LoopDriver::is_poll_round_done(std::size_t events, std::size_t max) noexcept {
   seen_ += events;
-  if (events == std::min(max, Poller::kMostEvents) && seen_ < poller_->size()) {
+  if (events == std::min(max, Poller::kMaxEvents) && seen_ < poller_->size()) {
     return false;
   }
   seen_ = 0;

@@ -29,8 +29,8 @@ Result<std::unique_ptr<LoopThread>> LoopThread::start() {
 LoopThread::~LoopThread() {
   if (guard_.forked()) {
     // The thread cannot be joined in the child, and its loop may be inconsistent.
-    leave_to_parent(std::make_shared<std::thread>(std::move(thread_)));
-    leave_to_parent(std::move(loop_));
+    leak_in_child(std::make_shared<std::thread>(std::move(thread_)));
+    leak_in_child(std::move(loop_));
     return;
   }
   if (thread_.joinable()) {

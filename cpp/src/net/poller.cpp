@@ -110,8 +110,8 @@ std::size_t Poller::dispatch(std::size_t max) {
     return 0;
   }
   // On the stack: a handler may run code that dispatches again.
-  std::array<epoll_event, kMostEvents> events;
-  const int asked = static_cast<int>(std::min(max, kMostEvents));
+  std::array<epoll_event, kMaxEvents> events;
+  const int asked = static_cast<int>(std::min(max, kMaxEvents));
   const int found = asked > 0 ? calls_.epoll_poll(epoll_.get(), events.data(), asked) : 0;
   for (int i = 0; i < found; ++i) {
     const epoll_event& event = events[static_cast<std::size_t>(i)];

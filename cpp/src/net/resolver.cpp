@@ -179,7 +179,7 @@ Resolver::Resolver(std::shared_ptr<IoThread> threads, const Clock& clock, Resolv
 Resolver::~Resolver() {
   if (guard_.forked()) {
     // Its lock may be held forever in the child.
-    leave_to_parent(std::move(core_));
+    leak_in_child(std::move(core_));
   }
 }
 

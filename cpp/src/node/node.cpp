@@ -399,7 +399,7 @@ void Node::on_message(Connection& connection, const link::Message& message) {
     count_message(*connection.peer);
   }
   if (message.kind == link::MessageKind::one_way || message.kind == link::MessageKind::request) {
-    if (config_.acts_later) {
+    if (config_.defers_acks) {
       flush_later(connection, Connection::Flush::after_handlers);
     }
     connection.peer->unanswered += message.kind == link::MessageKind::request ? 1U : 0U;
@@ -518,7 +518,7 @@ bool Node::evict_peer() {
   for (auto each = peers_.begin(); each != peers_.end(); ++each) {
     const Peer& peer = *each->second;
     const bool idle = peer.connections == 0 && !peer.endpoint && peer.dial == 0 && !peer.needs_link() &&
-                      peer.expected == 0 && !peer.in_hand;
+                      peer.expected == 0 && !peer.pinned;
     if (idle && (oldest == peers_.end() || peer.seen_at < oldest->second->seen_at)) {
       oldest = each;
     }

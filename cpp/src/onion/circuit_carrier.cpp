@@ -54,7 +54,7 @@ bool CircuitLine::forget(std::uint64_t number) {
   }
   const auto last = std::find_if(unacknowledged_.begin(), unacknowledged_.end(),
                                  [&](const SentCell& cell) { return cell.completes >= number; });
-  return last != unacknowledged_.end() && carrier_->host_.has_left(neighbour_, last->place);
+  return last != unacknowledged_.end() && carrier_->host_.was_transmitted(neighbour_, last->place);
 }
 
 void CircuitLine::close() {

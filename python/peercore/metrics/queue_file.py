@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from peercore.queue.answers import Question
+from peercore.queue.blocking_call import Question
 
 _TIMEOUT_S = 0.5
 """For a large file to be counted, and as long for other processes to release their locks."""

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peercore.base.logs import get_logger
-from peercore.base.wait_queue import WaitQueue
 from peercore.base.waiting import wait_for
 
 logger = get_logger("services.connection_pool")
@@ -23,25 +22,6 @@ class Heartbeat(dict[str, Any]):
 
 QUEUED, FAILED, LIVE = range(3)
 """Send priorities: queued messages, a live one whose connection failed, the other live ones."""
-
-
-class Line(WaitQueue):
-    """The senders that wait for one peer. `loop` is where it was made: the waiters of a closed loop never leave."""
-
-    __slots__ = ("loop",)
-    enter, leave = WaitQueue.add, WaitQueue.remove
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.loop = running_loop()
-
-    async def turn(self, priority: int) -> None:
-        """Wait until all earlier and more urgent waiters have left."""
-        waiter = self.add(priority)
-        try:
-            await waiter.wait()
-        finally:
-            self.remove(waiter)
 
 
 @dataclass

@@ -77,7 +77,7 @@ class QueueHandle:
             await self._wait(self._opened().open(_running_io()))
             self._initialized = True
 
-    async def _change(self, name: str, *args: Any) -> Any:
+    async def _write(self, name: str, *args: Any) -> Any:
         """Run the engine's write operation `name` and return its result. Writes run in the order of their calls."""
         if self._initialize_is_overridden():
             await self.initialize()
@@ -85,19 +85,19 @@ class QueueHandle:
         self._initialized = True
         return response
 
-    async def _change_in_slices(self, name: str, what: Any, *rest: Any) -> int:
+    async def _write_in_slices(self, name: str, what: Any, *rest: Any) -> int:
         """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted."""
         deleted = 0
         while True:
-            count: int = await self._change(name, what, _SLICE, *rest)
+            count: int = await self._write(name, what, _SLICE, *rest)
             deleted += count
             if count < _SLICE:
                 break
-        while await self._change("sweep_orphans", _SLICE):
+        while await self._write("sweep_orphans", _SLICE):
             pass
         return deleted
 
-    async def _look(self, name: str, *args: Any) -> Any:
+    async def _read(self, name: str, *args: Any) -> Any:
         """Run the engine's read operation `name` and return its result."""
         if not self._initialized or self._initialize_is_overridden():
             await self.initialize()
@@ -204,7 +204,7 @@ class QueueHandle:
                 counters = _sum(counters, engine.counters())
         return dict(counters)
 
-    def _tell_unreadable(self) -> None:
+    def _log_unreadable(self) -> None:
         """Log each row that cannot be read once."""
         engine = self._engine
         for message_id in engine.take_unreadable() if engine is not None else ():

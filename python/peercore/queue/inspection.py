@@ -26,10 +26,10 @@ class QueueInspection(QueueHandle):
         """
         if batch < 1:
             raise ValueError(f"batch must be at least 1, got {batch}")
-        rows = await self._look("pending_rows", recipient_id, self._now())
+        rows = await self._read("pending_rows", recipient_id, self._now())
         for start in range(0, len(rows), batch):
-            messages = await self._look("fetch", self._factory, rows[start : start + batch], self._now())
-            self._tell_unreadable()
+            messages = await self._read("fetch", self._factory, rows[start : start + batch], self._now())
+            self._log_unreadable()
             for message in messages:
                 yield message
 
@@ -40,21 +40,21 @@ class QueueInspection(QueueHandle):
         """
         undecided = self._undecided
         if undecided is not None:
-            await self._change("open")  # done once everything before it is on disk
+            await self._write("open")  # done once everything before it is on disk
             if self._undecided is undecided:  # else another call was cancelled meanwhile
                 self._undecided = None
-        found: QueuedMessage | None = await self._look("find", self._factory, message_id)
+        found: QueuedMessage | None = await self._read("find", self._factory, message_id)
         return found
 
     async def dead_letters(self, *, recipient_id: str | None = None, limit: int = 100) -> list[QueuedMessage]:
         """Return the messages that were given up, oldest first. `replay` brings them back."""
-        found: list[QueuedMessage] = await self._look("dead", self._factory, recipient_id, limit)
-        self._tell_unreadable()
+        found: list[QueuedMessage] = await self._read("dead", self._factory, recipient_id, limit)
+        self._log_unreadable()
         return found
 
     async def attempts(self, message_id: str) -> list[dict[str, Any]]:
         """Return the failed attempts, oldest first: dicts of `attempted_at`, `error_message` and `success`."""
-        found: list[dict[str, Any]] = await self._look("attempts", message_id)
+        found: list[dict[str, Any]] = await self._read("attempts", message_id)
         return found
 
     async def records(
@@ -74,7 +74,7 @@ class QueueInspection(QueueHandle):
         filter_ = _filter(status, recipient_id, message_ids=message_ids)
         if message_ids is not None and not filter_["message_ids"]:
             return []
-        found: list[dict[str, Any]] = await self._look("records", _core.RECORD_COLUMNS, filter_, after_id, limit)
+        found: list[dict[str, Any]] = await self._read("records", _core.RECORD_COLUMNS, filter_, after_id, limit)
         return found
 
     async def replay(
@@ -88,11 +88,11 @@ class QueueInspection(QueueHandle):
         if message_ids is not None and not filter_["message_ids"]:
             return 0
         if dry_run:
-            counts: dict[str, int] = await self._look("count", filter_)
+            counts: dict[str, int] = await self._read("count", filter_)
             return sum(counts.values())
         now = self._now()
         expires = (time.time_ns() // 1000 if now is None else now) + _REPLAY_US
-        replayed: int = await self._change("replay", filter_, expires, now)
+        replayed: int = await self._write("replay", filter_, expires, now)
         if replayed:
             self._notify(recipient_id, False)
         return replayed
@@ -110,10 +110,10 @@ class QueueInspection(QueueHandle):
         older_than: created before this time (UTC if naive). Deletes in batches, so the file is never locked for long.
         """
         filter_ = _filter(status, recipient_id, older_than)
-        counts: dict[str, int] = await self._look("count", filter_)
+        counts: dict[str, int] = await self._read("count", filter_)
         if dry_run:
             return counts
-        return {each: await self._change_in_slices("purge", {**filter_, "status": each}) for each in counts}
+        return {each: await self._write_in_slices("purge", {**filter_, "status": each}) for each in counts}
 
     async def import_records(self, records: Iterable[Mapping[str, Any]]) -> tuple[int, int]:
         """Add rows as `records()` gives them, under new row ids: (added, already there). All or nothing.
@@ -130,7 +130,7 @@ class QueueInspection(QueueHandle):
         if not rows:
             return 0, 0
         values = [[row[name] for name in IMPORTED] for row in rows]
-        added, there = await self._change("import_records", list(IMPORTED), values)
+        added, there = await self._write("import_records", list(IMPORTED), values)
         if added:
             self._notify(None, False)
         return added, there
@@ -140,7 +140,7 @@ class QueueInspection(QueueHandle):
 
         Needs free space of the file's size beside it, and as much in SQLite's temporary folder (`SQLITE_TMPDIR`).
         """
-        await self._change("compact")
+        await self._write("compact")
 
 
 def _filter(

@@ -118,21 +118,21 @@ class PersistentOfflineQueue(QueueInspection):
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
-        messages: list[QueuedMessage] = await self._change(
+        messages: list[QueuedMessage] = await self._write(
             "peer_online", self._factory, peer, batch, self._lease_owner, self._lease_s, self._now()
         )
-        self._tell_unreadable()
+        self._log_unreadable()
         if self._watchers:
             self._notify(peer, True)
         return messages
 
     async def mark_peer_offline(self, peer_id: str) -> None:
         """Mark the peer offline. Only the status and `last_seen` of its row change."""
-        await self._change("set_peer", codec.text(peer_id, "peers.peer_id"), False, self._now())
+        await self._write("set_peer", codec.text(peer_id, "peers.peer_id"), False, self._now())
 
     async def mark_delivered(self, message_id: str) -> None:
         """Mark a message delivered, also one that was given up. An unknown id is ignored."""
-        await self._change("mark_delivered", codec.known_id(message_id), self._now())
+        await self._write("mark_delivered", codec.known_id(message_id), self._now())
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
         """Record a failed attempt: True if it will be retried, False if it was the last, or the message is not pending.
@@ -140,7 +140,7 @@ class PersistentOfflineQueue(QueueInspection):
         The delay is min(300, 2 ** failures) seconds plus jitter. `attempts` returns the recorded errors.
         """
         name, reason, chance = codec.known_id(message_id), codec.reason(error), random.random()
-        retried: bool = await self._change("mark_failed", name, reason, "", self._now(), chance, False, False)
+        retried: bool = await self._write("mark_failed", name, reason, "", self._now(), chance, False, False)
         return retried
 
     async def get_messages_for_retry(
@@ -155,10 +155,10 @@ class PersistentOfflineQueue(QueueInspection):
             limit, include_offline = None, True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
-            messages = await self._change("take_due", self._factory, limit, include_offline, *leasing, self._now())
+            messages = await self._write("take_due", self._factory, limit, include_offline, *leasing, self._now())
         else:
-            messages = await self._look("due", self._factory, limit, include_offline, self._now())
-        self._tell_unreadable()
+            messages = await self._read("due", self._factory, limit, include_offline, self._now())
+        self._log_unreadable()
         found: list[QueuedMessage] = messages
         return found
 
@@ -168,11 +168,11 @@ class PersistentOfflineQueue(QueueInspection):
         The age of a failed message counts from its failure if that is known; `keep_failed` keeps them all.
         `counters` has the numbers by kind. Deletes in batches, so that the file is never locked for long.
         """
-        return await self._change_in_slices("cleanup", codec.days_us(max_age_days), self._now())
+        return await self._write_in_slices("cleanup", codec.days_us(max_age_days), self._now())
 
     async def get_stats(self) -> QueueStats:
         """Return the numbers of messages, from one snapshot."""
-        stats: QueueStats = await self._look("stats", self._factory)
+        stats: QueueStats = await self._read("stats", self._factory)
         return stats
 
     def _outbox_store(self) -> SqliteStore:
@@ -183,8 +183,8 @@ class PersistentOfflineQueue(QueueInspection):
         """Return what `mark_peer_online` would, without marking the peer."""
         recipient = codec.text(recipient_id, "messages.recipient_id")
         count = limit if limit >= 0 else 2**62  # a negative limit is none, as in SQLite
-        messages: list[QueuedMessage] = await self._look("pending", self._factory, recipient, count, self._now())
-        self._tell_unreadable()
+        messages: list[QueuedMessage] = await self._read("pending", self._factory, recipient, count, self._now())
+        self._log_unreadable()
         return messages
 
 

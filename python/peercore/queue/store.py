@@ -18,7 +18,7 @@ class SqliteStore:
 
     def __init__(self, queue: PersistentOfflineQueue) -> None:
         self._queue = queue
-        self._write = queue._change
+        self._write = queue._write
 
     def now(self) -> float:
         now_us = self._queue._now()
@@ -44,7 +44,7 @@ class SqliteStore:
         request = (owner, lease_s, recipients, per_recipient, after, named, in_order)
         claim = Claim(*await self._write("claim", self._queue._factory, *request, self._queue._now()))
         if claim.corrupt:
-            self._queue._tell_unreadable()
+            self._queue._log_unreadable()
         return claim
 
     async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Any:

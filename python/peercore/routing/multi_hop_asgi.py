@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore.asgi import DEFAULT_MAX_BODY_BYTES, MessageApplication
-from peercore.routing.multi_hop_transport import MOST_TOGETHER
+from peercore.routing.multi_hop_transport import MAX_BATCH_SIZE
 
 OnMessage = Callable[[Any], "Awaitable[Any] | Any"]
 """Takes the JSON of a message that is not forwarded; what it returns is the response's JSON."""
@@ -39,7 +39,7 @@ class HopApplication(MessageApplication):
         """See MessageApplication."""
         message = data if isinstance(data, dict) else {}
         bundle = message.get("bundle")
-        if isinstance(bundle, list) and len(bundle) <= MOST_TOGETHER and not message.get("forward"):
+        if isinstance(bundle, list) and len(bundle) <= MAX_BATCH_SIZE and not message.get("forward"):
             return 200, _response(await self._receive_batch(bundle))
         if message.get("forward"):
             (result,) = await self._receive_batch([data])
@@ -54,4 +54,4 @@ class HopApplication(MessageApplication):
 
 
 def _response(results: list[str]) -> dict[str, Any]:
-    return {"status": "received", "results": results, "together": MOST_TOGETHER}
+    return {"status": "received", "results": results, "together": MAX_BATCH_SIZE}

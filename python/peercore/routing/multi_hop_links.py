@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.routing.multi_hop_arrivals import HopArrivals
-from peercore.routing.multi_hop_transport import MOST_TOGETHER, HopTransport, answer_of, warn_not_taken
+from peercore.routing.multi_hop_transport import MAX_BATCH_SIZE, HopTransport, answer_of, warn_not_taken
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -35,7 +35,7 @@ class HopLinks:
 
     def most(self, hop: str) -> int:
         """How many messages the hop takes at once."""
-        return MOST_TOGETHER if self._node.speaks_links(hop) else self._http.most(hop)
+        return MAX_BATCH_SIZE if self._node.speaks_links(hop) else self._http.most(hop)
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         """Do what `HopTransport.send` does."""
@@ -71,7 +71,7 @@ class PrivateHops:
 
     def most(self, hop: str) -> int:
         """How many messages the hop takes at once."""
-        return MOST_TOGETHER
+        return MAX_BATCH_SIZE
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         """Do what `HopTransport.send` does."""
@@ -111,6 +111,6 @@ async def _request(
 
 
 def _texts(texts: Any) -> list[Any]:
-    if not isinstance(texts, list) or len(texts) > MOST_TOGETHER:
-        raise ValueError(f"expected a list of at most {MOST_TOGETHER} messages")
+    if not isinstance(texts, list) or len(texts) > MAX_BATCH_SIZE:
+        raise ValueError(f"expected a list of at most {MAX_BATCH_SIZE} messages")
     return texts

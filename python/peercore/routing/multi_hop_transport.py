@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 logger = get_logger("services.multi_hop_router")
 
-MOST_TOGETHER = 64
+MAX_BATCH_SIZE = 64
 """Maximum number of messages in one request to a native node."""
 MAX_BATCH_BYTES = 2**20
 """Maximum size of a request with several messages."""
@@ -154,7 +154,7 @@ class HopTransport:
         try:
             body = json.loads(response.content)
             results = body["results"]
-            self._batch_sizes[self._peer(hop)] = max(1, min(int(body["together"]), MOST_TOGETHER))
+            self._batch_sizes[self._peer(hop)] = max(1, min(int(body["together"]), MAX_BATCH_SIZE))
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):  # a v1.2 node
             self._batch_sizes.pop(self._peer(hop), None)
         if isinstance(results, list) and len(results) == count:

@@ -186,15 +186,15 @@ TEST(IncomingLaneTest, ForgetsAnUnfinishedMessage) {
 }
 
 /// Takes all but the first five bytes of a message.
-class Field final : public Landing {
+class Field final : public TailAllocator {
  public:
   std::vector<std::size_t> asked;
   bool wanted = true;
 
-  Site site_for(std::string_view beginning, std::size_t size) override {
+  TailBuffer allocate_tail(std::string_view beginning, std::size_t size) override {
     asked.push_back(size);
     const auto room = std::make_shared<std::string>(size - 5, '?');
-    return wanted && beginning.size() >= 5 ? Site{5, room->data(), room} : Site{};
+    return wanted && beginning.size() >= 5 ? TailBuffer{5, room->data(), room} : TailBuffer{};
   }
 };
 

@@ -22,12 +22,12 @@ Settings plain() {
 TEST(LinkOutputTest, ManyMessagesShareARecord) {
   TestPair pair;
   pair.run();
-  const std::uint64_t before = pair.left.commons().counters().records_sent;
+  const std::uint64_t before = pair.left.link_context().counters().records_sent;
   for (int i = 0; i < 70; ++i) {
     ASSERT_TRUE(pair.left.session().send(one_way("n", std::string(200, 'x'))).ok());
   }
   pair.run();
-  EXPECT_EQ(pair.left.commons().counters().records_sent - before, 1U);
+  EXPECT_EQ(pair.left.link_context().counters().records_sent - before, 1U);
   EXPECT_EQ(pair.right.received, 70U);
 }
 
@@ -119,11 +119,11 @@ TEST(LinkOutputTest, ChangesItsKeyByVolumeAndTime) {
   }
   pair.run();
   EXPECT_EQ(pair.right.received, 50U);
-  EXPECT_EQ(pair.left.commons().counters().rekeys, 4U);
+  EXPECT_EQ(pair.left.link_context().counters().rekeys, 4U);
   pair.now += Seconds{100};
   ASSERT_TRUE(pair.left.session().send(one_way("n", "last")).ok());
   pair.run();
-  EXPECT_EQ(pair.left.commons().counters().rekeys, 5U);
+  EXPECT_EQ(pair.left.link_context().counters().rekeys, 5U);
   ASSERT_TRUE(pair.left.session().send(one_way("n", "with the new key")).ok());
   pair.run();
   EXPECT_EQ(pair.right.received, 52U);
@@ -174,7 +174,7 @@ TEST(LinkOutputTest, GoesIntoTheConnectionsMemoryOnlyBehindWhatWaitsAlready) {
   }
   ASSERT_EQ(pair.right.received, 2U);
   EXPECT_EQ(pair.right.messages[1].payload, std::string(50'000, 'x'));
-  EXPECT_EQ(pair.left.commons().counters().bytes_sent, pair.right.commons().counters().bytes_received);
+  EXPECT_EQ(pair.left.link_context().counters().bytes_sent, pair.right.link_context().counters().bytes_received);
 }
 
 }  // namespace

@@ -89,7 +89,7 @@ TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
     EXPECT_EQ(taken.error().detail, text_of(violation));
     EXPECT_TRUE(attacked->ended());
     EXPECT_EQ(attacked->reason(), Reason::protocol_error);
-    EXPECT_EQ(victim.commons().counters().violations_by_kind[static_cast<std::size_t>(violation)], 1U);
+    EXPECT_EQ(victim.link_context().counters().violations_by_kind[static_cast<std::size_t>(violation)], 1U);
     EXPECT_EQ(attacker.read().back(), std::string({kind(FrameKind::end), static_cast<char>(Reason::protocol_error)}));
     EXPECT_EQ(victim.session().link(), nullptr);
   }
@@ -97,7 +97,7 @@ TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
 
 TEST(LinkUnpackingTest, WhatUnpacksToMuchWaitsForTheNextTurn) {
   constexpr std::uint64_t kMessages = 100;
-  constexpr std::uint64_t kMaxAtOnce = PayloadCodec::kMostUnpacked / 60'000 + 1;
+  constexpr std::uint64_t kMaxAtOnce = PayloadCodec::kMaxUnpacked / 60'000 + 1;
   TestPair pair;
   pair.run();
   for (std::uint64_t i = 0; i < kMessages; ++i) {
@@ -226,7 +226,7 @@ TEST_F(LargeMessageTest, GetsNothingOfAForgedRecord) {
   ASSERT_TRUE(peer.sending().seal(frame(kLong), sealed).ok());
   sealed[kLong / 2] = static_cast<char>(sealed[kLong / 2] ^ 1);
   EXPECT_FALSE(peer.send_sealed(sealed).ok());
-  EXPECT_EQ(node.commons().counters().violations_by_kind[static_cast<std::size_t>(Violation::record_forged)], 1U);
+  EXPECT_EQ(node.link_context().counters().violations_by_kind[static_cast<std::size_t>(Violation::record_forged)], 1U);
   EXPECT_EQ(node.received, 0U);
 }
 

@@ -202,7 +202,7 @@ TEST(LinkTest, GivesUpWhoDoesNotFinishTheHandshake) {
   EXPECT_EQ(late.error().code, Errc::link_handshake);
   EXPECT_TRUE(pair.right_link->ended());
   EXPECT_EQ(pair.right_link->output(end), "");
-  EXPECT_EQ(pair.right.commons().counters().handshakes_failed, 1U);
+  EXPECT_EQ(pair.right.link_context().counters().handshakes_failed, 1U);
 }
 
 TEST(LinkTest, GivesUpASilentPeer) {
@@ -221,7 +221,7 @@ TEST(LinkTest, GivesUpASilentPeer) {
   ASSERT_FALSE(silent);
   EXPECT_EQ(silent.error().code, Errc::link_lost);
   EXPECT_EQ(pair.left_link->reason(), Reason::silent);
-  EXPECT_EQ(pair.left.commons().counters().peers_silent, 1U);
+  EXPECT_EQ(pair.left.link_context().counters().peers_silent, 1U);
 }
 
 TEST(LinkTest, AnIdleLinkNeedsLittle) {

@@ -27,7 +27,7 @@ std::string noise(std::size_t size) {
 
 TEST(PayloadCodecTest, PacksWhatGetsSmaller) {
   PayloadCodec codec;
-  for (const std::size_t size : {std::size_t{512}, std::size_t{10'000}, PayloadCodec::kMostUnpacked}) {
+  for (const std::size_t size : {std::size_t{512}, std::size_t{10'000}, PayloadCodec::kMaxUnpacked}) {
     const std::string text = records(size);
     const auto packed = codec.pack(text);
     ASSERT_TRUE(packed) << size;
@@ -41,16 +41,15 @@ TEST(PayloadCodecTest, PacksWhatGetsSmaller) {
 TEST(PayloadCodecTest, LeavesTheRestAlone) {
   PayloadCodec codec;
   EXPECT_FALSE(codec.pack(noise(20'000))) << "random bytes";
-  EXPECT_FALSE(codec.pack(records(PayloadCodec::kMostUnpacked + 1))) << "too large";
+  EXPECT_FALSE(codec.pack(records(PayloadCodec::kMaxUnpacked + 1))) << "too large";
   EXPECT_FALSE(codec.pack("short text")) << "nothing to gain";
-  EXPECT_FALSE(codec.pack(std::string(PayloadCodec::kMostUnpacked, '0')))
-      << "what the other side would take for a bomb";
+  EXPECT_FALSE(codec.pack(std::string(PayloadCodec::kMaxUnpacked, '0'))) << "what the other side would take for a bomb";
 }
 
 TEST(PayloadCodecTest, RefusesBombsBeforeDecoding) {
   PayloadCodec codec;
   std::string_view payload;
-  EXPECT_EQ(codec.unpack(std::string(100'000, 'x'), PayloadCodec::kMostUnpacked + 1, payload), Violation::payload_bomb);
+  EXPECT_EQ(codec.unpack(std::string(100'000, 'x'), PayloadCodec::kMaxUnpacked + 1, payload), Violation::payload_bomb);
   EXPECT_EQ(codec.unpack("x", PayloadCodec::kFreeBytes + 2 * PayloadCodec::kMaxRatio, payload),
             Violation::payload_bomb);
   EXPECT_EQ(codec.unpack("x", ~std::uint64_t{0}, payload), Violation::payload_bomb);

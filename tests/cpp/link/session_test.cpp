@@ -68,12 +68,12 @@ TEST(SessionTest, WhatWasWithdrawnIsNotRepeatedOverTheNextLink) {
   pair.run();
   Session& session = pair.left.session();
   const Place place = session.send(kCharge).value();
-  EXPECT_FALSE(session.has_left(place));
+  EXPECT_FALSE(session.was_transmitted(place));
   pair.left_link->sent(pair.left_link->output(pair.now).size());  // and lost on the way
-  EXPECT_TRUE(session.has_left(place));
+  EXPECT_TRUE(session.was_transmitted(place));
   session.withdraw(place);
   pair.disconnect();
-  EXPECT_FALSE(session.has_left(place));
+  EXPECT_FALSE(session.was_transmitted(place));
   pair.connect();
   pair.run();
   ASSERT_EQ(pair.right.messages.size(), 1U);
@@ -214,7 +214,7 @@ TEST(SessionTest, LargePayloadsArriveWhole) {
   EXPECT_TRUE(pair.right.messages[0] == Kept(one_way("copied", payload)));
   EXPECT_TRUE(pair.right.messages[1] == Kept(one_way("kept", payload)));
   EXPECT_EQ(owner.use_count(), 2);
-  EXPECT_LT(pair.right.commons().memory_bytes(), std::size_t{1} << 20U) << "nothing is left of them";
+  EXPECT_LT(pair.right.link_context().memory_bytes(), std::size_t{1} << 20U) << "nothing is left of them";
 }
 
 TEST(SessionTest, WhileHeldThePeerSendsAWindowAtMost) {

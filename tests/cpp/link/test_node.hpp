@@ -75,7 +75,7 @@ class TestNode final : public Link::Observer {
   void on_leaving(Link& /*link*/, Reason reason) override { leaving.push_back(reason); }
 
   [[nodiscard]] Session& session() noexcept { return *session_; }
-  [[nodiscard]] Context& commons() noexcept { return context_; }
+  [[nodiscard]] Context& link_context() noexcept { return context_; }
   [[nodiscard]] const crypto::LinkIdentity& identity() const noexcept { return identity_; }
   [[nodiscard]] crypto::IdentityVerifier& verifier() noexcept { return verifier_; }
 

@@ -27,7 +27,7 @@ TEST(ForkGuard, TellsAChildFromItsParent) {
 TEST(ForkGuard, WhatIsLeftToTheParentIsNotTakenDown) {
   auto part = std::make_shared<int>(1);
   const std::weak_ptr<int> watched = part;
-  leave_to_parent(std::move(part));
+  leak_in_child(std::move(part));
   EXPECT_FALSE(watched.expired());
 }
 

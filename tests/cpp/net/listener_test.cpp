@@ -191,7 +191,7 @@ TEST_F(ListenerTest, WithoutDescriptorsItPausesAndTakesThemLater) {
     calls_.fail_at = calls_.made + 1;  // after epoll_wait
     loop_.driver->turn();
     ASSERT_TRUE(streams_.empty());
-    EXPECT_EQ(loop_.driver->poller().dispatch(Poller::kMostEvents), 0U) << "the loop would spin";
+    EXPECT_EQ(loop_.driver->poller().dispatch(Poller::kMaxEvents), 0U) << "the loop would spin";
     const std::uint64_t pauses = listener->pauses();
     loop_.run_until([&] { return loop_.driver->timers().size() == 0; });
     EXPECT_EQ(pauses, listener->pauses());

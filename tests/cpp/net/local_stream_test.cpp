@@ -144,13 +144,13 @@ TEST_F(LocalStreamTest, WhoLooksOutTakesMemoryFirstButNotTwiceInARow) {
   LoopDriver& driver = *called_.loop.driver;
   const LoopDriver::Awake awake(driver);
   called_.got.clear();
-  EXPECT_FALSE(driver.look_out());
+  EXPECT_FALSE(driver.poll_briefly());
   EXPECT_EQ(caller_.stream->write("one").bytes, 3U);
-  ASSERT_TRUE(driver.look_out());
+  ASSERT_TRUE(driver.poll_briefly());
   driver.turn(LoopDriver::kMemoryOnly);
   EXPECT_EQ(called_.got, "one");
   EXPECT_EQ(caller_.stream->write("two").bytes, 3U);
-  EXPECT_FALSE(driver.look_out()) << "sockets and timers have their turn";
+  EXPECT_FALSE(driver.poll_briefly()) << "sockets and timers have their turn";
 }
 
 TEST_F(LocalStreamTest, WhoIsAtWorkNeedNotBeRung) {

@@ -45,7 +45,7 @@ TEST_F(ConnectionTest, MessagesThatUnpackToMuchAllCome) {
 TEST_F(ConnectionTest, ALittleWaitsForTheAcknowledgementOfWhatWentBefore) {
   left.send(right.node->id(), "link");
   run_until([&] { return left.delivered.size() == 1; });
-  const auto records = [&] { return right.node->commons().counters().records_received; };
+  const auto records = [&] { return right.node->link_context().counters().records_received; };
   const std::uint64_t before = records();
   for (int i = 0; i < 100; ++i) {
     left.send(right.node->id(), "small");
@@ -77,7 +77,7 @@ TEST_F(ConnectionTest, AnotherProtocolEndsItAlone) {
     std::string rest(1, '\0');
     run_until([&] { return ::recv(stranger.get(), rest.data(), rest.size(), MSG_DONTWAIT) == 0; });
   }
-  EXPECT_EQ(right.node->commons().counters().handshakes_failed, 2U);
+  EXPECT_EQ(right.node->link_context().counters().handshakes_failed, 2U);
   left.send(right.node->id(), "y");
   run_until([&] { return left.delivered.size() == 2; });
 }

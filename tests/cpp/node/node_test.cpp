@@ -34,7 +34,7 @@ TEST_F(NodeTest, ASmallMessageWaitsForMoreUnlessThereIsAHurry) {
   const std::string& id = right.node->id();
   left.send(id, "makes the link");
   run_until([&] { return !left.delivered.empty(); });
-  const link::Counters& counters = left.node->commons().counters();
+  const link::Counters& counters = left.node->link_context().counters();
   left.send(id, "first");
   const std::uint64_t before = counters.bytes_sent;
   left.send(id, "second");
@@ -48,7 +48,7 @@ class ActsLater : public TwoNodes {
  protected:
   static Config later() {
     Config config;
-    config.acts_later = true;
+    config.defers_acks = true;
     return config;
   }
   ActsLater() : TwoNodes(later()) {}
@@ -71,7 +71,7 @@ TEST_F(ActsLater, NothingIsAcknowledgedBeforeItHasBeenActedUpon) {
 
 TEST_F(ActsLater, WhatAllPeersTogetherUnpackWaitsForTheHandlers) {
   constexpr std::size_t kBytes = 60'000;
-  constexpr std::size_t kMaxAtOnce = link::PayloadCodec::kMostUnpacked / kBytes + 1;
+  constexpr std::size_t kMaxAtOnce = link::PayloadCodec::kMaxUnpacked / kBytes + 1;
   std::vector<std::unique_ptr<TestNode>> peers;
   for (std::uint8_t seed = 3; seed < 8; ++seed) {
     TestNode& peer = *peers.emplace_back(std::make_unique<TestNode>(*loop.driver, seed));

@@ -24,7 +24,7 @@ struct Station final : CircuitCarrier::Host {
     return link::Place{link::Lane::small, sent.size()};
   }
   std::uint64_t acknowledged(const std::string& /*peer*/) override { return 0; }
-  bool has_left(const std::string& /*peer*/, const link::Place& /*place*/) override { return false; }
+  bool was_transmitted(const std::string& /*peer*/, const link::Place& /*place*/) override { return false; }
   void withdraw(const std::string& /*peer*/, const link::Place& place) override { withdrawn.push_back(place.end); }
   Seconds now() override { return Seconds{0}; }
   void want_flush() override {}

@@ -1,4 +1,4 @@
-// The vectors of docs/onion.md, which another implementation made: ours makes the same packets, and reads them.
+// The vectors of docs/formats/onion.md, which another implementation made: ours makes the same packets, and reads them.
 
 #include <gtest/gtest.h>
 

@@ -32,6 +32,8 @@ peercore._core.SigningKey
 peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
 peercore._core.LoopIo
+peercore._core.PendingRequest
+peercore._core.PendingRequest.__init__
 peercore._core.HttpLease
 peercore._core.Admission
 peercore._core.BreakerState

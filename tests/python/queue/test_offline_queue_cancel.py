@@ -140,7 +140,7 @@ async def cancel_too_late(queue, path, message_id):
 
 
 async def test_find_waits_again_for_a_call_that_was_cancelled_while_it_waited(queue, queue_path, monkeypatch):
-    change, waits = queue._change, []
+    change, waits = queue._write, []
 
     async def meanwhile(name):
         waits.append(name)
@@ -149,7 +149,7 @@ async def test_find_waits_again_for_a_call_that_was_cancelled_while_it_waited(qu
             await cancel_too_late(queue, queue_path, "second")
 
     await queue.initialize()
-    monkeypatch.setattr(queue, "_change", meanwhile)
+    monkeypatch.setattr(queue, "_write", meanwhile)
     await cancel_too_late(queue, queue_path, "first")
     for _ in range(3):
         assert await queue.find("first")

@@ -33,7 +33,7 @@ Reader = Callable[[bytes, bool], Answer]
 
 def read_ours(data: bytes, head: bool) -> tuple[Answer, int]:
     """Return the first answer that our parser reads from the bytes, and how many bytes it is long."""
-    answers, error = core.parse_http_answers(data, head)
+    answers, error = core.parse_http_responses(data, head)
     if not answers:
         raise RefusedError(error)
     first = answers[0]

@@ -28,8 +28,8 @@ inline constexpr std::int64_t kLatestUs = 253'402'300'799'999'999;
 void append_iso(ZonedTime time, std::string& out);
 
 /// Bytes of the longest one: `2026-01-02T03:04:05.678900+00:00:00`.
-inline constexpr std::size_t kLongestIso = 35;
-/// The same into `kLongestIso` bytes; returns how many there are.
+inline constexpr std::size_t kMaxIsoBytes = 35;
+/// The same into `kMaxIsoBytes` bytes; returns how many there are.
 [[nodiscard]] std::size_t write_iso(ZonedTime time, char* out) noexcept;
 
 /// How a text without an offset is read.

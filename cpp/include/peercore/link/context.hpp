@@ -42,7 +42,7 @@ class Context {
  public:
   /// `identity`, `verifier` and `tail_allocator` outlive this. `settings` must be valid.
   Context(const crypto::LinkIdentity& identity, crypto::IdentityVerifier& verifier, const Settings& settings,
-          Landing* tail_allocator = nullptr)
+          TailAllocator* tail_allocator = nullptr)
       : identity_(identity),
         verifier_(verifier),
         settings_(settings),
@@ -73,7 +73,7 @@ class Context {
   PayloadCodec codec_;
   Budget unfinished_;
   std::size_t unpacked_ = 0;  ///< bytes decompressed since each link's last output
-  Landing* const tail_allocator_;
+  TailAllocator* const tail_allocator_;
   std::array<char, kMaxPlaintext> opened_;  ///< the plaintext of the current record
 };
 

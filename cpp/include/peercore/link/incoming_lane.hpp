@@ -45,7 +45,7 @@ class IncomingLane {
   static constexpr std::uint64_t kAhead = kSmallMessage;
 
   /// `window`: the maximum bytes in flight. `tail_allocator` is null or outlives the lane.
-  IncomingLane(Lane lane, std::uint64_t window, Budget& budget, Landing* tail_allocator = nullptr) noexcept
+  IncomingLane(Lane lane, std::uint64_t window, Budget& budget, TailAllocator* tail_allocator = nullptr) noexcept
       : lane_(lane), window_(window), budget_(&budget), tail_allocator_(tail_allocator) {}
   IncomingLane(const IncomingLane&) = delete;
   IncomingLane& operator=(const IncomingLane&) = delete;
@@ -129,7 +129,7 @@ class IncomingLane {
   bool held_ = false;
   std::uint64_t window_;
   Budget* budget_;
-  Landing* tail_allocator_;
+  TailAllocator* tail_allocator_;
 
   std::uint64_t received_ = 0;
   std::uint64_t taken_ = 0;
@@ -146,7 +146,7 @@ class IncomingLane {
   std::uint32_t have_ = 0;
   std::uint32_t capacity_ = 0;
   Memory unfinished_;
-  Landing::Site tail_;  ///< for the bytes after the first `tail_.head`
+  TailAllocator::TailBuffer tail_;  ///< for the bytes after the first `tail_.head`
 };
 
 }  // namespace peercore::link

@@ -31,7 +31,7 @@ struct Message {
   bool urgent = false;
   /// The payload is already encrypted, so compression is skipped.
   bool encrypted = false;
-  /// An uncompressed continuation of `payload`. A received message has one only with a `Landing`.
+  /// An uncompressed continuation of `payload`. A received message has one only with a `TailAllocator`.
   const Tail* tail = nullptr;
 
   [[nodiscard]] std::size_t payload_bytes() const noexcept {

@@ -19,7 +19,7 @@ namespace peercore::link {
 class PayloadCodec {
  public:
   /// The limit in both directions: a larger payload would block the loop for more than a few milliseconds.
-  static constexpr std::size_t kMostUnpacked = std::size_t{1} << 20U;
+  static constexpr std::size_t kMaxUnpacked = std::size_t{1} << 20U;
   /// The decompression limit is `kFreeBytes` plus `kMaxRatio` times the compressed size. JSON reaches 10 to 50.
   static constexpr std::size_t kFreeBytes = std::size_t{64} << 10U;
   static constexpr std::size_t kMaxRatio = 256;

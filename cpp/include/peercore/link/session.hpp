@@ -56,7 +56,7 @@ class Session {
   /// occupies the queue until it is acknowledged.
   void withdraw(const Place& place);
   /// Whether the message is acknowledged, or fully written to the current link.
-  [[nodiscard]] bool has_left(const Place& place) const noexcept;
+  [[nodiscard]] bool was_transmitted(const Place& place) const noexcept;
   /// As `SendOptions::awaited`, for the last message of the lane after it was sent.
   void await_last(Lane lane) noexcept { outgoing_[static_cast<std::size_t>(lane)].await_all(); }
   /// Whether `send` would accept this size now. `Lane::urgent` has its own limit.

@@ -19,6 +19,6 @@ class ForkGuard {
 };
 
 /// Leaks `part`. For objects that a forked child cannot destroy, such as a held lock or a thread.
-void leave_to_parent(std::shared_ptr<void> part);
+void leak_in_child(std::shared_ptr<void> part);
 
 }  // namespace peercore::net

@@ -46,12 +46,12 @@ class LoopDriver final : public Scheduler, private Poller::Handler {
 
   /// One non-blocking iteration: up to `max` events, then up to `max` due timers once all ready descriptors were
   /// served. Returns how many it handled. Remaining work keeps `fd()` readable.
-  std::size_t turn(std::size_t max = Poller::kMostEvents);
+  std::size_t turn(std::size_t max = Poller::kMaxEvents);
   /// For `turn`: poll shared memory only, without a system call.
   static constexpr std::size_t kMemoryOnly = 0;
   /// One step of busy polling: yields the core and polls shared memory for a few microseconds. True if that is ready,
   /// so the next turn may be `kMemoryOnly`.
-  [[nodiscard]] bool look_out() noexcept;
+  [[nodiscard]] bool poll_briefly() noexcept;
 
   /// Marks a run of consecutive turns. Peers are asked to ring the doorbell once at its end, not after every turn.
   class Awake {

@@ -33,7 +33,7 @@ class Poller {
   };
 
   /// The maximum for one `dispatch`.
-  static constexpr std::size_t kMostEvents = 256;
+  static constexpr std::size_t kMaxEvents = 256;
 
   /// Errc::connect_failed when descriptors run out.
   [[nodiscard]] static Result<std::unique_ptr<Poller>> create(SystemCalls& calls = SystemCalls::real());

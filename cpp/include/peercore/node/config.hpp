@@ -42,7 +42,7 @@ struct Config {
 
   /// The observer handles messages in a later loop iteration and then calls `Node::flush`. Acknowledgements wait for
   /// that, so a crash in between loses nothing that the sender considers delivered.
-  bool acts_later = false;
+  bool defers_acks = false;
 
   /// For SocketTransport: loopback links use a Unix socket and shared memory if the peer allows it too.
   bool shared_memory = true;

@@ -35,9 +35,10 @@ namespace peercore::node {
 class Node final : private Connection::Owner {
  public:
   /// Called from the scheduler, and during `send` and `leave`. May send; must not destroy the node.
-  class Observer : public link::Landing {
+  class Observer : public link::TailAllocator {
    public:
-    [[nodiscard]] link::Landing::Site site_for(std::string_view /*beginning*/, std::size_t /*size*/) override {
+    [[nodiscard]] link::TailAllocator::TailBuffer allocate_tail(std::string_view /*beginning*/,
+                                                                std::size_t /*size*/) override {
       return {};
     }
     /// A one-way message or a request. The views are valid during the call.
@@ -141,7 +142,7 @@ class Node final : private Connection::Owner {
   void cut(const Error& error);
 
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
-  [[nodiscard]] const link::Context& commons() const noexcept { return context_; }
+  [[nodiscard]] const link::Context& link_context() const noexcept { return context_; }
   [[nodiscard]] std::size_t connections() const noexcept { return connections_.size(); }
   [[nodiscard]] std::size_t handshakes() const noexcept { return handshakes_.size(); }
   /// Outstanding requests.

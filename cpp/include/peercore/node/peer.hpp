@@ -56,8 +56,8 @@ class Peer {
   Seconds counted_at{0};  ///< when `allowance` was updated
   net::Timer resume_at;   ///< scheduled while throttled
 
-  bool in_hand = false;             ///< the owner keeps a reference: never evict
-  std::shared_ptr<void> companion;  ///< the owner's data
+  bool pinned = false;              ///< the owner keeps a reference: never evict
+  std::shared_ptr<void> user_data;  ///< the owner's data
 
   [[nodiscard]] bool needs_link() const noexcept {
     return session->waiting_bytes() > 0 || requests > 0 || !linked.empty();

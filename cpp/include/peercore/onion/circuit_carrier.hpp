@@ -90,7 +90,7 @@ class CircuitCarrier {
     /// The `link::Place::end` up to which the peer has acknowledged cells.
     [[nodiscard]] virtual std::uint64_t acknowledged(const std::string& peer) = 0;
     /// As the methods of `link::Session`.
-    [[nodiscard]] virtual bool has_left(const std::string& peer, const link::Place& place) = 0;
+    [[nodiscard]] virtual bool was_transmitted(const std::string& peer, const link::Place& place) = 0;
     virtual void withdraw(const std::string& peer, const link::Place& place) = 0;
     [[nodiscard]] virtual Seconds now() = 0;
     /// Asks for a call of `flush`.

@@ -11,7 +11,7 @@
 
 namespace peercore::onion {
 
-/// A circuit as its ends see it: a sequence of frames, each a number and a body (docs/onion.md), cut into
+/// A circuit as its ends see it: a sequence of frames, each a number and a body (docs/formats/onion.md), cut into
 /// cells at one end and put together at the other. Not thread-safe, move-only.
 class CircuitStream {
  public:
