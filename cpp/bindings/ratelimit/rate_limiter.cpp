@@ -58,7 +58,8 @@ int limiter_clear(PyObject* object) {
   Py_CLEAR(self->configs);
   Py_CLEAR(self->wait_queues);
   Py_CLEAR(self->clock);
-  // The table goes with the ring that its keys live in: a finalizer that still reaches this object sees an empty limiter.
+  // The table goes with the ring that its keys live in: a finalizer that still reaches this object sees an empty
+  // limiter.
   self->state->table.clear();
   self->state->ring.clear();
   self->default_config = Py_NewRef(Py_None);

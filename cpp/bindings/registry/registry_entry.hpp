@@ -14,9 +14,9 @@ class EntryTable;
 /// `peercore._core.RegistryEntry`, the base of v1.2's dataclass: its fields, wherever they are at the moment.
 ///
 /// An entry that Python made holds its Python values as v1.2's does. One that a registry stores has none: reading an
-/// attribute reads the registry, and writing one changes it there, so that every index stays true. A removed entry has a
-/// core entry of its own. The "parts", a capability list or vector clock that was handed out, can be changed in place,
-/// so the registry compares those still referenced elsewhere before each query (EntryTable::sync).
+/// attribute reads the registry, and writing one changes it there, so that every index stays true. A removed entry has
+/// a core entry of its own. The "parts", a capability list or vector clock that was handed out, can be changed in
+/// place, so the registry compares those still referenced elsewhere before each query (EntryTable::sync).
 struct EntryObject {
   PyObject_HEAD
   PyObject** values;       ///< kEntryFields of them, or null

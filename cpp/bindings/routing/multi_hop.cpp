@@ -362,7 +362,7 @@ void register_multi_hop(py::module_& module) {
             }
             return std::pair(std::string(submitted->id), std::string(submitted->refusal));
           },
-          R"(Queue a message. Return (id, ""), or ("", why it is refused). confirm: report its end in `confirmations`.)")
+          R"(Queue a message. Return (id, "") or ("", the refusal). confirm: report its end in `confirmations`.)")
       .def(
           "count_refused", [](Self& self) { self.core().count_refused(); },
           "Count a message that the disk queue refused.")

@@ -24,4 +24,4 @@ def names(package: str) -> list[str]:
 
     module = sys.modules[package]
     found = {each.name for each in pkgutil.iter_modules(module.__path__) if not each.name.startswith("_")}
-    return sorted({*vars(module), *found})
+    return sorted({*vars(module), *vars(module).get("__all__", ()), *found})

@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import copy
 import time
+import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -111,8 +113,9 @@ class MessageQueue:
         self.persistent = persistent
         self.sender_id = sender_id
         self._wall = clock or time.time
+        on_result = partial(MessageQueue._on_result, weakref.proxy(self))  # a cycle would keep a dropped queue alive
         self._store = MemoryStore(
-            in_order=per_target_order and not v1_2, clock=clock or time.monotonic, on_result=self._on_result
+            in_order=per_target_order and not v1_2, clock=clock or time.monotonic, on_result=on_result
         )
         self._stats = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}  # these three under the store's lock
         self._counters = {"refused_full": 0, "dropped_oldest": 0, "handed_over": 0}

@@ -1,4 +1,4 @@
-"""Make session.vectors from docs/formats/wire_format.md alone: a second, small implementation of what the records hold."""
+"""Make session.vectors from docs/formats/wire_format.md alone: a second implementation of the records."""
 
 import subprocess
 from pathlib import Path

@@ -26,13 +26,18 @@ def find_logged_fields() -> Iterator[tuple[str, str]]:
     """Yield where a log call is and a field that it gives."""
     package = Path(peercore.__file__).parent
     for path in package.rglob("*.py"):
-        for call in ast.walk(ast.parse(path.read_text())):
+        tree = ast.parse(path.read_text())
+        for call in ast.walk(tree):
             if not (isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr in LEVELS):
                 continue
             for argument in call.keywords:
                 if argument.arg == "extra":
-                    assert isinstance(argument.value, ast.Dict), f"{path}:{call.lineno}"
-                    for key in argument.value.keys:
+                    fields = argument.value
+                    if isinstance(fields, ast.Call):  # of a function in the same file, which returns them
+                        (function,) = [each for each in tree.body if getattr(each, "name", "") == fields.func.id]
+                        fields = function.body[-1].value
+                    assert isinstance(fields, ast.Dict), f"{path}:{call.lineno}"
+                    for key in fields.keys:
                         assert isinstance(key, ast.Constant), f"{path}:{call.lineno}"
                         yield f"{path.relative_to(package)}:{call.lineno}", key.value
 

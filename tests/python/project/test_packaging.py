@@ -32,6 +32,9 @@ peercore._core.SigningKey
 peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
 peercore._core.LoopIo
+peercore._core.CircuitCarrier
+peercore._core.ReceiveHook
+peercore._core.ReceiveHook.__init__
 peercore._core.PendingRequest
 peercore._core.PendingRequest.__init__
 peercore._core.HttpLease

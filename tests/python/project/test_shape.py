@@ -134,6 +134,7 @@ LAYERS = [
     {"demo"},
     {"cli"},
 ]
+EXPORTED = {"Identity": "identity", "Message": "node", "Node": "node", "Relay": "node"}
 # Released names that lead upwards: `node.onion`, and v1.2's module attributes, which callers patch.
 UPWARDS = {("node/node.py", "onion"), ("ratelimit/dependency.py", "services"), ("routing/stack.py", "services")}
 
@@ -146,7 +147,8 @@ def imported_packages(path: Path) -> set[str]:
             names |= {f"{node.module}.{each.name}" for each in node.names}
         elif isinstance(node, ast.Import):
             names |= {each.name for each in node.names}
-    return {name.split(".")[1] for name in names if name.startswith("peercore.")}
+    found = {name.split(".")[1] for name in names if name.startswith("peercore.")}
+    return {EXPORTED.get(name, name) for name in found}
 
 
 def test_packages_import_only_downwards() -> None:

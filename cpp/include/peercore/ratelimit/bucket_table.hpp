@@ -51,9 +51,9 @@ class BucketTable {
   [[nodiscard]] Result<bool> admit(const KeyView& key, const BucketConfig& config, Seconds now, double cost);
 
   /// Tries to decide by a clock that may lag. `now` must not be later than the true time; it may be earlier, usually by
-  /// less than `lag`. Decides only for a known key, and only if the decision is the same at every time from `now` to `now +
-  /// lag`: admitted with the same whole number of tokens left, or refused with the same wait in tenths and in seconds,
-  /// in the same window. Otherwise it does nothing, and the caller comes back with an exact time.
+  /// less than `lag`. Decides only for a known key, and only if the decision is the same at every time from `now` to
+  /// `now + lag`: admitted with the same whole number of tokens left, or refused with the same wait in tenths and in
+  /// seconds, in the same window. Otherwise it does nothing, and the caller comes back with an exact time.
   [[nodiscard]] std::optional<Decision> check_early(const KeyView& key, const BucketConfig& config, Seconds now,
                                                     Seconds lag, double cost) noexcept;
   /// The same for callers that need only yes or no: true, or not known yet.
@@ -76,8 +76,8 @@ class BucketTable {
   bool erase(const KeyView& key);
   void clear();
 
-  /// Removes buckets idle for more than `idle` that are full again, looking at no more than `max_slots` slots from `from`
-  /// on. Returns the slot to go on from, or nothing when the end was reached.
+  /// Removes buckets idle for more than `idle` that are full again, looking at no more than `max_slots` slots from
+  /// `from` on. Returns the slot to go on from, or nothing when the end was reached.
   std::optional<Slot> sweep(Slot from, std::uint32_t max_slots, Seconds now, Seconds idle);
 
   [[nodiscard]] std::vector<KeyView> keys() const;

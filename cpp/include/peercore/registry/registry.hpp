@@ -99,12 +99,12 @@ class Registry {
   /// refuses; that changes nothing else. Under MergePolicy::v1_2 `changed` means that the entry was picked, be it
   /// equal. What arrived before the wall clock was set back, and would be refused now, loses to whatever is not.
   ///
-  /// What this node registered or unregistered since it started is not displaced by a copy of an earlier registration of
-  /// its own, which may have the larger stamp after a restart without memory: the node's state is stamped anew,
+  /// What this node registered or unregistered since it started is not displaced by a copy of an earlier registration
+  /// of its own, which may have the larger stamp after a restart without memory: the node's state is stamped anew,
   /// after the copy, as if it had just been made. `changed`, not `replaced`. With `restart_safe` off the copy wins.
-  /// Once that holds for a copy of a later registration too: the clock before the restart may have been ahead.
-  /// A living agent of this node is stamped anew in the same way when another node's tombstone is of a registration
-  /// that it has replaced.
+  /// Once that holds for a copy of a later registration too: the clock before the restart may have been ahead. A living
+  /// agent of this node is stamped anew in the same way when another node's tombstone is of a registration that it has
+  /// replaced.
   Merged merge(const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us) {
     return merge(find(id), id, entry, now_us);
   }
