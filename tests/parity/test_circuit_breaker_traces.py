@@ -1,6 +1,6 @@
 """Random traces through the breaker of the baseline and the native one with ``compat="v1.2"``, side by side.
 
-Left out is the one thing in which they differ on purpose: a failure while open, which prolongs that in v1.2 (F16). Time
+Left out is the one thing in which they differ on purpose: a failure while open, which prolongs that in v1.2. Time
 moves in 1/64 s, so no result depends on how a sum is rounded.
 """
 

@@ -21,7 +21,7 @@ CONFIG_FIELDS = ("requests_per_minute", "burst_size", "window_seconds", "key_pre
 STATE_FIELDS = ("tokens", "last_update", "request_count", "window_start")
 
 
-# -- section 2
+# -- configuration and state
 
 
 def test_config_is_the_dataclass_of_v1_2(rate_limiter: Side) -> None:
@@ -55,7 +55,7 @@ def test_state_is_the_dataclass_of_v1_2(rate_limiter: Side) -> None:
     assert fresh.last_update == pytest.approx(fresh.window_start, abs=1.0)
 
 
-# -- section 3
+# -- TokenBucketRateLimiter
 
 
 async def test_first_answers_field_by_field(rate_limiter: Side) -> None:
@@ -150,7 +150,7 @@ async def test_concurrent_checks_admit_the_burst(rate_limiter: Side) -> None:
     assert sum(ok for ok, _ in answers) == 20
 
 
-# -- section 4
+# -- EndpointRateLimiter
 
 
 async def test_endpoint_limits(rate_limiter: Side) -> None:
@@ -171,7 +171,7 @@ async def test_endpoint_limits(rate_limiter: Side) -> None:
     assert endpoint._rate_limiter._cleanup_task is None
 
 
-# -- section 5
+# -- middleware
 
 
 async def test_middleware_headers_and_exclusions(rate_limiter: Side) -> None:
@@ -231,7 +231,7 @@ def _denial_headers(made: Side, retry_after: str) -> dict[str, str]:
     }
 
 
-# -- section 6
+# -- singletons
 
 
 async def test_singletons(rate_limiter: Side) -> None:

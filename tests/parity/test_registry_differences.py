@@ -12,7 +12,7 @@ DIFFERENCES = [
 ]
 
 
-@pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda each: f"{each.source}-{each.topic}")
+@pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda each: each.topic)
 async def test_known_difference(difference: Difference, registry: Side) -> None:
     expected = {BASELINE: difference.v1_2, NATIVE: difference.native, NATIVE_V1_2: difference.compat}
     assert await difference.scenario(registry) == expected[registry.name]

@@ -6,7 +6,7 @@ from registry_sides import BASELINE, NATIVE, NATIVE_V1_2, Side
 from service_registry_differences import DIFFERENCES
 
 
-@pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda each: f"{each.source}-{each.topic}")
+@pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda each: each.topic)
 async def test_known_difference(difference: Difference, registry: Side) -> None:
     expected = {BASELINE: difference.v1_2, NATIVE: difference.native, NATIVE_V1_2: difference.compat}
     assert await difference.scenario(registry) == expected[registry.name]

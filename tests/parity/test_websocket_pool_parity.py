@@ -1,4 +1,4 @@
-"""The connection pool's WebSocket side does as v1.2 does: the same test on the baseline and on ours (section 5).
+"""The connection pool's WebSocket side does as v1.2 does: the same test on the baseline and on ours.
 
 What differs on purpose is in connection_pool_differences.py and nowhere else.
 """

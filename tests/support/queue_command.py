@@ -8,7 +8,7 @@ from pathlib import Path
 
 from peercore import cli
 
-# Contract A4, as v1.2 makes it.
+# The schema, as v1.2 makes it.
 SCHEMA = """
 CREATE TABLE messages (id INTEGER PRIMARY KEY AUTOINCREMENT, message_id TEXT UNIQUE NOT NULL, sender_id TEXT NOT NULL,
   recipient_id TEXT NOT NULL, message_type TEXT NOT NULL, payload TEXT NOT NULL, priority INTEGER DEFAULT 5,

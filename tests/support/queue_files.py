@@ -11,7 +11,7 @@ NOW = 1_800_000_000.0  # 2027-01-15 08:00:00 UTC
 HOUR = 3600.0
 DAY = 24 * HOUR
 
-# Contract A4, the statements as v1.2 leaves them in `sqlite_master`.
+# The schema's statements, as v1.2 leaves them in `sqlite_master`.
 TABLES = (
     """CREATE TABLE messages (id INTEGER PRIMARY KEY AUTOINCREMENT, message_id TEXT UNIQUE NOT NULL,
   sender_id TEXT NOT NULL, recipient_id TEXT NOT NULL, message_type TEXT NOT NULL, payload TEXT NOT NULL,
@@ -49,12 +49,12 @@ class WallClock:
 
 
 def text_of(epoch_s):
-    """The time as v1.2's adapter writes it (contract A5)."""
+    """The time as v1.2's adapter writes it."""
     return datetime.fromtimestamp(epoch_s, timezone.utc).isoformat(" ")
 
 
 def created_text_of(epoch_s):
-    """The time as CURRENT_TIMESTAMP writes it (contract A5)."""
+    """The time as CURRENT_TIMESTAMP writes it."""
     return datetime.fromtimestamp(epoch_s, timezone.utc).strftime("%Y-%m-%d %H:%M:%S")
 
 

@@ -1,4 +1,4 @@
-"""Registry entries for tests of signatures: the contract's vector, and stand-ins that are no RegistryEntry."""
+"""Registry entries for tests of signatures: a test vector, and stand-ins that are no RegistryEntry."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SIGNATURE = "VpyL81zjEcdHjZbfJpwapi5g2RKOfs/To+GAADIn2hsq7qSb5GCNzyTxZ6xr7p/CLrQ
 
 
 def fields(**changes: Any) -> dict[str, Any]:
-    """Return the fields of the contract's entry (section 5), with those of `changes` in their place."""
+    """Return the fields of the test vector's entry, with those of `changes` in their place."""
     return {
         "entity_id": "agent-1",
         "entity_name": "Agent",
@@ -43,7 +43,7 @@ def stand_in(**changes: Any) -> Any:
 
 
 def v1_message(of: Any) -> bytes:
-    """Return what scheme v1 signs, as the contract words it."""
+    """Return what scheme v1 signs, built independently of the product."""
     capabilities = hashlib.sha256(json.dumps(sorted(of.capabilities)).encode()).hexdigest()[:16]
     parts = (of.entity_id, of.endpoint, capabilities, str(of.version), of.registered_at.isoformat(), of.node_id)
     return hashlib.sha256("|".join(parts).encode()).digest()

@@ -38,7 +38,7 @@ def _loaded(name: str) -> ModuleType:
 
 
 def second_copy(name: str) -> ModuleType:
-    """Load the baseline of service `name` again: in v1.2 each spelling of an import gives one (fault F30)."""
+    """Load the baseline of service `name` again: in v1.2 each spelling of an import gives one."""
     first = baseline(name)
     found = {each: _imported(each) for each in _IMPORTS.get(name, ())}
     with _names({**found, first.__name__: first}):

@@ -235,7 +235,6 @@ OK = {"ok": True}
 DIFFERENCES = [
     Difference(
         "POST after a 5xx",
-        "F9, section 8",
         "sent again only when nothing can have happened twice",
         _post_again,
         v1_2=2,
@@ -244,7 +243,6 @@ DIFFERENCES = [
     ),
     Difference(
         "GET after a total timeout",
-        "F8, section 8",
         "tried again, as documented",
         _timeout_again,
         v1_2=1,
@@ -253,7 +251,6 @@ DIFFERENCES = [
     ),
     Difference(
         "text of a total timeout",
-        "section 4.1",
         "says what happened; v1.2's is empty",
         _timeout_text,
         v1_2="",
@@ -262,7 +259,6 @@ DIFFERENCES = [
     ),
     Difference(
         "failures that one request of two attempts is for the breaker",
-        "F11, section 8",
         "one outcome per request",
         _breaker_of_one_request,
         v1_2=2,
@@ -271,7 +267,6 @@ DIFFERENCES = [
     ),
     Difference(
         "Retry-After",
-        "F10",
         "honoured; v1.2 waits a second whatever the server says",
         _retry_after,
         v1_2=1,
@@ -280,7 +275,6 @@ DIFFERENCES = [
     ),
     Difference(
         "status of a server error",
-        "F7, section 8",
         "on the exception; v1.2 has only a text",
         _server_error_status,
         v1_2=None,
@@ -289,7 +283,6 @@ DIFFERENCES = [
     ),
     Difference(
         "success with a body that does not decode",
-        "F12",
         "one outcome, decided after the body; v1.2 counts a success and a failure",
         _bad_body_counted,
         v1_2=(2, 1, 1),
@@ -298,7 +291,6 @@ DIFFERENCES = [
     ),
     Difference(
         "average after a failure",
-        "F18",
         "over measured answers; v1.2 divides by failed requests too",
         _average,
         v1_2=50.0,
@@ -307,7 +299,6 @@ DIFFERENCES = [
     ),
     Difference(
         "calls admitted while half-open",
-        "F13, section 8",
         "exactly half_open_max_calls",
         _probes,
         v1_2=4,
@@ -316,7 +307,6 @@ DIFFERENCES = [
     ),
     Difference(
         "failure while open",
-        "F16",
         "the open period counts from the trip; in v1.2 a late failure prolongs it",
         _late_failure,
         v1_2=False,
@@ -325,7 +315,6 @@ DIFFERENCES = [
     ),
     Difference(
         "max_retries=0",
-        "F15, section 8",
         "one attempt",
         _no_attempts,
         v1_2="ConnectionPoolError",
@@ -334,7 +323,6 @@ DIFFERENCES = [
     ),
     Difference(
         "path without a slash",
-        "section 8",
         "a slash is inserted; v1.2 makes it part of the port",
         _no_slash,
         v1_2="InvalidUrlClientError",
@@ -343,7 +331,6 @@ DIFFERENCES = [
     ),
     Difference(
         "unknown keyword of register_peer",
-        "F27, section 8",
         "refused by name",
         _unknown_keyword,
         v1_2="p",
@@ -352,7 +339,6 @@ DIFFERENCES = [
     ),
     Difference(
         "half_open_max_calls of register_peer",
-        "F27",
         "honoured",
         _half_open_calls,
         v1_2=3,
@@ -361,7 +347,6 @@ DIFFERENCES = [
     ),
     Difference(
         "class of the breaker's refusal",
-        "section 8",
         "caught by who catches ConnectionPoolError, too",
         _refusal_class,
         v1_2=False,
@@ -370,7 +355,6 @@ DIFFERENCES = [
     ),
     Difference(
         "read_response=False",
-        "F6, section 8",
         "the response is open, and the caller's to release",
         _unread_response,
         v1_2=(200, "ClientConnectionError"),
@@ -379,7 +363,6 @@ DIFFERENCES = [
     ),
     Difference(
         "failures that a saturated pool is for the breaker",
-        "F17, section 8",
         "the peer is not to blame",
         _saturation,
         v1_2=1,
@@ -388,7 +371,6 @@ DIFFERENCES = [
     ),
     Difference(
         "registering a peer again",
-        "F29",
         "new limits apply and statistics are kept; v1.2 keeps the session and forgets the statistics",
         _registered_anew,
         v1_2=(False, 8),
@@ -397,7 +379,6 @@ DIFFERENCES = [
     ),
     Difference(
         "unregister_peer outside a loop",
-        "F30",
         "works",
         _outside_a_loop,
         v1_2="RuntimeError",
@@ -406,7 +387,6 @@ DIFFERENCES = [
     ),
     Difference(
         "second event loop",
-        "F32",
         "any loop",
         _second_loop,
         v1_2="RuntimeError",
@@ -415,7 +395,6 @@ DIFFERENCES = [
     ),
     Difference(
         "start() twice",
-        "F33",
         "nothing more; v1.2 forgets its first task",
         _started_twice,
         v1_2=False,
@@ -424,7 +403,6 @@ DIFFERENCES = [
     ),
     Difference(
         "metrics after stop()",
-        "F34",
         "all is forgotten",
         _metrics_after_stop,
         v1_2=1,
@@ -433,7 +411,6 @@ DIFFERENCES = [
     ),
     Difference(
         "bytes that arrive on an idle connection",
-        "F39",
         "the connection is closed; v1.2 takes them for the next answer",
         _unasked_answer,
         v1_2={"stolen": True},

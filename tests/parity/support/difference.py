@@ -12,7 +12,6 @@ class Difference:
     """`scenario` gives `v1_2` on the baseline, `native` on ours and `compat` on ours with ``compat="v1.2"``."""
 
     topic: str
-    source: str
     reason: str
     scenario: Callable[..., Awaitable[Any]]
     v1_2: Any

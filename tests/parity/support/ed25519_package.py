@@ -1,6 +1,6 @@
 """What v1.2 uses of the package ``ed25519``, in plain Python: the baseline signs with it where that is not installed.
 
-Written from RFC 8032 (section 5.1; the points in extended coordinates) and checked by the contract's vector. Slow, and
+Written from RFC 8032 (section 5.1; the points in extended coordinates) and checked by v1.2's test vector. Slow, and
 not constant in time: for tests. It shares no line with the native implementation.
 """
 

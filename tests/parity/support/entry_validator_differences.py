@@ -1,4 +1,4 @@
-"""Where native entry signatures differ from v1.2's on purpose (contract section 7, F21-F26, and section 8).
+"""Where native entry signatures differ from v1.2's on purpose.
 
 In the form of registry_differences.py.
 """
@@ -97,38 +97,33 @@ async def _delimiter(side: Side) -> Any:
 
 
 DIFFERENCES = (
-    Difference("heartbeat", "F21", "what is signed stays", _after_a_heartbeat, _FAILED, None, None),
+    Difference("heartbeat", "what is signed stays", _after_a_heartbeat, _FAILED, None, None),
     Difference(
         "gossip",
-        "F22",
         "the key goes with the signature",
         _after_gossip,
         "Missing public key",
         None,
         "Missing public key",
     ),
-    Difference(
-        "package missing", "F23", "what cannot be checked is not good", _without_the_package, True, False, False
-    ),
-    Difference("keys without it", "F23", "none is needed", _keys_without_the_package, "RuntimeError", 2, 2),
+    Difference("package missing", "what cannot be checked is not good", _without_the_package, True, False, False),
+    Difference("keys without it", "none is needed", _keys_without_the_package, "RuntimeError", 2, 2),
     Difference(
         "tampered",
-        "F24",
         "all of it is looked up",
         _tampered_after_caching,
         (True, True),
         (False, False),
         (False, False),
     ),
-    Difference("trust", "F24", "the set that is asked is today's", _key_no_longer_trusted, True, False, False),
+    Difference("trust", "the set that is asked is today's", _key_no_longer_trusted, True, False, False),
     Difference(
         "no signature",
-        "F25",
         "a result, no error",
         _no_signature,
         "TypeError",
         "Missing signature",
         "Missing signature",
     ),
-    Difference("delimiter", "F26", "one payload is one entry's", _delimiter, True, "ValueError", "ValueError"),
+    Difference("delimiter", "one payload is one entry's", _delimiter, True, "ValueError", "ValueError"),
 )

@@ -138,7 +138,6 @@ DEFAULT_EXCLUSIONS = ["/docs", "/health", "/openapi.json"]
 DIFFERENCES = [
     Difference(
         "retry_after",
-        "F16, section 9",
         "the smallest wait after which a request is admitted, rounded up to 0.1 s; v1.2 is up to a second too long",
         _retry_after,
         v1_2=[2, 1],
@@ -147,7 +146,6 @@ DIFFERENCES = [
     ),
     Difference(
         "middleware denial",
-        "F1, section 9",
         "an exception raised there reaches no handler and the client gets a 500; ours answers 429 itself",
         _middleware_denial,
         v1_2=DENIED,
@@ -156,7 +154,6 @@ DIFFERENCES = [
     ),
     Difference(
         "decorator state",
-        "F2, F4, section 9",
         "one limiter per decorated function; v1.2 makes a full one per call and so never limits",
         _decorator_state,
         v1_2=["ok", "ok", "ok"],
@@ -165,7 +162,6 @@ DIFFERENCES = [
     ),
     Difference(
         "default burst below 6 a minute",
-        "F3, section 9",
         "at least one request has to fit; v1.2 computes a burst of 0 and denies for ever",
         _small_burst,
         v1_2=(0, False),
@@ -174,8 +170,7 @@ DIFFERENCES = [
     ),
     Difference(
         "X-Forwarded-For in the decorator",
-        "F7, section 9",
-        "believed from trusted proxies only; else every invented value is a new client. v1.2's per-call limiter (F2) "
+        "believed from trusted proxies only; else every invented value is a new client. v1.2's per-call limiter "
         "admits both calls anyway, compat admits them because it believes the header",
         _forwarded_for,
         v1_2=2,
@@ -184,7 +179,6 @@ DIFFERENCES = [
     ),
     Difference(
         "rate of 0",
-        "F14, section 9",
         "refused where it is written; v1.2 divides by it at the first denial",
         _zero_rate,
         v1_2="RateLimitConfig",
@@ -193,7 +187,6 @@ DIFFERENCES = [
     ),
     Difference(
         "negative rate",
-        "F15, section 9",
         "refused where it is written; v1.2's tokens drain by themselves",
         _negative_rate,
         v1_2=-1.0,
@@ -202,7 +195,6 @@ DIFFERENCES = [
     ),
     Difference(
         "reset of the empty key",
-        "F19, section 9",
         "only None clears all; the empty text is a key like any other",
         _reset_empty_key,
         v1_2=[],
@@ -211,7 +203,6 @@ DIFFERENCES = [
     ),
     Difference(
         "exclude_paths=[]",
-        "F21, section 9",
         "an empty list excludes nothing; v1.2 takes it for the default",
         _no_exclusions,
         v1_2=DEFAULT_EXCLUSIONS,
@@ -220,7 +211,6 @@ DIFFERENCES = [
     ),
     Difference(
         "changed rate",
-        "F20",
         "refill_rate follows requests_per_minute; v1.2 keeps the first one",
         _changed_rate,
         v1_2=1.0,
@@ -229,7 +219,6 @@ DIFFERENCES = [
     ),
     Difference(
         "clock stepped back",
-        "F12, F13, section 9",
         "a step back changes no tokens; v1.2 makes them negative and locks the key out",
         _clock_stepped_back,
         v1_2=False,
@@ -238,7 +227,6 @@ DIFFERENCES = [
     ),
     Difference(
         "explicit burst of 0",
-        "F22",
         "refused everywhere; v1.2 replaces it silently here and honours it elsewhere",
         _explicit_zero_burst,
         v1_2=None,
@@ -247,7 +235,6 @@ DIFFERENCES = [
     ),
     Difference(
         "cleanup under slow refill",
-        "F18",
         "only buckets that are full again are dropped; v1.2 drops by age and so gives 100 tokens for 10 earned",
         _slow_refill_cleanup,
         v1_2=99,
@@ -256,7 +243,6 @@ DIFFERENCES = [
     ),
     Difference(
         "decorated sync function",
-        "F5",
         "called; v1.2 awaits its result, which raises",
         _sync_function,
         v1_2="TypeError",
@@ -265,7 +251,6 @@ DIFFERENCES = [
     ),
     Difference(
         "argument named request",
-        "F6",
         "only real requests count as one; v1.2 reads headers from whatever has the name",
         _argument_named_request,
         v1_2="AttributeError",
@@ -274,7 +259,6 @@ DIFFERENCES = [
     ),
     Difference(
         "RateLimitExceeded",
-        "F30",
         "connection_pool imports it from here; v1.2 does not define it",
         _exception_name,
         v1_2=False,

@@ -166,7 +166,6 @@ async def _private_alias(side: Side, clock: Clock) -> Any:
 DIFFERENCES = [
     Difference(
         "order within a target",
-        "_process_queue",
         "a message that failed holds back the later ones to its target; v1.2 sends those first",
         _order_within_a_target,
         v1_2=[0, 1, 2, 0],
@@ -175,7 +174,6 @@ DIFFERENCES = [
     ),
     Difference(
         "slow target",
-        "_process_queue",
         "targets do not wait for each other; compat sends one by one, as v1.2 does",
         _slow_target,
         v1_2=["slow", "quick"],
@@ -184,7 +182,6 @@ DIFFERENCES = [
     ),
     Difference(
         "stop while sending",
-        "stop_retry_processor",
         "what is being sent goes back to its place; v1.2 loses everything taken for the round",
         _stop_while_sending,
         v1_2=[],
@@ -193,7 +190,6 @@ DIFFERENCES = [
     ),
     Difference(
         "cancelled round",
-        "_process_queue",
         "the same where `_process_queue` itself is cancelled",
         _cancelled_round,
         v1_2=[],
@@ -202,7 +198,6 @@ DIFFERENCES = [
     ),
     Difference(
         "enqueue during a back-off",
-        "_retry_loop",
         "a new message wakes the processor; v1.2 sleeps on, here until second 40",
         _enqueue_during_back_off,
         v1_2=[0],
@@ -211,7 +206,6 @@ DIFFERENCES = [
     ),
     Difference(
         "short back-off",
-        "_retry_loop",
         "a retry comes when it is due; v1.2 sleeps for a second at least",
         _pause_after_a_round,
         v1_2=[0.0, 1.0, 2.0],
@@ -220,7 +214,6 @@ DIFFERENCES = [
     ),
     Difference(
         "plain send function",
-        "_process_queue",
         "its answer counts; v1.2 awaits it, which raises",
         _plain_send_function,
         v1_2=0,
@@ -229,7 +222,6 @@ DIFFERENCES = [
     ),
     Difference(
         "failed attempts",
-        "get_stats",
         "counted; v1.2 never does",
         _failed_attempts,
         v1_2=0,
@@ -238,7 +230,6 @@ DIFFERENCES = [
     ),
     Difference(
         "jitter above the cap",
-        "get_delay",
         "the cap holds for what is waited in the end",
         _jitter_above_the_cap,
         v1_2=True,
@@ -247,7 +238,6 @@ DIFFERENCES = [
     ),
     Difference(
         "huge retry count",
-        "get_delay",
         "the longest delay",
         _huge_retry_count,
         v1_2="OverflowError",
@@ -256,7 +246,6 @@ DIFFERENCES = [
     ),
     Difference(
         "changed payload",
-        "enqueue",
         "the message keeps what was enqueued",
         _changed_payload,
         v1_2=[1],
@@ -265,7 +254,6 @@ DIFFERENCES = [
     ),
     Difference(
         "limit",
-        "enqueue",
         "100,000 waiting messages unless set otherwise (here 1); v1.2 has none",
         _limit,
         v1_2=2,
@@ -274,7 +262,6 @@ DIFFERENCES = [
     ),
     Difference(
         "processor that has ended",
-        "start_retry_processor",
         "is replaced; v1.2 refuses to start another",
         _ended_processor,
         v1_2=0,
@@ -283,7 +270,6 @@ DIFFERENCES = [
     ),
     Difference(
         "alternate names of the back-off",
-        "ExponentialBackoff",
         "some callers use them",
         _alternate_names,
         v1_2="TypeError",
@@ -292,7 +278,6 @@ DIFFERENCES = [
     ),
     Difference(
         "_max_retries",
-        "MessageQueue",
         "some callers use it",
         _private_alias,
         v1_2="AttributeError",

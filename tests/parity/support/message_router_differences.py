@@ -72,11 +72,10 @@ async def _by_value(side: Side) -> Any:
 _DIVIDED = ["Send failed", "ZeroDivisionError: division by zero"]
 
 DIFFERENCES = [
-    Difference("a failed message, again", "A-F1", "nobody has got it", _retry, False, True, False),
-    Difference("id of a result", "A-F3", "the one it is known by", _effective_id, "unknown", "n", "unknown"),
+    Difference("a failed message, again", "nobody has got it", _retry, False, True, False),
+    Difference("id of a result", "the one it is known by", _effective_id, "unknown", "n", "unknown"),
     Difference(
         "anycast when the first fails",
-        "A-F5",
         "another can do it as well",
         _failover,
         ([], ["a"], ["Send failed"]),
@@ -85,25 +84,23 @@ DIFFERENCES = [
     ),
     Difference(
         "anycast to somebody else than the target",
-        "A-F6",
         "the caller has to know",
         _unreachable_target,
         [],
         ["Target not reachable: x"],
         [],
     ),
-    Difference("multicast to this node", "A-F7", "it has the message", _self, ["me", "b"], ["b"], ["me", "b"]),
+    Difference("multicast to this node", "it has the message", _self, ["me", "b"], ["b"], ["me", "b"]),
     Difference(
         "multicast to an agent, no peer",
-        "A-F7",
         "its endpoint is known",
         _only_registered,
         ["b"],
         ["b", "c"],
         ["b"],
     ),
-    Difference("errors of a broadcast", "A-F8", "one for each", _partial_broadcast, [], ["Failed to send to b"], []),
-    Difference("the routing table", "A-F9", "it is there to be used", _routes, False, True, False),
-    Difference("exceptions of the service", "A-F11", "a result says it", _exceptions, "raised", _DIVIDED, "raised"),
-    Difference("a strategy by its value", "A-F12", "it says as much", _by_value, False, True, True),
+    Difference("errors of a broadcast", "one for each", _partial_broadcast, [], ["Failed to send to b"], []),
+    Difference("the routing table", "it is there to be used", _routes, False, True, False),
+    Difference("exceptions of the service", "a result says it", _exceptions, "raised", _DIVIDED, "raised"),
+    Difference("a strategy by its value", "it says as much", _by_value, False, True, True),
 ]

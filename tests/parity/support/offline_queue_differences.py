@@ -164,43 +164,37 @@ async def _lock(side: Side) -> Any:
 _SCHEMA_ERROR = "SchemaVersionError"
 
 DIFFERENCES = (
-    Difference("expired", "P1", "what nobody may receive is not handed out", _expired, (1, 1), (0, 0), (1, 1)),
-    Difference("times", "P3", "as annotated", _times, ["str"] * 3, ["datetime"] * 3, ["str"] * 3),
-    Difference("failed rows age", "P2", "the file stays bounded", _failed_rows, 0, 1, 0),
+    Difference("expired", "what nobody may receive is not handed out", _expired, (1, 1), (0, 0), (1, 1)),
+    Difference("times", "as annotated", _times, ["str"] * 3, ["datetime"] * 3, ["str"] * 3),
+    Difference("failed rows age", "the file stays bounded", _failed_rows, 0, 1, 0),
     Difference(
-        "offline recipients", "P9", "nobody is there", _offline_recipients, ["bob", "carol"], ["bob"], ["bob", "carol"]
+        "offline recipients", "nobody is there", _offline_recipients, ["bob", "carol"], ["bob"], ["bob", "carol"]
     ),
-    Difference("retry list", "P9", "memory stays bounded", _long_retry_list, 1005, 1000, 1005),
+    Difference("retry list", "memory stays bounded", _long_retry_list, 1005, 1000, 1005),
     Difference(
         "final states",
-        "P10",
         "no way out of a final state by failing",
         _final_states,
         ([True, False], [(1, None), (0, "again")]),
         ([False, False], [(0, None), (0, "first")]),
         ([True, False], [(1, None), (0, "again")]),
     ),
-    Difference("attempts", "P12", "the error is kept", _attempts, [], [(0, "busy")], [(0, "busy")]),
+    Difference("attempts", "the error is kept", _attempts, [], [(0, "busy")], [(0, "busy")]),
     Difference(
         "peer row",
-        "P13",
         "what others wrote stays",
         _peer_row,
         [(None, None, None)],
         [("2020-01-01 00:00:00+00:00", "http://bob", '{"a": 1}')],
         [("2020-01-01 00:00:00+00:00", "http://bob", '{"a": 1}')],
     ),
-    Difference(
-        "corrupt row", "P14", "one row stops nobody else's", _corrupt_row, "JSONDecodeError", 1, "JSONDecodeError"
-    ),
-    Difference("NULL max_retries", "P15", "the column's default", _null_max_retries, "TypeError", True, True),
-    Difference("test helper", "P21", "it makes the tables", _new_instance, "OperationalError", [], []),
-    Difference("ttl", "P22", "stored dead", _ttl, [2], [0], [2]),
-    Difference(
-        "foreign table", "P27", "a clear error", _foreign_table, "OperationalError", _SCHEMA_ERROR, _SCHEMA_ERROR
-    ),
-    Difference("NaN", "P29", "it is no JSON", _nan, ['{"n": NaN}'], [], []),
-    Difference("second loop", "P30", "it works", _second_loop, "RuntimeError", None, None),
-    Difference("file in the message", "bad input", "the error says where", _attribute_of_an_error, False, True, True),
-    Difference("held lock", "P19", "readers do not wait for writers", _lock, True, False, False),
+    Difference("corrupt row", "one row stops nobody else's", _corrupt_row, "JSONDecodeError", 1, "JSONDecodeError"),
+    Difference("NULL max_retries", "the column's default", _null_max_retries, "TypeError", True, True),
+    Difference("test helper", "it makes the tables", _new_instance, "OperationalError", [], []),
+    Difference("ttl", "stored dead", _ttl, [2], [0], [2]),
+    Difference("foreign table", "a clear error", _foreign_table, "OperationalError", _SCHEMA_ERROR, _SCHEMA_ERROR),
+    Difference("NaN", "it is no JSON", _nan, ['{"n": NaN}'], [], []),
+    Difference("second loop", "it works", _second_loop, "RuntimeError", None, None),
+    Difference("file in the message", "the error says where", _attribute_of_an_error, False, True, True),
+    Difference("held lock", "readers do not wait for writers", _lock, True, False, False),
 )

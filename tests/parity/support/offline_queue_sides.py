@@ -23,7 +23,7 @@ NOW = 1_800_000_000.25
 HOUR = 3600.0
 DAY = 24 * HOUR
 
-# Contract A4.
+# v1.2's schema.
 SCHEMA = (
     """CREATE TABLE messages (id INTEGER PRIMARY KEY AUTOINCREMENT, message_id TEXT UNIQUE NOT NULL,
       sender_id TEXT NOT NULL, recipient_id TEXT NOT NULL, message_type TEXT NOT NULL, payload TEXT NOT NULL,

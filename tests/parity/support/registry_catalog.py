@@ -1,4 +1,4 @@
-"""The registry's three services, as the tests of the general contract (G1-G10) need them."""
+"""The registry's three services, as the tests common to all services need them."""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 Everything not listed here is the same on both sides; the parity tests hold the two to that. Each entry is a scenario
 that runs on the baseline, the native registry and the native one with ``compat="v1.2"``, with the result of each. A
-fault that no row of the contract's section 8 keeps is gone with ``compat="v1.2"`` too, but for the bound on clock
-drift, which belongs to the default winner rule. Merging has a list of its own: registry_merge_differences.py.
+bug that callers cannot rely on is fixed with ``compat="v1.2"`` too, except for the bound on clock drift, which
+belongs to the default winner rule. Merging has a list of its own: registry_merge_differences.py.
 """
 
 from __future__ import annotations
@@ -253,59 +253,53 @@ async def _both_spellings(side: Side) -> Any:
 DIFFERENCES = (
     Difference(
         "digest of versions",
-        "F7",
         "counters of two nodes do not say what is newer: what differs is exchanged",
         _smaller_version,
         "http://x",
         "http://new",
         "http://new",
     ),
-    Difference("version after heartbeats", "F7", "the new one is asked for", _version_after_heartbeats, 2, 7, 2),
-    Difference("pull", "F8", "what is missing here is asked for", _pull, [], ["x"], ["x"]),
-    Difference("destination", "F9", "messages have an address", _destination, ["here"], ["there"], ["here"]),
-    Difference("fan-out", "F11", "a round does not grow with the cluster", _fan_out, (0, 1), (10, 3), (10, 1)),
-    Difference("async callback", "F10", "it is awaited", _async_callback, (1, 0), (1, 1), (1, 1)),
-    Difference("anti-entropy", "F12", "it runs", _anti_entropy, False, True, True),
-    Difference(
-        "removal", "F13", "what is removed stays so", _removed_and_gossiped_again, ["active"], [], ["tombstone"]
-    ),
+    Difference("version after heartbeats", "the new one is asked for", _version_after_heartbeats, 2, 7, 2),
+    Difference("pull", "what is missing here is asked for", _pull, [], ["x"], ["x"]),
+    Difference("destination", "messages have an address", _destination, ["here"], ["there"], ["here"]),
+    Difference("fan-out", "a round does not grow with the cluster", _fan_out, (0, 1), (10, 3), (10, 1)),
+    Difference("async callback", "it is awaited", _async_callback, (1, 0), (1, 1), (1, 1)),
+    Difference("anti-entropy", "it runs", _anti_entropy, False, True, True),
+    Difference("removal", "what is removed stays so", _removed_and_gossiped_again, ["active"], [], ["tombstone"]),
     Difference(
         "tombstone",
-        "F14",
         "what is removed is not shown",
         _tombstone,
         ([True] * 3, 1),
         ([False] * 3, 0),
         ([True] * 3, 1),
     ),
-    Difference("old tombstone", "F13", "the table stays bounded", _old_tombstone, True, False, False),
-    Difference("own expired entry", "F15", "it goes as any other", _own_expired, (0, True), (1, False), (0, True)),
+    Difference("old tombstone", "the table stays bounded", _old_tombstone, True, False, False),
+    Difference("own expired entry", "it goes as any other", _own_expired, (0, True), (1, False), (0, True)),
     Difference(
-        "naive time", "F16", "UTC is meant, and nothing breaks", _naive_time, ["TypeError"] * 2, [True] * 2, [True] * 2
+        "naive time", "UTC is meant, and nothing breaks", _naive_time, ["TypeError"] * 2, [True] * 2, [True] * 2
     ),
     Difference(
         "malformed message",
-        "F17",
         "the sender's fault is not the receiver's",
         _malformed,
         ["TypeError"] * 4 + ["AttributeError"] * 2,
         [None] * 6,
         [None] * 6,
     ),
-    Difference("wrong fields", "F17", "nothing is stored that breaks later", _wrong_fields, 6, 0, 0),
-    Difference("sizes", "F18", "memory is bounded", _too_much, 2, 0, 0),
-    Difference("future heartbeat", "F19", "nobody lives for ever", _future_heartbeat, True, False, False),
-    Difference("foreign heartbeat", "F20", "own agents only", _foreign_heartbeat, (True, 2), (False, 1), (False, 1)),
-    Difference("explicit zero", "F27", "zero is absent", _zero, (True, True), (False, False), (False, False)),
+    Difference("wrong fields", "nothing is stored that breaks later", _wrong_fields, 6, 0, 0),
+    Difference("sizes", "memory is bounded", _too_much, 2, 0, 0),
+    Difference("future heartbeat", "nobody lives for ever", _future_heartbeat, True, False, False),
+    Difference("foreign heartbeat", "own agents only", _foreign_heartbeat, (True, 2), (False, 1), (False, 1)),
+    Difference("explicit zero", "zero is absent", _zero, (True, True), (False, False), (False, False)),
     Difference(
         "lists of the caller",
-        "F28",
         "the registry is changed through the registry",
         _aliased,
         (["cap", "new", "newer"], {"n": 9}),
         (["cap", "newer"], {"n": 1}),
         (["cap", "newer"], {"n": 1}),
     ),
-    Difference("start twice", "F29", "no task is left behind", _start_twice, 4, 0, 0),
-    Difference("both spellings", "F30", "one module", _both_spellings, True, False, False),
+    Difference("start twice", "no task is left behind", _start_twice, 4, 0, 0),
+    Difference("both spellings", "one module", _both_spellings, True, False, False),
 )

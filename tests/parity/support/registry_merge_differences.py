@@ -1,4 +1,4 @@
-"""Where merging differs from v1.2 on purpose: stamps, and which of two states holds (contract sections 7 and 8).
+"""Where merging differs from v1.2 on purpose: stamps, and which of two states holds.
 
 In the form of registry_differences.py.
 """
@@ -102,13 +102,13 @@ async def _parts_of_both(side: Side) -> Any:
 
 
 DIFFERENCES = (
-    Difference("restart", "F1", "the present outranks a counter", _restart, "http://x", "http://restarted", "http://x"),
-    Difference("counter", "F1", "it goes on where it was", _counter_after_restart, 1, 42, 1),
-    Difference("older copy", "F2", "a heartbeat is not undone", _older_copy, (1, False), (2, True), (1, False)),
-    Difference("remote stamp", "F3", "what comes after is later", _remote_stamp, False, True, False),
-    Difference("future stamp", "F4", "clocks are off by seconds", _stamp_from_the_future, "there", "here", "here"),
-    Difference("three entries", "F5", "every order ends in one state", _three_in_any_order, True, False, True),
-    Difference("same stamps", "F6", "every node picks the same", _same_stamps, False, True, False),
-    Difference("the same again", "section 8", "nothing changed", _the_same_again, True, False, True),
-    Difference("parts of both", "section 8", "neither is lost", _parts_of_both, (3, True), (7, True), (3, True)),
+    Difference("restart", "the present outranks a counter", _restart, "http://x", "http://restarted", "http://x"),
+    Difference("counter", "it goes on where it was", _counter_after_restart, 1, 42, 1),
+    Difference("older copy", "a heartbeat is not undone", _older_copy, (1, False), (2, True), (1, False)),
+    Difference("remote stamp", "what comes after is later", _remote_stamp, False, True, False),
+    Difference("future stamp", "clocks are off by seconds", _stamp_from_the_future, "there", "here", "here"),
+    Difference("three entries", "every order ends in one state", _three_in_any_order, True, False, True),
+    Difference("same stamps", "every node picks the same", _same_stamps, False, True, False),
+    Difference("the same again", "nothing changed", _the_same_again, True, False, True),
+    Difference("parts of both", "neither is lost", _parts_of_both, (3, True), (7, True), (3, True)),
 )

@@ -30,7 +30,7 @@ ENTRY_FIELDS = (
 MOMENT = "2026-01-02T03:04:05.678900+00:00"
 """A time with an exact text."""
 
-# Contract section 5: the vector.
+# A test vector for v1.2's signatures.
 SEED = bytes(range(32))
 PUBLIC_KEY = "A6EHv/POEL4dcN0Y50vAmWfk1jCbpQ1fHdyGZBJVMbg="
 SIGNATURE = "VpyL81zjEcdHjZbfJpwapi5g2RKOfs/To+GAADIn2hsq7qSb5GCNzyTxZ6xr7p/CLrQ8ndopDa1ZoH21xP8DBA=="
@@ -110,14 +110,14 @@ class Side:
         return self.signatures.KeyManager()
 
     def signed_entry(self, **fields: Any) -> Any:
-        """The entry of the contract's vector, or one like it, signed with the vector's key."""
+        """The entry of the test vector, or one like it, signed with the vector's key."""
         moment = datetime.fromisoformat(MOMENT)
         values = {"registered_at": moment, "capabilities": ["review", "code"], "node_id": "node-a", **fields}
         entry = self.entry("agent-1", **{"endpoint": "http://localhost:8001", **values})
         return self.validator().sign_entry(entry, self.vector_key())
 
     def vector_key(self) -> Any:
-        """The private key of the contract's vector."""
+        """The private key of the test vector."""
         keys = self.key_manager()
         keys.load_key("agent-1", base64_of(SEED))
         return keys.get_private_key("agent-1")

@@ -1,4 +1,4 @@
-"""The services that the general contract (G1-G10) is tested on. A later service adds one entry to `SERVICES`."""
+"""The services that the common drop-in tests run on. A later service adds one entry to `SERVICES`."""
 
 from __future__ import annotations
 
@@ -264,7 +264,7 @@ def each_method(is_async: bool | None = None) -> Iterator[tuple[Service, Class, 
 
 
 def v1_2_signature(callable_: Any) -> str:
-    """The signature as the contract writes it: without annotations, and without keyword-only parameters (additions)."""
+    """The signature without annotations, and without keyword-only parameters (additions)."""
     kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     parameters = [each for each in inspect.signature(callable_).parameters.values() if each.kind in kinds]
     return str(inspect.Signature([each.replace(annotation=each.empty) for each in parameters]))

@@ -1,4 +1,4 @@
-"""What the tests of the general contract (G1-G10) have to know of a service."""
+"""What the common drop-in tests need to know about a service."""
 
 from __future__ import annotations
 

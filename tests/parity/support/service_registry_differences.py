@@ -1,4 +1,4 @@
-"""Where the native service registry differs from v1.2 on purpose (contract section 7, F31-F36, and section 8).
+"""Where the native service registry differs from v1.2 on purpose.
 
 In the form of registry_differences.py.
 """
@@ -125,31 +125,25 @@ async def _lists_of_the_caller(side: Side) -> Any:
 
 
 DIFFERENCES = (
-    Difference(
-        "whole days", "F31", "an age is all of it", _whole_days, [True, True, False], [False] * 3, [True, True, False]
-    ),
-    Difference("future", "F31", "clocks are off by seconds", _future, [False] * 2, [True, False], [False] * 2),
-    Difference("no times", "section 6", "some callers have none", _without_times, "TypeError", True, True),
+    Difference("whole days", "an age is all of it", _whole_days, [True, True, False], [False] * 3, [True, True, False]),
+    Difference("future", "clocks are off by seconds", _future, [False] * 2, [True, False], [False] * 2),
+    Difference("no times", "some callers have none", _without_times, "TypeError", True, True),
     Difference(
         "asynchronous with auto-save",
-        "F32",
         "it ends",
         _async_with_auto_save,
         ("TimeoutError",) * 2,
         (True,) * 2,
         (True,) * 2,
     ),
-    Difference("unreadable file", "F33", "a copy is kept", _unreadable_file, False, True, True),
-    Difference("failing save", "F34", "it can be seen", _failing_save, (True, False), (False, True), (False, True)),
-    Difference("temporary file", "F35", "each save has its own", _name_of_the_temporary_file, False, True, True),
-    Difference(
-        "naive times", "F36", "UTC is meant", _naive_times_in_the_file, ("TypeError", False), ([], True), ([], True)
-    ),
-    Difference("two on one file", "F35", "nobody's agents are lost", _two_processes, ["y"], ["x", "y"], ["x", "y"]),
-    Difference("heartbeats", "section 8", "other workers need them", _heartbeat_in_the_file, False, True, True),
+    Difference("unreadable file", "a copy is kept", _unreadable_file, False, True, True),
+    Difference("failing save", "it can be seen", _failing_save, (True, False), (False, True), (False, True)),
+    Difference("temporary file", "each save has its own", _name_of_the_temporary_file, False, True, True),
+    Difference("naive times", "UTC is meant", _naive_times_in_the_file, ("TypeError", False), ([], True), ([], True)),
+    Difference("two on one file", "nobody's agents are lost", _two_processes, ["y"], ["x", "y"], ["x", "y"]),
+    Difference("heartbeats", "other workers need them", _heartbeat_in_the_file, False, True, True),
     Difference(
         "lists of the caller",
-        "F28",
         "the registry is changed through the registry",
         _lists_of_the_caller,
         ["cap", "new"],

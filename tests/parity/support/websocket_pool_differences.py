@@ -144,11 +144,10 @@ async def _configs_after_stop(side: Side) -> Any:
 
 DIFFERENCES = [
     Difference(
-        "pings", "F1", "sent; v1.2's heartbeat ends at the first", _pings, v1_2=set(), native={"ping"}, compat={"ping"}
+        "pings", "sent; v1.2's heartbeat ends at the first", _pings, v1_2=set(), native={"ping"}, compat={"ping"}
     ),
     Difference(
         "more than 120 messages a minute",
-        "F3, section 8",
         "the documented exception; v1.2 cannot import it, so its side of this is no limit",
         _above_the_rate,
         v1_2="ImportError",
@@ -157,7 +156,6 @@ DIFFERENCES = [
     ),
     Difference(
         "messages that waited for a peer",
-        "F4, section 8",
         "sent in order when it connects; v1.2 never sends them",
         _flush,
         v1_2=[],
@@ -166,7 +164,6 @@ DIFFERENCES = [
     ),
     Difference(
         "messages to ids nobody registered",
-        "F5, section 8",
         "not kept",
         _unknown_ids,
         v1_2=[1],
@@ -175,7 +172,6 @@ DIFFERENCES = [
     ),
     Difference(
         "sockets after the breaker recovered",
-        "F14",
         "accepted; v1.2 keeps every slot and refuses from the third on",
         _recovered,
         v1_2=[True, True, False, False, False, False],
@@ -184,7 +180,6 @@ DIFFERENCES = [
     ),
     Difference(
         "heartbeat of a replaced socket",
-        "F20",
         "ends with it",
         _old_heartbeats,
         v1_2=False,
@@ -193,7 +188,6 @@ DIFFERENCES = [
     ),
     Difference(
         "accept() that fails on replacement",
-        "F21",
         "the old socket stays; v1.2 has closed it by then",
         _failed_replacement,
         v1_2=(["accept", "close"], True),
@@ -202,7 +196,6 @@ DIFFERENCES = [
     ),
     Difference(
         "accept() of another peer that is slow",
-        "F22",
         "nobody waits for it",
         _slow_neighbour,
         v1_2="TimeoutError",
@@ -211,7 +204,6 @@ DIFFERENCES = [
     ),
     Difference(
         "socket that cannot send",
-        "F24",
         "disconnected",
         _dead_socket,
         v1_2=True,
@@ -220,7 +212,6 @@ DIFFERENCES = [
     ),
     Difference(
         "handler that raises",
-        "F25",
         "the caller hears of it",
         _handler_error,
         v1_2=None,
@@ -229,7 +220,6 @@ DIFFERENCES = [
     ),
     Difference(
         "socket that cannot receive",
-        "F25",
         "disconnected; in v1.2 a loop of receives spins",
         _broken_socket,
         v1_2=(None, True),
@@ -238,7 +228,6 @@ DIFFERENCES = [
     ),
     Difference(
         "max_messages_per_minute of register_peer",
-        "F27",
         "honoured",
         _rate_of_a_peer,
         v1_2=120,
@@ -247,7 +236,6 @@ DIFFERENCES = [
     ),
     Difference(
         "send cancelled in a broadcast",
-        "F36",
         "passed on; in v1.2 the exception is the result",
         _cancelled_send,
         v1_2="CancelledError",
@@ -256,12 +244,11 @@ DIFFERENCES = [
     ),
     Difference(
         "messages to an offline peer, and the rate",
-        "F37",
         "only what is sent counts",
         _offline_messages_and_the_rate,
         v1_2="ImportError",
         native=True,
         compat=True,
     ),
-    Difference("settings after stop()", "F34", "forgotten", _configs_after_stop, v1_2=1, native=0, compat=0),
+    Difference("settings after stop()", "forgotten", _configs_after_stop, v1_2=1, native=0, compat=0),
 ]

@@ -1,4 +1,4 @@
-"""The queue in a few lines of Python over a dict, as the contract says it: what the model test compares with."""
+"""The queue in a few lines of Python over a dict: what the model test compares with."""
 
 from dataclasses import dataclass, field
 

@@ -1,6 +1,6 @@
 """The rate limiter's configuration, checks and limits by path.
 
-Sections 6 and 7 are in test_rate_limiter_callers.
+The singletons and what v1.2's callers rely on are in test_rate_limiter_callers.
 """
 
 import asyncio
@@ -38,10 +38,10 @@ async def drain(limiter, key, config=None):
     return count
 
 
-# -- section 2
+# -- configuration and state
 
 
-def test_s2_config_fields_and_defaults():
+def test_config_fields_and_defaults():
     assert [(f.name, f.type, getattr(RateLimitConfig(), f.name)) for f in dataclasses.fields(RateLimitConfig)] == [
         ("requests_per_minute", "int", 60),
         ("burst_size", "int", 10),
@@ -56,7 +56,7 @@ def test_s2_config_fields_and_defaults():
 
 
 @pytest.mark.parametrize(("rate", "expected"), [(60, 1.0), (120, 2.0), (30, 0.5), (7, 7 / 60), (100, 100 / 60)])
-def test_s2_refill_rate(rate, expected):
+def test_refill_rate(rate, expected):
     config = RateLimitConfig(rate)
     assert config.refill_rate == expected
     assert "refill_rate" not in {field.name for field in dataclasses.fields(config)}
@@ -66,7 +66,7 @@ def test_s2_refill_rate(rate, expected):
     assert config == RateLimitConfig(rate)
 
 
-def test_s2_state_fields_and_defaults():
+def test_state_fields_and_defaults():
     before = time.time()
     state = RateLimitState()
     after = time.time()
@@ -82,10 +82,10 @@ def test_s2_state_fields_and_defaults():
         hash(state)
 
 
-# -- section 3
+# -- TokenBucketRateLimiter
 
 
-def test_s3_construction_needs_no_loop():
+def test_construction_needs_no_loop():
     limiter = TokenBucketRateLimiter()
     assert limiter.default_config == RateLimitConfig()
     assert len(limiter._buckets) == len(limiter._configs) == 0
@@ -95,7 +95,7 @@ def test_s3_construction_needs_no_loop():
     assert TokenBucketRateLimiter(cleanup_interval=7)._cleanup_interval == 7
 
 
-def test_s3_a_falsy_default_config_becomes_the_default():
+def test_a_falsy_default_config_becomes_the_default():
     class Falsy(RateLimitConfig):
         def __bool__(self):
             return False
@@ -106,14 +106,14 @@ def test_s3_a_falsy_default_config_becomes_the_default():
     assert TokenBucketRateLimiter(Falsy(5, 5)).default_config == RateLimitConfig()
 
 
-async def test_s3_lock_is_an_asyncio_lock(limiter):
+async def test_lock_is_an_asyncio_lock(limiter):
     assert isinstance(limiter._lock, asyncio.Lock)
     assert limiter._lock is limiter._lock
     async with limiter._lock:
         assert (await limiter.check_rate_limit("k"))[0] is True
 
 
-async def test_s3_start_is_idempotent(limiter):
+async def test_start_is_idempotent(limiter):
     assert await limiter.start() is None
     task = limiter._cleanup_task
     assert isinstance(task, asyncio.Task)
@@ -122,7 +122,7 @@ async def test_s3_start_is_idempotent(limiter):
     await limiter.stop()
 
 
-async def test_s3_stop_cancels_awaits_and_forgets_the_task(limiter):
+async def test_stop_cancels_awaits_and_forgets_the_task(limiter):
     await limiter.stop()
     await limiter.start()
     task = limiter._cleanup_task
@@ -132,7 +132,7 @@ async def test_s3_stop_cancels_awaits_and_forgets_the_task(limiter):
     await limiter.stop()
 
 
-async def test_s3_set_and_get_config(limiter):
+async def test_set_and_get_config(limiter):
     first, second = RateLimitConfig(30, 3), RateLimitConfig(30, 4)
     assert limiter.get_config("k") is limiter.default_config
     assert limiter.set_config("k", first) is None
@@ -144,7 +144,7 @@ async def test_s3_set_and_get_config(limiter):
     assert await drain(limiter, "other") == 10
 
 
-async def test_s3_get_stats(limiter):
+async def test_get_stats(limiter):
     for _ in range(12):
         await limiter.check_rate_limit("a")
     await limiter.check_rate_limit("b")
@@ -154,7 +154,7 @@ async def test_s3_get_stats(limiter):
     assert type(stats) is dict
 
 
-async def test_s3_reset_one_key(limiter):
+async def test_reset_one_key(limiter):
     for key in ("a", "b"):
         await drain(limiter, key)
     limiter.set_config("a", RateLimitConfig(60, 2))
@@ -165,7 +165,7 @@ async def test_s3_reset_one_key(limiter):
     assert await drain(limiter, "b") == 0
 
 
-async def test_s3_reset_all_keeps_statistics_and_configs(limiter):
+async def test_reset_all_keeps_statistics_and_configs(limiter):
     limiter.set_config("a", RateLimitConfig(60, 2))
     for key in ("a", "b"):
         await drain(limiter, key)
@@ -178,7 +178,7 @@ async def test_s3_reset_all_keeps_statistics_and_configs(limiter):
     assert len(limiter._buckets) == 0
 
 
-async def test_s3_cleanup_loop_sleeps_then_cleans_and_survives_errors(monkeypatch, caplog):
+async def test_cleanup_loop_sleeps_then_cleans_and_survives_errors(monkeypatch, caplog):
     slept, cleaned = [], []
 
     async def sleep(seconds):
@@ -200,7 +200,7 @@ async def test_s3_cleanup_loop_sleeps_then_cleans_and_survives_errors(monkeypatc
     assert [(record.name, record.exc_info[0]) for record in caplog.records] == [("services.rate_limiter", LookupError)]
 
 
-async def test_s3_cleanup_removes_what_is_idle_for_more_than_twice_the_interval(clock):
+async def test_cleanup_removes_what_is_idle_for_more_than_twice_the_interval(clock):
     limiter = TokenBucketRateLimiter(cleanup_interval=100, clock=clock)
     await limiter.check_rate_limit("old")
     clock.advance(150)
@@ -213,7 +213,7 @@ async def test_s3_cleanup_removes_what_is_idle_for_more_than_twice_the_interval(
     assert (await limiter.get_stats())["cleaned"] == 1
 
 
-async def test_s3_cleanup_of_many_buckets_lets_the_loop_run(clock):
+async def test_cleanup_of_many_buckets_lets_the_loop_run(clock):
     limiter = TokenBucketRateLimiter(clock=clock, cleanup_interval=1)
     await limiter.check_many(range(20_000))
     clock.advance(1000)
@@ -232,10 +232,10 @@ async def test_s3_cleanup_of_many_buckets_lets_the_loop_run(clock):
     assert len(limiter._buckets) == 0
 
 
-# -- section 3.1
+# -- check_rate_limit
 
 
-async def test_s31_config_argument_wins_when_truthy(limiter):
+async def test_config_argument_wins_when_truthy(limiter):
     class Falsy(RateLimitConfig):
         def __bool__(self):
             return False
@@ -247,13 +247,13 @@ async def test_s31_config_argument_wins_when_truthy(limiter):
     assert (await limiter.check_rate_limit("x"))[1]["limit"] == 60
 
 
-async def test_s31_first_sight_of_a_key_makes_a_full_bucket(limiter, clock):
+async def test_first_sight_of_a_key_makes_a_full_bucket(limiter, clock):
     await limiter.check_rate_limit("k")
     state = limiter._buckets["k"]
     assert state == RateLimitState(9.0, clock.now, 1, clock.now)
 
 
-async def test_s31_refill_on_every_check_also_a_denied_one(limiter, clock):
+async def test_refill_on_every_check_also_a_denied_one(limiter, clock):
     await drain(limiter, "k")
     clock.advance(0.25)
     assert (await limiter.check_rate_limit("k"))[0] is False
@@ -265,7 +265,7 @@ async def test_s31_refill_on_every_check_also_a_denied_one(limiter, clock):
     assert await drain(limiter, "k") == 10
 
 
-async def test_s31_window_restarts_when_strictly_over(limiter, clock):
+async def test_window_restarts_when_strictly_over(limiter, clock):
     start = clock.now
     await limiter.check_rate_limit("k")
     clock.advance(60)
@@ -276,13 +276,13 @@ async def test_s31_window_restarts_when_strictly_over(limiter, clock):
     assert limiter._buckets["k"].request_count == 1
 
 
-async def test_s31_allow_takes_one_token(limiter):
+async def test_allow_takes_one_token(limiter):
     assert (await limiter.check_rate_limit("k"))[0] is True
     assert (limiter._buckets["k"].tokens, limiter._buckets["k"].request_count) == (9.0, 1)
     assert dict(limiter._stats) == {"allowed": 1, "denied": 0, "cleaned": 0}
 
 
-async def test_s31_deny_takes_no_token(limiter, clock):
+async def test_deny_takes_no_token(limiter, clock):
     await drain(limiter, "k")
     clock.advance(0.5)
     for _ in range(3):
@@ -291,13 +291,13 @@ async def test_s31_deny_takes_no_token(limiter, clock):
     assert limiter._stats["denied"] == 4
 
 
-async def test_s31_config_change_clamps_and_grants_nothing(limiter):
+async def test_config_change_clamps_and_grants_nothing(limiter):
     await limiter.check_rate_limit("k")
     assert (await limiter.check_rate_limit("k", RateLimitConfig(60, 3)))[1]["remaining"] == 2
     assert (await limiter.check_rate_limit("k", RateLimitConfig(60, 100)))[1]["remaining"] == 1
 
 
-async def test_s31_info_when_allowed(limiter, clock):
+async def test_info_when_allowed(limiter, clock):
     allowed, info = await limiter.check_rate_limit("k", RateLimitConfig(120, 5, 30))
     assert allowed is True
     assert info == {"limit": 120, "remaining": 4, "reset_at": clock.now + 30, "window": 30}
@@ -305,7 +305,7 @@ async def test_s31_info_when_allowed(limiter, clock):
     assert [type(value) for value in info.values()] == [int, int, float, int]
 
 
-async def test_s31_info_when_denied(limiter, clock):
+async def test_info_when_denied(limiter, clock):
     config = RateLimitConfig(120, 1, 30)
     await limiter.check_rate_limit("k", config)
     allowed, info = await limiter.check_rate_limit("k", config)
@@ -314,13 +314,13 @@ async def test_s31_info_when_denied(limiter, clock):
     assert list(info)[-1] == "retry_after"
 
 
-async def test_s31_remaining_is_whole_tokens(limiter, clock):
+async def test_remaining_is_whole_tokens(limiter, clock):
     await drain(limiter, "k")
     clock.advance(2.75)
     assert (await limiter.check_rate_limit("k"))[1]["remaining"] == 1
 
 
-async def test_s31_infos_are_the_callers_own(limiter):
+async def test_infos_are_the_callers_own(limiter):
     first = (await limiter.check_rate_limit("a"))[1]
     second = (await limiter.check_rate_limit("b"))[1]
     first["limit"] = "changed"
@@ -331,10 +331,10 @@ async def test_s31_infos_are_the_callers_own(limiter):
     assert [info["remaining"] for info in kept] == list(range(9, -1, -1))
 
 
-# -- section 4
+# -- EndpointRateLimiter
 
 
-def test_s4_construction():
+def test_endpoint_limiter_construction():
     endpoint = EndpointRateLimiter()
     assert endpoint.default_config == RateLimitConfig(60, 10)
     assert endpoint._endpoint_configs == {}
@@ -343,7 +343,7 @@ def test_s4_construction():
     assert EndpointRateLimiter(100, 20).default_config == RateLimitConfig(100, 20)
 
 
-async def test_s4_start_and_stop_delegate():
+async def test_start_and_stop_delegate():
     endpoint = EndpointRateLimiter()
     await endpoint.start()
     assert endpoint._rate_limiter._cleanup_task.done() is False
@@ -351,7 +351,7 @@ async def test_s4_start_and_stop_delegate():
     assert endpoint._rate_limiter._cleanup_task is None
 
 
-def test_s4_set_limit():
+def test_set_limit():
     endpoint = EndpointRateLimiter()
     assert endpoint.set_limit("/a", 60, 15) is None
     endpoint.set_limit("/b", requests_per_minute=30)
@@ -361,7 +361,7 @@ def test_s4_set_limit():
     }
 
 
-def test_s4_get_limit_is_an_exact_match():
+def test_get_limit_is_an_exact_match():
     endpoint = EndpointRateLimiter()
     endpoint.set_limit("/a", 60, 15)
     assert endpoint.get_limit("/a") is endpoint._endpoint_configs["/a"]
@@ -369,7 +369,7 @@ def test_s4_get_limit_is_an_exact_match():
         assert endpoint.get_limit(path) is endpoint.default_config
 
 
-async def test_s4_check_uses_client_and_path(clock):
+async def test_check_uses_client_and_path(clock):
     endpoint = EndpointRateLimiter(clock=clock)
     endpoint.set_limit("/a", 60, 2)
     answers = [await endpoint.check("client", "/a") for _ in range(3)]
@@ -381,7 +381,7 @@ async def test_s4_check_uses_client_and_path(clock):
     assert list(endpoint._rate_limiter._buckets) == ["client:/a", "1.2.3.4:/é", "7:None"]
 
 
-async def test_s4_clients_and_paths_never_share_a_bucket():
+async def test_clients_and_paths_never_share_a_bucket():
     endpoint = EndpointRateLimiter(60, 1)
     for client in ("a", "b"):
         for path in ("/x", "/y"):
@@ -389,7 +389,7 @@ async def test_s4_clients_and_paths_never_share_a_bucket():
     assert (await endpoint.check("a", "/x"))[0] is False
 
 
-async def test_s4_get_stats():
+async def test_endpoint_limiter_get_stats():
     endpoint = EndpointRateLimiter()
     endpoint.set_limit("/a", 60, 1)
     for _ in range(2):

@@ -36,24 +36,24 @@ def singletons(monkeypatch):
     return module
 
 
-# -- section 6: singletons
+# -- singletons
 
 
-def test_s6_get_rate_limiter_makes_one(singletons):
+def test_get_rate_limiter_makes_one(singletons):
     limiter = singletons.get_rate_limiter()
     assert type(limiter) is TokenBucketRateLimiter
     assert singletons.get_rate_limiter() is limiter
     assert singletons._default_limiter is limiter
 
 
-def test_s6_get_endpoint_rate_limiter_makes_one(singletons):
+def test_get_endpoint_rate_limiter_makes_one(singletons):
     endpoint = singletons.get_endpoint_rate_limiter()
     assert type(endpoint) is EndpointRateLimiter
     assert singletons.get_endpoint_rate_limiter() is endpoint
     assert singletons._endpoint_limiter is endpoint
 
 
-async def test_s6_init_rate_limiters_starts_both_and_sets_four_limits(singletons):
+async def test_init_rate_limiters_starts_both_and_sets_four_limits(singletons):
     for _ in range(2):
         assert await singletons.init_rate_limiters() is None
     limiter, endpoint = singletons.get_rate_limiter(), singletons.get_endpoint_rate_limiter()
@@ -67,7 +67,7 @@ async def test_s6_init_rate_limiters_starts_both_and_sets_four_limits(singletons
     await singletons.shutdown_rate_limiters()
 
 
-async def test_s6_shutdown_stops_and_keeps_the_singletons(singletons):
+async def test_shutdown_stops_and_keeps_the_singletons(singletons):
     await singletons.shutdown_rate_limiters()
     assert singletons._default_limiter is singletons._endpoint_limiter is None
     await singletons.init_rate_limiters()
@@ -80,10 +80,10 @@ async def test_s6_shutdown_stops_and_keeps_the_singletons(singletons):
     assert list(limiter._buckets) == ["k"]
 
 
-# -- section 7
+# -- what v1.2's callers rely on
 
 
-async def test_s7_cleanup_task_is_compared_with_none_and_asked_done(limiter):
+async def test_cleanup_task_is_compared_with_none_and_asked_done(limiter):
     assert limiter._cleanup_task is None
     await limiter.start()
     assert limiter._cleanup_task is not None
@@ -92,7 +92,7 @@ async def test_s7_cleanup_task_is_compared_with_none_and_asked_done(limiter):
     assert limiter._cleanup_task is None
 
 
-async def test_s7_len_of_buckets_and_endpoint_configs(limiter):
+async def test_len_of_buckets_and_endpoint_configs(limiter):
     for key in "abc":
         await limiter.check_rate_limit(key)
     assert len(limiter._buckets) == 3
@@ -101,26 +101,26 @@ async def test_s7_len_of_buckets_and_endpoint_configs(limiter):
     assert len(endpoint._endpoint_configs) == 1
 
 
-async def test_s7_cleanup_is_awaited_directly_and_returns_an_int(limiter):
+async def test_cleanup_is_awaited_directly_and_returns_an_int(limiter):
     removed = await limiter._cleanup_old_buckets()
     assert (type(removed), removed) == (int, 0)
 
 
-def test_s7_configuration_is_read_through_the_objects():
+def test_configuration_is_read_through_the_objects():
     limiter, endpoint = TokenBucketRateLimiter(), EndpointRateLimiter(default_rpm=100, default_burst=20)
     assert (limiter.default_config.requests_per_minute, limiter.default_config.burst_size) == (60, 10)
     assert (endpoint.default_config.requests_per_minute, endpoint.default_config.burst_size) == (100, 20)
     assert endpoint._rate_limiter.default_config.burst_size == 20
 
 
-async def test_s7_stats_of_the_global_limiter_fill_a_model(singletons):
+async def test_stats_of_the_global_limiter_fill_a_model(singletons):
     stats = await singletons.get_rate_limiter().get_stats()
     assert {name: type(stats[name]) for name in ("allowed", "denied", "cleaned", "active_buckets")} == dict.fromkeys(
         ("allowed", "denied", "cleaned", "active_buckets"), int
     )
 
 
-async def test_s7_window_start_increases_after_the_window(limiter, clock):
+async def test_window_start_increases_after_the_window(limiter, clock):
     config = limiter.default_config
     before = (await limiter.check_rate_limit("k"))[1]["reset_at"] - config.window_seconds
     clock.advance(61)
@@ -128,7 +128,7 @@ async def test_s7_window_start_increases_after_the_window(limiter, clock):
     assert after > before
 
 
-async def test_s7_window_start_is_epoch_time_on_the_machines_clocks():
+async def test_window_start_is_epoch_time_on_the_machines_clocks():
     limiter = TokenBucketRateLimiter()
     info = (await limiter.check_rate_limit("k"))[1]
     assert info["reset_at"] - 60 == pytest.approx(time.time(), abs=5)
@@ -136,13 +136,13 @@ async def test_s7_window_start_is_epoch_time_on_the_machines_clocks():
 
 
 @pytest.mark.parametrize(("rate", "expected"), [(60, 1.0), (600, 0.1)])
-async def test_s7_retry_after_right_after_the_only_token(rate, expected):
+async def test_retry_after_right_after_the_only_token(rate, expected):
     limiter = TokenBucketRateLimiter(RateLimitConfig(rate, 1), clock=ManualClock())
     await limiter.check_rate_limit("k")
     assert (await limiter.check_rate_limit("k"))[1]["retry_after"] == expected
 
 
-async def test_s7_ninety_concurrent_checks_stay_within_the_burst():
+async def test_ninety_concurrent_checks_stay_within_the_burst():
     limiter = TokenBucketRateLimiter(RateLimitConfig(60, 100), clock=ManualClock())
     answers = await asyncio.gather(*(limiter.check_rate_limit("k") for _ in range(90)))
     assert sum(allowed for allowed, _ in answers) == 90
@@ -150,7 +150,7 @@ async def test_s7_ninety_concurrent_checks_stay_within_the_burst():
     assert sum(allowed for allowed, _ in answers) == 10
 
 
-def test_s7_api_server_limits_are_set_before_any_loop_runs():
+def test_api_server_limits_are_set_before_any_loop_runs():
     endpoint = EndpointRateLimiter(default_rpm=100, default_burst=20)
     limits = {"/auth": (10, 5), "/task": (60, 15), "/register": (30, 10), "/message": (60, 10)}
     for path, (rate, burst) in limits.items():
@@ -159,7 +159,7 @@ def test_s7_api_server_limits_are_set_before_any_loop_runs():
     assert asyncio.run(endpoint.check("c", "/else"))[1]["limit"] == 100
 
 
-async def test_s7_singletons_are_identical_and_usable_after_init(singletons):
+async def test_singletons_are_identical_and_usable_after_init(singletons):
     await singletons.init_rate_limiters()
     assert singletons.get_rate_limiter() is singletons.get_rate_limiter()
     assert (await singletons.get_endpoint_rate_limiter().check("c", "/auth/token"))[1]["limit"] == 10
@@ -167,7 +167,7 @@ async def test_s7_singletons_are_identical_and_usable_after_init(singletons):
     await singletons.shutdown_rate_limiters()
 
 
-def test_s7_objects_are_truthy(limiter):
+def test_objects_are_truthy(limiter):
     assert limiter
     assert EndpointRateLimiter()
     assert RateLimitConfig()
@@ -227,7 +227,7 @@ class OldPickle:
 
 
 @pytest.mark.parametrize("protocol", [0, 1])
-def test_s2_configurations_pickled_by_v1_2_under_old_protocols_load(protocol):
+def test_configurations_pickled_by_v1_2_under_old_protocols_load(protocol):
     config = pickle.loads(pickle.dumps(OldPickle(), protocol))
     assert config == RateLimitConfig(120, 7, 30, "old")
     assert config.refill_rate == 2.0
@@ -235,7 +235,7 @@ def test_s2_configurations_pickled_by_v1_2_under_old_protocols_load(protocol):
         config.burst_size = 0
 
 
-def test_s2_a_configuration_nobody_has_filled_in_holds_the_defaults():
+def test_a_configuration_nobody_has_filled_in_holds_the_defaults():
     config = object.__new__(RateLimitConfig)
     assert TokenBucketRateLimiter(config).check_now("k")[1]["remaining"] == 9
     assert (config.requests_per_minute, config.burst_size, config.window_seconds) == (60, 10, 60)
