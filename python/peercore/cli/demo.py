@@ -34,8 +34,8 @@ def demo(
     killed with SIGKILL at work. The agent wakes and receives everything that was acknowledged, once, in order. Then
     storing messages is measured beside plain Python.
 
-    In the third act three nodes, processes that gossip over HTTP, get to know each other's agents; one is killed with
-    SIGKILL, and the others soon answer by capability with the living agents only. Clocks run faster there.
+    In the third act three nodes, processes that gossip over HTTP, discover each other's agents; one is killed with
+    SIGKILL, and the others soon list only the surviving agents. Clocks run faster there.
 
     In the fourth act three agents call each other's HTTP endpoints through connection pools; one is killed and comes
     back, and the circuit breakers of the others open and close again.
@@ -48,8 +48,8 @@ def demo(
 
     In the seventh act one agent asks another over onion relays, of which none knows both; one of them is killed.
 
-    On a terminal a table shows who is there, and what each has sent and received, as it changes. At the end stands
-    what was promised and what was seen; with --json it is under "summary".
+    On a terminal a table shows who is there, and what each has sent and received, as it changes. A summary of
+    promises and results follows; with --json it is under "summary".
 
     Exit codes: 0 everything as it should be; 1 a check failed; 2 wrong usage or a missing package; 130 interrupted.
 

@@ -62,7 +62,7 @@ async def _timed(dial: Awaitable[str], ask: Callable[[str], Awaitable[Any]]) -> 
         await ask(peer_id)
         times.append(time.perf_counter() - start)
     median = statistics.median(times)
-    return peer_id, f"{_CIPHER}, linked in {1e3 * (linked - begun):.1f} ms, answers in {1e6 * median:.0f} µs"
+    return peer_id, f"{_CIPHER}, linked in {1e3 * (linked - begun):.1f} ms, round trip {1e6 * median:.0f} µs"
 
 
 def _links_in(health: Any, visitor: str) -> dict[str, float | None] | None:

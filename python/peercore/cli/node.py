@@ -63,7 +63,7 @@ def node(
         typer.Option(help="Peer id that may ask with `status`; may be given several times.", show_default=False),
     ] = None,
 ) -> None:
-    """Run a node that prints every message as a line of JSON and answers requests with their payload.
+    """Run a node that prints every message as a line of JSON and echoes the payload of requests.
 
     The first line has its peer id and its addresses. Ctrl-C ends it.
     """
@@ -202,7 +202,7 @@ async def _ping(identity: Identity, address: str, peer_id: str | None, count: in
             with contextlib.suppress(RequestFailed):  # it has no handler for this, and says so
                 await own.request(peer, "ping", number)
             times.append(1000 * (time.perf_counter() - begun))
-        typer.echo(f"{count} answers: fastest {min(times):.2f} ms, median {statistics.median(times):.2f} ms")
+        typer.echo(f"{count} responses: fastest {min(times):.2f} ms, median {statistics.median(times):.2f} ms")
 
 
 async def _send(identity: Identity, address: str, peer_id: str | None, kind: str, payload: Any, request: bool) -> None:

@@ -1,4 +1,4 @@
-"""The acts of the demonstration in their order, and how they are played: shown, judged, and summed up."""
+"""The demonstration's acts, and the runner that displays, checks and summarizes them."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class Result(Protocol):
     """The outcome of an act."""
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when everything is as it should be."""
+        """Return a sentence for each failed check."""
 
     def success(self) -> str:
-        """Return what went well, in words."""
+        """Return the sentence to print if all checks passed."""
 
     def figures(self) -> Mapping[str, float]:
         """Return the figures of the summary."""
@@ -39,15 +39,14 @@ Folder = Callable[[], AbstractContextManager[str]]
 
 
 class Comparison(NamedTuple):
-    """How an act's service is measured beside plain Python, and the table of that."""
+    """An act's benchmark against plain Python, and its table."""
 
     measure: Callable[[Stage], Any]
     table: Callable[[Any], Table]
 
 
 class Act(NamedTuple):
-    """One act. key: of its part of the outcome; the first act's is the outcome itself. folder: makes the one that its
-    files are in while it lasts."""
+    """One act. key: where its result goes in the JSON; "" for the top level. folder: creates its temporary folder."""
 
     name: str
     key: str
@@ -79,10 +78,10 @@ def program(seconds: float) -> tuple[Act, ...]:
             _folder_on_disk,
         ),
         Act("gossip", "cluster", "a killed node is noticed", cluster.play, view.capabilities),
-        Act("calls", "calls", "only calls to the dead fail", calls.play, view.calls),
+        Act("calls", "calls", "only calls to a killed agent fail", calls.play, view.calls),
         Act("relays", "relay", "no message is lost", relay.play),
         Act("links", "network", "all work is filed, once", network.play),
-        Act("privacy", "privacy", "who asks stays unknown", privacy.play),
+        Act("privacy", "privacy", "the sender stays anonymous", privacy.play),
     )
 
 
@@ -104,11 +103,11 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
     began = time.monotonic()
     outcome: dict[str, Any] = {}
     summary: dict[str, dict[str, Any]] = {}
-    say = _voice(console)
+    say = _printer(console)
     compare = compare and _has_baseline(say)
     for number, act in enumerate(acts, 1):
         title = f"Act {number} of {len(acts)}, {act.name}: {act.promise}"
-        result = _shown(act.play, act.table, title, console, act.folder)
+        result = _play_live(act.play, act.table, title, console, act.folder)
         problems = result.problems()
         for problem in problems:
             say(f"[red]FAILED[/] {problem}")
@@ -118,7 +117,7 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
         summary[act.name] = {"ok": not problems, "promised": act.promise, "seen": dict(result.figures())}
         if act.comparison is not None:
             title = f"Act {number} of {len(acts)}, {act.name}: beside plain Python"
-            measured = _shown(*act.comparison, title, console) if compare else None
+            measured = _play_live(*act.comparison, title, console) if compare else None
             entry["side_by_side"] = measured.as_dict() if measured else None
             summary[act.name]["against_plain_python"] = measured.ratios() if measured else None
         outcome |= {act.key: entry} if act.key else entry
@@ -130,13 +129,13 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
     return {**outcome, "ok": not failed, "summary": summary}
 
 
-def _voice(console: Console) -> Callable[[str], None]:
-    """Return what prints a line of text: broken at words on a terminal, whole elsewhere."""
+def _printer(console: Console) -> Callable[[str], None]:
+    """Return a function that prints a line, wrapped only on a terminal."""
     return partial(console.print, soft_wrap=not console.is_terminal)
 
 
 def _has_baseline(say: Callable[[str], object]) -> bool:
-    """Tell whether there is a plain-Python side, which only the repository has; say so if not."""
+    """Return whether the plain-Python baseline exists (only in a checkout); print a note if not."""
     try:
         find()
     except NoBaseline as error:
@@ -145,7 +144,7 @@ def _has_baseline(say: Callable[[str], object]) -> bool:
     return True
 
 
-def _shown(
+def _play_live(
     play: Callable[[Stage], Any],
     table: Callable[[Any], Table] | None,
     title: str,
@@ -154,7 +153,7 @@ def _shown(
 ) -> Any:
     """Play on a new stage with a live view; print the outcome's table, and return the outcome."""
     with folder() as path:
-        stage = Stage(Path(path), _voice(console), console.is_interactive and not console.quiet)
+        stage = Stage(Path(path), _printer(console), console.is_interactive and not console.quiet)
         with view.live(stage, title, console):
             result = play(stage)
     if table is not None:

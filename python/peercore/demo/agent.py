@@ -1,6 +1,6 @@
 """The agent that sleeps: ``python -m peercore.demo.agent FILE``, a process of its own.
 
-It says that it goes offline and waits for a line on standard input. Woken, it comes online, takes what is there for it
+It goes offline and waits for a line on standard input. It then comes online, reads its messages
 in the queue's order, marks each message delivered and writes it to standard output as a line of JSON.
 """
 
@@ -18,7 +18,7 @@ ASLEEP = "asleep"
 _PAGE = 100
 
 
-async def live(path: str) -> None:
+async def run(path: str) -> None:
     """Sleep until the line comes; then receive everything."""
     queue = PersistentOfflineQueue(path)
     await queue.mark_peer_offline(RECIPIENT)
@@ -52,4 +52,4 @@ async def _receive(queue: PersistentOfflineQueue, page: list[Any]) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(live(sys.argv[1]))
+    asyncio.run(run(sys.argv[1]))

@@ -25,8 +25,8 @@ LIMITS = {"/message": (240, 10), "/auth/token": (30, 3)}
 """path -> (requests per minute, burst); everything else has `DEFAULT_LIMIT`."""
 
 NATIVE, BASELINE, BARE = "native", "baseline", "bare"
-GENEROUS = (60_000_000, 1_000_000)
-"""A limit that is never reached: for measuring what limiting costs."""
+UNREACHABLE_LIMIT = (60_000_000, 1_000_000)
+"""For measuring the limiter's overhead."""
 
 
 def limit_of(template: str) -> tuple[int, int]:
@@ -85,8 +85,8 @@ def running(stage: Stage, *measured: object) -> Iterator[tuple[Process, int]]:
 
     The socket listens before the process starts, so there is neither a race for the port nor a wait for it."""
     with tcp_listener() as listener:
-        fd, backstage = listener.fileno(), replace(stage, cast={})
-        with spawned(backstage, "server", "app", *map(str, (fd, *measured)), pass_fds=[fd]) as server:
+        fd, hidden = listener.fileno(), replace(stage, cast={})
+        with spawned(hidden, "server", "app", *map(str, (fd, *measured)), pass_fds=[fd]) as server:
             yield server, listener.getsockname()[1]
 
 

@@ -10,19 +10,19 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from peercore.demo.colleague import ANSWERS, ASKS_NO_MORE, RECOVERY_S, Tally, Task
+from peercore.demo.colleague import RECOVERY_S, RESPONDED, STOPPED_CALLING, Tally, Task
 from peercore.demo.process import Process, spawned
 from peercore.demo.stage import Stage
 
 AGENTS = ("anna", "boris", "clara")
 KILLED = "clara"
-_SCENE_S = 1.0
-_ABSENCE_S = 3 * RECOVERY_S
+_PHASE_S = 1.0
+_DOWNTIME_S = 3 * RECOVERY_S
 
 
 @dataclass(frozen=True)
 class Calls:
-    """The outcome. tallies: caller -> called -> what the calls came to, of those who lived through it all."""
+    """The outcome. tallies: caller -> called -> call counts, for the agents that were not killed."""
 
     tallies: dict[str, dict[str, Tally]]
 
@@ -32,26 +32,26 @@ class Calls:
             for called, tally in others.items():
                 who = f"{caller} calling {called}"
                 if tally.wrong:
-                    found.append(f"{who}: {tally.wrong} answers were not for it")
+                    found.append(f"{who}: {tally.wrong} responses came from the wrong agent")
                 if called != KILLED and (tally.failed or tally.refused):
-                    found.append(f"{who}: {tally.failed + tally.refused} calls failed although both were there")
+                    found.append(f"{who}: {tally.failed + tally.refused} calls failed although both were running")
                 if called == KILLED and "open" not in tally.states:
                     found.append(f"{who}: the circuit breaker never opened")
                 elif called == KILLED and tally.refused <= tally.failed:
-                    found.append(f"{who}: the circuit breaker spared it too few calls")
+                    found.append(f"{who}: the circuit breaker refused too few calls")
                 if not tally.since or tally.states[-1] != "closed":
-                    found.append(f"{who}: no answers at the end")
+                    found.append(f"{who}: no responses at the end")
         return found
 
     def success(self) -> str:
-        return "every call to a living agent was answered; the restarted one is called again."
+        return "every call to a running agent succeeded; the restarted one is called again."
 
     def figures(self) -> Mapping[str, float]:
         of_killed = [others[KILLED] for others in self.tallies.values()]
-        there = [tally for others in self.tallies.values() for name, tally in others.items() if name != KILLED]
+        of_running = [tally for others in self.tallies.values() for name, tally in others.items() if name != KILLED]
         return {
-            "answered": sum(tally.answered for tally in [*there, *of_killed]),
-            "failed_though_there": sum(tally.failed + tally.refused for tally in there),
+            "answered": sum(tally.answered for tally in [*of_running, *of_killed]),
+            "failed_though_there": sum(tally.failed + tally.refused for tally in of_running),
             "spared": sum(tally.refused for tally in of_killed),
             "seconds_to_notice_the_kill": round(max(tally.noticed_s for tally in of_killed), 2),
         }
@@ -75,27 +75,27 @@ def play(stage: Stage) -> Calls:
 
         agents = {name: start(name, listener) for name, listener in listeners.items()}
         for name, agent in agents.items():
-            _wait_for_answers(name, agent)
+            _wait_for_responses(name, agent)
         stage.say("Three agents, each a process of its own, call each other's HTTP endpoints through connection pools.")
-        time.sleep(_SCENE_S)
+        time.sleep(_PHASE_S)
         agents.pop(KILLED).kill()
-        stage.say(f"kill -9 {KILLED}. The others' circuit breakers open and spare them the calls.")
-        time.sleep(_ABSENCE_S)
+        stage.say(f"kill -9 {KILLED}. The others' circuit breakers open and refuse calls to it.")
+        time.sleep(_DOWNTIME_S)
         back = start(KILLED, socket.create_server(("127.0.0.1", ports[KILLED])))
-        _wait_for_answers(KILLED, back)
+        _wait_for_responses(KILLED, back)
         stage.say(f"{KILLED} is back.")
-        time.sleep(_SCENE_S + RECOVERY_S)
+        time.sleep(_PHASE_S + RECOVERY_S)
         for agent in (*agents.values(), back):
-            agent.tell("enough")
+            agent.write_line("enough")
         for agent in (*agents.values(), back):
-            agent.wait_for(ASKS_NO_MORE)  # no agent ends while another still calls it
-        said = {name: json.loads(agent.finish()[-1]) for name, agent in agents.items()}
+            agent.wait_for(STOPPED_CALLING)  # no agent ends while another still calls it
+        outputs = {name: json.loads(agent.finish()[-1]) for name, agent in agents.items()}
         back.finish()
-    return Calls({name: {other: Tally(**tally) for other, tally in others.items()} for name, others in said.items()})
+    return Calls({name: {other: Tally(**tally) for other, tally in others.items()} for name, others in outputs.items()})
 
 
-def _wait_for_answers(name: str, agent: Process) -> None:
-    """Wait until all others have answered the agent `name`."""
+def _wait_for_responses(name: str, agent: Process) -> None:
+    """Wait until all others have responded to the agent `name`."""
     for other in AGENTS:
         if other != name:
-            agent.wait_for(ANSWERS.format(other))
+            agent.wait_for(RESPONDED.format(other))

@@ -1,4 +1,4 @@
-"""The demonstration's third act: three nodes gossip, one is killed, the others notice and go on answering."""
+"""The demonstration's third act: three nodes gossip, one is killed, the others notice and keep serving."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ AGENTS: dict[str, dict[str, list[str]]] = {
     "south": {"sven": ["review", "paint"], "sara": ["translate"]},
     "west": {"willa": ["review", "translate"], "wolf": ["paint", "plan"]},
 }
-"""Node -> id of an agent of its -> capabilities."""
+"""Node -> agent id -> capabilities."""
 CAPABILITIES = ("review", "translate", "paint", "plan")
 KILLED = "west"
 EXPIRE_S = 120.0
-"""Seconds after its last heartbeat at which a registry takes an agent for gone."""
+"""Seconds after its last heartbeat at which a registry expires an agent."""
 _TIMEOUT_S = 20.0
 _POLL_S = 0.02
 _REQUEST_TIMEOUT_S = 5.0
 
-Answers = dict[str, list[str]]
+Listing = dict[str, list[str]]
 """Capability -> ids of the agents that have it, sorted."""
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """The outcome. before, after: node -> what it answered before the kill and at the end. met_s: real seconds
-    until every node knew of all agents. noticed_s: node -> real seconds from the kill until it answered without the
-    agents of the dead one."""
+    """The outcome. before, after: node -> its listing before the kill and at the end. met_s: real seconds
+    until every node knew of all agents. noticed_s: node -> real seconds from the kill until it no longer listed
+    the killed node's agents."""
 
-    before: dict[str, Answers]
-    after: dict[str, Answers]
+    before: dict[str, Listing]
+    after: dict[str, Listing]
     met_s: float
     noticed_s: dict[str, float]
 
@@ -48,21 +48,19 @@ class Cluster:
         found = []
         for node in AGENTS:
             if self.before.get(node) != expected():
-                found.append(f"{node} did not get to know all agents: {self.before.get(node)}")
-        for node in living():
+                found.append(f"{node} did not discover all agents: {self.before.get(node)}")
+        for node in survivors():
             if self.after.get(node) != expected(without=KILLED):
-                found.append(f"{node} does not answer with just the living: {self.after.get(node)}")
+                found.append(f"{node} does not list exactly the surviving agents: {self.after.get(node)}")
             elif self.noticed_s[node] * SPEED < EXPIRE_S / 2:
-                found.append(
-                    f"{node} gave up the agents of {KILLED} after {self.noticed_s[node] * SPEED:.0f} s already"
-                )
+                found.append(f"{node} expired the agents of {KILLED} after only {self.noticed_s[node] * SPEED:.0f} s")
         return found
 
     def success(self) -> str:
         noticed = max(self.noticed_s.values())
         return (
-            f"the others noticed within {noticed:.1f} s ({noticed * SPEED:.0f} s of their clocks) and answer with the "
-            "living agents only."
+            f"the others noticed within {noticed:.1f} s ({noticed * SPEED:.0f} s of their clocks) and list only the "
+            "surviving agents."
         )
 
     def figures(self) -> Mapping[str, float]:
@@ -76,13 +74,13 @@ class Cluster:
         return {"killed": KILLED, "clock_speed": SPEED, **asdict(self), "problems": self.problems()}
 
 
-def living() -> list[str]:
+def survivors() -> list[str]:
     """Return the nodes that are not killed."""
     return [node for node in AGENTS if node != KILLED]
 
 
-def expected(without: str = "") -> Answers:
-    """Return what every node should answer, all nodes alive but one."""
+def expected(without: str = "") -> Listing:
+    """Return the listing that every node should have, without the agents of the node `without`."""
     having = [
         (capability, entity_id)
         for node, agents in AGENTS.items()
@@ -111,45 +109,45 @@ def play(stage: Stage) -> Cluster:
             f"Three nodes, each a process of its own with two agents, gossip over HTTP. Their clocks run {SPEED:g} "
             f"times as fast as real ones, so that {EXPIRE_S:g} s without a heartbeat are {EXPIRE_S / SPEED:g} s here."
         )
-        met_s = _until_they_answer(nodes, ports, dict.fromkeys(AGENTS, expected()))
-        before = {name: ask(port) for name, port in ports.items()}
+        met_s = _wait_for_listings(nodes, ports, dict.fromkeys(AGENTS, expected()))
+        before = {name: fetch_listing(port) for name, port in ports.items()}
         slowest = max(met_s.values())
         stage.say(
             f"After {slowest:.1f} s each node knows of all {sum(map(len, AGENTS.values()))} agents. kill -9 {KILLED}."
         )
         nodes.pop(KILLED).kill()
-        noticed_s = _until_they_answer(nodes, ports, dict.fromkeys(living(), expected(without=KILLED)))
-        after = {name: ask(ports[name]) for name in nodes}
+        noticed_s = _wait_for_listings(nodes, ports, dict.fromkeys(survivors(), expected(without=KILLED)))
+        after = {name: fetch_listing(ports[name]) for name in nodes}
         for node in nodes.values():
             node.finish()
     return Cluster(before, after, slowest, noticed_s)
 
 
-def _until_they_answer(
-    nodes: dict[str, Process], ports: dict[str, int], wanted: dict[str, Answers]
+def _wait_for_listings(
+    nodes: dict[str, Process], ports: dict[str, int], wanted: dict[str, Listing]
 ) -> dict[str, float]:
-    """Ask until every node answers as wanted, or the timeout; return after how many seconds each did so first."""
+    """Poll until every node has the wanted listing, or the timeout; return the seconds that each took."""
     start = time.monotonic()
     taken: dict[str, float] = {}
     while taken.keys() != wanted.keys() and time.monotonic() - start < _TIMEOUT_S:
         for name in wanted.keys() - taken.keys():
             nodes[name].check()
-            if ask(ports[name]) == wanted[name]:
+            if fetch_listing(ports[name]) == wanted[name]:
                 taken[name] = time.monotonic() - start
         time.sleep(_POLL_S)
     return {name: taken.get(name, _TIMEOUT_S) for name in wanted}
 
 
-def ask(port: int, capabilities: Sequence[str] = CAPABILITIES) -> Answers:
-    """Ask the node at `port` who has which capability. Raises ProcessFailed when it does not answer."""
-    answers = {}
+def fetch_listing(port: int, capabilities: Sequence[str] = CAPABILITIES) -> Listing:
+    """Return the listing of the node at `port`. Raises ProcessFailed if it does not respond."""
+    listing = {}
     for capability in capabilities:
         connection = HTTPConnection("127.0.0.1", port, timeout=_REQUEST_TIMEOUT_S)
         try:
             connection.request("GET", f"/agents/{capability}")
-            answers[capability] = sorted(json.loads(connection.getresponse().read()))
+            listing[capability] = sorted(json.loads(connection.getresponse().read()))
         except (OSError, ValueError) as error:
-            raise ProcessFailed(f"the node at port {port} does not answer: {error!r}") from error
+            raise ProcessFailed(f"the node at port {port} does not respond: {error!r}") from error
         finally:
             connection.close()
-    return answers
+    return listing

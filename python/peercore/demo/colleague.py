@@ -1,8 +1,7 @@
 """An agent of the fourth act: ``python -m peercore.demo.colleague TASK``, a process of its own; TASK is JSON: `Task`.
 
-It answers over HTTP, and until it is told "enough" it asks the others through a connection pool. It says when each of
-them has first answered, when it asks no more, and, when its standard input ends, what came of it all, as a line of
-JSON; or it is gone at any moment, by SIGKILL.
+It serves HTTP, and calls the other agents through a connection pool until it reads a line. It prints each agent's first
+response, that it has stopped calling, and, when its standard input ends, its tallies as a line of JSON.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ import sys
 import time
 from dataclasses import asdict, dataclass, field
 
-from peercore.demo.process import telling
+from peercore.demo.process import reporting
 from peercore.demo.stage import Figures
 from peercore.services.connection_pool import (
     CircuitBreakerOpenError,
@@ -24,7 +23,7 @@ from peercore.services.connection_pool import (
     PooledConnectionManager,
 )
 
-ANSWERS, ASKS_NO_MORE = "{} answers", "asks no more"
+RESPONDED, STOPPED_CALLING = "{} responded", "stopped calling"
 RECOVERY_S = 0.5
 """Seconds after which a breaker that has opened lets a call through again."""
 _PAUSE_S = 0.005
@@ -41,9 +40,9 @@ class Task:
 
 @dataclass
 class Tally:
-    """What an agent's calls of another one came to. refused: by its own circuit breaker, so never sent. states: of that
-    breaker, each change of them. since: answers since it was open last. noticed_s: seconds without an answer until it
-    opened first."""
+    """Counts of one agent's calls to another. refused: by the circuit breaker, so never sent. states: the breaker's
+    history. since: responses since it was last open. noticed_s: seconds from the last response until it first
+    opened."""
 
     answered: int = 0
     failed: int = 0
@@ -54,7 +53,7 @@ class Tally:
     noticed_s: float = 0.0
 
     def note(self, state: str, silence_s: float) -> None:
-        """Look at the breaker, so many seconds after the last answer."""
+        """Record the breaker's state, `silence_s` seconds after the last response."""
         if self.states[-1:] != [state]:
             self.states.append(state)
             if state == CircuitState.OPEN.value:
@@ -62,8 +61,8 @@ class Tally:
                 self.noticed_s = self.noticed_s or silence_s
 
 
-async def live(task: Task) -> dict[str, Tally]:
-    """Ask until a line comes on standard input, answer until that ends."""
+async def run(task: Task) -> dict[str, Tally]:
+    """Call the others until a line arrives on standard input, and serve until it is closed."""
     stop, end = asyncio.Event(), asyncio.Event()
 
     def listen() -> None:
@@ -73,15 +72,15 @@ async def live(task: Task) -> dict[str, Tally]:
 
     asyncio.get_running_loop().add_reader(sys.stdin, listen)
     server = await asyncio.start_server(
-        lambda reader, writer: _answer(task.name, reader, writer), sock=socket.socket(fileno=task.fd)
+        lambda reader, writer: _serve(task.name, reader, writer), sock=socket.socket(fileno=task.fd)
     )
     pool = PooledConnectionManager()
     for name, port in task.ports.items():
         pool.register_peer(name, f"http://127.0.0.1:{port}", max_retries=1, recovery_timeout=RECOVERY_S)
     tallies = {name: Tally() for name in task.ports}
-    async with telling(lambda: _figures(tallies)):
-        await asyncio.gather(*(_ask(pool, name, tally, stop) for name, tally in tallies.items()))
-        print(ASKS_NO_MORE, flush=True)
+    async with reporting(lambda: _figures(tallies)):
+        await asyncio.gather(*(_keep_calling(pool, name, tally, stop) for name, tally in tallies.items()))
+        print(STOPPED_CALLING, flush=True)
         await end.wait()
     asyncio.get_running_loop().remove_reader(sys.stdin)
     await pool.stop()
@@ -90,7 +89,7 @@ async def live(task: Task) -> dict[str, Tally]:
 
 
 def _figures(tallies: dict[str, Tally]) -> Figures:
-    """Return what the calls of all others came to so far."""
+    """Return the totals so far."""
     away = [name for name, tally in tallies.items() if tally.states[-1:] == [CircuitState.OPEN.value]]
     return {
         "answered": sum(tally.answered for tally in tallies.values()),
@@ -100,31 +99,31 @@ def _figures(tallies: dict[str, Tally]) -> Figures:
     }
 
 
-async def _ask(pool: PooledConnectionManager, name: str, tally: Tally, stop: asyncio.Event) -> None:
-    """Ask one of the others again and again."""
-    from peercore.pool.errors import ClientError  # only now: it may take half a second
+async def _keep_calling(pool: PooledConnectionManager, name: str, tally: Tally, stop: asyncio.Event) -> None:
+    """Call one agent repeatedly."""
+    from peercore.pool.errors import ClientError  # lazily: the import may take half a second
 
-    answered = time.monotonic()
+    last_response = time.monotonic()
     while not stop.is_set():
         try:
-            answer = await pool.get(name, "/name")
+            response = await pool.get(name, "/name")
         except CircuitBreakerOpenError:
             tally.refused += 1
         except (ClientError, ConnectionPoolError, asyncio.TimeoutError):
             tally.failed += 1
         else:
-            answered = time.monotonic()
+            last_response = time.monotonic()
             if not tally.answered:
-                print(ANSWERS.format(name), flush=True)
+                print(RESPONDED.format(name), flush=True)
             tally.answered += 1
             tally.since += 1
-            tally.wrong += answer != {"name": name}
-        tally.note((await pool.get_circuit_states())[name], time.monotonic() - answered)
+            tally.wrong += response != {"name": name}
+        tally.note((await pool.get_circuit_states())[name], time.monotonic() - last_response)
         await asyncio.sleep(_PAUSE_S)
 
 
-async def _answer(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Answer whatever comes over one connection with this agent's name."""
+async def _serve(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Respond to every request on a connection with this agent's name."""
     body = json.dumps({"name": name}).encode()
     head = f"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n".encode()
     try:
@@ -138,4 +137,4 @@ async def _answer(name: str, reader: asyncio.StreamReader, writer: asyncio.Strea
 
 
 if __name__ == "__main__":
-    print(json.dumps(asyncio.run(live(Task(**json.loads(sys.argv[1])))), default=asdict))
+    print(json.dumps(asyncio.run(run(Task(**json.loads(sys.argv[1])))), default=asdict))

@@ -1,4 +1,4 @@
-"""What became of messages, in figures."""
+"""Delivery counts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Collection, Hashable
 
 
 def delivery(sent: Collection[Hashable], received: Collection[Hashable]) -> dict[str, int]:
-    """Count what was sent and, of that, delivered and lost; and what was received more than once. Both are ids."""
+    """Count the messages that were sent, delivered, lost and received more than once. Both arguments hold ids."""
     times = Counter(received)
     delivered = sum(message_id in times for message_id in sent)
     doubled = sum(count > 1 for count in times.values())

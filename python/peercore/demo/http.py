@@ -16,7 +16,7 @@ class Response(NamedTuple):
 
 
 class Connection:
-    """One keep-alive connection from `address` to a loopback `port`, made anew when the server has closed it."""
+    """One keep-alive connection from `address` to a loopback `port`, reopened when the server has closed it."""
 
     def __init__(self, address: str, port: int) -> None:
         self._address = address

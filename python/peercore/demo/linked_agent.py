@@ -1,7 +1,7 @@
 """An agent of the sixth act: ``python -m peercore.demo.linked_agent TASK``, a process of its own; TASK is JSON: `Task`.
 
-A node that takes links, and HTTP from peers that speak nothing else; a registry that gossips over it; and one thing
-that the agent can do. The one with work to hand out finds who can do it in its registry, and files what came of it.
+It has a node that accepts links and HTTP, a registry that gossips over that node, and one capability. The agent with
+work to distribute finds workers in its registry and files their results.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 
 from peercore.bench.serving import serve
 from peercore.demo.old_agent import CHECK, REPORT
-from peercore.demo.process import telling
+from peercore.demo.process import reporting
 from peercore.demo.stage import Figures
 from peercore.identity import Identity
 from peercore.node.node import Node
@@ -32,8 +32,7 @@ _POLL_S = 0.005
 @dataclass(frozen=True)
 class Task:
     """What an agent is to do. capability: which the others find it by. key: file of its identity. address: where it
-    takes links. fd: the socket on which it takes HTTP. peers: id -> address of the others. pieces: of work that it
-    hands out; 0: it only does some."""
+    accepts links. fd: its HTTP socket. peers: id -> address. pieces: work items to distribute; 0 for a worker."""
 
     name: str
     capability: str
@@ -46,8 +45,8 @@ class Task:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of the work. filed: pieces that the old service took. ways: name -> "link" or "HTTP". met_s: seconds
-    until the registry knew who could do it. seconds: that the work took."""
+    """The result. filed: items that the v1.2 service accepted. ways: name -> "link" or "HTTP". met_s: seconds
+    until the registry knew all workers. seconds: the duration of the work."""
 
     filed: int
     ways: dict[str, str]
@@ -55,9 +54,9 @@ class Outcome:
     seconds: float
 
 
-async def live(task: Task) -> None:
-    """Do what the others ask for, and hand out work if there is any, until standard input ends."""
-    async with Node(Identity.load(task.key), task.address) as node, telling(lambda: traffic_of(node)):
+async def run(task: Task) -> None:
+    """Serve requests, and distribute work if there is any, until standard input ends."""
+    async with Node(Identity.load(task.key), task.address) as node, reporting(lambda: traffic_of(node)):
         node.on(task.capability, lambda message: {"n": message.payload["n"], "by": task.name})
         for peer_id, address in task.peers.items():
             node.add_peer(peer_id, address)
@@ -70,18 +69,18 @@ async def live(task: Task) -> None:
         await registry.start()
         serving = asyncio.create_task(serve(node.asgi_app(), socket.socket(fileno=task.fd)))
         if task.pieces:
-            print(json.dumps(asdict(await hand_out(node, registry, task.pieces))), flush=True)
+            print(json.dumps(asdict(await distribute(node, registry, task.pieces))), flush=True)
         await serving
         await registry.stop()
 
 
 def traffic_of(node: Node) -> Figures:
-    """Return how many messages a node has sent and received, over links and by HTTP, requests and answers alike."""
+    """Return how many messages a node has sent and received, over links and by HTTP, including responses."""
     stats = node.get_stats()
     return {"sent": stats["messages_sent"] + stats["http_sent"], "received": stats["messages_received"]}
 
 
-async def hand_out(node: Node, registry: DistributedRegistry, pieces: int) -> Outcome:
+async def distribute(node: Node, registry: DistributedRegistry, pieces: int) -> Outcome:
     """Have each piece done step by step, all at once, and file it."""
     begun = time.perf_counter()
     while not all(registry.find_by_capability(step) for step in STEPS):  # noqa: ASYNC110  # it has no event
@@ -100,4 +99,4 @@ async def hand_out(node: Node, registry: DistributedRegistry, pieces: int) -> Ou
 
 
 if __name__ == "__main__":
-    asyncio.run(live(Task(**json.loads(sys.argv[1]))))
+    asyncio.run(run(Task(**json.loads(sys.argv[1]))))

@@ -11,7 +11,7 @@ from typing import Any
 
 from peercore.demo.delivery import delivery
 from peercore.demo.linked_agent import OLD, WRITE, Outcome, Task
-from peercore.demo.old_agent import ANSWERS, CHECK, REPORTS
+from peercore.demo.old_agent import CHECK, REPORTS, RESPONSES
 from peercore.demo.process import spawned
 from peercore.demo.stage import Stage
 from peercore.identity import Identity
@@ -19,14 +19,14 @@ from peercore.identity import Identity
 AGENTS = {"planner": "plan", "writer": WRITE, "checker": CHECK}
 """Name -> what it can do."""
 PIECES = 500
-QUESTIONS = 100
+REQUESTS = 100
 _WAYS = {"writer": "link", "checker": "link", OLD: "HTTP"}
 
 
 @dataclass(frozen=True)
 class Network:
-    """The outcome. work: what the planner tells. reports: the pieces of work that the old service has, by number.
-    answers: that it got to its own questions."""
+    """The outcome. work: the planner's result. reports: the pieces of work that the old service has, by number.
+    answers: correct responses to its own requests."""
 
     work: Outcome
     reports: list[int]
@@ -43,23 +43,23 @@ class Network:
             found.append(f"{OLD} lacks {lost} pieces of work")
         if twice := filed["doubled"]:
             found.append(f"{OLD} has {twice} pieces of work twice")
-        if self.answers != QUESTIONS:
-            found.append(f"{QUESTIONS - self.answers} questions of {OLD} were not answered")
+        if self.answers != REQUESTS:
+            found.append(f"{REQUESTS - self.answers} requests of {OLD} got no correct response")
         return found
 
     def success(self) -> str:
         ways = ", ".join(f"{name} by {way}" for name, way in self.work.ways.items())
         return (
             f"they had found each other after {self.work.met_s:.1f} s and were done {self.work.seconds:.1f} s later: "
-            f"{ways}. The old service got all {self.answers} answers that it asked for."
+            f"{ways}. The v1.2 service got all {self.answers} responses."
         )
 
     def figures(self) -> Mapping[str, float]:
         return {**delivery(range(PIECES), self.reports), "seconds_to_meet": round(self.work.met_s, 1)}
 
     def as_dict(self) -> dict[str, Any]:
-        told = {**asdict(self), "reports": len(self.reports)}
-        return {"pieces": PIECES, "questions": QUESTIONS, **told, "problems": self.problems()}
+        fields = {**asdict(self), "reports": len(self.reports)}
+        return {"pieces": PIECES, "questions": REQUESTS, **fields, "problems": self.problems()}
 
 
 def play(stage: Stage) -> Network:
@@ -82,7 +82,7 @@ def play(stage: Stage) -> Network:
             )
         fd = listeners[OLD].fileno()
         old = stack.enter_context(
-            spawned(stage, OLD, "old_agent", str(fd), urls["checker"], str(QUESTIONS), pass_fds=[fd])
+            spawned(stage, OLD, "old_agent", str(fd), urls["checker"], str(REQUESTS), pass_fds=[fd])
         )
         stage.say(
             f"Three agents with encrypted links between them, over which their registries gossip, and a v1.2 service, "
@@ -90,6 +90,6 @@ def play(stage: Stage) -> Network:
         )
         agents["planner"].wait_for("\n")
         old.wait_for("\n")
-        said = {name: agent.finish() for name, agent in agents.items()}
-        answers, reports = map(json.loads, old.finish())
-    return Network(Outcome(**json.loads(said["planner"][0])), reports[REPORTS], answers[ANSWERS])
+        outputs = {name: agent.finish() for name, agent in agents.items()}
+        responses, reports = map(json.loads, old.finish())
+    return Network(Outcome(**json.loads(outputs["planner"][0])), reports[REPORTS], responses[RESPONSES])

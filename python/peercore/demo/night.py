@@ -59,9 +59,9 @@ class Night:
                 found.append(f"{sender.name}: {extra} messages arrived that were never sent")
             if not sender.acknowledged:
                 found.append(f"{sender.name}: not one message was acknowledged")
-        return found + self._disorder()
+        return found + self._order_problems()
 
-    def _disorder(self) -> list[str]:
+    def _order_problems(self) -> list[str]:
         keys = [(one["priority"], one["created_at"]) for one in self.received]
         found = [f"received {b} after {a}" for a, b in pairwise(keys) if b < a][:1]
         for sender in self.senders:
@@ -98,7 +98,7 @@ class Night:
 
 
 def cast() -> list[Sender]:
-    """Return the senders; one of them will not live to see the morning."""
+    """Return the senders; one of them will be killed."""
     return [Sender("news", 9), Sender("tasks", 5, killed_after_s=NIGHT_S / 2), Sender("alarm", 1)]
 
 
@@ -116,7 +116,7 @@ def play(stage: Stage) -> Night:
         for one in senders:
             processes.append(stack.enter_context(spawned(stage, one.name, "sender", path, one.name, str(one.priority))))
             stage.cast[one.name] = partial(_figures_of_sender, processes[-1])
-        _let_send(senders, processes, stage.say)
+        _run_senders(senders, processes, stage.say)
         stored = sum(len(sender.acknowledged) for sender in senders)
         stage.say(f"{stored:,} messages are acknowledged. The agent wakes.")
         agent.state = "awake"
@@ -130,18 +130,18 @@ def play(stage: Stage) -> Night:
 
 
 def _figures_of_agent(agent: Process) -> Figures:
-    received = agent.said().count("\n") - 1  # a line each, after the one that it is asleep
-    waits_for = "the morning" if agent.state == ASLEEP else ""
+    received = agent.output().count("\n") - 1  # a line each, after the one that it is asleep
+    waits_for = "wake-up" if agent.state == ASLEEP else ""
     return {**agent.figures(), "sent": "", "received": received, "waits for": waits_for}
 
 
 def _figures_of_sender(sender: Process) -> Figures:
-    return {**sender.figures(), "sent": sender.said().count("\n")}
+    return {**sender.figures(), "sent": sender.output().count("\n")}
 
 
-def _let_send(senders: list[Sender], processes: list[Process], say: Callable[[str], object]) -> None:
+def _run_senders(senders: list[Sender], processes: list[Process], say: Callable[[str], object]) -> None:
     for process in processes:
-        process.wait_for("\n")  # the night begins when each has had a message acknowledged
+        process.wait_for("\n")  # the time starts when each has had a message acknowledged
     start = time.monotonic()
     for sender, process in zip(senders, processes, strict=True):
         if sender.killed_after_s is not None:

@@ -1,6 +1,6 @@
 """A node of the third act: ``python -m peercore.demo.node TASK``, a process of its own; TASK is JSON, see `Task`.
 
-It keeps a distributed registry, gossips over HTTP on loopback, and says which agents have a capability. It ends when
+It keeps a distributed registry, gossips over HTTP on loopback, and lists which agents have a capability. It ends when
 its standard input does; or at any moment, by SIGKILL.
 """
 
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from peercore.bench.serving import serve
-from peercore.demo.process import telling
+from peercore.demo.process import reporting
 from peercore.demo.stage import Figures
 from peercore.pool.errors import ClientError
 from peercore.services.connection_pool import ConnectionPoolError, PooledConnectionManager
@@ -42,12 +42,12 @@ class Task:
     ports: dict[str, int]
 
     def clock(self) -> float:
-        """Seconds since the epoch, as the act has it."""
+        """Seconds since the epoch, on the act's fast clock."""
         return self.began + (time.time() - self.began) * SPEED
 
 
 class Node:
-    """The registry and what carries its gossip."""
+    """The registry and its gossip transport."""
 
     def __init__(self, task: Task) -> None:
         self._task = task
@@ -64,14 +64,14 @@ class Node:
         for name, port in task.ports.items():
             self._pool.register_peer(name, f"http://127.0.0.1:{port}", max_retries=1)
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         """Register the agents and keep them alive until standard input ends."""
         stop = asyncio.create_task(serve(self._application(), socket.socket(fileno=self._task.fd)))
         for entity_id, capabilities in self._task.agents.items():
             await self._registry.register_local(entity_id, entity_id, f"http://{self._task.name}", capabilities)
         await self._registry.start()
         print(READY, flush=True)
-        async with telling(self._figures):
+        async with reporting(self._figures):
             while not stop.done():
                 await asyncio.wait([stop], timeout=HEARTBEAT_S)
                 for entity_id in self._task.agents:
@@ -80,12 +80,12 @@ class Node:
         await self._pool.stop()
 
     def _figures(self) -> Figures:
-        """Return how many messages of gossip there were, and the agents that are known here."""
+        """Return the gossip message counts and the known agents."""
         known = sorted(entry.entity_id for entry in self._registry.get_all_entries())
         return {"sent": self._sent, "received": self._received, "knows": ", ".join(known)}
 
     async def _send(self, to: str, message: dict[str, Any]) -> None:
-        """Carry a message of the registry's to another node; one that is gone does not get it."""
+        """Send a gossip message; failures are ignored, because the node may have been killed."""
         with contextlib.suppress(ClientError, ConnectionPoolError, asyncio.TimeoutError):
             await self._pool.post(to, f"/gossip/{self._task.name}", json=message)
             self._sent += 1
@@ -108,4 +108,4 @@ class Node:
 
 
 if __name__ == "__main__":
-    asyncio.run(Node(Task(**json.loads(sys.argv[1]))).live())
+    asyncio.run(Node(Task(**json.loads(sys.argv[1]))).run())

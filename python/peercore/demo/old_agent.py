@@ -1,8 +1,8 @@
 """The v1.2 service of the sixth act: ``python -m peercore.demo.old_agent FD URL COUNT``, a process of its own.
 
 A service as v1.2 stacks have them: FastAPI that takes messages at `/message` as v1.2's API server does, without its
-limit of one a second, and posts its own with a plain HTTP client. It knows nothing of links. It asks the agent at URL
-to check COUNT things, says how many answers it got, and when its standard input ends, what it was reported.
+limit of one a second, and posts its own with a plain HTTP client. It knows nothing of links. It sends COUNT requests
+to URL and prints the number of correct responses; when its standard input ends, it prints the reports it received.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from peercore.bench.serving import serve
-from peercore.demo.process import telling
+from peercore.demo.process import reporting
 
 REPORT, CHECK = "report", "check"
-ANSWERS, REPORTS = "answers", "reports"
+RESPONSES, REPORTS = "responses", "reports"
 _TIMEOUT_S = 30.0
 _MAX_AGE_S = 60.0
 
@@ -41,7 +41,7 @@ class Message:
 
 
 def application(reports: list[int]) -> Any:
-    """Return the FastAPI application; it puts the numbers of what it is reported into `reports`."""
+    """Return the FastAPI application; it appends the number of each report to `reports`."""
     from fastapi import FastAPI, HTTPException
 
     app = FastAPI(title="archive")
@@ -61,8 +61,8 @@ def application(reports: list[int]) -> Any:
     return app
 
 
-def ask(url: str, count: int, answers: list[bool]) -> None:
-    """Post `count` messages of v1.2's shape, one after the other; put into `answers` whether each got the right one."""
+def send_requests(url: str, count: int, correct: list[bool]) -> None:
+    """Post `count` messages of v1.2's shape in sequence; append to `correct` whether each response was right."""
     parts = urlsplit(url)
     connection = HTTPConnection(str(parts.hostname), parts.port, timeout=_TIMEOUT_S)
     for number in range(count):
@@ -70,21 +70,21 @@ def ask(url: str, count: int, answers: list[bool]) -> None:
         message = asdict(Message("0.3", CHECK, "archive", "checker", {"n": number}, now, nonce))
         body = json.dumps(message, default=datetime.isoformat)
         connection.request("POST", "/message", body, {"Content-Type": "application/json"})
-        answers.append(json.loads(connection.getresponse().read()).get("reply", {}).get("n") == number)
+        correct.append(json.loads(connection.getresponse().read()).get("reply", {}).get("n") == number)
     connection.close()
 
 
-async def live(listener: socket.socket, url: str, count: int) -> None:
-    """Serve, ask, and tell."""
+async def run(listener: socket.socket, url: str, count: int) -> None:
+    """Serve, send the requests, and print the results."""
     reports: list[int] = []
-    answers: list[bool] = []
+    correct: list[bool] = []
     serving = asyncio.create_task(serve(application(reports), listener))
-    async with telling(lambda: {"sent": len(answers), "received": len(reports)}):
-        await asyncio.to_thread(ask, url, count, answers)
-        print(json.dumps({ANSWERS: sum(answers)}), flush=True)
+    async with reporting(lambda: {"sent": len(correct), "received": len(reports)}):
+        await asyncio.to_thread(send_requests, url, count, correct)
+        print(json.dumps({RESPONSES: sum(correct)}), flush=True)
         await serving
     print(json.dumps({REPORTS: reports}))
 
 
 if __name__ == "__main__":
-    asyncio.run(live(socket.socket(fileno=int(sys.argv[1])), sys.argv[2], int(sys.argv[3])))
+    asyncio.run(run(socket.socket(fileno=int(sys.argv[1])), sys.argv[2], int(sys.argv[3])))

@@ -1,4 +1,4 @@
-"""The processes of an act: started, watched by what they write, killed, and ended whatever happens."""
+"""The processes of an act: starting them, reading their output, killing them and cleaning up."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _STOP_S = 20.0
 _POLL_S = 0.02
 _STATUS_S = 0.2
 _STATUS = re.compile(r"^now (.*)\n", re.MULTILINE)
-"""A line of `telling`, which is for the live view and no part of the process's output."""
+"""A line of `reporting`, which is for the live view and no part of the process's output."""
 
 
 class ProcessFailed(Exception):
@@ -31,7 +31,7 @@ class ProcessFailed(Exception):
 class Process:
     """One process of the act, whose output goes to a file: what it has written there outlives it.
 
-    state: what it is while it runs, in a word for the live view; the act may change it."""
+    state: a word for the live view while it runs; the act may change it."""
 
     def __init__(self, process: subprocess.Popen[bytes], output: Path, errors: IO[bytes], state: str) -> None:
         self.state = state
@@ -40,22 +40,22 @@ class Process:
         self._errors = errors
         self._expected = 0
 
-    def said(self) -> str:
+    def output(self) -> str:
         """Return what the process has written so far."""
         return _STATUS.sub("", self._output.read_text(encoding="utf-8"))
 
     def figures(self) -> Figures:
-        """Return how the process is, and the figures that it printed last."""
+        """Return the process's state, and the figures that it printed last."""
         status = _STATUS.findall(self._output.read_text(encoding="utf-8"))
         if self._process.poll() is not None:
             state = "killed" if self._expected else "ended"
         else:
-            state = self.state if status or self.said() else "starts"
+            state = self.state if status or self.output() else "starts"
         return {"state": state, **(json.loads(status[-1]) if status else {})}
 
     def wait_for(self, text: str) -> None:
         """Wait until the process has written `text`. Raises ProcessFailed when it ends before."""
-        while text not in self.said():
+        while text not in self.output():
             self.check()
             time.sleep(_POLL_S)
 
@@ -64,7 +64,7 @@ class Process:
         if self._process.poll() is not None:
             raise self._failed()
 
-    def tell(self, line: str) -> None:
+    def write_line(self, line: str) -> None:
         """Write a line to its standard input, which stays open."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{line}\n".encode())
@@ -83,7 +83,7 @@ class Process:
             raise ProcessFailed(f"{self._output.stem} did not end within {_STOP_S:g} s") from None
         if self._process.returncode != self._expected:
             raise self._failed()
-        return self.said().splitlines()
+        return self.output().splitlines()
 
     def log(self) -> str:
         """Return what the process has written to standard error so far."""
@@ -103,7 +103,7 @@ def spawned(
     It is on the stage under its name; a name that was there before is shown as back."""
     output = stage.folder / f"{name}.out"
     with output.open("wb") as lines, tempfile.TemporaryFile() as errors, ExitStack() as stack:
-        with undisturbed():
+        with deferred_interrupt():
             child = subprocess.Popen(
                 [sys.executable, "-m", f"peercore.demo.{module}", *map(str, arguments)],
                 stdin=subprocess.PIPE,
@@ -124,33 +124,33 @@ def _end(child: subprocess.Popen[bytes]) -> None:
 
 
 @contextmanager
-def undisturbed() -> Iterator[None]:
+def deferred_interrupt() -> Iterator[None]:
     """Defer Ctrl-C until the context ends: during a process's start it would leak that process."""
-    came = []
-    before = signal.signal(signal.SIGINT, lambda *_: came.append(True))
+    interrupts = []
+    before = signal.signal(signal.SIGINT, lambda *_: interrupts.append(True))
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, before)
-        if came:
+        if interrupts:
             signal.raise_signal(signal.SIGINT)
 
 
 @asynccontextmanager
-async def telling(figures: Callable[[], Figures]) -> AsyncIterator[None]:
+async def reporting(figures: Callable[[], Figures]) -> AsyncIterator[None]:
     """In a process of an act: print its figures for the live view, a few times a second while the context lasts."""
 
-    def tell() -> None:
+    def report() -> None:
         print("now", json.dumps(figures()), flush=True)
 
-    async def keep_on() -> None:
+    async def keep_reporting() -> None:
         while True:
-            tell()
+            report()
             await asyncio.sleep(_STATUS_S)
 
-    task = asyncio.create_task(keep_on())
+    task = asyncio.create_task(keep_reporting())
     try:
         yield
     finally:
         task.cancel()
-        tell()
+        report()

@@ -24,7 +24,7 @@ _POLL_S = 0.2
 
 @dataclass(frozen=True)
 class Relay:
-    """The outcome. confirmed: messages of which alice knows that carol has them. received: what carol's handler
+    """The outcome. confirmed: messages whose delivery was confirmed to alice. received: what carol's handler
     took, as numbers in the order of their arrival. early: how many of them came before the relay died."""
 
     confirmed: int
@@ -53,8 +53,8 @@ class Relay:
         return delivery(range(MESSAGES), self.received)
 
     def as_dict(self) -> dict[str, Any]:
-        told = {**asdict(self), "received": len(self.received)}
-        return {"sent": MESSAGES, **told, "problems": self.problems()}
+        fields = {**asdict(self), "received": len(self.received)}
+        return {"sent": MESSAGES, **fields, "problems": self.problems()}
 
 
 def play(stage: Stage) -> Relay:
@@ -62,18 +62,18 @@ def play(stage: Stage) -> Relay:
     try:
         return _play(stage)
     except (OSError, ValueError) as error:
-        raise ProcessFailed(f"a node does not answer: {error!r}") from error
+        raise ProcessFailed(f"a node does not respond: {error!r}") from error
 
 
 def _play(stage: Stage) -> Relay:
-    told: dict[str, Figures] = {name: {"state": "starts"} for name in NODES}
-    stage.cast.update({name: partial(told.__getitem__, name) for name in NODES})
+    figures: dict[str, Figures] = {name: {"state": "starts"} for name in NODES}
+    stage.cast.update({name: partial(figures.__getitem__, name) for name in NODES})
     with running(dict.fromkeys(NODES, ""), stage.folder) as nodes, ThreadPoolExecutor(1) as pool, ExitStack() as stack:
         for node in nodes.values():
             stack.callback(node.kill)  # asked to end, Alice would wait for her confirmations first, and Ctrl-C for her
         alice, relay, carol = (nodes[name] for name in NODES)
         connect(nodes, pairwise(NODES))
-        told |= _figures(nodes)
+        figures |= _figures(nodes)
         stage.say(f"Alice reaches Carol only over a relay, and sends {MESSAGES:,} messages. kill -9 relay, meanwhile.")
         began = time.monotonic()
         sending = pool.submit(alice.ask, send=list(range(MESSAGES)), to=NODES[-1], confirm=True)
@@ -81,22 +81,22 @@ def _play(stage: Stage) -> Relay:
             time.sleep(0.001)
         relay.kill()
         early = len(carol.ask()["received"])
-        told |= _figures(nodes, "killed")
+        figures |= _figures(nodes, "killed")
         time.sleep(_DOWN_S)
         relay.start()
         introduce(nodes)
         connect(nodes, pairwise(NODES))
         stage.say(f"Carol had {early:,} of them. The relay is back after {_DOWN_S:g} s.")
         while not wait([sending], _POLL_S).done:
-            told |= _figures(nodes, "back")
+            figures |= _figures(nodes, "back")
         confirmed = sending.result()
         return Relay(len(confirmed), carol.ask()["received"], early, time.monotonic() - began)
 
 
 def _figures(nodes: Mapping[str, HopNode], relay: str = "running") -> dict[str, Figures]:
-    """Return what there is to tell of all three; relay: its state."""
+    """Return the figures of all three nodes; `relay` is the relay's state."""
     sender, receiver = nodes["alice"].ask()["stats"], nodes["carol"].ask()
-    there = nodes["relay"].ask()["stats"] if relay != "killed" else None
+    relay_stats = nodes["relay"].ask()["stats"] if relay != "killed" else None
     unconfirmed = MESSAGES - sender["messages_delivered"]
     return {
         "alice": {
@@ -106,7 +106,7 @@ def _figures(nodes: Mapping[str, HopNode], relay: str = "running") -> dict[str, 
         },
         "relay": {
             "state": relay,
-            "passed on": there["messages_forwarded"] + there["messages_delivered"] if there else "",
+            "passed on": relay_stats["messages_forwarded"] + relay_stats["messages_delivered"] if relay_stats else "",
         },
         "carol": {"state": "running", "received": len(receiver["received"])},
     }

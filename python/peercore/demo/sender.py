@@ -1,7 +1,7 @@
 """A sender of the demonstration: ``python -m peercore.demo.sender FILE NAME PRIORITY``, a process of its own.
 
 It enqueues messages for the sleeping agent and writes "ID NUMBER" to standard output for each one acknowledged, that
-is, on disk. It ends when its standard input does, after the messages under way; or at any moment, by SIGKILL.
+is, on disk. It ends when its standard input does, after the messages in flight; or at any moment, by SIGKILL.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ async def send(path: str, name: str, priority: int) -> None:
     numbers = itertools.count()
     queue = PersistentOfflineQueue(path)
 
-    async def keep_on() -> None:
+    async def keep_sending() -> None:
         while not stop.done():
             number = next(numbers)
             payload = {"from": name, "number": number}
@@ -35,7 +35,7 @@ async def send(path: str, name: str, priority: int) -> None:
             await asyncio.sleep(_PAUSE_S)
 
     try:
-        await asyncio.gather(*(keep_on() for _ in range(CALLERS)))
+        await asyncio.gather(*(keep_sending() for _ in range(CALLERS)))
     finally:
         await queue.close()
 

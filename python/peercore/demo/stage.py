@@ -1,4 +1,4 @@
-"""The stage of an act: where it plays, how it speaks, and who is on it."""
+"""The context of an act: its folder, its output and its participants."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ Figures = Mapping[str, object]
 
 @dataclass(frozen=True)
 class Stage:
-    """folder: for the act's files. say: takes a line for the audience. watched: whether the audience sees the cast all
-    the time, and needs no lines about it. cast: name -> what tells the figures; called a few times a second, from the
-    thread that draws them."""
+    """folder: for the act's files. say: prints a line. watched: whether the live view is shown, which makes progress
+    lines unnecessary. cast: name -> a function that returns the participant's figures; called a few times a second from
+    the live view's thread."""
 
     folder: Path
     say: Callable[[str], object]

@@ -19,7 +19,7 @@ from peercore.demo.stage import Figures, Stage
 UNMATCHED = "*"
 """The template under which the middleware counts paths that no route serves."""
 _SLACK = 3
-"""Requests by which a count may differ: when a check was made is known only to within a request's way and back."""
+"""Requests by which a count may differ: when a check was made is known only to within a round trip."""
 _LINE_S = 2.0
 
 
@@ -44,9 +44,9 @@ class Client:
     refused: int = 0
     errors: list[str] = field(default_factory=list)
     first_sent: float = 0.0
-    first_answered: float = 0.0
+    first_response: float = 0.0
     last_sent: float = 0.0
-    last_answered: float = 0.0
+    last_response: float = 0.0
 
     async def run(self, port: int, until: float) -> None:
         """Send requests at the client's rate until the monotonic time `until`."""
@@ -58,11 +58,11 @@ class Client:
                 if due >= until:
                     return
                 await asyncio.sleep(due - time.monotonic())
-                await self._ask(connection, number)
+                await self._request(connection, number)
         finally:
             await connection.close()
 
-    async def _ask(self, connection: Connection, number: int) -> None:
+    async def _request(self, connection: Connection, number: int) -> None:
         headers = f"X-Forwarded-For: 203.0.113.{random.randrange(256)}\r\n" if self.forged else ""
         self.last_sent = time.monotonic()
         self.first_sent = self.first_sent or self.last_sent
@@ -72,8 +72,8 @@ class Client:
         except (OSError, EOFError, asyncio.TimeoutError) as error:
             self.errors.append(f"request {number}: {error!r}")
             return
-        self.last_answered = time.monotonic()
-        self.first_answered = self.first_answered or self.last_answered
+        self.last_response = time.monotonic()
+        self.first_response = self.first_response or self.last_response
         self._count(number, response)
 
     def _count(self, number: int, response: Response) -> None:
@@ -89,14 +89,14 @@ class Client:
 
     @property
     def allowance(self) -> tuple[int, int]:
-        """Min and max requests the bucket admits in the time the client was at it: burst + rate * time."""
+        """Min and max requests the bucket admits while the client ran: burst + rate * time."""
         per_minute, burst = limit_of(self.template)
-        low = burst + per_minute / 60.0 * max(0.0, self.last_sent - self.first_answered)
-        high = burst + per_minute / 60.0 * max(0.0, self.last_answered - self.first_sent)
+        low = burst + per_minute / 60.0 * max(0.0, self.last_sent - self.first_response)
+        high = burst + per_minute / 60.0 * max(0.0, self.last_response - self.first_sent)
         return min(self.sent, int(low)), min(self.sent, int(high))
 
     def problems(self) -> list[str]:
-        """Return what went wrong, in words; empty when the client got what it should."""
+        """Return a sentence for each failed check."""
         found = [f"{self.name}: {error}" for error in self.errors[:3]]
         low, high = self.allowance
         if self.well_behaved and self.refused:
@@ -108,7 +108,7 @@ class Client:
         return found
 
     def figures(self) -> Figures:
-        """Return the tally as things stand, for the live view; the limit is requests per minute and burst."""
+        """Return the current tally, for the live view; the limit is requests per minute and burst."""
         per_minute, burst = limit_of(self.template)
         return {
             "does": f"[{'green' if self.well_behaved else 'red'}]{self.habit}[/]",
@@ -133,7 +133,7 @@ class Client:
 
 @dataclass(frozen=True)
 class Traffic:
-    """The outcome. log_lines: that the server wrote about all refusals."""
+    """The outcome. log_lines: the number of lines that the server logged."""
 
     clients: list[Client]
     seconds: float
@@ -187,25 +187,25 @@ def play(stage: Stage, seconds: float) -> Traffic:
 
 
 async def _run_clients(clients: list[Client], server: Process, port: int, seconds: float, stage: Stage) -> None:
-    # Answered as soon as the application is up; the clients' time starts then.
+    # Completes as soon as the application is up; the clients' time starts then.
     probe = Connection("127.0.0.1", port)
     ready = asyncio.ensure_future(probe.get("/health"))
     while not (await asyncio.wait([ready], timeout=0.2))[0]:
         server.check()
     ready.result()
     await probe.close()
-    telling = asyncio.ensure_future(_tell(clients, stage))
+    progress = asyncio.ensure_future(_print_progress(clients, stage))
     try:
         until = time.monotonic() + seconds
         await asyncio.gather(*(client.run(port, until) for client in clients))
     finally:
-        telling.cancel()
+        progress.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await telling
+            await progress
 
 
-async def _tell(clients: list[Client], stage: Stage) -> None:
-    """Say now and then how things stand, to an audience that does not see it."""
+async def _print_progress(clients: list[Client], stage: Stage) -> None:
+    """Print progress periodically if there is no live view."""
     while not stage.watched:
         await asyncio.sleep(_LINE_S)
         now = ", ".join(f"{client.name} {client.admitted}+{client.refused}" for client in clients)

@@ -12,14 +12,14 @@ from typing import Any, NamedTuple
 
 from peercore.bench.rate_limiter import Message, discard, scope_of
 from peercore.bench.rounds import Side, interleave
-from peercore.demo.app import BARE, BASELINE, GENEROUS, NATIVE, measured_app, running
+from peercore.demo.app import BARE, BASELINE, NATIVE, UNREACHABLE_LIMIT, measured_app, running
 from peercore.demo.http import Connection, Response
 from peercore.demo.process import Process
 from peercore.demo.stage import Figures, Stage
 
 PATH = "/message"
 SIDES = {BARE: "no limits", NATIVE: "native", BASELINE: "plain Python"}
-"""What each side is called where people read it."""
+"""Display names."""
 _CONNECTIONS = 8
 _ROUNDS = 5
 _ROUND_S = 0.8
@@ -54,7 +54,7 @@ class Versus(NamedTuple):
 
 def measure(stage: Stage) -> Versus:
     """Measure all sides, interleaved. Raises what the servers raise."""
-    stage.say("Measuring what a client over its limit is answered ...")
+    stage.say("Measuring the response to a client over its limit ...")
     refusals = {side: asyncio.run(_refusal(stage, side)) for side in (NATIVE, BASELINE)}
     stage.say("Measuring processor time per request, in process ...")
     samples = _cpu_time()
@@ -69,7 +69,7 @@ def measure(stage: Stage) -> Versus:
 
 
 def so_far(rates: Sequence[float], rounds: int) -> Figures:
-    """Return what there is to tell of a side while it is measured: its rounds so far, and the median of their rates."""
+    """Return a side's figures for the live view: its rounds so far and their median rate."""
     return {"rounds": f"{len(rates)} of {rounds}", "per second": round(median(rates)) if rates else ""}
 
 
@@ -89,7 +89,7 @@ def _cpu_time() -> dict[str, list[float]]:
     scopes = [{**scope_of(number), "path": PATH, "raw_path": PATH.encode()} for number in range(_CALLS)]
 
     def side(name: str) -> Side:
-        app = measured_app(name, *GENEROUS)
+        app = measured_app(name, *UNREACHABLE_LIMIT)
         return Side(name, lambda: loop.run_until_complete(_calls(app, scopes)) / len(scopes))
 
     try:
@@ -123,7 +123,7 @@ async def _throughput(stage: Stage) -> dict[str, float]:
     samples: dict[str, list[float]] = {side: [] for side in SIDES}
     stage.cast.update({name: partial(so_far, samples[side], _ROUNDS) for side, name in SIDES.items()})
     with contextlib.ExitStack() as stack:
-        servers = {side: stack.enter_context(running(stage, side, *GENEROUS)) for side in SIDES}
+        servers = {side: stack.enter_context(running(stage, side, *UNREACHABLE_LIMIT)) for side in SIDES}
         for side in SIDES:
             await _requests_per_second(*servers[side])
         for number in range(_ROUNDS):

@@ -43,8 +43,8 @@ class QueueVersus(NamedTuple):
         return self._asdict()
 
 
-def _seen(side: Side, stage: Stage) -> Side:
-    """Put a side on the stage, with the rates that it reaches; return it as it is to be measured then."""
+def _with_live_view(side: Side, stage: Stage) -> Side:
+    """Return `side`, wrapped so that its rates appear in the live view."""
     rates: list[float] = []
 
     def sample() -> float:
@@ -65,7 +65,7 @@ def measure(disk: Disk, stage: Stage) -> QueueVersus:
             stage.say(f"Measuring messages per second, each on disk, {waiting} waiting ...")
             pairs = zip((bench.native, bench.opponent), amounts, strict=True)
             sides = [bench.side(bench.service(module, DELETE, amount, waiting)) for module, amount in pairs]
-            taken = interleave([_seen(side, stage) for side in sides], _ROUNDS)
+            taken = interleave([_with_live_view(side, stage) for side in sides], _ROUNDS)
             per_second[waiting] = {side: 1e9 / median(taken[name]) for side, name in _SIDES.items()}
             ratio[waiting] = median(ratios(taken[_THEIRS], taken[_OURS]))
         loop.run_until_complete(loop.shutdown_default_executor())

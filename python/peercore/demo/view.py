@@ -1,4 +1,4 @@
-"""What the demonstration shows: who is on the stage, live on a terminal; the tables of its acts; the summary."""
+"""What the demonstration shows: a live view of the participants, each act's table, and the summary."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rich.table import Table
 
 from peercore.demo.app import BARE, BASELINE, NATIVE
 from peercore.demo.calls import Calls
-from peercore.demo.cluster import CAPABILITIES, KILLED, Cluster, living
+from peercore.demo.cluster import CAPABILITIES, KILLED, Cluster, survivors
 from peercore.demo.night import Night
 from peercore.demo.stage import Figures, Stage
 from peercore.demo.traffic import Traffic
@@ -21,19 +21,19 @@ from peercore.demo.versus_queue import QueueVersus
 
 _PER_SECOND = 4
 _STYLES = {"killed": "red", "asleep": "blue", "starts": "dim", "ended": "dim"}
-"""State -> how it is written."""
+"""State -> text style."""
 
 
 def people(cast: dict[str, Callable[[], Figures]], title: str = "") -> Table:
-    """Return the table of who is on the stage, as things stand, with a column for each figure that any of them has."""
-    told = {name: figures() for name, figures in cast.copy().items()}
+    """Return the table of participants, with a column for each figure that any of them has."""
+    current = {name: figures() for name, figures in cast.copy().items()}
     table = Table(title=title, title_justify="left")
     table.add_column("who", no_wrap=True)
-    columns = dict.fromkeys(column for figures in told.values() for column in figures)
+    columns = dict.fromkeys(column for figures in current.values() for column in figures)
     for column in columns:
-        is_number = any(isinstance(figures.get(column), int) for figures in told.values())
+        is_number = any(isinstance(figures.get(column), int) for figures in current.values())
         table.add_column(column, justify="right" if is_number else "left")
-    for name, figures in told.items():
+    for name, figures in current.items():
         cells = (figures.get(column, "") for column in columns)
         style = _STYLES.get(str(figures.get("state")))
         table.add_row(name, *(f"{cell:,}" if isinstance(cell, int) else str(cell) for cell in cells), style=style)
@@ -41,7 +41,7 @@ def people(cast: dict[str, Callable[[], Figures]], title: str = "") -> Table:
 
 
 def live(stage: Stage, title: str, console: Console) -> AbstractContextManager[object]:
-    """Show who is on the stage while the context lasts, redrawn in place, on a terminal."""
+    """Show the participants while the context lasts, redrawn in place, on a terminal."""
     if not stage.watched:
         return nullcontext()
     return Live(
@@ -91,7 +91,7 @@ def morning(night: Night) -> Table:
     rows = []
     for sender in sorted(night.senders, key=lambda one: one.priority):
         places = [place for place, one in enumerate(night.received, 1) if one["from"] == sender.name]
-        colour, end = ("green", "at dawn") if sender.killed_after_s is None else ("red", "kill -9")
+        colour, end = ("green", "normal") if sender.killed_after_s is None else ("red", "kill -9")
         counts = (f"{count:,}" for count in (sender.priority, len(sender.acknowledged), len(places)))
         rows.append(
             (f"[{colour}]{sender.name}[/]", end, *counts, f"{places[0]:,} to {places[-1]:,}" if places else "none")
@@ -111,13 +111,13 @@ def queues_side_by_side(versus: QueueVersus) -> Table:
 
 
 def capabilities(cluster: Cluster) -> Table:
-    """Return the table of the third act: whom the living nodes answer with, before the kill and after it."""
-    answers = (cluster.before[living()[0]], *(cluster.after[node] for node in living()))
-    rows = [(capability, *(", ".join(each[capability]) for each in answers)) for capability in CAPABILITIES]
-    seconds = (f"{cluster.noticed_s[node]:.1f} s" for node in living())
+    """Return the table of the third act: the agents that the surviving nodes list, before the kill and after it."""
+    listings = (cluster.before[survivors()[0]], *(cluster.after[node] for node in survivors()))
+    rows = [(capability, *(", ".join(each[capability]) for each in listings)) for capability in CAPABILITIES]
+    seconds = (f"{cluster.noticed_s[node]:.1f} s" for node in survivors())
     rows.append(("[dim]noticed after kill -9[/]", f"[dim]{KILLED}[/]", *seconds))
-    headings = ("capability", "before", *(f"{node}, after" for node in living()))
-    return _table("Which agents have it? The answers of the nodes that live", headings, rows, len(headings))
+    headings = ("capability", "before", *(f"{node}, after" for node in survivors()))
+    return _table("Agents by capability, as the surviving nodes list them", headings, rows, len(headings))
 
 
 def calls(result: Calls) -> Table:
@@ -127,8 +127,8 @@ def calls(result: Calls) -> Table:
         for caller, others in result.tallies.items()
         for called, tally in others.items()
     ]
-    headings = ("caller, called", "answered", "failed", "spared by the breaker", "since it was open")
-    return _table("What became of the calls", headings, rows)
+    headings = ("caller, called", "succeeded", "failed", "refused by the breaker", "since it was open")
+    return _table("Results of the calls", headings, rows)
 
 
 def summary(acts: Mapping[str, Mapping[str, Any]]) -> Table:

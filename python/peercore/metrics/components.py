@@ -32,10 +32,10 @@ class Metric(NamedTuple):
 
 
 class Component(NamedTuple):
-    """A kind of component. title: for people. label: the one that has its name, before `peer` where `by_peer`.
+    """A kind of component. title: its display name. label: the label for its name, before `peer` if `by_peer`.
 
-    classes: names of those that are of this kind. part: attribute of theirs that is meant, if not they themselves; None
-    while it is not there. read: returns its figures. probe: what only its health needs, since it costs more.
+    classes: names of the classes of this kind. part: the attribute to read instead of the object; it may be None.
+    read: returns its figures. probe: returns costlier figures that only the health check needs.
     """
 
     title: str
@@ -49,13 +49,13 @@ class Component(NamedTuple):
 
     @property
     def labels(self) -> tuple[str, ...]:
-        """Of every sample."""
+        """The labels of every sample."""
         return (self.label, "peer") if self.by_peer else (self.label,)
 
 
 _BREAKER = (
-    Metric("breaker_state", "1 for the state that the circuit breaker is in.", "breaker_state", "state"),
-    Metric("breaker_trips_total", "Times that the circuit breaker has opened.", "circuit_trips"),
+    Metric("breaker_state", "1 for the circuit breaker's current state.", "breaker_state", "state"),
+    Metric("breaker_trips_total", "Times the circuit breaker opened.", "circuit_trips"),
 )
 
 COMPONENTS = {
@@ -65,11 +65,11 @@ COMPONENTS = {
         ("TokenBucketRateLimiter", "EndpointRateLimiter"),
         reading.rate_limiter,
         (
-            Metric("checks_total", "Requests judged.", {"allowed": "allowed", "denied": "denied"}, "outcome"),
+            Metric("checks_total", "Requests checked.", {"allowed": "allowed", "denied": "denied"}, "outcome"),
             Metric("buckets", "Keys that have a bucket.", "buckets"),
             Metric("buckets_removed_total", "Buckets dropped.", {"cleaned": "idle", "evicted": "evicted"}, "reason"),
             Metric("waiting_callers", "Callers waiting in acquire().", "waiting"),
-            Metric("memory_bytes", "Memory of the buckets.", "memory_bytes"),
+            Metric("memory_bytes", "Memory used by buckets.", "memory_bytes"),
         ),
     ),
     "queue": Component(
@@ -78,19 +78,19 @@ COMPONENTS = {
         ("PersistentOfflineQueue",),
         reading.offline_queue,
         (
-            Metric("messages", "Messages in the file, whoever stored them.", "messages", "status"),
+            Metric("messages", "Messages in the file, from all processes.", "messages", "status"),
             Metric("file_bytes", "Size of the file with its journal.", "file_bytes"),
             Metric("enqueued_total", "Messages stored.", "enqueued"),
-            Metric("duplicates_total", "Messages stored again under the same id, which changed nothing.", "duplicates"),
+            Metric("duplicates_total", "Enqueues ignored because the id was already stored.", "duplicates"),
             Metric("delivered_total", "Messages marked as delivered.", "delivered"),
-            Metric("retried_total", "Failed attempts that will be repeated.", "retried"),
-            Metric("dead_total", "Messages given up.", "dead"),
+            Metric("retried_total", "Failed attempts that will be retried.", "retried"),
+            Metric("dead_total", "Messages that failed permanently.", "dead"),
             Metric("refused_total", "Messages refused because the queue was full.", "refused_full"),
             Metric("dropped_total", "Messages deleted to make room for newer ones.", "dropped_oldest"),
             Metric("blocked_total", "Messages that had to wait for room.", "blocked"),
             Metric("corrupt_total", "Rows that cannot be read.", "corrupt"),
             Metric("commits_total", "Transactions written to disk.", "commits"),
-            Metric("lock_waits_total", "Times that another process held the file's lock.", "busy_waits"),
+            Metric("lock_waits_total", "Waits for another process's lock on the file.", "busy_waits"),
             Metric(
                 "cleaned_total",
                 "Messages deleted because of their age.",
@@ -108,17 +108,17 @@ COMPONENTS = {
         (
             Metric("running", "1 while the worker delivers.", "running"),
             Metric("in_flight_messages", "Messages being sent.", "in_flight"),
-            Metric("waiting_messages", "Messages claimed that wait for their turn.", "waiting"),
+            Metric("waiting_messages", "Claimed messages waiting to be sent.", "waiting"),
             Metric("claimed_total", "Messages claimed.", "claimed"),
             Metric("delivered_total", "Messages delivered.", "delivered"),
-            Metric("retried_total", "Failed attempts that will be repeated.", "retried"),
-            Metric("dead_total", "Messages given up.", "dead"),
-            Metric("expired_total", "Messages whose time was over before their turn came.", "expired"),
-            Metric("timeouts_total", "Sends cut off by send_timeout.", "timed_out"),
-            Metric("lost_leases_total", "Messages that another worker got meanwhile.", "lost_leases"),
-            Metric("released_total", "Messages given back unsent.", "released"),
-            Metric("hook_errors_total", "Exceptions of on_delivered, on_failed and on_dead.", "hook_errors"),
-            Metric("queue_errors_total", "Operations on the queue's file that failed.", "queue_errors"),
+            Metric("retried_total", "Failed attempts that will be retried.", "retried"),
+            Metric("dead_total", "Messages that failed permanently.", "dead"),
+            Metric("expired_total", "Messages that expired before they were sent.", "expired"),
+            Metric("timeouts_total", "Sends that exceeded send_timeout.", "timed_out"),
+            Metric("lost_leases_total", "Leases lost to another worker.", "lost_leases"),
+            Metric("released_total", "Messages released unsent.", "released"),
+            Metric("hook_errors_total", "Exceptions raised by on_delivered, on_failed and on_dead.", "hook_errors"),
+            Metric("queue_errors_total", "Failed operations on the queue's file.", "queue_errors"),
         ),
     ),
     "message_queue": Component(
@@ -127,12 +127,12 @@ COMPONENTS = {
         ("MessageQueue",),
         reading.message_queue,
         (
-            Metric("waiting_messages", "Messages that wait.", "waiting"),
+            Metric("waiting_messages", "Messages waiting to be sent.", "waiting"),
             Metric("in_flight_messages", "Messages being sent.", "in_flight"),
-            Metric("enqueued_total", "Messages put in.", "queued"),
+            Metric("enqueued_total", "Messages enqueued.", "queued"),
             Metric("sent_total", "Messages delivered.", "sent"),
             Metric("failures_total", "Failed attempts.", "failed"),
-            Metric("discarded_total", "Messages given up.", "discarded"),
+            Metric("discarded_total", "Messages that failed permanently.", "discarded"),
             Metric("refused_total", "Messages refused because the queue was full.", "refused_full"),
             Metric("handed_over_total", "Messages moved into the persistent queue.", "handed_over"),
         ),
@@ -145,19 +145,17 @@ COMPONENTS = {
         (
             Metric(
                 "entries",
-                "Entries stored, expired ones and tombstones among them.",
+                "Entries stored, including expired ones and tombstones.",
                 {"local_entries": "local", "remote_entries": "remote"},
                 "origin",
             ),
             Metric("expired_entries", "Entries without a heartbeat for 120 s.", "expired_entries"),
-            Metric("tombstones", "Entries withdrawn, kept so that they do not come back.", "tombstones"),
+            Metric("tombstones", "Removed entries, kept so that gossip does not restore them.", "tombstones"),
             Metric("known_nodes", "Nodes to gossip with.", "known_nodes"),
-            Metric("gossip_rounds_total", "Rounds of gossip begun.", "gossip_round"),
+            Metric("gossip_rounds_total", "Gossip rounds started.", "gossip_round"),
             Metric("refused_total", "Entries refused.", "rejected", "reason"),
-            Metric(
-                "dropped_messages_total", "Messages to other nodes that callbacks did not get done.", "dropped_messages"
-            ),
-            Metric("memory_bytes", "Memory of the entries.", "memory_bytes"),
+            Metric("dropped_messages_total", "Gossip messages dropped by async callbacks.", "dropped_messages"),
+            Metric("memory_bytes", "Memory used by entries.", "memory_bytes"),
         ),
     ),
     "validator": Component(
@@ -166,10 +164,10 @@ COMPONENTS = {
         ("EntrySignatureValidator",),
         reading.validator,
         (
-            Metric("checks_total", "Entries whose signature was looked at.", "validation_count"),
-            Metric("cache_hits_total", "Entries whose signature was known from before.", "cache_hit_count"),
-            Metric("cached_answers", "Signatures that are known.", "cache_size"),
-            Metric("trusted_keys", "Keys that are trusted; 0: all are.", "trusted_keys_count"),
+            Metric("checks_total", "Signatures checked.", "validation_count"),
+            Metric("cache_hits_total", "Signature checks served from the cache.", "cache_hit_count"),
+            Metric("cached_answers", "Cached validation results.", "cache_size"),
+            Metric("trusted_keys", "Trusted keys; 0 means that any key is trusted.", "trusted_keys_count"),
         ),
     ),
     "service_registry": Component(
@@ -179,7 +177,7 @@ COMPONENTS = {
         reading.service_registry,
         (
             Metric("agents", "Agents.", {"alive_agents": "alive", "stale_agents": "stale"}, "state"),
-            Metric("save_failing", "1 while the file lacks changes because the last save failed.", "save_failing"),
+            Metric("save_failing", "1 while changes are unsaved because the last save failed.", "save_failing"),
         ),
     ),
     "pool": Component(
@@ -190,19 +188,19 @@ COMPONENTS = {
         (
             Metric(
                 "requests_total",
-                "Requests that have ended.",
+                "Completed requests.",
                 {"successful_requests": "success", "failed_requests": "failure"},
                 "outcome",
             ),
-            Metric("request_duration_seconds", "Time from sending a request to its answer.", "latency"),
-            Metric("retries_total", "Attempts after the first of a request.", "retry_count"),
-            Metric("connections", "Connections that are open.", {"in_use": "in_use", "idle": "idle"}, "state"),
-            Metric("waiting_requests", "Requests that wait for a connection.", "waiting"),
+            Metric("request_duration_seconds", "Time from sending a request to its response.", "latency"),
+            Metric("retries_total", "Request retries.", "retry_count"),
+            Metric("connections", "Open connections.", {"in_use": "in_use", "idle": "idle"}, "state"),
+            Metric("waiting_requests", "Requests waiting for a connection.", "waiting"),
             Metric("requests_waited_total", "Requests that had to wait for a connection.", "waited"),
             Metric("connections_opened_total", "Connections opened.", "opened"),
-            Metric("connections_reused_total", "Times that a kept connection was used again.", "reused"),
-            Metric("connections_evicted_total", "Connections given up.", "evicted", "reason"),
-            Metric("events_total", "What else a pool counts.", "events", "event"),
+            Metric("connections_reused_total", "Times a pooled connection was reused.", "reused"),
+            Metric("connections_evicted_total", "Connections evicted.", "evicted", "reason"),
+            Metric("events_total", "Other pool events.", "events", "event"),
             Metric("breaker_refusals_total", "Requests that the circuit breaker refused.", "circuit_breaks"),
             *_BREAKER,
         ),
@@ -217,18 +215,18 @@ COMPONENTS = {
             Metric("connected", "1 while the peer's WebSocket is open.", "connected"),
             Metric(
                 "connections_total",
-                "WebSockets opened, or not.",
+                "WebSocket connection attempts.",
                 {"connections_established": "success", "connections_failed": "failure"},
                 "outcome",
             ),
-            Metric("reconnections_total", "WebSockets opened anew.", "reconnections"),
+            Metric("reconnections_total", "WebSocket reconnections.", "reconnections"),
             Metric(
                 "messages_total",
                 "Messages.",
                 {"messages_sent": "sent", "messages_received": "received"},
                 "direction",
             ),
-            Metric("queued_messages", "Messages that wait for the peer.", "queued"),
+            Metric("queued_messages", "Messages queued for the peer.", "queued"),
             Metric("heartbeat_seconds", "Mean round trip of the heartbeats.", "heartbeat_seconds"),
             *_BREAKER,
         ),
@@ -241,8 +239,8 @@ COMPONENTS = {
         reading.message_router,
         (
             Metric("peers", "Peers of the peer service.", "peers"),
-            Metric("routes", "Routes over other peers.", "routing_table_size"),
-            Metric("remembered_messages", "Ids that mark another message as a duplicate.", "sent_messages"),
+            Metric("routes", "Routes via other peers.", "routing_table_size"),
+            Metric("remembered_messages", "Message ids kept for duplicate detection.", "sent_messages"),
         ),
     ),
     "multi_hop": Component(
@@ -251,17 +249,17 @@ COMPONENTS = {
         ("MultiHopRouter",),
         reading.multi_hop_router,
         (
-            Metric("queued_messages", "Messages that have not gone on.", "queue_size"),
+            Metric("queued_messages", "Messages waiting to be forwarded.", "queue_size"),
             Metric("routes", "Destinations with a route.", "routing_table_size"),
             Metric("forwarded_total", "Messages handed to their next hop.", "messages_forwarded"),
-            Metric("delivered_total", "Messages that were for this node.", "messages_delivered"),
-            Metric("failed_total", "Messages given up.", "messages_failed"),
-            Metric("expired_total", "Messages whose time was over.", "messages_expired"),
-            Metric("refused_total", "Messages of this node that were not taken.", "messages_refused"),
-            Metric("dropped_total", "Messages of others that were not taken.", "dropped", "reason"),
+            Metric("delivered_total", "Messages delivered to this node.", "messages_delivered"),
+            Metric("failed_total", "Messages that failed permanently.", "messages_failed"),
+            Metric("expired_total", "Messages that expired.", "messages_expired"),
+            Metric("refused_total", "Messages from this node that were refused.", "messages_refused"),
+            Metric("dropped_total", "Messages from other nodes that were dropped.", "dropped", "reason"),
             Metric("neighbours", "Nodes that routes are learnt from.", "learnt_neighbours"),
-            Metric("learnt_destinations", "Destinations that neighbours have told of.", "learnt_destinations"),
-            Metric("refused_routes_total", "Routes of neighbours that were not taken.", "learnt_refused"),
+            Metric("learnt_destinations", "Destinations advertised by neighbours.", "learnt_destinations"),
+            Metric("refused_routes_total", "Advertised routes that were refused.", "learnt_refused"),
         ),
     ),
     "node": Component(
@@ -270,21 +268,21 @@ COMPONENTS = {
         ("Node",),
         reading.node,
         (
-            Metric("peers", "Peers that are known.", "peers"),
+            Metric("peers", "Known peers.", "peers"),
             Metric("linked_peers", "Peers with a live link.", "linked"),
-            Metric("waiting_bytes", "Bytes that wait for peers.", "waiting_bytes"),
-            Metric("memory_bytes", "Memory of the links.", "memory_bytes"),
+            Metric("waiting_bytes", "Bytes queued for peers.", "waiting_bytes"),
+            Metric("memory_bytes", "Memory used by links.", "memory_bytes"),
             Metric(
                 "round_trip_seconds",
-                "What a ping and its answer take: the median of the links, and the slowest.",
+                "Ping round-trip time: the median and the max over all links.",
                 "round_trip_seconds",
                 "quantile",
             ),
-            Metric("handlers_running", "Async handlers that have not ended.", "handlers_running"),
-            Metric("handlers_failed_total", "Exceptions of handlers.", "handlers_failed"),
+            Metric("handlers_running", "Async handlers running.", "handlers_running"),
+            Metric("handlers_failed_total", "Exceptions raised by handlers.", "handlers_failed"),
             Metric(
                 "messages_total",
-                "Messages over links, requests and answers among them.",
+                "Messages over links, including requests and responses.",
                 {"messages_sent": "sent", "messages_received": "received"},
                 "direction",
             ),
@@ -296,7 +294,7 @@ COMPONENTS = {
             ),
             Metric(
                 "messages_lost_total",
-                "Messages received that no handler got.",
+                "Received messages that reached no handler.",
                 {"messages_unhandled": "no_handler", "messages_unreadable": "unreadable"},
                 "reason",
             ),
@@ -308,16 +306,16 @@ COMPONENTS = {
             ),
             Metric(
                 "connections_total",
-                "Connections begun.",
+                "Connections accepted or dialled.",
                 {"accepted": "accepted", "dialled": "dialled"},
                 "direction",
             ),
-            Metric("open_connections", "Connections that are open.", "connections"),
-            Metric("handshakes", "Connections whose peer has yet to prove who it is.", "handshakes"),
-            Metric("links_opened_total", "Links that came about.", "links_opened"),
+            Metric("open_connections", "Open connections.", "connections"),
+            Metric("handshakes", "Handshakes in progress.", "handshakes"),
+            Metric("links_opened_total", "Links established.", "links_opened"),
             Metric(
                 "link_transitions_total",
-                "Steps in the life of links.",
+                "Link lifecycle transitions.",
                 {f"links_{step}": step for step in ("acquired", "reused", "validated", "released", "evicted")},
                 "transition",
             ),
@@ -327,20 +325,24 @@ COMPONENTS = {
                 {"links_lost": "lost", "links_left": "left"},
                 "reason",
             ),
-            Metric("peers_silent_total", "Links cut because the peer did not answer any more.", "peers_silent"),
-            Metric("peers_restarted_total", "Times that a peer had been started anew.", "peers_restarted"),
-            Metric("dials_failed_total", "Peers that could not be reached, each attempt.", "dials_failed"),
-            Metric("peers_given_up_total", "Times that what waited for a peer was given up.", "peers_given_up"),
+            Metric("peers_silent_total", "Links closed because the peer stopped responding.", "peers_silent"),
+            Metric("peers_restarted_total", "Peer restarts detected.", "peers_restarted"),
+            Metric("dials_failed_total", "Failed attempts to connect to a peer.", "dials_failed"),
+            Metric(
+                "peers_given_up_total",
+                "Times the messages queued for an unreachable peer were dropped.",
+                "peers_given_up",
+            ),
             Metric(
                 "handshakes_failed_total",
-                "Links that did not come about.",
+                "Failed handshakes.",
                 {"handshakes_failed": "failed", "handshakes_cut": "cut", "peers_refused": "too_many"},
                 "reason",
             ),
-            Metric("protocol_violations_total", "Links ended for what the peer sent.", "protocol_violations"),
-            Metric("peers_slowed_total", "Times that a peer was held to max_message_rate.", "peers_slowed"),
-            Metric("carried_circuits", "Circuits of others that go over this node.", "circuits_carried"),
-            Metric("carried_cells_total", "Cells passed on for them.", "cells_carried"),
+            Metric("protocol_violations_total", "Links closed for a protocol violation.", "protocol_violations"),
+            Metric("peers_slowed_total", "Times a peer was throttled to max_message_rate.", "peers_slowed"),
+            Metric("carried_circuits", "Circuits relayed for other nodes.", "circuits_carried"),
+            Metric("carried_cells_total", "Cells relayed for other nodes.", "cells_carried"),
         ),
     ),
     "onion": Component(
@@ -349,23 +351,23 @@ COMPONENTS = {
         ("Node",),
         reading.onion_router,
         (
-            Metric("packets_sent_total", "Packets sent, those of others among them.", "packets_sent"),
-            Metric("delivered_total", "Messages that were for this node.", "delivered"),
+            Metric("packets_sent_total", "Packets sent, including relayed ones.", "packets_sent"),
+            Metric("delivered_total", "Messages delivered to this node.", "delivered"),
             Metric(
                 "ignored_total",
-                "Messages for this node that no handler got.",
+                "Messages for this node that reached no handler.",
                 {"repeated": "repeated", "unreadable": "unreadable"},
                 "reason",
             ),
             Metric(
                 "cover_packets_total",
-                "Packets to itself that hide when it has something to say.",
+                "Cover traffic: packets that the node sends to itself.",
                 {"cover_sent": "sent", "cover_returned": "returned"},
                 "direction",
             ),
             Metric(
                 "packets_lost_total",
-                "Packets that did not go on.",
+                "Packets that were not forwarded.",
                 {
                     "unreachable": "unreachable",
                     "crowded_out": "crowded_out",
@@ -375,12 +377,12 @@ COMPONENTS = {
                 },
                 "reason",
             ),
-            Metric("refused_total", "Packets that could not be opened.", "refused", "reason"),
+            Metric("refused_total", "Packets that could not be unwrapped.", "refused", "reason"),
             Metric("circuits_opened_total", "Circuits opened by this node.", "circuits_opened"),
             Metric("circuits_broken_total", "Circuits that broke.", "circuits_broken"),
             Metric(
                 "circuits_joined_total",
-                "Circuits of others that came to this node.",
+                "Circuits of other nodes that this node joined.",
                 {"circuits_accepted": "destination", "circuits_extended": "relay"},
                 "role",
             ),
@@ -393,22 +395,22 @@ COMPONENTS = {
         ("Relay",),
         reading.relay,
         (
-            Metric("passages", "Links that go over the relay.", "passages"),
-            Metric("accepted_total", "Callers.", "accepted"),
-            Metric("opened_total", "Links begun.", "opened"),
+            Metric("passages", "Links currently relayed.", "passages"),
+            Metric("accepted_total", "Connections accepted.", "accepted"),
+            Metric("opened_total", "Relayed links opened.", "opened"),
             Metric(
                 "failed_total",
-                "Callers that got no link.",
+                "Connections that could not be relayed.",
                 {"refused": "refused", "unreachable": "unreachable"},
                 "reason",
             ),
-            Metric("bytes_total", "Bytes passed on.", "bytes"),
+            Metric("bytes_total", "Bytes relayed.", "bytes"),
         ),
     ),
 }
 """By the word after `peercore_` in the names of their metrics."""
 
-UP = Metric("up", "1 while the component can be asked for its figures: it is neither closed nor broken.", "up")
+UP = Metric("up", "1 while the component is readable: neither closed nor broken.", "up")
 """Of every component, with the labels `component` and `name`."""
 
 
@@ -418,5 +420,5 @@ def kinds_of(thing: Any) -> list[str]:
     kinds = [kind for kind, component in COMPONENTS.items() if not classes.isdisjoint(component.classes)]
     if not kinds:
         known = sorted({name for component in COMPONENTS.values() for name in component.classes})
-        raise TypeError(f"a {type(thing).__name__} has no figures; what has: {', '.join(known)}")
+        raise TypeError(f"a {type(thing).__name__} has no metrics; expected one of: {', '.join(known)}")
     return kinds

@@ -20,26 +20,26 @@ _SPAN_S = 60.0
 
 
 class Growth:
-    """By how much a component's counters have grown in the last minute or two, or since they were looked at before."""
+    """The increase of a component's counters in the last minute or two, or since the previous check."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._marks: list[tuple[float, Mapping[str, Any]]] = []
 
     def note(self, figures: Mapping[str, Any]) -> None:
-        """Take the figures of now. Those of more than a minute ago are what later ones are compared with."""
+        """Record the current figures, at most once a minute, as a baseline for later ones."""
         now = self._clock()
         if not self._marks or now - self._marks[-1][0] >= _SPAN_S:
             self._marks = [*self._marks[-1:], (now, figures)]
 
     def of(self, counter: str, figures: Mapping[str, Any]) -> int:
-        """How many more there are of what `counter` counts; of all it counts, if that is a mapping."""
+        """Return the increase of `counter`; of its sum, if it is a mapping."""
         grown = _total(figures.get(counter, 0)) - _total(self._marks[0][1].get(counter, 0))
         return max(grown, 0)  # a component that was restarted begins at 0
 
     @property
     def span(self) -> str:
-        """Since when, for a sentence."""
+        """The period covered, as a phrase."""
         return f"in the last {self._clock() - self._marks[0][0]:.0f} s"
 
 
@@ -51,7 +51,7 @@ Judge = Callable[[Mapping[str, Any], Growth], Iterator[str]]
 
 
 class Rule(NamedTuple):
-    """component: kind it is about. status: what it makes of it. judge: yields a sentence for each reason."""
+    """component: the kind it applies to. status: the resulting state. judge: yields a sentence for each reason."""
 
     component: str
     status: str
@@ -85,18 +85,18 @@ def reasons(kind: str, figures: Mapping[str, Any], growth: Growth) -> Iterator[t
 
 def _nearly_full(what: str, count: int, limit: int | None) -> Iterator[str]:
     if limit and count >= NEARLY_FULL * limit:
-        yield f"{count} {what}, {limit} may"
+        yield f"{count} {what} (limit {limit})"
 
 
 @_rule(DEGRADED, "rate_limiter")
 def _many_callers(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """callers in `acquire()` reach 80 % of `max_waiters`"""
-    yield from _nearly_full("callers wait for their turn", figures["waiting"], figures["max_waiters"])
+    yield from _nearly_full("callers are waiting", figures["waiting"], figures["max_waiters"])
 
 
 @_rule(UNHEALTHY, "queue")
 def _not_written(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """its file takes no transaction within half a second"""
+    """its file accepts no transaction within half a second"""
     if figures.get("write_error"):
         yield f"nothing can be stored: {figures['write_error']}"
 
@@ -109,29 +109,29 @@ def _long_backlog(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "queue")
 def _rejected_when_full(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were refused or deleted because it was full, lately"""
+    """messages were recently refused or dropped because it was full"""
     lost = growth.of("refused_full", figures) + growth.of("dropped_oldest", figures)
     if lost:
-        yield f"{lost} messages found it full {growth.span}"
+        yield f"{lost} messages were refused or dropped {growth.span}"
 
 
 @_rule(DEGRADED, "queue")
 def _given_up(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were given up, lately"""
+    """messages recently failed permanently"""
     if dead := growth.of("dead", figures):
-        yield f"{dead} messages were given up {growth.span}"
+        yield f"{dead} messages failed permanently {growth.span}"
 
 
 @_rule(UNHEALTHY, "delivery")
 def _not_delivering(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """it does not run"""
+    """it is not running"""
     if not figures["running"]:
-        yield "it does not run: nothing is delivered"
+        yield "it is not running: nothing is delivered"
 
 
 @_rule(DEGRADED, "delivery")
 def _failing_file(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """operations on the queue's file failed, lately"""
+    """operations on the queue's file recently failed"""
     if errors := growth.of("queue_errors", figures):
         yield f"{errors} operations on the queue's file failed {growth.span}"
 
@@ -139,27 +139,27 @@ def _failing_file(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 @_rule(DEGRADED, "message_queue")
 def _long_queue(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """waiting messages reach 80 % of `max_queue_size`"""
-    yield from _nearly_full("messages wait", figures["waiting"], figures["max_queue_size"])
+    yield from _nearly_full("messages are waiting", figures["waiting"], figures["max_queue_size"])
 
 
 @_rule(DEGRADED, "message_queue", "multi_hop")
 def _not_started(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages wait, and nothing was started that would send them"""
+    """messages are queued and sending was not started"""
     waiting = figures["waiting"] if "waiting" in figures else figures["queue_size"]
     if waiting and not figures["running"]:
-        yield f"{waiting} messages wait, and nothing is running that would send them"
+        yield f"{waiting} messages are queued and sending was not started"
 
 
 @_rule(DEGRADED, "message_queue")
 def _discarded(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were given up, lately"""
+    """messages recently failed permanently"""
     if discarded := growth.of("discarded", figures):
-        yield f"{discarded} messages were given up {growth.span}"
+        yield f"{discarded} messages failed permanently {growth.span}"
 
 
 @_rule(DEGRADED, "registry")
 def _refuses(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """entries of others were refused, lately"""
+    """remote entries were recently refused"""
     if refused := growth.of("rejected", figures):
         kinds = ", ".join(f"{reason} {count}" for reason, count in sorted(figures["rejected"].items()) if count)
         yield f"{refused} entries were refused {growth.span} (since its start: {kinds})"
@@ -169,12 +169,12 @@ def _refuses(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 def _silent(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """other nodes are known, and gossip was not started"""
     if figures["known_nodes"] and not figures["running"]:
-        yield f"{figures['known_nodes']} nodes hear nothing of it: gossip does not run"
+        yield f"gossip is not running, but {figures['known_nodes']} nodes are known"
 
 
 @_rule(DEGRADED, "registry")
 def _gossip_dropped(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """callbacks did not get messages to other nodes done, lately"""
+    """gossip messages were recently dropped"""
     if dropped := growth.of("dropped_messages", figures):
         yield f"{dropped} messages to other nodes were dropped {growth.span}"
 
@@ -196,10 +196,10 @@ def _open_breaker(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "websocket")
 def _disconnected(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages wait for a peer whose WebSocket is not open"""
+    """messages are queued for a peer whose WebSocket is not open"""
     for peer_id, of_peer in figures.items():
         if of_peer["queued"] and not of_peer["connected"]:
-            yield f"{of_peer['queued']} messages wait for peer {peer_id!r}, which is {of_peer['state']}"
+            yield f"{of_peer['queued']} messages are queued for peer {peer_id!r}, which is {of_peer['state']}"
 
 
 @_rule(UNHEALTHY, "router")
@@ -217,37 +217,37 @@ def _many_hops_wait(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]
 
 @_rule(DEGRADED, "node")
 def _no_link(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """something waits to be sent, and there are peers without a live link"""
+    """data is queued and some peers have no live link"""
     missing = figures["peers"] - figures["linked"]
     if missing and figures["waiting_bytes"]:
-        yield f"{missing} of {figures['peers']} peers have no live link, and {figures['waiting_bytes']} bytes wait"
+        yield f"{missing} of {figures['peers']} peers have no live link; {figures['waiting_bytes']} bytes are queued"
 
 
 @_rule(DEGRADED, "node")
 def _gave_up(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """what waited for a peer was given up, lately"""
+    """messages queued for an unreachable peer were recently dropped"""
     if times := growth.of("peers_given_up", figures):
-        yield f"what waited for a peer that stayed away was given up {times} times {growth.span}"
+        yield f"messages queued for an unreachable peer were dropped {times} times {growth.span}"
 
 
 @_rule(DEGRADED, "node")
 def _busy(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """running handlers reach 80 % of `max_handlers`"""
-    yield from _nearly_full("handlers run", figures["handlers_running"], figures["max_handlers"])
+    yield from _nearly_full("handlers are running", figures["handlers_running"], figures["max_handlers"])
 
 
 @_rule(DEGRADED, "onion")
 def _crowded(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """packets were dropped for want of room, lately"""
+    """packets were recently dropped because a queue was full"""
     if crowded := growth.of("crowded_out", figures):
-        yield f"{crowded} packets found no room {growth.span}"
+        yield f"{crowded} packets were dropped from a full queue {growth.span}"
 
 
 @_rule(DEGRADED, "relay")
 def _unreachable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """peers could not be reached for a caller, lately"""
+    """target peers were recently unreachable"""
     if unreachable := growth.of("unreachable", figures):
-        yield f"{unreachable} callers wanted peers that could not be reached {growth.span}"
+        yield f"{unreachable} connections could not reach their target peer {growth.span}"
 
 
 def state_named(status: object) -> str | None:

@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from peercore.queue.blocking_call import Question
+from peercore.queue.blocking_call import BlockingCall
 
 _TIMEOUT_S = 0.5
 """For a large file to be counted, and as long for other processes to release their locks."""
@@ -24,8 +24,8 @@ class FileCounts:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._question: Question | None = None
-        self._asked_at = self._again_at = 0.0
+        self._call: BlockingCall | None = None
+        self._started_at = self._next_count_at = 0.0
         self._last: dict[str, int] = {}
 
     def of(self, queue: Any) -> dict[str, int]:
@@ -38,21 +38,21 @@ class FileCounts:
             self._lock.release()
 
     def _count(self, queue: Any) -> dict[str, int]:
-        if self._question is None:
-            if time.monotonic() < self._again_at:
+        if self._call is None:
+            if time.monotonic() < self._next_count_at:
                 return self._last
-            self._asked_at = time.monotonic()
-            self._question = Question(queue._engine, "stats", queue._factory)
+            self._started_at = time.monotonic()
+            self._call = BlockingCall(queue._engine, "stats", queue._factory)
         try:
-            found = self._question.answer(_TIMEOUT_S)
+            found = self._call.result(_TIMEOUT_S)
         except TimeoutError:
             return self._last
         except BaseException:
-            self._question = None
+            self._call = None
             raise
-        self._question = None
-        took = time.monotonic() - self._asked_at
-        self._again_at = time.monotonic() + _PAUSE_FACTOR * took if took > _SLOW_S else 0.0
+        self._call = None
+        took = time.monotonic() - self._started_at
+        self._next_count_at = time.monotonic() + _PAUSE_FACTOR * took if took > _SLOW_S else 0.0
         self._last = {"pending": found.pending, "delivered": found.delivered, "failed": found.failed}
         return self._last
 
@@ -61,10 +61,10 @@ def write_error(queue: Any) -> str:
     """Say why an open queue cannot store anything now, "" if it can: its writer is given an empty transaction."""
     if queue._engine is None or queue._options.read_only:
         return ""
-    question = Question(queue._engine, "open")
+    call = BlockingCall(queue._engine, "open")
     try:
-        question.answer(_TIMEOUT_S)
+        call.result(_TIMEOUT_S)
     except Exception as error:  # sqlite3's, or a timeout
-        question.withdraw()
+        call.cancel()
         return str(error) or type(error).__name__
     return ""

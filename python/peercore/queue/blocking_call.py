@@ -1,4 +1,4 @@
-"""Answers of the queue's engine for threads that have no event loop running: they wait."""
+"""Blocking calls of the queue's engine, for threads without a running event loop."""
 
 from __future__ import annotations
 
@@ -11,33 +11,33 @@ from peercore import _core
 
 
 class _NoLoop:
-    """What a driver needs of an event loop, where no task awaits its futures."""
+    """The part of an event loop that `LoopIo` needs when no task awaits its futures."""
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         callback()
 
 
-class Question:
-    """The engine's `operation`, under way from now on. For one thread at a time."""
+class BlockingCall:
+    """Starts an operation of the engine. Not thread-safe."""
 
     def __init__(self, engine: _core.QueueEngine, operation: str, *args: Any) -> None:
         loop: Any = _NoLoop()
-        self._loop, self._io = loop, _core.LoopIo(loop)  # the driver refers to its loop only weakly
-        self._answer, self._ticket = getattr(engine, operation)(self._io, *args)
+        self._loop, self._io = loop, _core.LoopIo(loop)  # LoopIo holds only a weak reference to its loop
+        self._future, self._ticket = getattr(engine, operation)(self._io, *args)
 
-    def answer(self, timeout: float) -> Any:
-        """Return the answer, or raise its error. TimeoutError after `timeout` seconds; it may be asked for again."""
-        arrivals = select.poll()
-        arrivals.register(self._io.fileno(), select.POLLIN)
-        end = time.monotonic() + timeout
-        while not self._answer.done():
-            left = end - time.monotonic()
+    def result(self, timeout: float) -> Any:
+        """Return the result or raise its error. Raises TimeoutError after `timeout` seconds, and may be retried."""
+        poller = select.poll()
+        poller.register(self._io.fileno(), select.POLLIN)
+        deadline = time.monotonic() + timeout
+        while not self._future.done():
+            left = deadline - time.monotonic()
             if left <= 0:
-                raise TimeoutError(f"no answer within {timeout:g} s")
-            if arrivals.poll(1000 * left):
+                raise TimeoutError(f"no response within {timeout:g} s")
+            if poller.poll(1000 * left):
                 self._io.drain()
-        return self._answer.result()
+        return self._future.result()
 
-    def withdraw(self) -> None:
-        """Do without an answer. What has not begun never will."""
+    def cancel(self) -> None:
+        """Discard the result, and cancel the operation unless it has started."""
         _core.withdraw_queue_call(self._io, self._ticket)

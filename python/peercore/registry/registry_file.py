@@ -37,8 +37,8 @@ logger = get_logger("services.registry")
 LOCK_TIMEOUT_S = 10.0
 """How long a save waits for another process's save."""
 _LOCK_POLL_S = 0.01
-_ABANDONED_S = 60.0  # a temporary file of this age was left by a killed process
-_NO_LOCKS = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
+_STALE_TEMP_FILE_S = 60.0  # a temporary file of this age was left by a killed process
+_LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
 _CLOSED = -1
 _INNERMOST_OBJECT = re.compile(rb"\{[^{}]*\}")
 
@@ -246,7 +246,7 @@ class RegistryFile:
         self._swept = True
         for path in self._folder.glob(f"{self._name}.*-*.tmp"):
             with contextlib.suppress(OSError):
-                if path.stat().st_mtime < time.time() - _ABANDONED_S:
+                if path.stat().st_mtime < time.time() - _STALE_TEMP_FILE_S:
                     path.unlink()
 
     # -- who wrote the file
@@ -304,16 +304,16 @@ def _as_text(stamp: Stamp) -> bytes:
 
 
 def _wait_for_lock(fd: int, path: Path) -> None:
-    give_up = time.monotonic() + LOCK_TIMEOUT_S
+    deadline = time.monotonic() + LOCK_TIMEOUT_S
     while True:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if time.monotonic() >= give_up:
+            if time.monotonic() >= deadline:
                 raise TimeoutError(f"another process has held {path} for {LOCK_TIMEOUT_S:g} s") from None
             time.sleep(_LOCK_POLL_S)
         except OSError as error:
-            if error.errno not in _NO_LOCKS:
+            if error.errno not in _LOCKS_UNSUPPORTED:
                 raise
             logger.warning("%s: this file system has no locks; other processes are noticed, not kept out", path)
             return

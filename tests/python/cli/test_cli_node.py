@@ -82,7 +82,7 @@ def test_ping_tells_who_answers_and_how_fast(shown: Shown) -> None:
     code, output, _ = run("ping", shown.address, "--count", "3")
     assert code == 0
     assert output.startswith(shown.peer_id)
-    assert "3 answers" in output
+    assert "3 responses" in output
 
 
 def test_its_identity_stays(shown: Shown, tmp_path: Path) -> None:

@@ -74,7 +74,7 @@ def test_wrong_usage(arguments):
 
 def client(**tally) -> traffic.Client:
     made = traffic.Client("c", "does", "127.0.1.1", "/message", 1.0, lambda n: "/message", tally.pop("good"))
-    made.first_sent, made.first_answered, made.last_sent, made.last_answered = 0.0, 0.01, 10.0, 10.01
+    made.first_sent, made.first_response, made.last_sent, made.last_response = 0.0, 0.01, 10.0, 10.01
     for name, value in tally.items():
         setattr(made, name, value)
     return made
@@ -98,7 +98,7 @@ def test_the_demo_checks_itself(tally, says):
 
 
 @pytest.mark.parametrize(
-    ("answer", "fault"),
+    ("response", "fault"),
     [
         (Response(429, {"retry-after": "1"}), None),
         (Response(429, {}), "without a valid Retry-After"),
@@ -106,9 +106,9 @@ def test_the_demo_checks_itself(tally, says):
         (Response(500, {}), "status 500"),
     ],
 )
-def test_answers_are_judged(answer, fault):
+def test_responses_are_checked(response, fault):
     one = client(good=False)
-    one._count(7, answer)
+    one._count(7, response)
     assert (one.errors == []) is (fault is None)
     assert fault is None or fault in one.errors[0]
 
@@ -254,16 +254,16 @@ def a_cluster(**changes) -> cluster.Cluster:
     before, after = cluster.expected(), cluster.expected(without="west")
     made = {
         "before": dict.fromkeys(cluster.AGENTS, before),
-        "after": dict.fromkeys(cluster.living(), after),
+        "after": dict.fromkeys(cluster.survivors(), after),
         "met_s": 0.3,
-        "noticed_s": dict.fromkeys(cluster.living(), 2.9),
+        "noticed_s": dict.fromkeys(cluster.survivors(), 2.9),
     }
     for name, change in changes.items():
         made[name] = {**made[name], **change}
     return cluster.Cluster(**made)
 
 
-def test_what_the_nodes_should_answer():
+def test_what_the_nodes_should_list():
     assert cluster.expected()["review"] == ["nora", "sven", "willa"]
     assert cluster.expected(without="west")["paint"] == ["sven"]
     assert all(cluster.expected(without="west").values()), "every capability outlives the killed node"
@@ -273,10 +273,10 @@ def test_what_the_nodes_should_answer():
     ("changes", "says"),
     [
         ({}, None),
-        ({"before": {"south": {"review": ["sven"]}}}, "south did not get to know all agents"),
-        ({"after": {"north": cluster.expected()}}, "north does not answer with just the living"),
-        ({"after": {"north": {**cluster.expected(without="west"), "plan": []}}}, "north does not answer with just the"),
-        ({"noticed_s": {"south": 1.0}}, "south gave up the agents of west after 40 s"),
+        ({"before": {"south": {"review": ["sven"]}}}, "south did not discover all agents"),
+        ({"after": {"north": cluster.expected()}}, "north does not list exactly the surviving"),
+        ({"after": {"north": {**cluster.expected(without="west"), "plan": []}}}, "north does not list exactly the"),
+        ({"noticed_s": {"south": 1.0}}, "south expired the agents of west after only 40 s"),
     ],
 )
 def test_the_third_act_checks_itself(changes, says):
@@ -302,8 +302,8 @@ def test_clocks_of_the_act_agree_and_run_faster():
 def test_a_node_that_cannot_be_asked_is_noticed():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-    with pytest.raises(ProcessFailed, match=f"port {port} does not answer"):
-        cluster.ask(port)
+    with pytest.raises(ProcessFailed, match=f"port {port} does not respond"):
+        cluster.fetch_listing(port)
 
 
 def test_a_node_that_fails_is_noticed(tmp_path):
@@ -330,12 +330,12 @@ def the_calls(called: str = "clara", **changes) -> calls.Calls:
     ("changes", "says"),
     [
         ({}, None),
-        ({"wrong": 1}, "anna calling clara: 1 answers were not for it"),
-        ({"called": "boris", "failed": 2}, "anna calling boris: 2 calls failed although both were there"),
+        ({"wrong": 1}, "anna calling clara: 1 responses came from the wrong agent"),
+        ({"called": "boris", "failed": 2}, "anna calling boris: 2 calls failed although both were running"),
         ({"states": ["closed"]}, "never opened"),
-        ({"refused": 3}, "spared it too few calls"),
-        ({"since": 0}, "no answers at the end"),
-        ({"states": ["closed", "open"]}, "no answers at the end"),
+        ({"refused": 3}, "refused too few calls"),
+        ({"since": 0}, "no responses at the end"),
+        ({"states": ["closed", "open"]}, "no responses at the end"),
     ],
 )
 def test_the_fourth_act_checks_itself(changes, says):

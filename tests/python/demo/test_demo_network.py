@@ -15,7 +15,7 @@ WAYS = {"writer": "link", "checker": "link", "archive": "HTTP"}
 
 def an_act(ways: dict[str, str] = WAYS, filed: int = network.PIECES, **changes: Any) -> network.Network:
     """An act in which all went well, but for `changes`."""
-    whole = {"reports": list(range(network.PIECES)), "answers": network.QUESTIONS}
+    whole = {"reports": list(range(network.PIECES)), "answers": network.REQUESTS}
     return network.Network(Outcome(filed, ways, 0.1, 0.5), **{**whole, **changes})
 
 
@@ -27,7 +27,7 @@ def an_act(ways: dict[str, str] = WAYS, filed: int = network.PIECES, **changes: 
         ({"filed": network.PIECES - 1}, "1 pieces of work were refused by archive"),
         ({"reports": list(range(1, network.PIECES))}, "archive lacks 1 pieces of work"),
         ({"reports": [0, *range(network.PIECES)]}, "archive has 1 pieces of work twice"),
-        ({"answers": 97}, "3 questions of archive were not answered"),
+        ({"answers": 97}, "3 requests of archive got no correct response"),
     ],
     ids=["fine", "way", "refused", "lost", "twice", "unanswered"],
 )

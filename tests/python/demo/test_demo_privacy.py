@@ -9,22 +9,22 @@ import pytest
 
 from peercore.demo import privacy
 
-HEARD = {str(number): 1 for number in range(1, privacy.QUESTIONS + 1)}
+HEARD = {str(number): 1 for number in range(1, privacy.REQUESTS + 1)}
 
 
 @pytest.mark.parametrize(
     ("changes", "says"),
     [
         ({}, None),
-        ({"answered": 390}, "10 questions were not answered"),
-        ({"heard": {**HEARD, "7": 2}}, "1 questions came twice"),
-        ({"senders": ["", "alice"]}, "bob knows who asked"),
+        ({"answered": 390}, "10 requests got no correct response"),
+        ({"heard": {**HEARD, "7": 2}}, "1 requests came twice"),
+        ({"senders": ["", "alice"]}, "bob knows the sender"),
         ({"met": True}, "had a link between them"),
     ],
     ids=["fine", "unanswered", "twice", "known", "met"],
 )
 def test_the_seventh_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
-    whole = {"answered": privacy.QUESTIONS, "heard": HEARD, "senders": [""], "met": False, "seconds": 1.0}
+    whole = {"answered": privacy.REQUESTS, "heard": HEARD, "senders": [""], "met": False, "seconds": 1.0}
     act = privacy.Privacy(**{**whole, **changes})
     assert act.problems() == [] if says is None else says in " ".join(act.problems())
     assert json.loads(json.dumps(act.as_dict()))["problems"] == act.problems()

@@ -18,7 +18,7 @@ from rich.console import Console
 
 from peercore.cli import main
 from peercore.demo import acts, traffic, view
-from peercore.demo.process import undisturbed
+from peercore.demo.process import deferred_interrupt
 from peercore.demo.stage import Stage
 
 
@@ -148,7 +148,7 @@ def test_ctrl_c_waits_until_a_process_is_known() -> None:
     steps = []
 
     def start() -> None:
-        with undisturbed():
+        with deferred_interrupt():
             signal.raise_signal(signal.SIGINT)
             steps.append("started")
 

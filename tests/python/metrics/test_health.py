@@ -45,7 +45,7 @@ async def test_a_locked_file_stores_nothing(tmp_path: Path) -> None:
         other.execute("ROLLBACK")
         other.close()
         assert health["status"] == "unhealthy"
-        assert health["reasons"] == ["orders: nothing can be stored: no answer within 0.5 s"]
+        assert health["reasons"] == ["orders: nothing can be stored: no response within 0.5 s"]
         assert monitor.health()["status"] == "healthy"
         path.rename(tmp_path / "elsewhere")
         assert monitor.health()["reasons"] == [f"orders: the file is gone: {path}"]
@@ -61,8 +61,8 @@ async def test_messages_given_up_are_news_for_a_while(tmp_path: Path) -> None:
             message_id = await queue.enqueue("a", "b", "note", number, max_retries=1)
         await queue.mark_failed(message_id, "gone")
         backlog, dead = monitor.health()["reasons"]
-        assert backlog == "orders: 4 messages are pending, 5 may"
-        assert re.fullmatch(r"orders: 1 messages were given up in the last \d+ s", dead)
+        assert backlog == "orders: 4 messages are pending (limit 5)"
+        assert re.fullmatch(r"orders: 1 messages failed permanently in the last \d+ s", dead)
 
 
 async def test_an_open_breaker_a_stopped_worker_and_refused_entries(tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ async def test_an_open_breaker_a_stopped_worker_and_refused_entries(tmp_path: Pa
     worker = DeliveryWorker(queue, lambda _: True)
     pool.register_peer("shop", "http://127.0.0.1:1", failure_threshold=1, max_retries=1)
     monitor = metrics.Monitor(http=pool, worker=worker, cluster=cluster)
-    assert monitor.health()["reasons"] == ["worker: it does not run: nothing is delivered"]
+    assert monitor.health()["reasons"] == ["worker: it is not running: nothing is delivered"]
     with pytest.raises(OSError, match="refused"):
         await pool.get("shop", "/")
     cluster.on_gossip("there", {"type": "gossip_entries", "entries": [{}, {}]})
@@ -79,7 +79,7 @@ async def test_an_open_breaker_a_stopped_worker_and_refused_entries(tmp_path: Pa
     breaker, _, refused, silent = health["reasons"]
     assert breaker == "http: the circuit breaker of peer 'shop' is open; it has opened 1 times"
     assert refused.startswith("cluster: 2 entries were refused in the last 0 s (since its start: ")
-    assert silent == "cluster: 1 nodes hear nothing of it: gossip does not run"
+    assert silent == "cluster: gossip is not running, but 1 nodes are known"
     states = {name: each["status"] for name, each in health["components"].items()}
     assert states == {"http": "degraded", "worker": "unhealthy", "cluster": "degraded"}
     await pool.stop()
@@ -92,11 +92,11 @@ async def test_a_peer_without_a_link_that_something_waits_for() -> None:
         node.add_peer(identity(2).peer_id, "tcp://127.0.0.1:1")
         sending = node.post(identity(2).peer_id, "note", "hello")
         (reason,) = monitor.health()["reasons"]
-        assert re.fullmatch(r"node: 1 of 1 peers have no live link, and \d+ bytes wait", reason)
+        assert re.fullmatch(r"node: 1 of 1 peers have no live link; \d+ bytes are queued", reason)
         with pytest.raises(ConnectionError):
             await sending
         (reason,) = monitor.health()["reasons"]
-        assert "given up 1 times" in reason
+        assert "dropped 1 times" in reason
 
 
 def test_a_peer_that_is_forgotten_during_the_look() -> None:
@@ -123,16 +123,16 @@ def test_agents_that_cannot_be_saved(tmp_path: Path) -> None:
 
 
 FULL = {
-    "rate_limiter": ({"waiting": 8, "max_waiters": 10}, "8 callers wait for their turn, 10 may"),
+    "rate_limiter": ({"waiting": 8, "max_waiters": 10}, "8 callers are waiting (limit 10)"),
     "message_queue": (
         {"waiting": 9, "max_queue_size": 10, "running": True, "discarded": 0},
-        "9 messages wait, 10 may",
+        "9 messages are waiting (limit 10)",
     ),
-    "multi_hop": ({"queue_size": 10, "max_queue_size": 10, "running": True}, "10 messages are queued, 10 may"),
+    "multi_hop": ({"queue_size": 10, "max_queue_size": 10, "running": True}, "10 messages are queued (limit 10)"),
     "router": ({"has_peer_service": False}, "it has no peer service to send with"),
     "websocket": (
         {"b": {"circuit_state": "closed", "queued": 3, "connected": False, "state": "failed"}},
-        "3 messages wait for peer 'b', which is failed",
+        "3 messages are queued for peer 'b', which is failed",
     ),
 }
 
@@ -144,16 +144,20 @@ def test_what_is_nearly_full_or_stands_still(kind: str) -> None:
 
 
 GROWING = {
-    "queue": ("refused_full", "3 messages found it full", {"messages": {}, "max_messages": None}),
+    "queue": ("refused_full", "3 messages were refused or dropped", {"messages": {}, "max_messages": None}),
     "delivery": ("queue_errors", "3 operations on the queue's file failed", {"running": True}),
     "registry": (
         "dropped_messages",
         "3 messages to other nodes were dropped",
         {"known_nodes": 0, "running": False},
     ),
-    "message_queue": ("discarded", "3 messages were given up", {"waiting": 0, "max_queue_size": 1, "running": True}),
-    "onion": ("crowded_out", "3 packets found no room", {}),
-    "relay": ("unreachable", "3 callers wanted peers that could not be reached", {}),
+    "message_queue": (
+        "discarded",
+        "3 messages failed permanently",
+        {"waiting": 0, "max_queue_size": 1, "running": True},
+    ),
+    "onion": ("crowded_out", "3 packets were dropped from a full queue", {}),
+    "relay": ("unreachable", "3 connections could not reach their target peer", {}),
 }
 
 
@@ -185,12 +189,12 @@ def test_the_document_lists_every_rule() -> None:
 async def test_over_http(tmp_path: Path) -> None:
     limiter = TokenBucketRateLimiter()
     monitor = metrics.Monitor(api=limiter)
-    answer = await ask(monitor.asgi_app(), "/health")
-    assert (answer.status, answer.json()["status"]) == (200, "healthy")
+    response = await ask(monitor.asgi_app(), "/health")
+    assert (response.status, response.json()["status"]) == (200, "healthy")
     worker = DeliveryWorker(PersistentOfflineQueue(str(tmp_path / "queue.db")), lambda _: True)
     monitor.add(worker=worker)
-    answer = await ask(monitor.asgi_app(), "/health")
-    assert (answer.status, answer.json()["reasons"]) == (503, ["worker: it does not run: nothing is delivered"])
+    response = await ask(monitor.asgi_app(), "/health")
+    assert (response.status, response.json()["reasons"]) == (503, ["worker: it is not running: nothing is delivered"])
     assert (await ask(monitor.asgi_app(), "/other")).status == 404
     text = await ask(monitor.asgi_app(), "/metrics")
     assert (text.status, text.headers["content-type"].split(";")[0]) == (200, "text/plain")

@@ -181,7 +181,7 @@ def test_a_name_belongs_to_one_component() -> None:
 
 
 def test_other_objects_are_refused() -> None:
-    with pytest.raises(TypeError, match="a dict has no figures; what has: DeliveryWorker, "):
+    with pytest.raises(TypeError, match="a dict has no metrics; expected one of: DeliveryWorker, "):
         metrics.Monitor(api={})
 
 
