@@ -241,6 +241,15 @@ class MemoryStore(Generic[_Entry]):
             retry = self.next_retry()
             return Claim(entries, "more" if self._ready else "", None if retry is None else retry.due)
 
+    def claim_next(self, owner: str, previous: _Entry) -> _Entry | None:
+        """Claim the entry behind `previous`, if it is due and no other lane is."""
+        with self.lock:
+            lane = previous.lane
+            if len(self._ready) != 1 or lane not in self._ready or (self._timers and self._timers[0][0] <= self.now()):
+                return None
+            self.lease(lane, owner)
+            return self.take(lane, owner)
+
     async def renew(self, owner: str, messages: list[Any], lease_s: float, alone: bool = False) -> list[str]:
         return [entry.message_id for entry in messages if entry.lane.owner is owner]
 

@@ -24,6 +24,7 @@ from peercore.outbox.store import Message, SendResult, Store, Verdict
 _T = TypeVar("_T")
 
 _OUTCOMES = {"delivered": Outcome.DONE, "dead": Outcome.DONE, "retry": Outcome.RETRY, "lost": Outcome.LOST}
+_MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 _store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
 
@@ -42,13 +43,15 @@ class Settings:
     cleanup_s: float | None = None
     send_timeout_s: float | None = None
     drain_timeout_s: float | None = None  # the grace period of `stop`
+    claim_next: Callable[[str, Any], Message | None] | None = None  # see MemoryStore; for leases that never expire
 
 
 class Outbox:
     """Delivers from a store on the running loop, from its construction until it is stopped.
 
-    One task claims, and there is one for each send and for each release or renewal of leases. Only a send or a hook can
-    be cancelled, so no lease is left behind. Cancelling the claiming task, as a loop that shuts down does, aborts.
+    One task claims, and there is one for each send (or run of sends, with `claim_next`) and for each release or renewal
+    of leases. Only a send or a hook can be cancelled, so no lease is left behind. Cancelling the claiming task, as a
+    loop that shuts down does, aborts.
 
     Calls of the store are repeated while it fails. An outage is logged once as it begins and once as it ends.
     `counters` is added to. `request_stop`, `abort` and `wait` may be used from any thread.
@@ -318,6 +321,22 @@ class Outbox:
         self._advance()
 
     async def _deliver(self, lease: Lease) -> None:
+        """Deliver a message, and the recipient's next ones while `claim_next` has any: a task and a claim cost more."""
+        await self._deliver_one(lease)
+        if (claim_next := self._settings.claim_next) is None:
+            return
+        for _ in range(_MAX_SENDS_PER_TASK - 1):
+            # A stop from another thread has called `unwatch`, but sets `is_stopping` only in the next loop iteration.
+            if self.is_stopping or not self._watching or not self.schedule.may_continue(lease):
+                return
+            if (message := claim_next(lease.owner, lease.message)) is None:
+                return
+            self._sends[lease].guard()
+            self.schedule.continue_with(lease, message)
+            self._counters["claimed"] += 1
+            await self._deliver_one(lease)
+
+    async def _deliver_one(self, lease: Lease) -> None:
         """Send a message, record the result and report it. Sets `lease.outcome`."""
         if lease.until <= self._store.now():  # the loop was blocked since this task was made
             return

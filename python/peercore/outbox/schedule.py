@@ -204,6 +204,8 @@ class Schedule:
         return not (self._recipients or self._scans_left or self._changed or self._request)
 
     def _next_request(self) -> ClaimRequest | None:
+        if not (self._changed or self._scans_left):
+            return None
         if self.in_order:
             room = self.concurrency - len(self._recipients)
         else:
@@ -275,6 +277,16 @@ class Schedule:
                 send.append(lease)
                 self._update(recipient_id)
         return Started(send, release, expired)
+
+    def may_continue(self, lease: Lease) -> bool:
+        """Whether a send that has ended may keep its slot for the recipient's next message."""
+        return lease.outcome is Outcome.DONE and self.in_flight <= self.concurrency and not self.waiting
+
+    def continue_with(self, lease: Lease, message: Message) -> None:
+        """Reuse the lease and its slot for the recipient's next message, which its owner has just claimed."""
+        self._latest.pop(lease.message.message_id, None)
+        self._latest[message.message_id] = lease
+        lease.message, lease.phase, lease.outcome = message, Phase.SENDING, Outcome.UNSENT
 
     def finished(self, lease: Lease, outcome: Outcome) -> list[Lease]:
         """End a send, and return the leases to release: its own, or those that it holds back."""

@@ -289,7 +289,13 @@ class MessageQueue:
                     current.request_stop()
 
         self._store.watch(follow_changes)
-        settings = Settings("MessageQueue", logger, lambda entry, *_: self._report(entry), self.concurrency)
+        settings = Settings(
+            "MessageQueue",
+            logger,
+            lambda entry, *_: self._report(entry),
+            self.concurrency,
+            claim_next=self._store.claim_next,
+        )
         outbox = self._outbox = Outbox(self._store, self._sender(send_func), settings, Counter())
         try:
             await outbox.wait()

@@ -302,3 +302,45 @@ async def test_a_send_function_that_never_waits_lets_the_loop_run():
     await queue._process_queue(send)
     ticker.cancel()
     assert ticks >= 10
+
+
+async def test_a_backlog_is_sent_in_order_by_few_tasks_and_starves_no_other_target():
+    queue, sent, tasks, done = MessageQueue(concurrency=1), [], set(), asyncio.Event()
+
+    async def send(target_id, message_type, payload):
+        sent.append(payload["n"])
+        tasks.add(asyncio.current_task())
+        if payload["n"] == 4:
+            await queue.enqueue("other", "m", {"n": "other"})
+        if payload["n"] == 99:
+            done.set()
+        return True
+
+    for number in range(100):
+        await queue.enqueue("busy", "m", {"n": number})
+    await queue.start_retry_processor(send)
+    await asyncio.wait_for(done.wait(), 10)
+    await queue.stop_retry_processor()
+    assert sent == [*range(5), "other", *range(5, 100)]
+    assert 3 < len(tasks) < 10
+
+
+async def test_a_stop_from_another_thread_ends_a_backlog_of_sends_that_never_wait():
+    queue, sent, stopped = MessageQueue(), [], asyncio.Event()
+
+    async def send(target_id, message_type, payload):
+        sent.append(payload["n"])
+        if payload["n"] == 2:
+            stopper = threading.Thread(target=lambda: asyncio.run(queue.stop_retry_processor()))
+            stopper.start()
+            stopper.join(10)
+            stopped.set()
+        return True
+
+    for number in range(10):
+        await queue.enqueue("t", "m", {"n": number})
+    await queue.start_retry_processor(send)
+    processor = queue._retry_task
+    await asyncio.wait_for(stopped.wait(), 10)
+    await asyncio.wait([processor], timeout=10)
+    assert (sent, queue.get_queue_size()) == ([0, 1, 2], 7)
