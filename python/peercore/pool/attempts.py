@@ -329,7 +329,11 @@ class _Hop:
             raise errors.InvalidRedirect(str(error), location) from None
         self.params = []
         if origin is not None:
-            self.target, self.cookies = self.peer.native_at(self.call, origin), None
+            target = self.peer.native_at(self.call, origin)
+            if self.target.secure and not target.secure and self.peer.tls_for(self.call).get("spki_pins"):
+                text = f"refused the redirect to {location}: without TLS the peer's spki_pins cannot be checked"
+                raise (await import_errors()).InvalidRedirect(text, location)
+            self.target, self.cookies = target, None
             self._drop_headers(CREDENTIALS.__contains__)
         if userinfo:
             self._drop_headers("authorization".__eq__)
