@@ -369,6 +369,8 @@ class WebSocketConnectionPool:
         cancel(self._reconnect_tasks.pop(peer_id, None))
         if peer_id not in self._configs:
             raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
+        if ssl is not None and self._configs[peer_id].endpoint_url.lower().startswith("ws:"):
+            logger.warning("Peer %s has a ws:// URL, which is not encrypted: ssl= applies only to wss://", peer_id)
         options = {"headers": headers, "subprotocols": subprotocols, "ssl": ssl}
         reopen = self._reopen[peer_id] = Reopen(options, turned_away=self._reopen.get(peer_id, Reopen()).turned_away)
         if self._link(peer_id) is None:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import socket
+import ssl
 
 import pytest
 from starlette.websockets import WebSocketDisconnect
@@ -64,6 +65,16 @@ async def connected_pool(server, *, handler=None, peer=None, **options):
     pool.register_peer("p", server.url, handler, **(peer or {}))
     await pool.connect("p")
     return pool
+
+
+async def test_a_context_for_a_plain_url_is_warned_of(server, caplog):
+    pool = WebSocketConnectionPool()
+    pool.register_peer("p", server.url)
+    await pool.connect("p")
+    assert "not encrypted" not in caplog.text
+    await pool.connect("p", ssl=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    assert "Peer p has a ws:// URL, which is not encrypted" in caplog.text
+    await pool.disconnect("p")
 
 
 async def test_connects_sends_and_receives(server):
