@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
+from peercore import _core
 from peercore.base.json_stream import JsonStream
 from peercore.cli.failures import complain
 from peercore.cli.queue_file import QueueFileError
@@ -22,7 +23,12 @@ _CONTENT = ("sender_id", "recipient_id", "message_type", "payload")  # what make
 
 
 def exported(record: Record) -> Record:
-    """Return a record as `export` writes it: marked if it is a damaged or foreign row, which `import` would refuse."""
+    """Return a record as `export` writes it: marked if it is a damaged or foreign row, which `import` would refuse.
+
+    The row id goes last. That tells the record from one of release 0.5, which marked nothing, and 0.5 still reads it.
+    """
+    record = dict(record)
+    record["id"] = record.pop("id")
     try:
         normalized(record)
     except ValueError:
@@ -99,7 +105,7 @@ def _batches(source: IO[bytes], name: str) -> Iterator[list[tuple[int, Record]]]
                 line = begun
                 if not isinstance(value, dict):
                     raise ValueError(f"expected an object with a message's columns, got {reprlib.repr(value)}")
-                record = normalized({column: _value(each) for column, each in value.items()})
+                record = _read({column: _value(each) for column, each in value.items()}, f"{name}, line {line}")
                 batch.append((begun, record))
                 size, line = size + len(str(record["payload"])), None
                 if len(batch) == _BATCH_ROWS or size >= _BATCH_BYTES:
@@ -108,6 +114,18 @@ def _batches(source: IO[bytes], name: str) -> Iterator[list[tuple[int, Record]]]
     except ValueError as error:
         raise QueueFileError(f"{name}, line {line or stream.line}: {error}; nothing was imported") from None
     yield batch
+
+
+def _read(record: Record, where: str) -> Record:
+    """Return the normalized record. A damaged row in an export of release 0.5 is copied, with a warning."""
+    try:
+        return normalized(record)
+    except ValueError as error:
+        if tuple(record) != _core.RECORD_COLUMNS:
+            raise
+        copy = normalized({**record, VERBATIM: True})
+        complain("queue import", f"{where}: {error}; it is kept as it was exported")
+        return copy
 
 
 def _value(value: Any) -> Any:

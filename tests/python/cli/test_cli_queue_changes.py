@@ -294,12 +294,22 @@ def test_import_of_a_missing_file_fails_and_makes_no_queue(capsys, tmp_path):
     ],
     ids=str,
 )
-def test_import_takes_whatever_export_writes(capsys, tmp_path, odd):
+@pytest.mark.parametrize("of_0_5", [False, True])
+def test_import_takes_whatever_export_writes(capsys, tmp_path, odd, of_0_5):
     path = make_file(tmp_path / "queue.db", {"message_id": "m", **odd})
     source = tmp_path / "lines.jsonl"
-    source.write_text(exported(capsys, path))
+    assert call(*(["ls", "--json"] if of_0_5 else ["export"]), path) == 0  # release 0.5 exported what `ls` lists
+    source.write_text(capsys.readouterr().out)
     assert call("import", tmp_path / "copy.db", source) == 0
+    assert (f"line 1: {next(iter(odd))} is" in capsys.readouterr().err) == of_0_5
     assert rows(tmp_path / "copy.db", "*") == rows(path, "*")
+
+
+def test_import_refuses_an_export_that_was_edited_wrongly(capsys, file, tmp_path):
+    source = tmp_path / "lines.jsonl"
+    source.write_text(exported(capsys, file).replace('"pending"', '"pendign"'))
+    assert call("import", tmp_path / "copy.db", source) == 1
+    assert "status is 'pendign'" in capsys.readouterr().err
 
 
 TYPED = {"message_id": "m", "sender_id": "alice", "recipient_id": "bob", "message_type": "note", "payload": "{}"}
