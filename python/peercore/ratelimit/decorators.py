@@ -38,8 +38,9 @@ def rate_limit(
     """Return a decorator that limits how often each client may call a function.
 
     The function stays what it is to FastAPI and Starlette: an endpoint, a WebSocket endpoint, a stream or a dependency.
-    Generator functions stay generator functions. Any other becomes a coroutine function, which runs a plain `def` in
-    the thread pool when it serves a request, and in place otherwise.
+    Generator functions stay generator functions; awaiting a call of one checks at once and returns the generator. Any
+    other becomes a coroutine function, which runs a plain `def` in the thread pool when it serves a request, and in
+    place otherwise.
 
     The client is that of the Request or WebSocket among the arguments. Where the function takes none, or is a
     generator, its signature gains a keyword that FastAPI fills in. Calls outside a request share the client "unknown".

@@ -6,6 +6,7 @@ import contextlib
 import functools
 import inspect
 import sys
+import types
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from typing import Any, Protocol
 
@@ -78,7 +79,57 @@ def checked(func: Function, check: Check) -> Function:
         elif not any(_is_connection(parameter.annotation) for parameter in signature.parameters.values()):
             signature = _with_dependency(signature, hidden, None)
         wrapper.__signature__ = signature
-    return wrapper  # type: ignore[no-any-return]
+    if wrapper is coroutine:
+        return coroutine
+    function = functools.update_wrapper(_GeneratorFunction(wrapper), wrapper)
+    function.awaited = coroutine  # type: ignore[attr-defined]
+    return function
+
+
+class _GeneratorFunction(functools.partial[Any]):
+    """A generator function whose calls can also be awaited, as in v1.2. To `inspect` a partial is what it wraps."""
+
+    awaited: Function
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        items = self.func(*args, **kwargs)
+        kind = _AwaitableGenerator if inspect.isgenerator(items) else _AwaitableAsyncGenerator
+        return kind(items, functools.partial(self.awaited, *args, **kwargs))
+
+    def __get__(self, instance: Any, owner: Any = None) -> Any:
+        return self if instance is None else types.MethodType(self, instance)
+
+
+class _Awaitable:
+    """Iterating checks at the first item. Awaiting checks at once, and returns the function's own generator."""
+
+    def __init__(self, items: Any, awaited: Function) -> None:
+        self._items, self._awaited = items, awaited
+
+    def __await__(self) -> Any:
+        return self._awaited().__await__()
+
+
+class _AwaitableGenerator(_Awaitable, Generator[Any, Any, Any]):
+    def send(self, value: Any) -> Any:
+        return self._items.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._items.throw(*error)
+
+    def close(self) -> Any:
+        return self._items.close()
+
+
+class _AwaitableAsyncGenerator(_Awaitable, AsyncGenerator[Any, Any]):
+    def asend(self, value: Any) -> Any:
+        return self._items.asend(value)
+
+    def athrow(self, *error: Any) -> Any:
+        return self._items.athrow(*error)
+
+    def aclose(self) -> Any:
+        return self._items.aclose()
 
 
 def _layers(func: Any) -> Iterator[Any]:

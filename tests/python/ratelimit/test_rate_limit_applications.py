@@ -173,6 +173,25 @@ async def test_generators_outside_a_request():
         await anext(async_numbers())
 
 
+async def test_awaiting_a_generator_checks_at_once_and_returns_it():
+    class Feed:
+        @rate_limit(1, 1)
+        def numbers(self):
+            yield 1
+
+        @rate_limit(1, 5)
+        @rate_limit(1, 2)
+        async def async_numbers(self):
+            yield 1
+
+    feed = Feed()
+    assert list(await feed.numbers()) == [1]
+    assert [n async for n in await feed.async_numbers()] == [n async for n in feed.async_numbers()] == [1]
+    for refused in (feed.numbers, feed.async_numbers):
+        with pytest.raises(HTTPException):
+            await refused()
+
+
 async def test_a_plain_function_outside_a_request_stays_in_its_thread():
     assert (await rate_limit()(item)(1)).on_loop
 
