@@ -75,8 +75,8 @@ def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str])
 def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> None:
     """Replace a copied address with the registry's current one. An address that the user has set since then stays."""
     before = copied.pop(peer)
-    entry = registry.find_by_id(peer) if hasattr(registry, "find_by_id") else None
-    listed = getattr(entry, "endpoint", None)
+    find = getattr(registry, "find_by_id", None) or getattr(registry, "get_entry", None)  # a DistributedRegistry's
+    listed = getattr(find(peer), "endpoint", None) if find else None
     if isinstance(listed, str) and listed not in ("", before) and _addresses(service).get(peer) == before:
         if _is_node(service):
             moves.follow(service, peer, listed)

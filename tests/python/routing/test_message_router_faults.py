@@ -13,6 +13,7 @@ from router_peers import Peers, hang, refuse, router_for
 
 from peercore import Node
 from peercore.services import registry as own_registry
+from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.message_router import MessageRouter, RoutingStrategy
 
 ANYCAST, BROADCAST, MULTICAST = RoutingStrategy.ANYCAST, RoutingStrategy.BROADCAST, RoutingStrategy.MULTICAST
@@ -157,15 +158,18 @@ async def test_an_address_from_the_registry_follows_the_registry(strategy: Routi
     assert service.peers["c"] == "http://proxy"
 
 
-async def test_a_direct_message_of_a_node_follows_an_agent_that_has_moved(tmp_path: Any) -> None:
+@pytest.mark.parametrize("distributed", [False, True])
+async def test_a_node_follows_an_agent_that_has_moved(tmp_path: Any, distributed: bool) -> None:
     async with Node(identity(1)) as node:
         router = MessageRouter(node)
-        router.registry = own_registry.ServiceRegistry(str(tmp_path), auto_save=False)
+        local = own_registry.ServiceRegistry(str(tmp_path), auto_save=False)
+        router.registry = DistributedRegistry("here") if distributed else local
+        register = router.registry.register_local if distributed else local.register_async
         got: list[Any] = []
-        for strategy in (MULTICAST, RoutingStrategy.DIRECT, RoutingStrategy.DIRECT):
+        for strategy in (MULTICAST, RoutingStrategy.DIRECT, BROADCAST):
             async with Node(identity(2)) as agent:
                 agent.on("message", lambda message: got.append(message.payload))
-                router.registry.register(agent.peer_id, "Agent", agent.addresses[0], ["cap"])
+                await register(agent.peer_id, "Agent", agent.addresses[0], ["cap"])
                 sending = router.route_message({"n": len(got)}, strategy, agent.peer_id, "cap")
                 assert (await asyncio.wait_for(sending, 10)).recipients == [agent.peer_id]
             while agent.peer_id in node.links:  # a lost link has no event
