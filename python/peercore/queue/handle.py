@@ -241,7 +241,10 @@ class QueueHandle:
 
 
 def _running_io() -> _core.LoopIo:
-    return loop_io.borrow(asyncio.get_running_loop())
+    try:
+        return loop_io.borrow(asyncio.get_running_loop())
+    except OSError as error:  # out of file descriptors: callers of a queue catch sqlite3's errors
+        raise sqlite3.OperationalError(f"unable to open database file: {error}") from error
 
 
 def _sum(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:

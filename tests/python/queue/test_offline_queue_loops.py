@@ -3,6 +3,8 @@
 import asyncio
 import contextvars
 import gc
+import resource
+import sqlite3
 import threading
 import weakref
 
@@ -278,3 +280,16 @@ async def test_results_are_collected(queue):
         await pending(queue)
     gc.collect()
     assert len(gc.get_objects()) - before < 50
+
+
+async def test_no_file_descriptor_left_is_an_error_of_sqlite(queue_path):
+    queue = PersistentOfflineQueue(queue_path)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        with pytest.raises(sqlite3.OperationalError, match="Too many open files"):
+            await queue.initialize()
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    async with queue:
+        assert await queue.enqueue("alice", "bob", "note", {})
