@@ -111,7 +111,7 @@ def services_folder(path: Path | None) -> str | None:
 
 def _verdict(path: Path | None, checks: list[dict[str, Any]], warnings: list[str]) -> str:
     if failed := [check["name"] for check in checks if not check["ok"]]:
-        return f"FAILED: {', '.join(failed)}."
+        return f"FAILED: {', '.join(failed)}.".replace("stack found", "no stack found")
     if path is None:
         return "peercore works here. No stack was checked; name its folder to check one."
     if unchecked := sum(usage.NOT_READ in text or text.startswith(usage.CANNOT_TELL) for text in warnings):

@@ -111,7 +111,7 @@ def test_doctor_fails_on_a_folder_without_a_stack(capsys, tmp_path):
     assert call("doctor", str(tmp_path)) == 1
     printed = capsys.readouterr().out
     assert "no v1.2 services" in printed
-    assert printed.endswith("Verdict: FAILED: stack found.\n")
+    assert printed.endswith("Verdict: FAILED: no stack found.\n")
 
 
 def test_doctor_without_a_folder_says_that_it_checked_no_stack(capsys):
