@@ -81,8 +81,9 @@ def checked(func: Function, check: Check) -> Function:
         wrapper.__signature__ = signature
     if wrapper is coroutine:
         return coroutine
-    function = functools.update_wrapper(_GeneratorFunction(wrapper), wrapper)
-    function.awaited = coroutine  # type: ignore[attr-defined]
+    function = _GeneratorFunction(wrapper)
+    functools.update_wrapper(function, wrapper)
+    function.awaited = coroutine
     return function
 
 
