@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import _core
-from peercore.base.url import ascii_url, parse_url
+from peercore.base.url import ascii_url, parse_url, scheme_of
 from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.call import Call, Timeouts
@@ -78,6 +78,8 @@ class Peer:
     def _connect_to(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
         config, options = self.config, self.options
         try:
+            if scheme_of(url) == "https" and not hasattr(verify := tls.get("verify", True), "__bool__"):
+                raise TypeError(f"verify must be True or False, got {verify!r}; give authorities as ca_file=")
             return _core.HttpPeer(
                 ascii_url(url),
                 raise_for_status=options.raise_for_status,

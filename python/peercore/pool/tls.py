@@ -27,7 +27,9 @@ def client_tls(given: dict[str, Any]) -> dict[str, Any]:
     """Return the TLS keywords of `register_peer` as the native client takes them. None stands for the default."""
     tls = {name: os.fsdecode(value) if name in _FILES else value for name, value in given.items() if value is not None}
     if "spki_pins" in tls:
-        tls["spki_pins"] = tuple(bytes.fromhex(pin) if isinstance(pin, str) else bytes(pin) for pin in tls["spki_pins"])
+        pins = tls["spki_pins"]
+        pins = [pins] if pins and isinstance(pins, (str, bytes)) else pins
+        tls["spki_pins"] = tuple(bytes.fromhex(pin) if isinstance(pin, str) else bytes(pin) for pin in pins)
     return tls
 
 

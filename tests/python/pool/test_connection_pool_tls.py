@@ -122,12 +122,19 @@ async def test_names_unchecked(pool: PooledConnectionManager, authority: Authori
         assert await pool.get(PEER, "/", ssl=context) == OK
 
 
+@pytest.mark.parametrize("verify", ["false", "ca.pem", Path("ca.pem")], ids=repr)
+async def test_verify_takes_no_text(pool: PooledConnectionManager, verify: Any) -> None:
+    pool.register_peer(PEER, "https://127.0.0.1:1", verify=verify)
+    with pytest.raises(TypeError, match=r"verify must be True or False, got .*ca_file="):
+        await pool.get(PEER, "/")
+
+
 async def test_pins(pool: PooledConnectionManager, authority: Authority, certificate: Certificate) -> None:
     with ScriptedServer(tls_script(certificate)) as server:
         trusted = {"ca_file": str(authority.ca_file)}
         register(pool, server, spki_pins=[bytes(32), certificate.spki_sha256], **trusted)
         assert await pool.get(PEER, "/") == OK
-        register(pool, server, spki_pins=[certificate.spki_sha256.hex()], **trusted)
+        register(pool, server, spki_pins=certificate.spki_sha256.hex(), **trusted)
         assert await pool.get(PEER, "/") == OK
         register(pool, server, spki_pins=[bytes(32)], **trusted)
         with pytest.raises(aiohttp.ClientConnectorCertificateError, match=r"(?i)pin|public key"):
