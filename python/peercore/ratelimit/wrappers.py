@@ -79,7 +79,7 @@ def checked(func: Function, check: Check) -> Function:
         elif not any(_is_connection(parameter.annotation) for parameter in signature.parameters.values()):
             signature = _with_dependency(signature, hidden, None)
         wrapper.__signature__ = signature
-    if wrapper is coroutine:
+    if not (is_generator or is_async_generator):
         return coroutine
     function = _GeneratorFunction(wrapper)
     functools.update_wrapper(function, wrapper)
