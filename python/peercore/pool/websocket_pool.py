@@ -15,6 +15,7 @@ from typing import Any, Optional
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
+from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.pool import websocket_flush
 from peercore.pool.breaker import CircuitBreaker
@@ -369,7 +370,7 @@ class WebSocketConnectionPool:
         cancel(self._reconnect_tasks.pop(peer_id, None))
         if peer_id not in self._configs:
             raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
-        if ssl is not None and self._configs[peer_id].endpoint_url.lower().startswith("ws:"):
+        if ssl is not None and scheme_of(self._configs[peer_id].endpoint_url) == "ws":
             logger.warning("Peer %s has a ws:// URL, which is not encrypted: ssl= applies only to wss://", peer_id)
         options = {"headers": headers, "subprotocols": subprotocols, "ssl": ssl}
         reopen = self._reopen[peer_id] = Reopen(options, turned_away=self._reopen.get(peer_id, Reopen()).turned_away)
