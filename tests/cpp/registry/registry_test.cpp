@@ -14,7 +14,6 @@ namespace {
 
 using namespace testing;
 using ::testing::ElementsAre;
-using ::testing::IsEmpty;
 
 Registry::Slot put(Registry& registry, const Values& values) {
   return registry.put(key_of(values.entity_id), values.entry().view());
