@@ -26,20 +26,27 @@ def find_logged_fields() -> Iterator[tuple[str, str]]:
     """Yield where a log call is and a field that it gives."""
     package = Path(peercore.__file__).parent
     for path in package.rglob("*.py"):
-        tree = ast.parse(path.read_text())
-        for call in ast.walk(tree):
-            if not (isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr in LEVELS):
+        for node in ast.walk(ast.parse(path.read_text())):
+            fields = fields_in(node)
+            if fields is None or ast.unparse(fields).partition("(")[0] in ("extra", "_log_fields"):
                 continue
-            for argument in call.keywords:
-                if argument.arg == "extra":
-                    fields = argument.value
-                    if isinstance(fields, ast.Call):  # of a function in the same file, which returns them
-                        (function,) = [each for each in tree.body if getattr(each, "name", "") == fields.func.id]
-                        fields = function.body[-1].value
-                    assert isinstance(fields, ast.Dict), f"{path}:{call.lineno}"
-                    for key in fields.keys:
-                        assert isinstance(key, ast.Constant), f"{path}:{call.lineno}"
-                        yield f"{path.relative_to(package)}:{call.lineno}", key.value
+            assert isinstance(fields, ast.Dict), f"{path}:{node.lineno}"
+            for key in filter(None, fields.keys):  # None stands for `**`
+                yield f"{path.relative_to(package)}:{node.lineno}", ast.literal_eval(key)
+
+
+def fields_in(node: ast.AST) -> ast.expr | None:
+    """Return the fields of a log call, a variable `extra`, or of a function `_log_fields`."""
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in LEVELS:
+        return next((each.value for each in node.keywords if each.arg == "extra"), None)
+    if isinstance(node, ast.Call) and ast.unparse(node.func) == "self._log":  # the outbox's takes them as keywords
+        names = [ast.Constant(each.arg) for each in node.keywords if each.arg not in (None, "exc_info")]
+        return ast.Dict(names, names)
+    if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "extra" and isinstance(node.value, ast.Dict):
+        return node.value
+    if isinstance(node, ast.FunctionDef) and node.name == "_log_fields":
+        return node.body[-1].value
+    return None
 
 
 @functools.cache
