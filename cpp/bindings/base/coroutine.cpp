@@ -675,9 +675,9 @@ Ref awaited_iterator(PyObject* object) {
   if (PyCoro_CheckExact(object) || Py_TYPE(object) == coroutine_type()) {
     return Ref::share(object);
   }
-  const PyAsyncMethods* methods = Py_TYPE(object)->tp_as_async;
-  if (methods != nullptr && methods->am_await != nullptr) {
-    return Ref::steal(methods->am_await(object));
+  const PyAsyncMethods* async = Py_TYPE(object)->tp_as_async;
+  if (async != nullptr && async->am_await != nullptr) {
+    return Ref::steal(async->am_await(object));
   }
   if (PyGen_CheckExact(object)) {  // of a function under types.coroutine
     const Ref code = Ref::steal(PyObject_GetAttrString(object, "gi_code"));

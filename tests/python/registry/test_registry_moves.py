@@ -117,7 +117,7 @@ async def test_a_v1_2_node_learns_the_address_of_one_that_restarted_with_an_empt
             await nodes[-1].register_local("x", "X", endpoint, [])
         for _ in range(2):
             await theirs._do_gossip_round()
-        assert theirs.get_entry("x").endpoint == endpoints[0]
+        assert theirs.get_entry("x").endpoint == endpoints[0], (theirs.get_entry("x"), nodes[-1].get_entry("x"))
 
 
 @pytest.mark.parametrize("strategy", ["anycast", "multicast"])
