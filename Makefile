@@ -227,9 +227,10 @@ sanitize-address: | deps-check
 	@cmake --build build/asan/cpp
 	$(call ctest_run,build/asan/cpp) $(QUICK_CTEST)
 
-# Left out: tests that measure memory, because a sanitizer's own memory would be measured with it; and, below, the tests
-# with other packages' keys, because cffi and pyo3 leave memory behind at the end of the process.
-NOT_SANITIZED := -m "not rss and not slow and not soak"
+# Left out: tests that measure memory, because a sanitizer's own memory would be measured with it; the one that uses up
+# all file descriptors, because UBSAN needs a pipe to check a vtable; and, below, the tests with other packages' keys,
+# because cffi and pyo3 leave memory behind at the end of the process.
+NOT_SANITIZED := -m "not rss and not slow and not soak" -k "not no_file_descriptor_left"
 sanitized_pytest = LD_PRELOAD=$$(clang-$(CLANG) -print-file-name=libclang_rt.asan-$$(uname -m).so) PYTHONMALLOC=malloc \
   ASAN_OPTIONS=detect_leaks=1 UBSAN_OPTIONS=print_stacktrace=1 \
   LSAN_OPTIONS=suppressions=$(CURDIR)/tests/leak_suppressions.txt:print_suppressions=0 \
