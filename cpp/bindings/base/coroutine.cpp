@@ -179,6 +179,7 @@ PyObject* get_frame(PyObject* object, void* /*unused*/) {
   if (frame != nullptr) {
     Py_CLEAR(frame->f_back);                                  // it would be the caller's frame
     frame->f_lasti = self->state == State::created ? -1 : 0;  // how inspect tells created from suspended
+    frame->f_lineno = frame->f_code->co_firstlineno;          // instruction 0 has no line, which tracebacks need
   }
 #endif
   return reinterpret_cast<PyObject*>(frame);

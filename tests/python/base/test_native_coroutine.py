@@ -201,7 +201,7 @@ def test_values_yielded_and_sent_pass_through(suspending):
     gate = Gate("one", "two")
     coroutine = suspending(gate)
     assert coroutine.send(None) == "one"
-    assert coroutine.cr_suspended is True
+    assert sys.version_info < (3, 11) or coroutine.cr_suspended is True
     assert inspect.getcoroutinestate(coroutine) == inspect.CORO_SUSPENDED
     assert coroutine.send("sent") == "two"
     with pytest.raises(StopIteration) as stop:

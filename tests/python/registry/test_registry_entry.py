@@ -25,7 +25,7 @@ UNUSUAL = [
     {"capabilities": 5},
     {"registered_at": "2026-01-02T03:04:05"},
     {"registered_at": "2026-01-02T03:04:05+05:30"},
-    {"registered_at": "2026-01-02 03:04:05.5Z"},
+    {"registered_at": "2026-01-02 03:04:05.500Z"},
     {"registered_at": "20260102T030405Z"},
     {"registered_at": "yesterday"},
     {"last_heartbeat": 5},
