@@ -44,8 +44,11 @@ BUILD_TOOLS = "pip>=26.2" $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproje
 
 DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
   libzstd-dev zlib1g-dev libwslay-dev libsodium-dev libgtest-dev libgmock-dev
-DEBIAN_TEST := nginx-light
-DEBIAN_BENCH := libbenchmark-dev nginx-light wrk nats-server
+DEBIAN_TEST := nginx-light redis-server postgresql nats-server mosquitto rabbitmq-server miniupnpd-nftables \
+  iproute2 nftables
+DEBIAN_BENCH := libbenchmark-dev wrk
+# The system services that these packages bring. Tests start servers of their own.
+SERVICES := nginx redis-server postgresql nats-server mosquitto rabbitmq-server epmd epmd.socket miniupnpd
 DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(DEBIAN_BENCH)
 
 step = @printf '\n==> %s\n' '$(1)'
@@ -69,6 +72,7 @@ QUICK_CTEST := -E '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
 RELEASED_COMMIT := 95972f4
 
 # Installs the packages of its argument that are missing; silent, quick and offline when none is.
+# No service starts meanwhile (policy-rc.d), and those that are new will not start with the machine either.
 define install_debian
 if ! command -v dpkg-query >/dev/null; then \
   echo "Not a Debian system: make sure the equivalents of these are installed: $(1)"; exit 0; \
@@ -84,8 +88,19 @@ if [ "$$(id -u)" != 0 ]; then \
   command -v sudo >/dev/null || { echo "Run as root, or install sudo: apt-get install $${missing[*]}"; exit 1; }; \
   as_root=(sudo "$${as_root[@]}"); \
 fi; \
+new_services=(); \
+if command -v systemctl >/dev/null; then \
+  for service in $(SERVICES); do \
+    [ -n "$$(systemctl is-enabled "$$service" 2>/dev/null | grep -v not-found)" ] || new_services+=("$$service"); \
+  done; \
+fi; \
+if [ ! -e /usr/sbin/policy-rc.d ]; then \
+  trap '"$${as_root[@]}" rm -f /usr/sbin/policy-rc.d' EXIT; \
+  printf '#!/bin/sh\nexit 101\n' | "$${as_root[@]}" install /dev/stdin /usr/sbin/policy-rc.d; \
+fi; \
 "$${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 update -q; \
-"$${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 install -q -y --no-install-recommends "$${missing[@]}"
+"$${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 install -q -y --no-install-recommends "$${missing[@]}"; \
+for service in "$${new_services[@]}"; do "$${as_root[@]}" systemctl -q disable "$$service" 2>/dev/null || true; done
 endef
 
 # A second environment, build/$(1)/venv, on top of the first: what is installed there comes before what that has.
@@ -96,7 +111,7 @@ define venv_on_top
 endef
 
 .PHONY: help demo test test-cpp test-python test-all released soak bench sanitize sanitize-address sanitize-thread \
-        sanitize-python coverage fuzz lint format deps deps-bench deps-check package cpp-tests dist clean FORCE
+        sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package cpp-tests dist clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -114,11 +129,11 @@ test-cpp: cpp-tests  ## C++ unit tests, simulations and fuzz regressions
 	$(call step,C++ unit tests and fuzz regressions)
 	$(call ctest_run,build/unit) $(QUICK_CTEST)
 
-test-python: package  ## pytest over tests/
+test-python: package deps  ## pytest over tests/
 	$(call step,Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
 
-test-all: package cpp-tests released  ## with the slow tests too, then the Python tests under sanitizers
+test-all: package deps cpp-tests released  ## with the slow tests too, then the Python tests under sanitizers
 	$(call step,All C++ tests)
 	$(call ctest_run,build/unit)
 	$(call step,All Python tests)
@@ -133,7 +148,7 @@ build/released/site/peercore: | $(STAMPS)/venv
 	@$(call watched,released,$(VENV_PYTHON) -m pip install -v --disable-pip-version-check --no-build-isolation \
 	  --no-deps --target build/released/site ./build/released/source)
 
-soak: package cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
+soak: package deps cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
 	PEERCORE_SOAK=1 $(call ctest_run,build/unit)
 	$(call step,Long Python tests)
@@ -143,8 +158,11 @@ soak: package cpp-tests  ## long versions of the tests, then all services under 
 
 # --- what is needed ---------------------------------------------------------------------------------------------------
 
-deps:  ## install the Debian packages that demo and test need, where missing
-	@$(call install_debian,$(DEBIAN_BUILD) $(DEBIAN_TEST))
+deps-build:  ## install the Debian packages that the build needs, where missing
+	@$(call install_debian,$(DEBIAN_BUILD))
+
+deps: deps-build  ## and the servers that the tests start; none is left running
+	@$(call install_debian,$(DEBIAN_TEST))
 
 deps-bench: deps
 	@$(call install_debian,$(DEBIAN_BENCH))
@@ -155,7 +173,7 @@ deps-check: deps  ## those of bench, lint, sanitize and fuzz as well
 $(STAMPS)/tools: FORCE
 	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version, sys.argv[1:])' $(BUILD_TOOLS) | { $(keep); }
 
-$(STAMPS)/venv: $(STAMPS)/tools | deps
+$(STAMPS)/venv: $(STAMPS)/tools | deps-build
 	$(call step,Virtual environment $(VENV))
 	@rm -rf $(VENV) build/asan/venv build/bench/venv build/coverage/venv
 	$(PYTHON) -m venv $(VENV)
@@ -180,7 +198,7 @@ $(STAMPS)/package: $(PACKAGE_SOURCES) $(STAMPS)/package-files $(STAMPS)/extra-te
 
 package: $(STAMPS)/package
 
-cpp-tests: | deps
+cpp-tests: | deps-build
 	$(call step,Building the C++ tests)
 	@$(call cmake_configure,build/unit,-DPEERCORE_PYTHON=OFF)
 	@cmake --build build/unit

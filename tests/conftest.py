@@ -54,6 +54,18 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 
 @pytest.fixture(scope="session")
+def namespaces() -> None:
+    """Skip a test that needs network namespaces where none can be made."""
+    from benchmarks.namespaces import NoNamespaces, hosts
+
+    try:
+        with hosts(1):
+            pass
+    except NoNamespaces as error:
+        pytest.skip(f"no network namespaces can be made here: {error}")
+
+
+@pytest.fixture(scope="session")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     """A certificate authority of this run. Its `ca_file` is to be trusted; `issue()` makes certificates."""
     from peercore.bench.certificates import Authority

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from benchmarks.namespaces import FAR, NoNamespaces, pair
 from benchmarks.node.rival_clients import ZENOH, ZenohSender, missing_rivals
 from benchmarks.node.rival_servers import QUERY, TOTAL
 from peercore.bench.baseline import V1_2, find
@@ -27,16 +27,9 @@ from peercore.bench.report import Row
 from peercore.bench.rounds import ResultsDiffer, Samples, nothing_logged
 from peercore.bench.scale import Scale
 
-_HOSTS = ("192.0.2.1", "192.0.2.2")
-"""Of the client and of the server. Reserved for examples (RFC 5737), and known to these namespaces alone."""
-
 POST = f"post, {BYTES} B, TCP between network namespaces, one call for each message"
 TCP_REQUEST = f"request and response, {BYTES} B, TCP between network namespaces, one in flight, p50"
 _UNITS = {POST: "ns", TCP_REQUEST: "µs"}
-
-
-class NoNamespaces(Exception):
-    """Network namespaces cannot be made here. The text says why."""
 
 
 class _NodeOneByOne(NodeSender):
@@ -66,9 +59,9 @@ class _ZenohOneByOne(ZenohSender):
 def tcp_rows(bench: NodeBench) -> list[Row]:
     """Measure `post` and `request` beside v1.2's pool, and beside zenoh's `put` and `get`. Raises ResultsDiffer."""
     try:
-        with namespaces() as (near, far):
-            task = json.dumps([far, str(bench.services.folder), asdict(bench.scale)])
-            command = ["ip", "netns", "exec", near, sys.executable, "-m", __name__, task]
+        with pair() as (near, far):
+            task = json.dumps([far.namespace, str(bench.services.folder), asdict(bench.scale)])
+            command = near.command(sys.executable, "-m", __name__, task)
             done = subprocess.run(command, stdout=subprocess.PIPE, env=without_leak_check(), check=True)
     except NoNamespaces as error:
         note = f"no network namespaces: {error}"
@@ -79,30 +72,6 @@ def tcp_rows(bench: NodeBench) -> list[Row]:
     return [row for name, unit in _UNITS.items() for row in bench.rows(name, unit, samples[name], [ZENOH])]
 
 
-@contextmanager
-def namespaces() -> Iterator[list[str]]:
-    """Give the names of two new namespaces that reach only each other, and remove them. Raises NoNamespaces."""
-    names = [f"peercore-bench-{os.getpid()}-{end}" for end in ("near", "far")]
-    with ExitStack() as stack:
-        for name in names:
-            _ip(f"netns add {name}")
-            stack.callback(_ip, f"netns delete {name}")  # the veth pair goes with it
-        _ip(f"-n {names[0]} link add veth0 type veth peer name veth0 netns {names[1]}")
-        for name, host in zip(names, _HOSTS, strict=True):
-            _ip(f"-n {name} address add {host}/24 dev veth0")
-            _ip(f"-n {name} link set veth0 up")
-        yield names
-
-
-def _ip(arguments: str) -> None:
-    try:
-        subprocess.run(["ip", *arguments.split()], capture_output=True, text=True, check=True)
-    except FileNotFoundError:
-        raise NoNamespaces("apt-get install iproute2") from None
-    except subprocess.CalledProcessError as error:
-        raise NoNamespaces(f"ip {arguments}: {error.stderr.strip()}") from None
-
-
 def _samples(far: str, services: str, scale: dict[str, Any]) -> dict[str, Samples]:
     """Be the client; return the samples of each row."""
     with nothing_logged(), closing(asyncio.new_event_loop()) as loop:
@@ -110,7 +79,7 @@ def _samples(far: str, services: str, scale: dict[str, Any]) -> dict[str, Sample
         clients: dict[str, Sender] = {PEERCORE: _NodeOneByOne(), V1_2: HttpSender(bench.opponent)}
         if ZENOH not in missing_rivals():
             clients[ZENOH] = _ZenohOneByOne()
-        with connected(loop, clients, namespace=far, host=_HOSTS[1]):
+        with connected(loop, clients, namespace=far, host=FAR):
             sides = [bench.one_way_side(name, client) for name, client in clients.items()]
             return {POST: bench.one_way(sides), TCP_REQUEST: bench.requests(clients)}
 

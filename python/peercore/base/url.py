@@ -49,6 +49,15 @@ def parse_url(text: str) -> Url:
     return Url(*_core.parse_url(ascii_url(text).encode()))
 
 
+def without_credentials(text: str) -> str:
+    """Return a URL without user, password and password parameters, for messages. It may be malformed.
+
+    Everything up to the last ``@`` goes, since a password may have been written with ``/`` or ``#`` unescaped.
+    """
+    text = re.sub(r"(?i)([?&]\w*password=)[^&]*", r"\1***", text)
+    return re.sub(r"(?s)^(\s*[\w+.-]+://(?!/)|(?!\s*[\w+.-]+://)).*@", r"\1", text)
+
+
 def ascii_url(text: str) -> str:
     """Return the URL with an international host name in its ``xn--`` form.
 

@@ -1,0 +1,146 @@
+"""Debian's servers on free ports, for benchmarks and tests. Each is a child process with a temporary folder."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from peercore.bench.child_environment import without_preload
+
+_START_TIMEOUT_S = 120.0
+
+
+class Server:
+    """A server's process with its descendants, which can be frozen, killed and started again on the same port."""
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        folder: Path,
+        port: int,
+        url: str,
+        *,
+        user: str | None = None,
+        environment: Mapping[str, str] | None = None,
+        is_ready: Callable[[], bool] | None = None,
+    ) -> None:
+        self.command, self.folder, self.port, self.url = list(command), folder, port, url
+        self._user, self._environment = user, {**without_preload(), **(environment or {})}
+        self._is_ready = is_ready or self._accepts
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start it unless it runs, and wait until it serves. Raises RuntimeError with its output."""
+        if self._process is not None:
+            return
+        log = self.folder / "server.log"
+        with log.open("ab") as output:
+            self._process = subprocess.Popen(
+                self.command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                cwd=self.folder,
+                env=self._environment,
+                user=self._user,
+            )
+        end = time.monotonic() + _START_TIMEOUT_S
+        while not self._is_ready():
+            if self._process.poll() is not None or time.monotonic() > end:
+                self.kill()
+                raise RuntimeError(f"{self.command[0]} did not start:\n{log.read_text(errors='replace')}")
+            time.sleep(0.01)
+
+    def freeze(self) -> None:
+        """Make it silent, with its connections open."""
+        self._signal(signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        """Undo `freeze`."""
+        self._signal(signal.SIGCONT)
+
+    def kill(self) -> None:
+        """``kill -9``."""
+        if self._process is not None:
+            self.freeze()  # so that it neither forks nor notices the end of a child
+            self._signal(signal.SIGKILL)
+            self._process.wait()
+            self._process = None
+
+    def __enter__(self) -> Server:
+        self.start()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.kill()
+
+    def _signal(self, number: signal.Signals) -> None:
+        # Not by process group: PostgreSQL's backends each have their own.
+        if self._process is not None and self._process.poll() is None:
+            for process_id in _with_descendants(self._process.pid):
+                with suppress(ProcessLookupError):
+                    os.kill(process_id, number)
+
+    def _accepts(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+
+def _with_descendants(root: int) -> list[int]:
+    children: dict[int, list[int]] = {}
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            children.setdefault(int(stat.read_bytes().rpartition(b")")[2].split()[1]), []).append(int(stat.parent.name))
+    found = [root]
+    for process_id in found:
+        found += children.get(process_id, ())
+    return found
+
+
+def free_port() -> int:
+    """Return a loopback port that is free now."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def program(name: str, *folders: Path) -> str:
+    """Return the path of a program, which may be outside an ordinary user's PATH. Raises FileNotFoundError."""
+    path = os.pathsep.join([*map(str, folders), os.environ.get("PATH", ""), "/usr/sbin"])
+    if (found := shutil.which(name, path=path)) is None:
+        raise FileNotFoundError(f"{name} is not installed: run `make deps`")
+    return found
+
+
+@contextmanager
+def temporary_folder(user: str | None = None) -> Iterator[Path]:
+    """Give a folder for a server, which belongs to `user`."""
+    with tempfile.TemporaryDirectory(prefix="peercore-server-", ignore_cleanup_errors=True) as folder:
+        if user is not None:
+            shutil.chown(folder, user)
+        yield Path(folder)
+
+
+@contextmanager
+def redis(*options: str) -> Iterator[Server]:
+    """Run Redis without persistence. `options` are its own, such as ``--requirepass``."""
+    port = free_port()
+    command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
+    with temporary_folder() as folder, Server(command, folder, port, f"redis://127.0.0.1:{port}") as server:
+        yield server
+
+
+@contextmanager
+def nats(*options: str) -> Iterator[Server]:
+    """Run nats-server. `options` are its own."""
+    port = free_port()
+    command = [program("nats-server"), "--addr", "127.0.0.1", "--port", str(port), *options]
+    with temporary_folder() as folder, Server(command, folder, port, f"nats://127.0.0.1:{port}") as server:
+        yield server
