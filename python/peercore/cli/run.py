@@ -37,6 +37,13 @@ Options:
   --no-bare       leave the bare names alone (rate_limiter without services.)
   --compat v1.2   old behaviour too, where the native services have changed a
                   default. Default: what the variable PEERCORE_COMPAT says
+  --limiter-store URL
+                  keep the buckets of every rate limiter that names no store in
+                  shm://NAME, redis://HOST or rediss://HOST. Default: what the
+                  variable PEERCORE_LIMITER_STORE says
+  --queue-url URL keep every offline queue that has the default path in
+                  postgresql://HOST/DATABASE. Default: what the variable
+                  PEERCORE_QUEUE_URL says
   -m MODULE       run a module or package, like python -m
   -c CODE         run the text of a program, like python -c
   --help          show this message
@@ -48,11 +55,18 @@ Examples:
   python -m peercore run --module rate_limiter run_agent.py --port 9000
   python -m peercore run --module all --module peer_messaging run_agent.py
   python -m peercore run --compat v1.2 run_agent.py
+  python -m peercore run --limiter-store shm://api run_agent.py
   python -m peercore run -m pytest tests/
 """
 
 _PROGRAM_FAILED = 1
 _USAGE_ERROR = 2  # also what python returns for a script it cannot open
+
+_URL_OPTIONS = {
+    "--limiter-store": ("PEERCORE_LIMITER_STORE", ("shm://", "redis://", "rediss://")),
+    "--queue-url": ("PEERCORE_QUEUE_URL", ("postgresql://", "postgres://")),
+}
+"""option -> the variable that carries it to the program and its workers, and the schemes it takes."""
 
 
 class UsageError(Exception):
@@ -68,6 +82,7 @@ class Command(NamedTuple):
     modules: tuple[str, ...]  # empty: not given
     bare: bool | None  # None: not given
     compat: str | None = None  # None: not given
+    variables: tuple[tuple[str, str], ...] = ()  # for the program's environment
 
 
 class Program(NamedTuple):
@@ -105,6 +120,7 @@ def parse(args: Sequence[str]) -> Command:
     modules: list[str] = []
     bare: bool | None = None
     compat: str | None = None
+    variables: tuple[tuple[str, str], ...] = ()
     rest = list(args)
     while rest:
         word = rest.pop(0)
@@ -114,16 +130,18 @@ def parse(args: Sequence[str]) -> Command:
             modules += _names(_value(word, "--module", rest))
         elif word == "--compat" or word.startswith("--compat="):
             compat = _value(word, "--compat", rest)
+        elif (option := word.partition("=")[0]) in _URL_OPTIONS:
+            variables += (_url_variable(option, _value(word, option, rest)),)
         elif word[:2] in ("-m", "-c"):
             kind = "module" if word[1] == "m" else "code"
-            return Command(kind, _value(word, word[:2], rest), rest, tuple(modules), bare, compat)
+            return Command(kind, _value(word, word[:2], rest), rest, tuple(modules), bare, compat, variables)
         elif word == "--" and rest:
-            return Command("script", rest[0], rest[1:], tuple(modules), bare, compat)
+            return Command("script", rest[0], rest[1:], tuple(modules), bare, compat, variables)
         elif word.startswith("-"):
             hint = "" if word.startswith("--") else ": options of python itself stand before -m peercore"
-            raise UsageError(f"unknown option {word}{hint}")
+            raise UsageError(f"unknown option {option}{hint}")
         else:
-            return Command("script", word, rest, tuple(modules), bare, compat)
+            return Command("script", word, rest, tuple(modules), bare, compat, variables)
     raise UsageError("no program given: -m MODULE, -c CODE or SCRIPT")
 
 
@@ -133,6 +151,15 @@ def _value(word: str, option: str, rest: list[str]) -> str:
     if not rest:
         raise UsageError(f"option {option} needs a value")
     return rest.pop(0)
+
+
+def _url_variable(option: str, url: str) -> tuple[str, str]:
+    variable, schemes = _URL_OPTIONS[option]
+    if not url.startswith(schemes):
+        scheme, separator, _ = url.partition("://")  # the rest may hold a password
+        found = f"the scheme {scheme!r}" if separator and scheme.replace("+", "").isalnum() else "no scheme"
+        raise UsageError(f"option {option} needs a URL that starts with {' or '.join(schemes)}, got {found}")
+    return variable, url
 
 
 def _names(text: str) -> list[str]:
@@ -147,6 +174,7 @@ def _install(command: Command) -> None:
     modules = command.modules or asked_modules
     bare = asked_bare if command.bare is None else command.bare
     compat = (os.environ.get(children.COMPAT) or None) if command.compat is None else command.compat
+    os.environ.update(command.variables)
     peercore.uninstall()  # below another `run` its choice is installed already; this one's counts
     peercore.install(*modules, bare=bare, compat=compat)
     children.export(modules, bare, search_path=_own_search_path(), compat=compat)
