@@ -10,6 +10,7 @@ from benchmarks.curves import curve_rounds, scaling
 from benchmarks.google_benchmark import core_rows
 from benchmarks.rate_limiter.key_memory import RUST, flood_rows, memory_rows
 from benchmarks.rate_limiter.server import server_rows
+from benchmarks.rate_limiter.stores import redis_rows, shm_rows
 from benchmarks.rate_limiter.waiters import cancellation_row, lag_row
 from peercore.bench import rate_limiter as shipped
 from peercore.bench.harness import Parts, installed
@@ -81,6 +82,8 @@ BENCH = shipped.BENCH
 PARTS: Parts = {
     **shipped.PARTS,
     "other libraries": rival_rows,
+    "shared memory": shm_rows,
+    "Redis": redis_rows,
     "whole server": server_rows,
     "memory per idle key": memory_rows,
     "a flood of keys": flood_rows,

@@ -2,14 +2,11 @@
 #include <algorithm>
 #include <cmath>
 #include <iterator>
-#include <limits>
 
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
-#include "base/override_guard.hpp"
 #include "peercore/base/prefetch.hpp"
-#include "ratelimit/rate_limit_config.hpp"
-#include "ratelimit/rate_limiter.hpp"
+#include "ratelimit/rate_limit_request.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -17,92 +14,12 @@ namespace {
 using ratelimit::BucketTable;
 using ratelimit::Decision;
 
-// Watches TokenBucketRateLimiter.get_config, which v1.2 calls through self.
-OverrideGuard guard_;
-
 RateLimiterObject* as_limiter(PyObject* object) noexcept { return reinterpret_cast<RateLimiterObject*>(object); }
-
-// ---- arguments
-
-bool read_cost(PyObject* argument, double& cost) {
-  cost = 1.0;
-  if (argument == nullptr) [[likely]] {
-    return true;
-  }
-  if (!PyLong_Check(argument)) {
-    PyErr_Format(PyExc_TypeError, "cost must be an int, not %.200s", Py_TYPE(argument)->tp_name);
-    return false;
-  }
-  const long value = PyLong_AsLong(argument);
-  if (value < 1 || value > std::numeric_limits<std::int32_t>::max()) {
-    PyErr_Clear();
-    PyErr_Format(PyExc_ValueError, "cost must be between 1 and 2147483647, got %R", argument);
-    return false;
-  }
-  cost = static_cast<double>(value);
-  return true;
-}
-
-// The configuration for a key as v1.2 finds it: the argument when truthy, else get_config(key). Inlined by force, like
-// the steps below: the calls between them would cost 5 % of a check.
-[[gnu::always_inline]] inline Ref config_for(RateLimiterObject* self, PyObject* key, PyObject* argument) {
-  if (argument != nullptr && argument != Py_None) {
-    const int truthy = PyObject_IsTrue(argument);
-    if (truthy != 0) {
-      return truthy > 0 ? Ref::share(argument) : Ref();
-    }
-  }
-  PyObject* object = reinterpret_cast<PyObject*>(self);
-  if (!guard_.pristine(Py_TYPE(object), self->dict) || !PyDict_CheckExact(self->configs) ||
-      self->default_config == nullptr) [[unlikely]] {
-    const Ref get_config = Ref::steal(PyObject_GetAttrString(object, "get_config"));
-    return get_config ? Ref::steal(PyObject_CallOneArg(get_config.get(), key)) : Ref();
-  }
-  if (PyDict_GET_SIZE(self->configs) != 0) {
-    if (PyObject* own = PyDict_GetItemWithError(self->configs, key)) {
-      return Ref::share(own);
-    }
-    if (PyErr_Occurred() != nullptr) {
-      return {};
-    }
-  }
-  return Ref::share(self->default_config);
-}
-
-// Callers waiting in acquire() come first: while a key has waiters, no other check takes its tokens.
-[[gnu::always_inline]] inline bool check_waiters(RateLimiterObject* self, PyObject* key, bool& has_waiters) {
-  has_waiters = false;
-  if (PyDict_GET_SIZE(self->wait_queues) == 0) [[likely]] {
-    return true;
-  }
-  const Ref found = Ref::share(PyDict_GetItemWithError(self->wait_queues, key));
-  if (!found) {
-    return PyErr_Occurred() == nullptr;
-  }
-  const Ref waiting = Ref::steal(PyObject_CallMethod(found.get(), "serve_due", nullptr));
-  const int truth = waiting ? PyObject_IsTrue(waiting.get()) : -1;
-  has_waiters = truth > 0;
-  return truth >= 0;
-}
 
 // ---- requests
 
-// One request with everything that could run Python code already done.
-struct Request {
-  KeyView key;
-  ResolvedConfig config;
-  Ref config_object;
-  Seconds now{0.0};
-  bool timed = false;  ///< `now` has been read
-  double cost = 1.0;
-  bool has_waiters = false;
-
-  // Behind waiters a request asks for more than any bucket holds, so it is denied and counted like any other.
-  [[nodiscard]] double asked() const noexcept { return has_waiters ? std::numeric_limits<double>::infinity() : cost; }
-};
-
 // A clock callable runs before the key enters the ring, because it may use this limiter itself.
-bool read_callable_clock(RateLimiterObject* self, Request& request) {
+bool read_callable_clock(RateLimiterObject* self, LimitRequest& request) {
   if (self->clock != nullptr && !request.timed) [[unlikely]] {
     request.timed = read_clock(self, request.now);
     return request.timed;
@@ -110,14 +27,15 @@ bool read_callable_clock(RateLimiterObject* self, Request& request) {
   return true;
 }
 
-void read_system_clock(RateLimiterObject* self, Request& request) {
+void read_system_clock(RateLimiterObject* self, LimitRequest& request) {
   if (!request.timed) {
     request.timed = read_clock(self, request.now);
   }
 }
 
 // The key comes last: entering the ring is the one step that has to be undone when a later one fails.
-[[gnu::always_inline]] inline bool prepare(RateLimiterObject* self, PyObject* key, PyObject* config, Request& request) {
+[[gnu::always_inline]] inline bool prepare(RateLimiterObject* self, PyObject* key, PyObject* config,
+                                           LimitRequest& request) {
   request.config_object = config_for(self, key, config);
   return request.config_object && resolve_config(request.config_object.get(), request.config) &&
          check_waiters(self, key, request.has_waiters) && read_callable_clock(self, request) &&
@@ -125,46 +43,12 @@ void read_system_clock(RateLimiterObject* self, Request& request) {
 }
 
 // A refused key is in no table; an object in the ring must not stay behind for it.
-std::nullptr_t refuse(RateLimiterObject* self, const Request& request, const Error& error) {
+std::nullptr_t refuse(RateLimiterObject* self, const LimitRequest& request, const Error& error) {
   if (!self->state->table.peek(request.key)) {
     self->state->ring.forget(request.key);
     self->state->ring.settle();
   }
   return raise(error);
-}
-
-// ---- the info dict
-
-PyObject* retry_after(const RateLimiterObject* self, const Request& request, const Decision& decision) {
-  const auto& config = request.config.native;
-  const auto& rules = self->state->table.rules();
-  if (self->integer_retry_after) {
-    return PyLong_FromLongLong(ratelimit::integer_retry_after(decision.bucket, config, rules, request.cost));
-  }
-  constexpr double kMinRetryAfter = 0.1;  // the tokens may be there already, reserved for waiters
-  const Seconds wait = ratelimit::wait_for(decision.bucket, config, rules, request.cost);
-  return PyFloat_FromDouble(std::max(ratelimit::round_up_to_tenth(wait), kMinRetryAfter));
-}
-
-PyObject* make_result(RateLimiterObject* self, const Request& request, const Decision& decision) {
-  const auto remaining = decision.admitted ? static_cast<long>(std::max(decision.bucket.tokens, 0.0)) : 0L;
-  const double reset_at = to_epoch(self, decision.bucket.window_start) + request.config.native.window.count();
-  InfoValues values;
-  values.remaining = Ref::steal(PyLong_FromLong(remaining));
-  values.reset_at = Ref::steal(PyFloat_FromDouble(reset_at));
-  if (!decision.admitted) {
-    values.retry_after = Ref::steal(retry_after(self, request, decision));
-  }
-  if (!values.remaining || !values.reset_at || (!decision.admitted && !values.retry_after)) {
-    return nullptr;
-  }
-  Ref info = Ref::steal(make_info(request.config, values));
-  PyObject* value = info ? PyTuple_New(2) : nullptr;
-  if (value != nullptr) {
-    PyTuple_SET_ITEM(value, 0, Py_NewRef(decision.admitted ? Py_True : Py_False));
-    PyTuple_SET_ITEM(value, 1, info.release());
-  }
-  return value;
 }
 
 // ---- checks
@@ -179,7 +63,7 @@ PyObject* make_result(RateLimiterObject* self, const Request& request, const Dec
   }
 }
 
-PyObject* admit(RateLimiterObject* self, const Request& request) {
+PyObject* admit(RateLimiterObject* self, const LimitRequest& request) {
   const Result<bool> admitted =
       self->state->table.admit(request.key, request.config.native, request.now, request.asked());
   if (!admitted) {
@@ -190,7 +74,10 @@ PyObject* admit(RateLimiterObject* self, const Request& request) {
 }
 
 PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
-  Request request;
+  if (self->store == LimiterStore::shared) [[unlikely]] {
+    return check_shared(self, key, config, cost);
+  }
+  LimitRequest request;
   request.cost = cost;
   if (!prepare(self, key, config, request)) {
     return nullptr;
@@ -213,7 +100,10 @@ PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, do
 }
 
 PyObject* allow_key(RateLimiterObject* self, PyObject* key, double cost) {
-  Request request;
+  if (self->store == LimiterStore::shared) [[unlikely]] {
+    return allow_shared(self, key, cost, std::nullopt);
+  }
+  LimitRequest request;
   request.cost = cost;
   if (!prepare(self, key, nullptr, request)) {
     return nullptr;
@@ -244,12 +134,14 @@ PyObject* allow_keys(RateLimiterObject* self, PyObject* keys, double cost) {
     if (i + kAhead < count) {
       expect(self, PyTuple_GET_ITEM(sequence.get(), i + kAhead));
     }
-    Request request;
+    LimitRequest request;
     request.cost = cost;
     request.now = now;
     request.timed = true;
     PyObject* value = nullptr;
-    if (prepare(self, PyTuple_GET_ITEM(sequence.get(), i), nullptr, request)) {
+    if (self->store == LimiterStore::shared) [[unlikely]] {
+      value = allow_shared(self, PyTuple_GET_ITEM(sequence.get(), i), cost, now);
+    } else if (prepare(self, PyTuple_GET_ITEM(sequence.get(), i), nullptr, request)) {
       value = self->state->table.admit_early(request.key, request.config.native, now, request.asked())
                   ? Py_NewRef(Py_True)
                   : admit(self, request);
@@ -286,12 +178,21 @@ Step run_check_many(PyObject* const* arguments, PyObject** result) {
                  result);
 }
 
+// On a server the work is the Python coroutine's.
+template <auto Run>
+Step unless_remote(PyObject* const* arguments, PyObject** result) {
+  if (as_limiter(arguments[0])->store == LimiterStore::remote) [[unlikely]] {
+    return Step::delegate;
+  }
+  return Run(arguments, result);
+}
+
 // Loads the bucket into the cache between the call and the await.
 void expect_key(PyObject* const* arguments) { expect(as_limiter(arguments[0]), arguments[1]); }
 
 constexpr NativeOperation kCheck{
     .name = "rate_limiter.check_rate_limit",
-    .run = Guarded<run_check, Step::raised>::call,
+    .run = Guarded<unless_remote<run_check>, Step::raised>::call,
     .expect = expect_key,
     .self_type = rate_limiter_type,
     .parameters = {"key", "config", "cost"},
@@ -300,7 +201,7 @@ constexpr NativeOperation kCheck{
 };
 constexpr NativeOperation kAllow{
     .name = "rate_limiter.allow",
-    .run = Guarded<run_allow, Step::raised>::call,
+    .run = Guarded<unless_remote<run_allow>, Step::raised>::call,
     .expect = expect_key,
     .self_type = rate_limiter_type,
     .parameters = {"key", "cost"},
@@ -309,7 +210,7 @@ constexpr NativeOperation kAllow{
 };
 constexpr NativeOperation kCheckMany{
     .name = "rate_limiter.check_many",
-    .run = Guarded<run_check_many, Step::raised>::call,
+    .run = Guarded<unless_remote<run_check_many>, Step::raised>::call,
     .self_type = rate_limiter_type,
     .parameters = {"keys", "cost"},
     .required = 1,
@@ -351,6 +252,12 @@ bool place(PyObject* const* args, Py_ssize_t count, PyObject* keywords, const ch
 template <auto Run>
 PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
                    const char* const* names) {
+  if (as_limiter(self)->store == LimiterStore::remote) [[unlikely]] {
+    PyErr_SetString(PyExc_RuntimeError,
+                    "the *_now methods cannot wait for Redis, which has this limiter's buckets: await "
+                    "check_rate_limit, allow or check_many, or use an shm:// store");
+    return nullptr;
+  }
   PyObject* arguments[4] = {self};
   PyObject* result = nullptr;
   return place(args, count, keywords, names, arguments + 1) && Run(arguments, &result) == Step::returned ? result
@@ -369,13 +276,26 @@ PyObject* check_many_now(PyObject* self, PyObject* const* args, Py_ssize_t count
   return call_now<run_check_many>(self, args, count, keywords, kCheckMany.parameters);
 }
 
+// For a limiter whose server is away: check_now on the buckets of this process.
+PyObject* check_local(PyObject* self, PyObject* const* args, Py_ssize_t count) {
+  if (count != 3) {
+    PyErr_SetString(PyExc_TypeError, "_check_local(key, config, cost)");
+    return nullptr;
+  }
+  double cost = 1.0;
+  return read_cost(args[2], cost) ? check_key(as_limiter(self), args[0], args[1], cost) : nullptr;
+}
+
 // For acquire(): takes the tokens and returns 0.0, or returns how many seconds until they are there.
 PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   RateLimiterObject* self = as_limiter(object);
-  Request request;
+  LimitRequest request;
   if (count != 2) {
     PyErr_SetString(PyExc_TypeError, "_take(key, cost)");
     return nullptr;
+  }
+  if (self->store == LimiterStore::shared) {
+    return read_cost(args[1], request.cost) ? take_shared(self, args[0], request.cost) : nullptr;
   }
   if (!read_cost(args[1], request.cost) || !prepare(self, args[0], nullptr, request)) {
     return nullptr;
@@ -392,10 +312,13 @@ PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
 // For acquire(): a waiter was cancelled before it could use its tokens.
 PyObject* give_back(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   RateLimiterObject* self = as_limiter(object);
-  Request request;
+  LimitRequest request;
   if (count != 2) {
     PyErr_SetString(PyExc_TypeError, "_give_back(key, cost)");
     return nullptr;
+  }
+  if (self->store == LimiterStore::shared) {
+    return read_cost(args[1], request.cost) ? give_back_shared(self, args[0], request.cost) : nullptr;
   }
   request.config_object = config_for(self, args[0], nullptr);
   if (!read_cost(args[1], request.cost) || !request.config_object ||
@@ -410,7 +333,7 @@ PyObject* give_back(PyObject* object, PyObject* const* args, Py_ssize_t count) {
 // Called once, when TokenBucketRateLimiter has been defined.
 PyObject* bind(PyObject* type, PyObject* /*unused*/) {
   const Ref names = Ref::steal(Py_BuildValue("(s)", "get_config"));
-  if (!names || !guard_.watch(reinterpret_cast<PyTypeObject*>(type), names.get())) {
+  if (!names || !get_config_guard.watch(reinterpret_cast<PyTypeObject*>(type), names.get())) {
     return nullptr;
   }
   Py_RETURN_NONE;
@@ -430,6 +353,8 @@ PyMethodDef rate_limit_check_methods[] = {
     {"check_many_now", method(Guarded<check_many_now>::call), METH_FASTCALL | METH_KEYWORDS,
      "check_many_now($self, /, keys, cost=1)\n--\n\n"
      "allow_now for each of an iterable of keys, at one reading of the clock; list of bool in the same order."},
+    {"_check_local", method(Guarded<check_local>::call), METH_FASTCALL,
+     "_check_local(key, config, cost): check_now without the server."},
     {"_take", method(Guarded<take>::call), METH_FASTCALL,
      "_take(key, cost): 0.0 after taking the tokens, else the seconds until they are there."},
     {"_give_back", method(Guarded<give_back>::call), METH_FASTCALL, "_give_back(key, cost): undo a _take."},

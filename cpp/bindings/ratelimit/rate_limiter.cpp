@@ -17,6 +17,7 @@ namespace {
 namespace py = pybind11;
 using ratelimit::Bucket;
 using ratelimit::Counters;
+using ratelimit::SharedTable;
 
 PyTypeObject* type_ = nullptr;
 
@@ -109,20 +110,7 @@ PyType_Spec spec = {"peercore._core.RateLimiter", sizeof(RateLimiterObject), 0,
 
 // ---- cold methods, through pybind11
 
-void throw_unless(bool succeeded) {
-  if (!succeeded) {
-    throw py::error_already_set();
-  }
-}
-
-RateLimiterObject& limiter_of(py::handle object) {
-  if (!PyObject_TypeCheck(object.ptr(), type_)) {
-    throw py::type_error("expected a rate limiter, got " + std::string(Py_TYPE(object.ptr())->tp_name));
-  }
-  return *as_limiter(object.ptr());
-}
-
-ratelimit::BucketTable& table_of(py::handle object) { return limiter_of(object).state->table; }
+ratelimit::BucketTable& table_of(py::handle object) { return limiter_of(object.ptr()).state->table; }
 
 Seconds now_of(RateLimiterObject& self) {
   Seconds now{0.0};
@@ -136,10 +124,30 @@ KeyView known_key(RateLimiterObject& self, py::handle key) {
   return view;
 }
 
+// Null unless the buckets are in shared memory.
+SharedBuckets* shared_of(py::handle object) { return limiter_of(object.ptr()).state->shared.get(); }
+
+SharedTable::Digest digest_of(const SharedBuckets& shared, py::handle key) {
+  SharedTable::Digest digest = 0;
+  throw_unless(shared.digest(key.ptr(), digest));
+  return digest;
+}
+
+std::optional<Bucket> peek(py::handle object, py::handle key) {
+  if (SharedBuckets* shared = shared_of(object)) {
+    std::optional<Bucket> bucket;
+    throw_unless(
+        shared->locked([&, digest = digest_of(*shared, key)](SharedTable& table) { bucket = table.peek(digest); }));
+    return bucket;
+  }
+  const KeyView view = known_key(limiter_of(object.ptr()), key);
+  return table_of(object).peek(view);
+}
+
 // Starts with an empty table, as a second __init__ does in v1.2.
 void configure(py::handle object, std::optional<std::size_t> max_buckets, const py::object& clock,
                bool integer_retry_after, bool enforce_window, bool exact) {
-  RateLimiterObject& self = limiter_of(object);
+  RateLimiterObject& self = limiter_of(object.ptr());
   Limits limits;
   limits.max_buckets = max_buckets.value_or(Limits::kUnlimited);
   limits.max_key_bytes = max_buckets ? limits.max_key_bytes : Limits::kUnlimited;
@@ -151,22 +159,25 @@ void configure(py::handle object, std::optional<std::size_t> max_buckets, const 
   auto state = std::make_unique<LimiterState>(limits, rules);
   state->replaced.reset(self.state);
   self.state = state.release();
+  self.store = LimiterStore::embedded;
 }
 
 py::list bucket_keys(py::handle object) {
+  if (shared_of(object) != nullptr) {
+    throw py::type_error("the keys of an shm:// store cannot be listed: it keeps only their digests");
+  }
   py::list keys;
   for (const KeyView& view : table_of(object).keys()) {
-    const Ref key = Ref::steal(limiter_of(object).state->ring.to_object(view));
+    const Ref key = Ref::steal(limiter_of(object.ptr()).state->ring.to_object(view));
     throw_unless(key && PyList_Append(keys.ptr(), key.get()) == 0);
   }
   return keys;
 }
 
 py::object bucket_get(py::handle object, py::handle key) {
-  RateLimiterObject& self = limiter_of(object);
+  RateLimiterObject& self = limiter_of(object.ptr());
   now_of(self);  // refreshes the offset to the epoch
-  const KeyView view = known_key(self, key);
-  const std::optional<Bucket> bucket = self.state->table.peek(view);
+  const std::optional<Bucket> bucket = peek(object, key);
   if (!bucket) {
     return py::none();
   }
@@ -176,44 +187,61 @@ py::object bucket_get(py::handle object, py::handle key) {
 
 void bucket_put(py::handle object, py::handle key, py::handle config, double tokens, double last_update,
                 std::int64_t count, double window_start) {
-  RateLimiterObject& self = limiter_of(object);
+  RateLimiterObject& self = limiter_of(object.ptr());
   ResolvedConfig resolved;
   throw_unless(resolve_config(config.ptr(), resolved));
   const Seconds now = now_of(self);
-  KeyView view;
-  throw_unless(self.state->ring.resolve(key.ptr(), view));
   const auto reading = [&self](double epoch) {
     return self.clock != nullptr ? Seconds{epoch} : self.state->epoch.to_monotonic(Seconds{epoch});
   };
   Bucket bucket(tokens, reading(last_update));
   bucket.window_start = reading(window_start);
   bucket.request_count = static_cast<std::uint32_t>(count);
+  if (SharedBuckets* shared = shared_of(object)) {
+    const SharedTable::Digest digest = digest_of(*shared, key);
+    throw_unless(shared->locked([&](SharedTable& table) { table.put(digest, bucket, resolved.native, now); }));
+    return;
+  }
+  KeyView view;
+  throw_unless(self.state->ring.resolve(key.ptr(), view));
   Result<bool> put = self.state->table.put(view, bucket, resolved.native, now);
   self.state->ring.settle();
   value_or_raise(std::move(put));
 }
 
-bool bucket_contains(py::handle object, py::handle key) {
-  const KeyView view = known_key(limiter_of(object), key);
-  return table_of(object).peek(view).has_value();
-}
+bool bucket_contains(py::handle object, py::handle key) { return peek(object, key).has_value(); }
 
 bool bucket_delete(py::handle object, py::handle key) {
-  const KeyView view = known_key(limiter_of(object), key);
+  if (SharedBuckets* shared = shared_of(object)) {
+    bool erased = false;
+    throw_unless(
+        shared->locked([&, digest = digest_of(*shared, key)](SharedTable& table) { erased = table.erase(digest); }));
+    return erased;
+  }
+  const KeyView view = known_key(limiter_of(object.ptr()), key);
   const bool erased = table_of(object).erase(view);
-  limiter_of(object).state->ring.settle();
+  limiter_of(object.ptr()).state->ring.settle();
   return erased;
 }
 
 void bucket_clear(py::handle object) {
+  if (SharedBuckets* shared = shared_of(object)) {
+    throw_unless(shared->locked([](SharedTable& table) { table.clear(); }));
+  }
   table_of(object).clear();
-  limiter_of(object).state->ring.settle();
+  limiter_of(object.ptr()).state->ring.settle();
 }
 
 std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::uint32_t max_slots, double idle_s) {
-  const Seconds now = now_of(limiter_of(object));
-  const auto next = table_of(object).sweep(from, max_slots, now, Seconds{idle_s});
-  limiter_of(object).state->ring.settle();
+  const Seconds now = now_of(limiter_of(object.ptr()));
+  std::optional<std::uint32_t> next;
+  const auto sweep_table = [&](auto& table) { next = table.sweep(from, max_slots, now, Seconds{idle_s}); };
+  if (SharedBuckets* shared = shared_of(object)) {
+    throw_unless(shared->locked(sweep_table));
+  } else {
+    sweep_table(table_of(object));
+  }
+  limiter_of(object.ptr()).state->ring.settle();
   return next;
 }
 
@@ -229,7 +257,11 @@ void add_cold_methods(py::handle type) {
   def("_bucket_delete", &bucket_delete, "Drop a bucket; return whether there was one.");
   def("_bucket_clear", &bucket_clear, "Drop all buckets.");
   def(
-      "_bucket_count", [](py::handle self) { return table_of(self).size(); }, "Return the number of buckets.");
+      "_bucket_count",
+      [](py::handle self) {
+        return shared_of(self) != nullptr ? shared_of(self)->table.size() : table_of(self).size();
+      },
+      "Return the number of buckets.");
   def("_sweep", &sweep, "Drop idle, full buckets in a range of slots; return the next slot, or None at the end.");
 
   const py::object property = py::module_::import("builtins").attr("property");
@@ -240,14 +272,18 @@ void add_cold_methods(py::handle type) {
       "evicted", [](py::handle self) { return table_of(self).counters().evicted; },
       "int: buckets dropped because the table was at max_buckets.");
   def_readonly(
-      "memory_bytes", [](py::handle self) { return table_of(self).memory_bytes(); },
+      "memory_bytes",
+      [](py::handle self) {
+        return shared_of(self) != nullptr ? shared_of(self)->table.memory_bytes() : table_of(self).memory_bytes();
+      },
       "int: bytes that the bucket table holds, key text included.");
   def_readonly(
       "_enforce_window", [](py::handle self) { return table_of(self).rules().enforce_window; }, "bool.");
   def_readonly(
       "max_buckets",
       [](py::handle self) {
-        const std::size_t max = table_of(self).limits().max_buckets;
+        const std::size_t max =
+            shared_of(self) != nullptr ? shared_of(self)->table.capacity() : table_of(self).limits().max_buckets;
         return max != Limits::kUnlimited ? std::optional(max) : std::nullopt;
       },
       "int or None: maximum number of buckets.");
@@ -265,6 +301,19 @@ void add_cold_methods(py::handle type) {
 }  // namespace
 
 PyTypeObject* rate_limiter_type() noexcept { return type_; }
+
+void throw_unless(bool succeeded) {
+  if (!succeeded) {
+    throw py::error_already_set();
+  }
+}
+
+RateLimiterObject& limiter_of(PyObject* object) {
+  if (!PyObject_TypeCheck(object, type_)) {
+    throw py::type_error("expected a rate limiter, got " + std::string(Py_TYPE(object)->tp_name));
+  }
+  return *as_limiter(object);
+}
 
 bool read_clock(RateLimiterObject* self, Seconds& now) {
   if (self->clock == nullptr) [[likely]] {
@@ -293,6 +342,7 @@ bool register_rate_limiter(PyObject* module) {
     return false;
   }
   add_cold_methods(reinterpret_cast<PyObject*>(type_));
+  add_store_methods(reinterpret_cast<PyObject*>(type_));
   return true;
 }
 

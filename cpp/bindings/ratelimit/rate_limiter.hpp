@@ -6,8 +6,12 @@
 #include "base/python_api.hpp"
 #include "peercore/base/clock.hpp"
 #include "peercore/ratelimit/bucket_table.hpp"
+#include "ratelimit/rate_limit_stores.hpp"
 
 namespace peercore::bindings {
+
+/// Where a limiter's buckets are. The counters are always those of its own table, which also stands in for a server.
+enum class LimiterStore : std::uint8_t { embedded, shared, remote };
 
 /// The C++ state that a limiter object owns.
 struct LimiterState {
@@ -21,6 +25,7 @@ struct LimiterState {
   KeyRing ring;
   SystemClock system_clock;
   EpochMap epoch;
+  std::unique_ptr<SharedBuckets> shared;  ///< null unless the store is `shared`
   /// The state before a second __init__. Kept, because a key's `__eq__` may have called that in the middle of a check.
   std::unique_ptr<LimiterState> replaced;
 };
@@ -38,10 +43,15 @@ struct RateLimiterObject {
   PyObject* wait_queues;  // dict: key -> the callers that wait in acquire()
   PyObject* clock;        // callable, or null for the system clocks
   bool integer_retry_after;
+  LimiterStore store;
   LimiterState* state;
 };
 
 [[nodiscard]] PyTypeObject* rate_limiter_type() noexcept;
+
+/// For methods bound with pybind11: these throw what it turns into the Python error.
+[[nodiscard]] RateLimiterObject& limiter_of(PyObject* object);
+void throw_unless(bool succeeded);
 
 /// One reading of the limiter's clock. False with a Python error set (a clock callable that raised).
 [[nodiscard]] bool read_clock(RateLimiterObject* self, Seconds& now);

@@ -72,11 +72,8 @@ bool BucketTable::admit_early(const KeyView& key, const BucketConfig& config, Se
 }
 
 Result<Seconds> BucketTable::take(const KeyView& key, const BucketConfig& config, Seconds now, double cost) {
-  const double max_cost = rules_.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
-  if (cost > max_cost) {
-    return Error{Errc::invalid_argument, "cost " + std::to_string(static_cast<long>(cost)) +
-                                             " is more than a full bucket holds or a window admits (" +
-                                             std::to_string(static_cast<long>(max_cost)) + ")"};
+  if (const Result<void> possible = check_can_wait(config, rules_, cost); !possible) {
+    return possible.error();
   }
   const Result<Slot> slot = slot_for(key, config, now);
   if (!slot) {
@@ -85,9 +82,7 @@ Result<Seconds> BucketTable::take(const KeyView& key, const BucketConfig& config
   if (acquire(slot.value(), config, now, cost)) {
     return Seconds{0.0};
   }
-  // A refusal must not look like an admission: without slack, a window that ends at this instant leaves a wait of 0.
-  constexpr Seconds kLeast{1e-6};
-  return std::max(wait_for(table_.value(slot.value()), config, rules_, cost), kLeast);
+  return wait_after_refusal(table_.value(slot.value()), config, rules_, cost);
 }
 
 void BucketTable::give_back(const KeyView& key, const BucketConfig& config, double cost) noexcept {
@@ -95,10 +90,7 @@ void BucketTable::give_back(const KeyView& key, const BucketConfig& config, doub
   if (slot == KeyTable<Bucket>::kNone) {
     return;  // evicted meanwhile: the next request finds a full bucket anyway
   }
-  Bucket& bucket = table_.value(slot);
-  bucket.tokens = std::min(bucket.tokens + cost, config.burst);
-  bucket.request_count -= std::min(bucket.request_count, static_cast<std::uint32_t>(cost));
-  update_full_at(bucket, config);
+  return_tokens(table_.value(slot), config, cost);
   counters_.allowed -= std::min<std::uint64_t>(counters_.allowed, 1);
 }
 
@@ -138,18 +130,10 @@ void BucketTable::clear() {
 }
 
 std::optional<BucketTable::Slot> BucketTable::sweep(Slot from, std::uint32_t max_slots, Seconds now, Seconds idle) {
-  const Slot end = table_.slot_end();
-  const Slot stop = end - std::min(from, end) > max_slots ? from + max_slots : end;
-  for (Slot slot = from; slot < stop; ++slot) {
-    if (table_.occupied(slot)) {
-      const Bucket& bucket = table_.value(slot);
-      if (now - bucket.last_update > idle && now >= bucket.full_at) {
-        erase_slot(slot);
-        ++counters_.cleaned;
-      }
-    }
-  }
-  return stop < end ? std::optional(stop) : std::nullopt;
+  return sweep_slots(table_, from, max_slots, now, idle, [this](Slot slot) {
+    erase_slot(slot);
+    ++counters_.cleaned;
+  });
 }
 
 std::vector<KeyView> BucketTable::keys() const {
@@ -183,7 +167,7 @@ Result<BucketTable::Slot> BucketTable::add(const KeyView& key, const BucketConfi
            table_.text_page_bytes() > limits_.max_key_page_bytes();
   };
   while (table_.size() > 0 && full()) {
-    erase_slot(victim(now));
+    erase_slot(eviction_victim(table_, hand_, now));
     ++counters_.evicted;
   }
   return table_.insert(key, config.burst, now);
@@ -194,21 +178,6 @@ bool BucketTable::acquire(Slot slot, const BucketConfig& config, Seconds now, do
   const bool admitted = try_acquire(table_.value(slot), config, rules_, now, cost);
   counters_.allowed += admitted ? 1U : 0U;
   return admitted;
-}
-
-BucketTable::Slot BucketTable::victim(Seconds now) noexcept {
-  const Slot oldest = table_.least_recent();
-  if (now >= table_.value(oldest).full_at) {
-    return oldest;
-  }
-  const Slot end = table_.slot_end();
-  for (std::uint32_t probed = 0; probed < std::min<Slot>(kEvictionProbe, end); ++probed) {
-    hand_ = hand_ + 1 < end ? hand_ + 1 : 0;
-    if (table_.occupied(hand_) && now >= table_.value(hand_).full_at) {
-      return hand_;
-    }
-  }
-  return oldest;
 }
 
 void BucketTable::erase_slot(Slot slot) {

@@ -59,6 +59,27 @@ Seconds wait_for(const Bucket& bucket, const BucketConfig& config, const Rules& 
   return std::clamp(std::max(wait, window_wait(bucket, config, rules, cost)), Seconds{0.0}, kMaxRetryAfter);
 }
 
+Result<void> check_can_wait(const BucketConfig& config, const Rules& rules, double cost) {
+  const double max_cost = rules.enforce_window ? std::min(config.burst, config.window_limit) : config.burst;
+  if (cost > max_cost) {
+    return Error{Errc::invalid_argument, "cost " + std::to_string(static_cast<long>(cost)) +
+                                             " is more than a full bucket holds or a window admits (" +
+                                             std::to_string(static_cast<long>(max_cost)) + ")"};
+  }
+  return {};
+}
+
+Seconds wait_after_refusal(const Bucket& bucket, const BucketConfig& config, const Rules& rules, double cost) noexcept {
+  constexpr Seconds kLeast{1e-6};  // without slack, a window that ends at this instant leaves a wait of 0
+  return std::max(wait_for(bucket, config, rules, cost), kLeast);
+}
+
+void return_tokens(Bucket& bucket, const BucketConfig& config, double cost) noexcept {
+  bucket.tokens = std::min(bucket.tokens + cost, config.burst);
+  bucket.request_count -= std::min(bucket.request_count, static_cast<std::uint32_t>(cost));
+  update_full_at(bucket, config);
+}
+
 double round_up_to_tenth(Seconds wait) noexcept {
   // Rounding noise must not cost a client another tenth, so up to 0.5 us above a tenth counts as that tenth. It stays
   // below Rules::slack, so that who waits this long is admitted.

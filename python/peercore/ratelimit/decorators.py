@@ -18,11 +18,14 @@ from peercore.ratelimit.clients import (
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.endpoint import default_burst
 from peercore.ratelimit.errors import RateLimitExceeded
-from peercore.ratelimit.limiter import TokenBucketRateLimiter
+from peercore.ratelimit.limiter import DEFAULT_STORE_TIMEOUT_S, TokenBucketRateLimiter
 from peercore.ratelimit.refusal import refusal
+from peercore.ratelimit.stores import Kind
 from peercore.ratelimit.wrappers import checked
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+_NO_STORE_OPTIONS = (None, None, "local", DEFAULT_STORE_TIMEOUT_S)
 
 
 def rate_limit(
@@ -34,6 +37,10 @@ def rate_limit(
     integer_retry_after: bool = False,
     limiter: TokenBucketRateLimiter | None = None,
     compat: str | None = None,
+    store: str | None = None,
+    name: str | None = None,
+    on_store_error: str = "local",
+    store_timeout: float = DEFAULT_STORE_TIMEOUT_S,
 ) -> Decorator:
     """Return a decorator that limits how often each client may call a function.
 
@@ -66,6 +73,9 @@ def rate_limit(
         it. None: one limiter for each function. The wrapper shows it as its attribute `rate_limiter`.
     compat
         "v1.2" selects v1.2's behaviour; a burst of 0 then means none given.
+    store, name, on_store_error, store_timeout
+        As for TokenBucketRateLimiter; not beside `limiter`. Functions of one `name` share their buckets, under
+        "<client>:<name>". The default name also follows from that of the function.
 
     Raises
     ------
@@ -78,15 +88,25 @@ def rate_limit(
     if burst_size is None or (v1_2 and not burst_size):
         burst_size = default_burst(requests_per_minute)
     config = RateLimitConfig(requests_per_minute, burst_size, validate=not v1_2)
+    if limiter is not None and (store, name, on_store_error, store_timeout) != _NO_STORE_OPTIONS:
+        raise ValueError("store, name, on_store_error and store_timeout do not apply beside limiter=: pass them to it")
 
     def decorator(func: Callable[..., Any]) -> Callable[..., Any]:
         if not callable(func):
             raise TypeError(f"rate_limit decorates functions, got {func!r}")
+        function_name = getattr(func, "__name__", type(func).__name__)
         own = limiter
         if own is None:
-            own = TokenBucketRateLimiter(config, integer_retry_after=integer_retry_after, compat=compat)
-        name = getattr(func, "__name__", type(func).__name__)
-        wrapper = checked(func, _Limit(name, own, config, proxies, prefix))
+            own = TokenBucketRateLimiter(
+                config,
+                integer_retry_after=integer_retry_after,
+                compat=compat,
+                store=store,
+                name=Kind(f"rate_limit.{function_name}") if name is None else name,
+                on_store_error=on_store_error,
+                store_timeout=store_timeout,
+            )
+        wrapper = checked(func, _Limit(name or function_name, own, config, proxies, prefix))
         wrapper.rate_limiter = own  # type: ignore[attr-defined]
         return wrapper
 

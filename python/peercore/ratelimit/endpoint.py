@@ -11,6 +11,7 @@ from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
 from peercore.ratelimit.paths import is_template, matching_template
+from peercore.ratelimit.stores import Kind
 
 _FOREIGN_SYNTAX = re.compile(r"/[:<]|\?|\{[^}]*$|[^/]\*|\*.")
 """Parameters as Express and Flask write them, queries, globs and regular expressions."""
@@ -30,7 +31,8 @@ class EndpointRateLimiter:
     default_rpm, default_burst
         The limit of paths without one of their own.
     **options
-        Passed to TokenBucketRateLimiter: `max_buckets`, `clock`, `compat` and so on.
+        Passed to TokenBucketRateLimiter: `store`, `name`, `on_store_error`, `store_timeout`, `max_buckets`,
+        `clock`, `compat` and so on.
     """
 
     __slots__ = ("__dict__", "__weakref__", "_endpoint_configs", "_rate_limiter", "default_config")
@@ -41,6 +43,8 @@ class EndpointRateLimiter:
         self._validate = not check_compat(options.get("compat"))
         self.default_config = RateLimitConfig(default_rpm, default_burst, validate=self._validate)
         self._endpoint_configs: dict[str, RateLimitConfig] = {}
+        if options.get("name") is None:
+            options["name"] = Kind(type(self).__qualname__)
         self._rate_limiter = TokenBucketRateLimiter(self.default_config, **options)
         # So that a middleware that is given the inner limiter applies the paths' limits too.
         self._rate_limiter._owner = weakref.ref(self)

@@ -13,21 +13,25 @@ from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.native import native
-from peercore.base.options import check_int
+from peercore.base.options import check_choice, check_int, check_seconds
 from peercore.base.waiting import end_task
 from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig
+from peercore.ratelimit.remote_queue import wait_for_remote_tokens
 from peercore.ratelimit.settings import flag, seconds
+from peercore.ratelimit.stores import Kind, check_name, default_name, store_url, use_shared_memory
 from peercore.ratelimit.token_queue import drop_waiters, wait_for_tokens
 from peercore.ratelimit.views import BucketsView, StatsView, replace_contents
 
 if TYPE_CHECKING:
     from peercore.ratelimit.endpoint import EndpointRateLimiter
+    from peercore.ratelimit.redis_store import RedisStore
 
 logger = get_logger("services.rate_limiter")
 
 DEFAULT_MAX_BUCKETS = 100_000
 DEFAULT_MAX_WAITERS = 100_000
+DEFAULT_STORE_TIMEOUT_S = 0.1
 
 _SWEEP_SLICE = 4096
 """Buckets that a cleanup visits before it yields to the event loop: at most 0.5 ms of work."""
@@ -36,7 +40,7 @@ _SWEEP_SLICE = 4096
 class TokenBucketRateLimiter(_core.RateLimiter):
     """Token buckets by key. Thread-safe; needs no running event loop; works without `start()`.
 
-    Any hashable object is a key.
+    Any hashable object is a key; in a shared store, any whose `repr` tells its value.
 
     Parameters
     ----------
@@ -47,7 +51,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     max_buckets
         None: no limit. Beyond it full buckets are evicted first, then the least recently used.
     clock
-        Returns seconds; replaces the system clocks.
+        Returns seconds; replaces the system clocks, but not that of a Redis server.
     integer_retry_after
         Report `retry_after` as v1.2 did: a whole number that is up to one second too long.
     enforce_window
@@ -56,11 +60,25 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         Maximum number of callers waiting in `acquire`.
     compat
         "v1.2" selects v1.2's behaviour for all of these options.
+    store
+        Where the buckets are: "shm://NAME" for the processes of one host, "redis://…" or "rediss://…" for many hosts,
+        "memory://" for this process. None: what the variable PEERCORE_LIMITER_STORE says, or else this process.
+    name
+        Limiters of one name in one store share their buckets. None: it follows from the class, `default_config` and
+        the order of creation among equal limiters.
+    on_store_error
+        What decides while Redis is away: "local" (this process's own buckets), "allow" or "deny".
+    store_timeout
+        Seconds that Redis may stay silent before it counts as away.
 
     Raises
     ------
     TypeError, ValueError
         For an argument of the wrong type or out of range.
+    OSError
+        If the file of an shm:// store cannot be opened.
+    ModuleNotFoundError
+        For a Redis store without redis-py.
     """
 
     __slots__ = (
@@ -69,6 +87,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         "_loop_lock",
         "_owner",
         "_path_limits",
+        "_remote",
+        "_store_label",
         "_v1_2",
         "_wait_lock",
         "_waiting",
@@ -86,6 +106,10 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         enforce_window: bool = False,
         max_waiters: int = DEFAULT_MAX_WAITERS,
         compat: str | None = None,
+        store: str | None = None,
+        name: str | None = None,
+        on_store_error: str = "local",
+        store_timeout: float = DEFAULT_STORE_TIMEOUT_S,
     ) -> None:
         v1_2 = check_compat(compat)
         _check_count("max_waiters", max_waiters, 0)
@@ -111,6 +135,27 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         self._loop_lock: asyncio.Lock | None = None
         self._waiting = 0
         reset_after_fork(self, drop_waiters)
+        self._open_store(store_url(store), name, on_store_error, store_timeout)
+
+    def _open_store(self, url: str | None, name: str | None, on_error: str, timeout: float) -> None:
+        check_name(name)
+        check_choice("on_store_error", on_error, ("local", "allow", "deny"))
+        timeout = check_seconds("store_timeout", seconds("store_timeout", timeout))
+        self._remote: RedisStore | None = None
+        self._store_label = ""
+        if url is None:
+            return
+        if name is None or isinstance(name, Kind):
+            name = default_name(name or type(self).__qualname__, self.default_config, self._enforce_window)
+        if url.startswith("shm:"):
+            use_shared_memory(self, url, name, self.max_buckets or DEFAULT_MAX_BUCKETS)
+        else:
+            from peercore.ratelimit.redis_store import RedisStore
+
+            self._remote = RedisStore(url, name, on_error, timeout)
+            self._use_remote()
+            url = self._remote.shown_url
+        self._store_label = f" store={url} name={name!r}"
 
     # -- configuration
 
@@ -131,7 +176,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     async def check_rate_limit(
         self, key: str, config: RateLimitConfig | None = None, *, cost: int = 1
     ) -> tuple[bool, dict[str, Any]]:
-        """Check one request. Never waits, and does not raise for a denial.
+        """Check one request. Never waits for tokens, and does not raise for a denial.
 
         Parameters
         ----------
@@ -153,19 +198,25 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         TypeError, ValueError
             For an unhashable key, or a cost below 1.
         """
+        if self._remote is not None:
+            return await self._remote.check(self, key, config, cost)
         return self.check_now(key, config, cost)
 
     @native("rate_limiter.allow")
     async def allow(self, key: Hashable, cost: int = 1) -> bool:
-        """Take `cost` tokens from the key's bucket; True if they were there. Never waits.
+        """Take `cost` tokens from the key's bucket; True if they were there. Never waits for them.
 
         `check_rate_limit` without the info, and with the same errors.
         """
+        if self._remote is not None:
+            return (await self._remote.check(self, key, None, cost))[0]
         return self.allow_now(key, cost)
 
     @native("rate_limiter.check_many")
     async def check_many(self, keys: Iterable[Hashable], cost: int = 1) -> list[bool]:
         """`allow` for each of `keys`, at one reading of the clock: a list of bool in the same order."""
+        if self._remote is not None:
+            return await self._remote.check_many(self, keys, cost)
         return self.check_many_now(keys, cost)
 
     async def acquire(self, key: Hashable, cost: int = 1) -> None:
@@ -183,7 +234,10 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         RateLimitExceeded
             If `max_waiters` callers are waiting already.
         """
-        await wait_for_tokens(self, key, cost)
+        if self._remote is not None:
+            await wait_for_remote_tokens(self, self._remote, key, cost)
+        else:
+            await wait_for_tokens(self, key, cost)
 
     # -- housekeeping
 
@@ -200,17 +254,27 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             await end_task(task)
 
     async def get_stats(self) -> dict[str, int]:
-        """Counters `allowed`, `denied`, `cleaned`, and `active_buckets`."""
-        return {**self._stats, "active_buckets": len(self._buckets)}
+        """Counters `allowed`, `denied`, `cleaned`, and `active_buckets`. Only the last is that of a shared store."""
+        count = None if self._remote is None else await self._remote.count()
+        return {**self._stats, "active_buckets": len(self._buckets) if count is None else count}
 
     async def reset(self, key: str | None = None) -> None:
-        """Drop the bucket of `key` (unknown ones are fine), or all for None. Statistics and configurations stay."""
+        """Drop the bucket of `key` (unknown ones are fine), or all for None. Statistics and configurations stay.
+
+        Raises
+        ------
+        ConnectionError
+            If Redis is away. This process's own buckets are dropped even so.
+        """
         if key is None or (not key and self._v1_2):
+            key = None
             self._bucket_clear()
             queues = list(self._wait_queues.values())
         else:
             self._bucket_delete(key)
             queues = [self._wait_queues[key]] if key in self._wait_queues else []
+        if self._remote is not None:
+            await self._remote.reset(key)
         for queue in queues:
             queue.reschedule()
 
@@ -268,7 +332,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         bound = "unbounded" if self.max_buckets is None else f"max_buckets={self.max_buckets}"
         return (
             f"<{type(self).__name__} buckets={len(self._buckets)} {bound} allowed={self._allowed} denied={self._denied}"
-            f"{' started' if self._cleanup_task is not None else ''} default={self.default_config!r}>"
+            f"{' started' if self._cleanup_task is not None else ''}{self._store_label}"
+            f" default={self.default_config!r}>"
         )
 
 

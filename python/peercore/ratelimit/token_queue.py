@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 _MAX_GRANTS_PER_TICK = 64
 """Grants before the loop runs other work: about 0.5 ms, with the waiters that they wake."""
 
-_MIN_DELAY_S = 0.001
+MIN_DELAY_S = 0.001
 """The resolution of asyncio's timers: a shorter one would only spin."""
 
-_POLL_S = 1.0
+POLL_S = 1.0
 """A queue polls, because nothing notifies it of a changed configuration object, bucket or clock."""
 
-_MAX_POLLS_PER_S = 1000
+MAX_POLLS_PER_S = 1000
 """With more queues, each polls less often: about 1 % of a core in all."""
 
 
@@ -95,7 +95,7 @@ class TokenQueue:
         with self._lock:
             for loop in list(self._timers):
                 if loop.is_running():
-                    _call(loop, self._on_time, loop)
+                    call_on(loop, self._on_time, loop)
 
     def abandon(self, lock: threading.RLock) -> None:
         """Forget the waiters, whose loops run in another process, and the lock, which one of its threads may hold."""
@@ -161,7 +161,7 @@ class TokenQueue:
                 return delay
             self._remove(waiter)
             waiter.has_tokens = error is None
-            if not _call(waiter.loop, waiter.resolve, error) and waiter.has_tokens:
+            if not call_on(waiter.loop, waiter.resolve, error) and waiter.has_tokens:
                 waiter.has_tokens = False
                 self._limiter._give_back(self._key, waiter.cost)
         if not self._waiters:
@@ -181,8 +181,8 @@ class TokenQueue:
         if earlier is not None:
             earlier.cancel()
         if delay > 0.0:
-            poll_s = max(_POLL_S, len(self._limiter._wait_queues) / _MAX_POLLS_PER_S)
-            self._timers[loop] = loop.call_later(min(max(delay, _MIN_DELAY_S), poll_s), self._on_time, loop)
+            poll_s = max(POLL_S, len(self._limiter._wait_queues) / MAX_POLLS_PER_S)
+            self._timers[loop] = loop.call_later(min(max(delay, MIN_DELAY_S), poll_s), self._on_time, loop)
         else:
             self._timers[loop] = loop.call_soon(self._on_time, loop)
 
@@ -208,10 +208,7 @@ async def wait_for_tokens(limiter: TokenBucketRateLimiter, key: Any, cost: int) 
                 return
         else:
             _check_cost(cost, limiter.get_config(key).burst_size)
-        if limiter._waiting >= limiter.max_waiters:
-            raise RateLimitExceeded(
-                f"{limiter._waiting} callers are waiting already: retry later, or raise max_waiters"
-            )
+        check_room(limiter)
         if queue is None:
             queue = limiter._wait_queues[key] = TokenQueue(limiter, key, limiter._wait_lock)
         waiter = queue.join(cost, delay)
@@ -220,6 +217,12 @@ async def wait_for_tokens(limiter: TokenBucketRateLimiter, key: Any, cost: int) 
     except (asyncio.CancelledError, GeneratorExit):
         queue.leave(waiter)
         raise
+
+
+def check_room(limiter: TokenBucketRateLimiter) -> None:
+    """Raise RateLimitExceeded unless one more caller may wait."""
+    if limiter._waiting >= limiter.max_waiters:
+        raise RateLimitExceeded(f"{limiter._waiting} callers are waiting already: retry later, or raise max_waiters")
 
 
 def _check_cost(cost: int, burst_size: float) -> None:
@@ -241,7 +244,7 @@ def drop_waiters(limiter: TokenBucketRateLimiter) -> None:
     limiter._waiting = 0
 
 
-def _call(loop: asyncio.AbstractEventLoop, callback: Any, argument: Any) -> bool:
+def call_on(loop: asyncio.AbstractEventLoop, callback: Any, argument: Any) -> bool:
     """Runs `callback(argument)` on `loop`; False when that loop is closed."""
     if loop is asyncio._get_running_loop():
         callback(argument)

@@ -52,7 +52,8 @@ def get_rate_limiter() -> TokenBucketRateLimiter:
     """The process's limiter, created on first use: always the same object."""
     global _default_limiter
     if _default_limiter is None:
-        _default_limiter = TokenBucketRateLimiter()
+        # Named, since workers get here at different times and the order of creation would not agree.
+        _default_limiter = TokenBucketRateLimiter(name="get_rate_limiter")
     return _default_limiter
 
 
@@ -60,7 +61,7 @@ def get_endpoint_rate_limiter() -> EndpointRateLimiter:
     """The process's limiter by path, created on first use: always the same object. Give it to RateLimitMiddleware."""
     global _endpoint_limiter
     if _endpoint_limiter is None:
-        _endpoint_limiter = EndpointRateLimiter()
+        _endpoint_limiter = EndpointRateLimiter(name="get_endpoint_rate_limiter")
     return _endpoint_limiter
 
 

@@ -349,7 +349,7 @@ async def test_a_new_configuration_reaches_those_who_wait(slow):
     ids=["rate", "default_config", "_configs", "a bucket", "all buckets"],
 )
 async def test_a_change_that_nobody_tells_of_reaches_those_who_wait(slow, change, monkeypatch):
-    monkeypatch.setattr(token_queue, "_POLL_S", 0.01)
+    monkeypatch.setattr(token_queue, "POLL_S", 0.01)
     await slow.acquire("k")
     (waiter,) = await queue_up(slow, 1)
     change(slow)
@@ -358,7 +358,7 @@ async def test_a_change_that_nobody_tells_of_reaches_those_who_wait(slow, change
 
 
 def test_the_more_lines_stand_the_less_often_each_looks_again(slow, monkeypatch):
-    monkeypatch.setattr(token_queue, "_MAX_POLLS_PER_S", 0.1)
+    monkeypatch.setattr(token_queue, "MAX_POLLS_PER_S", 0.1)
     loop = StickyLoop()
 
     async def main():

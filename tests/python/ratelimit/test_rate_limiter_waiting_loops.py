@@ -143,7 +143,7 @@ def test_loops_that_come_and_go_are_not_kept():
 
 @pytest.mark.parametrize("end", ["stopped", "closed"])
 def test_those_who_wait_do_not_depend_on_a_loop_that_ends(end, monkeypatch):
-    monkeypatch.setattr(token_queue, "_POLL_S", 0.01)
+    monkeypatch.setattr(token_queue, "POLL_S", 0.01)
     clock = ManualClock()
     limiter = TokenBucketRateLimiter(RateLimitConfig(60, 2), clock=clock)
     loop = asyncio.new_event_loop()

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <optional>
@@ -101,7 +102,6 @@ class BucketTable {
   [[nodiscard]] Result<Slot> slot_for(const KeyView& key, const BucketConfig& config, Seconds now);
   [[nodiscard]] Result<Slot> add(const KeyView& key, const BucketConfig& config, Seconds now);
   [[nodiscard]] bool acquire(Slot slot, const BucketConfig& config, Seconds now, double cost) noexcept;
-  [[nodiscard]] Slot victim(Seconds now) noexcept;
   void erase_slot(Slot slot);
 
   KeyTable<Bucket> table_;
@@ -112,5 +112,36 @@ class BucketTable {
   OnErase on_erase_ = nullptr;
   void* on_erase_context_ = nullptr;
 };
+
+/// The slot to evict from a table that is not empty, as BucketTable describes it. Moves `hand` on.
+template <class Table>
+[[nodiscard]] std::uint32_t eviction_victim(const Table& table, std::uint32_t& hand, Seconds now) noexcept {
+  const std::uint32_t oldest = table.least_recent();
+  if (now >= table.value(oldest).full_at) {
+    return oldest;
+  }
+  const std::uint32_t end = table.slot_end();
+  for (std::uint32_t probed = 0; probed < std::min(BucketTable::kEvictionProbe, end); ++probed) {
+    hand = hand + 1 < end ? hand + 1 : 0;
+    if (table.occupied(hand) && now >= table.value(hand).full_at) {
+      return hand;
+    }
+  }
+  return oldest;
+}
+
+/// `BucketTable::sweep` for any table: calls `erase(slot)` for each bucket that is idle and full.
+template <class Table, class Erase>
+std::optional<std::uint32_t> sweep_slots(const Table& table, std::uint32_t from, std::uint32_t max_slots, Seconds now,
+                                         Seconds idle, Erase erase) {
+  const std::uint32_t end = table.slot_end();
+  const std::uint32_t stop = end - std::min(from, end) > max_slots ? from + max_slots : end;
+  for (std::uint32_t slot = from; slot < stop; ++slot) {
+    if (table.occupied(slot) && now - table.value(slot).last_update > idle && now >= table.value(slot).full_at) {
+      erase(slot);
+    }
+  }
+  return stop < end ? std::optional(stop) : std::nullopt;
+}
 
 }  // namespace peercore::ratelimit

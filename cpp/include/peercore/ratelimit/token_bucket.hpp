@@ -65,6 +65,16 @@ void refill(Bucket& bucket, const BucketConfig& config, Seconds now) noexcept;
 [[nodiscard]] Seconds wait_for(const Bucket& bucket, const BucketConfig& config, const Rules& rules,
                                double cost) noexcept;
 
+/// For callers that wait: fails if no wait would ever admit `cost`.
+[[nodiscard]] Result<void> check_can_wait(const BucketConfig& config, const Rules& rules, double cost);
+
+/// `wait_for`, but never 0, which would look like an admission.
+[[nodiscard]] Seconds wait_after_refusal(const Bucket& bucket, const BucketConfig& config, const Rules& rules,
+                                         double cost) noexcept;
+
+/// Undoes an admission: the tokens return, as far as the bucket holds them.
+void return_tokens(Bucket& bucket, const BucketConfig& config, double cost) noexcept;
+
 /// Recomputes `full_at` after a change of tokens, time or config.
 void update_full_at(Bucket& bucket, const BucketConfig& config) noexcept;
 

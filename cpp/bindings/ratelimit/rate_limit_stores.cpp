@@ -1,0 +1,187 @@
+// Limiters whose buckets are outside the process: in shared memory, or on a server that Python talks to.
+#include "ratelimit/rate_limit_stores.hpp"
+
+#include <chrono>
+#include <limits>
+#include <string_view>
+#include <tuple>
+
+#include "base/bindings.hpp"
+#include "peercore/crypto/siphash.hpp"
+#include "ratelimit/rate_limit_request.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+namespace py = pybind11;
+using ratelimit::Decision;
+using ratelimit::SharedTable;
+
+// The lock is held for less than a microsecond, so only a stopped process keeps it this long.
+constexpr std::chrono::seconds kLockTimeout{5};
+
+bool read_limit(RateLimiterObject* self, PyObject* key, PyObject* config, LimitRequest& request) {
+  request.config_object = config_for(self, key, config);
+  return request.config_object && resolve_config(request.config_object.get(), request.config);
+}
+
+// Runs `work(table, digest)` under the lock, once all that could run Python code is done.
+template <class Work>
+bool on_bucket(RateLimiterObject* self, PyObject* key, PyObject* config, LimitRequest& request, Work&& work) {
+  SharedBuckets& shared = *self->state->shared;
+  SharedTable::Digest digest = 0;
+  return read_limit(self, key, config, request) && check_waiters(self, key, request.has_waiters) &&
+         shared.digest(key, digest) && (request.timed || read_clock(self, request.now)) &&
+         shared.locked([&](SharedTable& table) { work(table, digest); });
+}
+
+bool decide(RateLimiterObject* self, PyObject* key, PyObject* config, LimitRequest& request, Decision& decision) {
+  return on_bucket(self, key, config, request, [&](SharedTable& table, SharedTable::Digest digest) {
+    decision = table.check(digest, request.config.native, request.now, request.asked());
+  });
+}
+
+// The caller keeps other processes from opening the file meanwhile.
+void use_shared_file(py::handle object, int fd, std::size_t capacity, const SharedTable::Secret& secret) {
+  RateLimiterObject& self = limiter_of(object.ptr());
+  if (capacity > SharedTable::kMaxCapacity) {
+    throw py::value_error("max_buckets must be at most " + std::to_string(SharedTable::kMaxCapacity));
+  }
+  auto file = value_or_raise(SharedFile::map(fd, SharedTable::bytes_for(capacity)));
+  if (SharedTable::is_blank(file->contents())) {
+    file->create_lock();
+  }
+  ratelimit::BucketTable& own = self.state->table;
+  const SharedTable table =
+      value_or_raise(SharedTable::open(file->contents(), secret, SharedFile::reserve, own.rules(), own.counters()));
+  auto shared = std::make_unique<SharedBuckets>(SharedBuckets{std::move(file), table});
+  // No link in a file that was found is followed before it has been rebuilt.
+  throw_unless(shared->locked([](SharedTable& found) { found.repair(); }));
+  self.state->shared = std::move(shared);
+  self.store = LimiterStore::shared;
+}
+
+py::tuple remote_request(py::handle object, py::handle key, py::handle config, py::handle cost, bool waits) {
+  RateLimiterObject& self = limiter_of(object.ptr());
+  LimitRequest request;
+  throw_unless(read_cost(cost.ptr(), request.cost) && read_limit(&self, key.ptr(), config.ptr(), request) &&
+               (waits || check_waiters(&self, key.ptr(), request.has_waiters)));
+  const ratelimit::BucketConfig& limit = request.config.native;
+  const ratelimit::Rules& rules = self.state->table.rules();
+  if (waits) {
+    check(ratelimit::check_can_wait(limit, rules, request.cost));
+  }
+  const double window_limit = rules.enforce_window ? limit.window_limit : std::numeric_limits<double>::infinity();
+  return py::make_tuple(py::handle(request.config_object.get()),
+                        py::make_tuple(limit.refill_rate, limit.burst, limit.window.count(), window_limit,
+                                       rules.slack.count(), request.asked()));
+}
+
+using RemoteDecision = std::tuple<bool, double, double, double, double>;
+
+py::object remote_result(py::handle object, py::handle config, double cost, const RemoteDecision& remote, bool waits) {
+  RateLimiterObject& self = limiter_of(object.ptr());
+  LimitRequest request;
+  request.cost = cost;
+  throw_unless(resolve_config(config.ptr(), request.config));
+  const auto [admitted, tokens, last_update, window_start, count] = remote;
+  Decision decision{admitted, ratelimit::Bucket(tokens, Seconds{last_update})};
+  decision.bucket.window_start = Seconds{window_start};
+  decision.bucket.request_count = count >= 0.0 && count < 0x1p32 ? static_cast<std::uint32_t>(count) : 0;
+  ratelimit::BucketTable& own = self.state->table;
+  own.counters().allowed += admitted ? 1U : 0U;
+  if (waits) {
+    return py::float_(
+        admitted ? 0.0
+                 : ratelimit::wait_after_refusal(decision.bucket, request.config.native, own.rules(), cost).count());
+  }
+  own.counters().denied += admitted ? 0U : 1U;
+  return steal_or_raise(make_result(&self, request, decision, window_start));
+}
+
+}  // namespace
+
+bool SharedBuckets::digest(PyObject* key, SharedTable::Digest& out) const {
+  Ref described;
+  if (!KeyRing::is_text(key)) [[unlikely]] {
+    const Ref keys = Ref::steal(PyImport_ImportModule("peercore.ratelimit.keys"));
+    described = keys ? Ref::steal(PyObject_CallMethod(keys.get(), "describe", "(O)", key)) : Ref();
+    key = described.get();
+  }
+  if (key == nullptr || !make_str_ready(key)) {
+    return false;
+  }
+  // Equal bytes are different keys in strings of different widths, and in a description.
+  const auto width = static_cast<std::size_t>(PyUnicode_KIND(key));
+  const SharedTable::Secret& secret = table.secret();
+  const std::string_view text(static_cast<const char*>(PyUnicode_DATA(key)),
+                              static_cast<std::size_t>(PyUnicode_GET_LENGTH(key)) * width);
+  out = std::max<std::uint64_t>(crypto::siphash13({secret[0] ^ (described ? width + 8 : width), secret[1]}, text), 1);
+  return true;
+}
+
+bool SharedBuckets::lock() noexcept {
+  const SharedFile::Locked locked = file->lock(kLockTimeout);
+  if (locked == SharedFile::Locked::timed_out) {
+    PyErr_SetString(PyExc_TimeoutError,
+                    "the rate limiter's shared memory has been locked for 5 s: continue or end the stopped worker");
+    return false;
+  }
+  if (locked == SharedFile::Locked::holder_died) {
+    table.repair();  // without memory for it the process ends, and the next one repairs
+  }
+  return true;
+}
+
+PyObject* check_shared(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
+  LimitRequest request;
+  request.cost = cost;
+  Decision decision;
+  return decide(self, key, config, request, decision) ? make_result(self, request, decision) : nullptr;
+}
+
+PyObject* allow_shared(RateLimiterObject* self, PyObject* key, double cost, std::optional<Seconds> now) {
+  LimitRequest request;
+  request.cost = cost;
+  request.timed = now.has_value();
+  request.now = now.value_or(Seconds{0.0});
+  Decision decision;
+  return decide(self, key, nullptr, request, decision) ? Py_NewRef(decision.admitted ? Py_True : Py_False) : nullptr;
+}
+
+PyObject* take_shared(RateLimiterObject* self, PyObject* key, double cost) {
+  LimitRequest request;
+  Result<Seconds> wait = Seconds{0.0};
+  if (!on_bucket(self, key, nullptr, request, [&](SharedTable& table, SharedTable::Digest digest) {
+        wait = table.take(digest, request.config.native, request.now, cost);
+      })) {
+    return nullptr;
+  }
+  return wait ? PyFloat_FromDouble(wait.value().count()) : raise(wait.error());
+}
+
+PyObject* give_back_shared(RateLimiterObject* self, PyObject* key, double cost) {
+  SharedBuckets& shared = *self->state->shared;
+  LimitRequest request;
+  SharedTable::Digest digest = 0;
+  const bool done = read_limit(self, key, nullptr, request) && shared.digest(key, digest) &&
+                    shared.locked([&](SharedTable& table) { table.give_back(digest, request.config.native, cost); });
+  return done ? Py_NewRef(Py_None) : nullptr;
+}
+
+void add_store_methods(PyObject* type) {
+  const auto def = [owner = py::handle(type)](const char* name, auto function, const char* doc) {
+    owner.attr(name) = py::cpp_function(function, py::name(name), py::is_method(owner), doc);
+  };
+  def("_use_shared_file", &use_shared_file, "Takes an open file, and the capacity and secret for an empty one.");
+  def(
+      "_use_remote", [](py::handle self) { limiter_of(self.ptr()).store = LimiterStore::remote; },
+      "Leave the async checks to their Python bodies.");
+  def("_remote_request", &remote_request,
+      "Takes key, config, cost, waits. Return the config, and (rate, burst, window, window limit, slack, cost).");
+  def("_remote_result", &remote_result,
+      "Takes config, cost, (admitted, tokens, last_update, window_start, request_count), waits. Count it, and return "
+      "what check_now does, or _take if the caller waits.");
+}
+
+}  // namespace peercore::bindings

@@ -1,0 +1,36 @@
+"""Keys as every process spells them, for stores that processes share."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+_MAX_STORED_BYTES = 256
+
+
+def describe(key: Any) -> str:
+    """Return a text that equal keys have in common, in any process. Raises TypeError if there is none."""
+    hash(key)
+    if isinstance(key, str):
+        return str.__repr__(key)
+    if isinstance(key, int) or (isinstance(key, float) and key.is_integer()):
+        return str(int(key))  # 1, 1.0 and True are one key
+    if isinstance(key, tuple):
+        return f"({','.join(map(describe, key))})"
+    if isinstance(key, frozenset):
+        return f"{{{','.join(sorted(map(describe, key)))}}}"
+    text = repr(key)
+    if " at 0x" in text and not isinstance(key, bytes):
+        raise TypeError(
+            f"a key of type {type(key).__name__} means nothing to other processes: use text, a number or a tuple"
+        )
+    return text
+
+
+def stored_key(key: Any) -> bytes:
+    """Return the end of a bucket's name on a server: readable, or a digest if it is long."""
+    text = ":" + key if isinstance(key, str) else "=" + describe(key)
+    encoded = text.encode("utf-8", "surrogatepass")
+    if len(encoded) <= _MAX_STORED_BYTES:
+        return encoded
+    return b"#" + hashlib.sha256(encoded).hexdigest().encode()

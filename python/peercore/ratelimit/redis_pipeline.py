@@ -1,0 +1,292 @@
+"""Commands to a Redis server, many at a time, from any event loop.
+
+redis-py reads the URL and makes the connections (TLS, AUTH, SELECT), in a thread. A loop borrows the socket of one only
+while it waits for responses. So no task or transport ties a connection to a loop: loops may come and go, and a timeout
+can look at the socket before it blames the server for a loop that was busy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+from urllib.parse import urlsplit
+
+from peercore.base.extras import needs_extra
+from peercore.base.options import check_seconds
+
+with needs_extra("redis", "a rate limiter on Redis"):
+    import redis
+
+Address = tuple[str, int]
+OnResponse = Callable[[Any], None]
+"""Takes bytes, an int, None or a list; or an exception: ErrorResponse, or what ended the connection."""
+
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_READ_BYTES = 1 << 16  # more than a TLS record, so that none stays half read where the loop cannot see it
+_MAX_RESPONSE_BYTES = 64 << 20
+_SETUP_GRACE_S = 1.0
+"""Beside the timeout, for the steps of connecting that have none: the name lookup and loading certificates."""
+
+
+class ErrorResponse(Exception):
+    """The server refused a command. The first word is its code."""
+
+
+def pack(*words: bytes) -> bytes:
+    """Return a command as RESP."""
+    return b"*%d\r\n%b" % (len(words), b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words]))
+
+
+def parse(data: bytes, start: int, depth: int = 0) -> tuple[Any, int]:
+    """Return the RESP2 value at `start` and its end. Raises EOFError if it is incomplete, ValueError if it is none."""
+    line_end = data.find(b"\r\n", start)
+    if line_end < 0:
+        raise EOFError
+    kind, line, end = data[start : start + 1], data[start + 1 : line_end], line_end + 2
+    if kind == b"+":
+        return line, end
+    if kind == b"-":
+        return ErrorResponse(line.decode(errors="replace")), end
+    if kind not in b"$:*" or depth > 2:
+        raise ValueError("the response is not Redis's")
+    number = int(line)
+    if kind == b":" or number < 0:
+        return number if kind == b":" else None, end
+    if kind == b"$":
+        if len(data) < end + number + 2:
+            raise EOFError
+        return data[end : end + number], end + number + 2
+    items = []
+    for _ in range(number):
+        item, end = parse(data, end, depth + 1)
+        items.append(item)
+    return items, end
+
+
+class Connections:
+    """Makes connections to the server of a URL and to the other nodes of its cluster, and keeps the idle ones.
+
+    Thread-safe. Raises ValueError for a URL that redis-py would refuse or misread.
+    """
+
+    def __init__(self, url: str, timeout: float) -> None:
+        self._options = _read_url(url)
+        self._class = self._options.pop("connection_class", redis.Connection)
+        self.timeout = check_seconds("socket_timeout", self._options.get("socket_timeout", timeout))
+        self._options = {"socket_connect_timeout": self.timeout, **self._options, "socket_timeout": self.timeout}
+        self._options |= {"protocol": 2, "decode_responses": False}
+        self.first: Address = self._options.pop("host", "localhost"), self._options.pop("port", 6379)
+        self.nodes: list[Address] = []
+        """Of the cluster, as last seen; empty for a single server."""
+        self.idle: dict[Address, list[Any]] = {}
+        try:
+            self._class(**self._options)
+        except (TypeError, redis.RedisError) as error:
+            raise ValueError(f"the Redis URL has an option that redis-py refuses: {self.reason(error)}") from None
+
+    def connect(self, address: Address) -> Any:
+        """Return a new redis-py connection with a non-blocking socket. Blocks."""
+        connection = self._class(host=address[0], port=address[1], **self._options)
+        try:
+            connection.send_command("CLUSTER", "NODES")
+            with suppress(redis.ResponseError):  # a single server
+                self.nodes = [node_address(line, address) for line in connection.read_response().decode().splitlines()]
+            connection._sock.setblocking(False)
+        except BaseException:
+            connection.disconnect()
+            raise
+        return connection
+
+    def take_idle(self, address: Address) -> Any:
+        """Return an idle connection that the server has not closed meanwhile, or None."""
+        while True:
+            try:
+                connection = self.idle[address].pop()
+            except LookupError:
+                return None
+            try:
+                connection._sock.recv(1)
+            except _WOULD_BLOCK:
+                return connection
+            except OSError:
+                pass
+            connection.disconnect()
+
+    def reason(self, error: Exception) -> str:
+        """Return an error as text without the password, which a server may quote."""
+        text = str(error) or type(error).__name__
+        for secret in filter(None, map(self._options.get, ("password", "ssl_password"))):
+            text = text.replace(secret, "***")
+        return text[:300]
+
+
+def node_address(line: str, asked: Address) -> Address:
+    """Return the address in a line of CLUSTER NODES: "ID IP:PORT@BUS[,HOSTNAME] ..."."""
+    endpoint, _, rest = line.split()[1].partition("@")
+    host, port = split_address(endpoint, asked)
+    return f"{rest},".split(",")[1] or host, port
+
+
+def split_address(text: str, asked: Address) -> Address:
+    """Return "HOST:PORT" as an address. Without a host it means that of the node that was asked."""
+    host, _, port = text.rpartition(":")
+    return host or asked[0], int(port)
+
+
+def _read_url(url: str) -> dict[str, Any]:
+    with suppress(ValueError):  # its text may quote a part of the password
+        parts = urlsplit(url)
+        if re.fullmatch(r"/?\d*/?", parts.path) and "#" not in url and "@" not in parts.query:
+            return dict(redis.connection.parse_url(url))  # type: ignore[no-untyped-call]
+    raise ValueError(
+        "a Redis URL must be redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB][?OPTION=VALUE], "
+        "with '/', '?', '#' and '@' in a password percent-encoded"
+    )
+
+
+class Pipeline:
+    """The commands of one event loop to one node. Each gets one call of its `on_response`, in order.
+
+    The timeout bounds the server's silence, so a long burst that it is working through does not fail.
+    """
+
+    def __init__(self, connections: Connections, address: Address, loop: asyncio.AbstractEventLoop) -> None:
+        self._connections, self._address, self._loop = connections, address, loop
+        self._waiting: deque[OnResponse] = deque()
+        self._unsent = bytearray()
+        self._received = b""
+        self._connection: Any = None
+        self._attempt: object = None  # identifies the thread that is connecting
+        self._timer: asyncio.TimerHandle | None = None
+        self._heard_at = 0.0
+        self._write_blocked = False
+
+    def add(self, command: bytes, on_response: OnResponse) -> None:
+        """Queue a command for the next `flush`."""
+        self._unsent += command
+        self._waiting.append(on_response)
+
+    def flush(self) -> None:
+        """Send what is queued, in one write."""
+        if not self._unsent or self._attempt is not None:
+            return
+        if self._connection is not None:
+            self._write()
+        elif (connection := self._connections.take_idle(self._address)) is not None:
+            self._borrow(connection)
+        else:
+            self._attempt = object()
+            self._set_timer(self._connections.timeout + _SETUP_GRACE_S)
+            thread = threading.Thread(target=self._connect, args=(self._attempt,), name="peercore-redis", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError as error:
+                self._fail(error)
+
+    def _connect(self, attempt: object) -> None:
+        try:
+            outcome = self._connections.connect(self._address)
+        except Exception as error:
+            outcome = error
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._on_connected, attempt, outcome)
+
+    def _on_connected(self, attempt: object, outcome: Any) -> None:
+        if attempt is not self._attempt:
+            return
+        self._attempt = None
+        if isinstance(outcome, Exception):
+            self._fail(outcome)
+        else:
+            self._borrow(outcome)
+
+    def _borrow(self, connection: Any) -> None:
+        self._connection = connection
+        self._write()  # first, so that the server works meanwhile
+        if self._connection is connection:
+            self._heard_at = time.monotonic()
+            self._loop.add_reader(connection._sock.fileno(), self._read)
+            self._set_timer(self._connections.timeout)
+
+    def _write(self) -> None:
+        socket = self._connection._sock
+        try:
+            while self._unsent:
+                del self._unsent[: socket.send(self._unsent)]
+        except _WOULD_BLOCK:
+            pass
+        except OSError as error:
+            return self._fail(error)
+        if self._write_blocked != bool(self._unsent):
+            self._write_blocked = bool(self._unsent)
+            if self._write_blocked:
+                self._loop.add_writer(socket.fileno(), self._write)
+            else:
+                self._loop.remove_writer(socket.fileno())
+
+    def _read(self) -> None:
+        responses = []
+        try:
+            chunk = self._connection._sock.recv(_READ_BYTES)
+            if not chunk:
+                raise ConnectionError("the server closed the connection")
+            data, start = self._received + chunk, 0
+            with suppress(EOFError):
+                while start < len(data):
+                    response, start = parse(data, start)
+                    responses.append(response)
+            self._received = data[start:]
+            if len(responses) > len(self._waiting) or len(self._received) > _MAX_RESPONSE_BYTES:
+                raise ValueError("the server sent more than was asked for")
+        except _WOULD_BLOCK:
+            return
+        except (OSError, ValueError) as error:
+            return self._fail(error)
+        self._heard_at = time.monotonic()
+        callbacks = [self._waiting.popleft() for _ in responses]
+        if not self._waiting:
+            self._connections.idle.setdefault(self._address, []).append(self._release())
+        for on_response, response in zip(callbacks, responses, strict=True):
+            on_response(response)
+
+    def _set_timer(self, delay: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(delay, self._on_timer)
+
+    def _on_timer(self) -> None:
+        if self._connection is not None:
+            self._read()
+        if not self._waiting:
+            return
+        left = self._heard_at + self._connections.timeout - time.monotonic()
+        if left > 0:
+            self._set_timer(left)
+        else:
+            self._fail(TimeoutError(f"no response within {self._connections.timeout:g} s"))
+
+    def _release(self) -> Any:
+        connection, self._connection, self._attempt, self._received = self._connection, None, None, b""
+        if self._timer is not None:
+            self._timer.cancel()
+        if connection is not None:
+            self._loop.remove_reader(connection._sock.fileno())
+            if self._write_blocked:
+                self._loop.remove_writer(connection._sock.fileno())
+        self._write_blocked = False
+        return connection
+
+    def _fail(self, error: Exception) -> None:
+        # Nothing is sent again: the server may have done it.
+        if (connection := self._release()) is not None:
+            connection.disconnect()
+        waiting, self._waiting, self._unsent = self._waiting, deque(), bytearray()
+        for on_response in waiting:
+            on_response(error)

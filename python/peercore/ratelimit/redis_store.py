@@ -1,0 +1,127 @@
+"""The async methods of a limiter whose buckets are on Redis, and what they do while it is away."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from peercore.ratelimit.keys import stored_key
+from peercore.ratelimit.redis_client import DELETION, GIVE_BACK, REQUEST, TAKE, Decision, client_for
+
+if TYPE_CHECKING:
+    from peercore.ratelimit.limiter import TokenBucketRateLimiter
+
+Result = tuple[bool, dict[str, Any]]
+
+_RETRY_AFTER_S = 1.0
+"""What a caller is told to wait while "deny" applies."""
+
+
+class RedisStore:
+    """One limiter's part of a server. Its methods take the limiter, which has the rules and counts the results."""
+
+    def __init__(self, url: str, name: str, on_error: str, timeout: float) -> None:
+        self._client = client_for(url, timeout)
+        self._prefix = f"peercore:rl1:{{{quote(name, safe='', errors='surrogatepass')}}}".encode()
+        self._on_error = on_error
+        self.shown_url = self._client.shown_url
+        self.fallbacks = 0
+        """Requests that `on_store_error` has decided."""
+
+    @property
+    def error(self) -> str | None:
+        """The reason of the outage, while there is one."""
+        return self._client.outages.get(self._prefix)
+
+    async def check(self, limiter: TokenBucketRateLimiter, key: Any, config: Any, cost: int) -> Result:
+        """`check_rate_limit`."""
+        config, numbers = limiter._remote_request(key, config, cost, False)
+        decision = await self._submit(key, REQUEST.pack(TAKE, *numbers))
+        return self._result(limiter, key, config, cost, numbers, decision)
+
+    async def check_many(self, limiter: TokenBucketRateLimiter, keys: Iterable[Any], cost: int) -> list[bool]:
+        """`check_many`."""
+        if isinstance(keys, str):
+            raise TypeError("keys must be an iterable of keys, not one str")
+        requests = [(key, *limiter._remote_request(key, None, cost, False)) for key in keys]
+        if not requests:
+            limiter._remote_request(None, limiter.default_config, cost, False)  # a bad cost is refused even so
+        futures = [self._submit(key, REQUEST.pack(TAKE, *numbers)) for key, _, numbers in requests]
+        return [
+            self._result(limiter, key, config, cost, numbers, await future)[0]
+            for (key, config, numbers), future in zip(requests, futures, strict=True)
+        ]
+
+    async def take(self, limiter: TokenBucketRateLimiter, key: Any, cost: int) -> float:
+        """Take the tokens and return 0, or return the seconds until they are there. Cancelled, it gives them back."""
+        config, numbers = limiter._remote_request(key, None, cost, True)
+
+        def give_back(done: asyncio.Future[Decision | None]) -> None:
+            if (decision := done.result()) is not None and decision[0]:
+                self._submit(key, REQUEST.pack(GIVE_BACK, *numbers))
+                if (queue := limiter._wait_queues.get(key)) is not None:
+                    queue.reschedule()
+
+        future = self._submit(key, REQUEST.pack(TAKE, *numbers))
+        try:
+            decision = await asyncio.shield(future)
+        except asyncio.CancelledError:
+            future.add_done_callback(give_back)
+            raise
+        if decision is None and (decision := self._without_server(numbers)) is None:
+            return limiter._take(key, cost)
+        delay: float = limiter._remote_result(config, cost, decision, True)
+        return delay
+
+    async def reset(self, key: Any) -> None:
+        """Drop the bucket of `key`, or all for None. Raises ConnectionError."""
+        try:
+            if key is not None:
+                await self._delete([self._prefix + stored_key(key)])
+            else:
+                async for keys in self._client.scan(self._prefix):
+                    await self._delete(keys)
+        except ConnectionError as error:
+            raise ConnectionError(f"cannot reset the buckets on {self.shown_url}: {error}") from None
+
+    async def count(self) -> int | None:
+        """Return the number of buckets; None in an outage."""
+        with suppress(ConnectionError):
+            return len({key async for keys in self._client.scan(self._prefix) for key in keys})
+        return None
+
+    async def _delete(self, keys: list[bytes]) -> None:
+        if None in await asyncio.gather(*(self._client.submit(self._prefix, key, DELETION) for key in keys)):
+            raise ConnectionError(self.error)
+
+    def _submit(self, key: Any, request: bytes) -> asyncio.Future[Decision | None]:
+        return self._client.submit(self._prefix, self._prefix + stored_key(key), request)
+
+    def _result(
+        self,
+        limiter: TokenBucketRateLimiter,
+        key: Any,
+        config: Any,
+        cost: int,
+        numbers: tuple[float, ...],
+        decision: Decision | None,
+    ) -> Result:
+        if decision is None and (decision := self._without_server(numbers)) is None:
+            return limiter._check_local(key, config, cost)
+        result: Result = limiter._remote_result(config, cost, decision, False)
+        return result
+
+    def _without_server(self, numbers: tuple[float, ...]) -> Decision | None:
+        """Return what "allow" or "deny" decides, as of a full bucket or a nearly sufficient one; None for "local"."""
+        self.fallbacks += 1
+        rate, burst, *_, cost = numbers
+        if self._on_error == "local":
+            return None
+        now = time.time()
+        if self._on_error == "allow":
+            return True, burst - cost, now, now, 0.0
+        return False, min(cost, burst) - rate * _RETRY_AFTER_S, now, now, 0.0

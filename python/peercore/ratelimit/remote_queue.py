@@ -1,0 +1,111 @@
+"""The callers that wait in `acquire` when taking tokens is itself a wait, for a server.
+
+Unlike in `token_queue`, no timer can grant tokens on a waiter's behalf. So each caller asks the server itself when it
+is first in its key's queue, and wakes the next when it leaves. Waiters on a loop that does not run are passed over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Any
+
+from peercore.ratelimit.token_queue import MAX_POLLS_PER_S, MIN_DELAY_S, POLL_S, call_on, check_room
+
+if TYPE_CHECKING:
+    from peercore.ratelimit.limiter import TokenBucketRateLimiter
+    from peercore.ratelimit.redis_store import RedisStore
+
+
+class _Waiter:
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.woken = asyncio.Event()
+        self.counted = False  # among the limiter's `_waiting`
+
+    def wake(self) -> None:
+        call_on(self.loop, asyncio.Event.set, self.woken)
+
+    async def sleep(self, seconds: float) -> None:
+        timer = self.loop.call_later(seconds, self.woken.set)
+        try:
+            await self.woken.wait()
+        finally:
+            timer.cancel()
+
+
+class RemoteQueue:
+    """The callers of `acquire` for one key, under the limiter's `_wait_lock`. To the limiter it is a TokenQueue."""
+
+    def __init__(self, limiter: TokenBucketRateLimiter, key: Any) -> None:
+        self._limiter, self._key, self._lock = limiter, key, limiter._wait_lock
+        self.waiters: OrderedDict[_Waiter, None] = OrderedDict()
+        self.starved = False
+        """Tokens were lacking. Until then the callers wait only for the server, and keep no check from its tokens."""
+
+    def first(self) -> _Waiter | None:
+        """Return the waiter whose turn it is."""
+        with self._lock:
+            return next((waiter for waiter in self.waiters if waiter.loop.is_running()), None)
+
+    def remove(self, waiter: _Waiter) -> None:
+        """Take a waiter out, and those at the front whose loops were closed under them; wake the next."""
+        with self._lock:
+            if waiter not in self.waiters:
+                return
+            had_turn = self.first() is waiter
+            gone: _Waiter | None = waiter
+            while gone is waiter or (gone is not None and gone.loop.is_closed()):
+                del self.waiters[gone]
+                self._limiter._waiting -= gone.counted
+                gone = next(iter(self.waiters), None)
+            if not self.waiters:
+                del self._limiter._wait_queues[self._key]
+            elif had_turn:
+                self.reschedule()
+
+    def serve_due(self) -> bool:
+        """Return whether callers wait for tokens."""
+        return self.starved and self.first() is not None
+
+    def reschedule(self) -> None:
+        """Have the first waiter ask the server again."""
+        if (waiter := self.first()) is not None:
+            waiter.wake()
+
+    def abandon(self, lock: threading.RLock) -> None:
+        """Forget the waiters, whose loops run in another process, and the lock, which one of its threads may hold."""
+        self._lock = lock
+        self.waiters.clear()
+
+
+async def wait_for_remote_tokens(limiter: TokenBucketRateLimiter, store: RedisStore, key: Any, cost: int) -> None:
+    """Return once `cost` tokens of `key` have been taken, in FIFO order. See `TokenBucketRateLimiter.acquire`."""
+    limiter._remote_request(key, None, cost, True)  # refuses a bad cost now, rather than when the waiter is first
+    waiter = _Waiter()
+    with limiter._wait_lock:
+        queue = limiter._wait_queues.setdefault(key, RemoteQueue(limiter, key))
+        queue.waiters[waiter] = None
+    try:
+        while True:
+            waiter.woken.clear()
+            delay = max(POLL_S, limiter._waiting / MAX_POLLS_PER_S)
+            has_turn = queue.first() is waiter
+            if has_turn:
+                due = await store.take(limiter, key, cost)
+                if due <= 0.0:
+                    return
+                delay = min(max(due, MIN_DELAY_S), delay)
+            with limiter._wait_lock:
+                if has_turn and not queue.starved:
+                    queue.starved = True
+                    for other in [each for each in queue.waiters if each is not waiter]:
+                        other.wake()  # to be counted
+                if queue.starved and not waiter.counted:
+                    check_room(limiter)
+                    limiter._waiting += 1
+                    waiter.counted = True
+            await waiter.sleep(delay)
+    finally:
+        queue.remove(waiter)

@@ -1,0 +1,82 @@
+"""From a store's URL and a limiter's name to the place of its buckets."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import itertools
+import os
+import re
+import stat
+import struct
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.url import scheme_of
+
+if TYPE_CHECKING:
+    from peercore.ratelimit.limiter import TokenBucketRateLimiter
+
+VARIABLE = "PEERCORE_LIMITER_STORE"
+SHM_FOLDER = "/dev/shm"
+
+_created: dict[str, Iterator[int]] = {}
+
+
+class Kind(str):
+    """Passed as `name` by what makes a limiter for its caller: it stands for the class in the default name."""
+
+
+def store_url(store: str | None) -> str | None:
+    """Return the URL of a limiter's store; None for the embedded one. Raises TypeError and ValueError."""
+    source, url = (VARIABLE, os.environ.get(VARIABLE) or "memory://") if store is None else ("store", store)
+    if not isinstance(url, str):
+        raise TypeError(f"store must be a URL as text, not {type(url).__name__}")
+    scheme = scheme_of(url)
+    if scheme not in ("shm", "redis", "rediss") and url != "memory://":
+        found = f"the scheme {scheme!r}" if scheme else "no scheme"  # the rest may hold a password
+        raise ValueError(f"{source} must be shm://NAME, redis://HOST, rediss://HOST or just memory://, got {found}")
+    return None if scheme == "memory" else scheme + url[len(scheme) :]
+
+
+def check_name(name: str | None) -> None:
+    """Raise TypeError or ValueError unless `name` is None or a text that is not empty."""
+    if name is not None and not isinstance(name, str):
+        raise TypeError(f"name must be text, got {name!r}")
+    if name == "":
+        raise ValueError("name must not be empty; None gives the default name")
+
+
+def default_name(kind: str, config: Any, enforce_window: bool) -> str:
+    """Return the name of the next limiter of this kind and configuration: the same in every worker of a program."""
+    fields = ("requests_per_minute", "burst_size", "window_seconds", "refill_rate")
+    numbers = struct.pack("<4d?", *(float(getattr(config, field, 0)) for field in fields), enforce_window)
+    stem = f"{kind}-{hashlib.sha256(numbers).hexdigest()[:12]}"
+    return f"{stem}-{next(_created.setdefault(stem, itertools.count(1)))}"
+
+
+def use_shared_memory(limiter: TokenBucketRateLimiter, url: str, name: str, capacity: int) -> None:
+    """Move a limiter to its file of the store ``shm://NAME``, which is made if need be."""
+    store = url.removeprefix("shm://")
+    if not re.fullmatch(r"[\w.-]{1,200}", store, re.ASCII):
+        shown = "" if "@" in store or "=" in store else f", got {store!r}"
+        raise ValueError(f"the NAME in shm://NAME must be 1 to 200 letters, digits, '_', '.' and '-'{shown}")
+    digest = hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()[:32]
+    path = f"{SHM_FOLDER}/peercore-{store}.{digest}"
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        status = os.fstat(fd)
+        # Anybody may create files in this folder, and who can write to ours decides what we admit.
+        if status.st_uid != os.geteuid() or status.st_mode & 0o077 or not stat.S_ISREG(status.st_mode):
+            raise PermissionError(f"{path} must be a file of this user with mode 0600: remove it, or use another NAME")
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        try:
+            limiter._use_shared_file(fd, capacity, struct.unpack("2Q", os.urandom(16)))
+        except ValueError as error:
+            raise ValueError(f"cannot use {path}: {error}. Remove the file, or use another NAME") from None
+        except MemoryError:
+            raise OSError(f"cannot use {path}: {SHM_FOLDER} is full. Enlarge it, or lower max_buckets") from None
+        finally:
+            fcntl.flock(fd, fcntl.LOCK_UN)  # closing would not do: the mapping keeps the file open
+    finally:
+        os.close(fd)

@@ -1,0 +1,323 @@
+"""One suite over all stores: each gives what the embedded one gives."""
+
+# ruff: noqa: B023  # every function in a loop is called before the next round
+
+import asyncio
+import hashlib
+import random
+import re
+import subprocess
+import sys
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import httpx
+import pytest
+from limiter_stores import SLOW, cluster, command, limiter_on, shared_memory, wait_for
+from manual_clock import ManualClock
+from waiting import until
+
+from benchmarks import servers
+from peercore.ratelimit import redis_client
+from peercore.services.rate_limiter import (
+    EndpointRateLimiter,
+    RateLimitConfig,
+    RateLimitExceeded,
+    TokenBucketRateLimiter,
+    rate_limit,
+)
+
+SHARED = ["shm", "redis", "cluster"]
+KEYS = ["", "a", "A", "a\0", "\0a", "*", "?", "[a]", "{a}", "\r\n", "é", "\ud800", "😀", "ab", "\u6261", "1", "=1"]
+KEYS += ["x" * 100_000, "x" * 100_000 + "y", 1, None, b"1", ("a", 1), ("a", "1"), "('a',1)"]
+
+
+@pytest.fixture(scope="module")
+def server():
+    with servers.redis() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with cluster() as nodes:
+        yield nodes
+
+
+@pytest.fixture(params=["memory", *SHARED])
+def store(request):
+    if request.param == "shm":
+        with shared_memory() as url:
+            yield url
+    elif request.param == "memory":
+        yield "memory://"
+    else:
+        all_nodes = (
+            request.getfixturevalue("nodes") if request.param == "cluster" else [request.getfixturevalue("server")]
+        )
+        for node in all_nodes:
+            command(node, "FLUSHALL")
+        yield all_nodes[0].url
+
+
+shared = pytest.mark.parametrize("store", SHARED, indirect=True)
+
+
+@pytest.mark.parametrize("options", [{}, {"enforce_window": True}, {"integer_retry_after": True}], ids=str)
+@pytest.mark.parametrize("store", ["shm", "redis"], indirect=True)
+async def test_a_random_trace_gives_what_the_embedded_store_gives(store, options, server, monkeypatch):
+    # The script reads its time from a key, and its keys outlive the test.
+    script = redis_client.SCRIPT.replace(b"redis.call('TIME')", b"{redis.call('GET', 'now'), 0}")
+    script = script.replace(b"life * 1000 + 2", b"1e9")
+    monkeypatch.setattr(redis_client, "SCRIPT", script)
+    monkeypatch.setattr(redis_client, "_DIGEST", hashlib.sha1(script).hexdigest().encode())
+    seed = random.randrange(2**32)
+    print("seed", seed)
+    chance, clock = random.Random(seed), ManualClock()
+    command(server, "SET", "now", repr(clock.now))
+    sides = [limiter_on(url, 5, 60, clock=clock, **options) for url in (store, "memory://")]
+    for _ in range(800):
+        key, cost = chance.choice(KEYS[:4]), chance.choice([1, 1, 1, 2, 3, 9])
+        config = RateLimitConfig(chance.choice([1, 7.5, 600]), chance.choice([1, 2.5, 8]), chance.choice([1, 5, 60]))
+        keys = chance.choices(KEYS[:4], k=chance.randrange(5))
+        calls = [
+            *[lambda side: side.check_rate_limit(key, cost=cost)] * 8,
+            *[lambda side: side.check_rate_limit(key, config)] * 3,
+            lambda side: side.allow(key, cost),
+            lambda side: side.check_many(iter(keys), cost),
+            lambda side: side.reset(keys[0] if keys else None),
+            lambda side: side.get_stats(),
+        ]
+        if chance.random() < 0.2:
+            clock.advance(chance.expovariate(0.5))
+            command(server, "SET", "now", repr(clock.now))
+        if chance.random() < 0.02:
+            for side in sides:
+                side.set_config(key, config)
+        call = chance.choice(calls)
+        assert repr(await call(sides[0])) == repr(await call(sides[1]))
+
+
+async def test_different_keys_have_different_buckets_and_equal_ones_the_same(store):
+    limiter = limiter_on(store, 1)
+    assert await limiter.check_many(KEYS) == [True] * len(KEYS)
+    assert await limiter.check_many([*KEYS, 1.0, True]) == [False] * (len(KEYS) + 2)
+    await limiter.reset("*")
+    assert await limiter.check_many(KEYS) == [key == "*" for key in KEYS]
+    assert (await limiter.get_stats())["active_buckets"] == len(KEYS)
+
+
+async def test_the_info_has_epoch_times(store):
+    before = time.time()
+    _, info = await limiter_on(store).check_rate_limit("a")
+    assert before + 59.9 <= info.pop("reset_at") <= time.time() + 60.1
+    assert info == {"limit": SLOW, "remaining": 9, "window": 60}
+
+
+async def test_bad_arguments_are_refused_and_take_nothing(store):
+    limiter = limiter_on(store)
+    for error, call in [
+        (TypeError, lambda: limiter.allow([])),
+        (TypeError, lambda: limiter.allow("a", 1.5)),
+        (ValueError, lambda: limiter.check_rate_limit("a", cost=0)),
+        (ValueError, lambda: limiter.check_many([], cost=0)),
+        (TypeError, lambda: limiter.check_many("abc")),
+        (ValueError, lambda: limiter.acquire("a", 11)),
+    ]:
+        with pytest.raises(error):
+            await call()
+    assert await limiter.get_stats() == {"allowed": 0, "denied": 0, "cleaned": 0, "active_buckets": 0}
+
+
+async def test_waiters_are_served_in_order_and_nobody_overtakes_them(store):
+    limiter, served = limiter_on(store, 3, max_waiters=3), []
+
+    async def wait(number, cost):
+        await limiter.acquire("a", cost)
+        served.append(number)
+
+    tasks = [asyncio.create_task(wait(number, cost)) for number, cost in enumerate([2, 3, 1, 1, 1])]
+    with pytest.raises(RateLimitExceeded):
+        await tasks.pop()
+    assert served == [0]
+    assert not await limiter.allow("a")
+    limiter.set_config("a", RateLimitConfig(6000, 3))
+    await asyncio.gather(*tasks)
+    assert served == [0, 1, 2, 3]
+    assert (limiter._waiting, limiter._wait_queues) == (0, {})
+
+
+async def test_a_cancelled_waiter_lets_the_next_one_go_and_reset_wakes_the_rest(store):
+    limiter = limiter_on(store, 2)
+    await limiter.acquire("a")
+    large, small, last = (asyncio.create_task(limiter.acquire("a", cost)) for cost in (2, 1, 2))
+    await until(lambda: limiter._waiting == 3)
+    large.cancel()
+    await small
+    assert not last.done()
+    await limiter.reset()
+    await last
+
+
+@shared
+async def test_one_name_shares_buckets_but_no_counters_and_reset_spares_other_names(store):
+    first, second = (limiter_on(store, 1, name="a*") for _ in range(2))
+    others = [limiter_on(store, 1, name=name) for name in ("a", "ab", "a*}:", "{a*}", "../\0é")]
+    assert [await each.allow("k") for each in (first, second, *others)] == [True, False, *[True] * 5]
+    assert await second.get_stats() == {"allowed": 0, "denied": 1, "cleaned": 0, "active_buckets": 1}
+    await second.reset()
+    assert [await each.allow("k") for each in (first, *others)] == [True, *[False] * 5]
+
+
+@shared
+async def test_limiters_without_a_name_stay_apart(store):
+    limiters = [limiter_on(store, 1) for _ in range(3)]
+    assert [await each.allow("k") for each in limiters] == [True] * 3
+
+
+@shared
+async def test_endpoint_limiters_and_decorated_functions_share_by_name(store):
+    options = {"store": store, "store_timeout": 30, "on_store_error": "deny"}
+    endpoints = [EndpointRateLimiter(SLOW, 1, name="paths", **options) for _ in range(2)]
+    assert [(await each.check("c", "/p"))[0] for each in endpoints] == [True, False]
+    first, second = (rate_limit(SLOW, 1, name="calls", **options)(function) for function in (int, float))
+    assert await first() == 0
+    with pytest.raises(Exception, match="429"):
+        await second()
+
+
+@shared
+async def test_a_key_that_other_processes_cannot_spell_is_refused(store):
+    limiter = limiter_on(store, 1)
+    with pytest.raises(TypeError, match="type object means nothing to other processes"):
+        await limiter.allow(("a", object()))
+    assert await limiter.check_many([uuid.UUID(int=1), uuid.UUID(int=1)]) == [True, False]
+
+
+@pytest.mark.parametrize("store", ["memory", "shm", "redis"], indirect=True)
+def test_threads_with_loops_that_come_and_go_admit_exactly_the_limit(store):
+    limiter = limiter_on(store, 150)
+    with ThreadPoolExecutor(4) as threads:
+        assert sum(threads.map(lambda _: asyncio.run(limiter.allow("a")), range(200))) == 150
+
+
+FORKS = """
+import asyncio, os, sys
+from peercore.services.rate_limiter import *
+limiter = TokenBucketRateLimiter(RateLimitConfig(0.001, 5001), store_timeout=30)
+async def ask(): return sum(await asyncio.gather(*(limiter.allow("a") for _ in range(2000))))
+loop = asyncio.new_event_loop()
+assert loop.run_until_complete(limiter.allow("a"))
+for _ in range(4):
+    if os.fork() == 0:
+        os.write(1, b"%d " % asyncio.run(ask()))
+        sys.exit()
+for _ in range(4): os.wait()
+assert not loop.run_until_complete(limiter.allow("a"))
+assert limiter._remote is None or limiter._remote.fallbacks == 0
+loop.close()
+"""
+
+
+@shared
+def test_forked_processes_admit_exactly_the_limit(store):
+    program = [sys.executable, "-m", "peercore", "run", "--limiter-store", store, "-c", FORKS]
+    result = subprocess.run(program, capture_output=True, text=True, timeout=120, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert sum(map(int, result.stdout.split())) == 5000
+
+
+APP = """
+import os
+from fastapi import Depends, FastAPI
+from services.rate_limiter import *
+
+app = FastAPI()
+limiter = TokenBucketRateLimiter(RateLimitConfig(0.001, 10))
+app.add_middleware(RateLimitMiddleware, rate_limiter=limiter, exclude_paths=["/pid", "/dependency", "/decorator"])
+def default():
+    get_rate_limiter().default_config = RateLimitConfig(0.001, 7)
+@app.get("/pid")
+async def pid(): return os.getpid()
+@app.get("/middleware")
+async def middleware(): pass
+@app.get("/dependency", dependencies=[Depends(default), Depends(check_rate_limit)])
+async def dependency(): pass
+@app.get("/decorator")
+@rate_limit(0.001, 5)
+def decorator(): pass
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program",
+    ["uvicorn --no-access-log --port {}", "gunicorn --preload -k uvicorn.workers.UvicornWorker -b 127.0.0.1:{}"],
+    ids=["uvicorn", "gunicorn"],
+)
+@pytest.mark.parametrize("store", ["shm", "redis"], indirect=True)
+def test_four_workers_of_an_unchanged_stack_admit_exactly_the_limit(store, program, tmp_path):
+    (tmp_path / "services").mkdir()
+    for name, text in {"app.py": APP, "services/__init__.py": "", "services/rate_limiter.py": ""}.items():
+        (tmp_path / name).write_text(text)
+    port = servers.free_port()
+    store += "?socket_timeout=30" if store.startswith("redis") else ""
+    run = [sys.executable, "-m", "peercore", "run", "--limiter-store", store, "-m", *program.format(port).split()]
+    run += ["--keep-alive" if "gunicorn" in program else "--timeout-keep-alive", "120", "--workers", "4", "app:app"]
+    home = {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+    with servers.Server(run, tmp_path, port, f"http://127.0.0.1:{port}", environment=home) as app, ExitStack() as stack:
+        clients = {}
+
+        def reach_a_worker():
+            client = httpx.Client(base_url=app.url, timeout=60, verify=False, limits=httpx.Limits(keepalive_expiry=120))
+            if clients.setdefault(client.get("/pid").text, client) is client:
+                stack.callback(client.close)
+            else:
+                client.close()
+            return len(clients) == 4
+
+        with ThreadPoolExecutor(8) as threads:
+            wait_for(lambda: any(list(threads.map(lambda _: reach_a_worker(), range(8)))))
+            for path, limit in {"/middleware": 10, "/dependency": 7, "/decorator": 5}.items():
+                codes = threads.map(lambda client: [client.get(path).status_code for _ in range(15)], clients.values())
+                assert sorted(code for some in codes for code in some) == [200] * limit + [429] * (60 - limit)
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "text"),
+    [
+        ({"store": "memcached://:s3cret@localhost"}, ValueError, "got the scheme 'memcached'"),
+        ({"store": ":s3cret@localhost"}, ValueError, "got no scheme"),
+        ({"store": b"redis://:s3cret@localhost"}, TypeError, "not bytes"),
+        ({"store": "shm://"}, ValueError, "the NAME in shm://NAME"),
+        ({"store": "shm://../a"}, ValueError, "got '../a'"),
+        ({"store": "shm://:s3cret@a"}, ValueError, "the NAME in shm://NAME"),
+        ({"store": "redis://:s3cret/x@localhost"}, ValueError, "percent-encoded"),
+        ({"store": "redis://localhost:1#s3cret@localhost"}, ValueError, "percent-encoded"),
+        ({"store": "redis://:s3cret@localhost:port"}, ValueError, "[:PORT]"),
+        ({"store": "redis://:s3cret@localhost/one"}, ValueError, "[/DB]"),
+        ({"store": "redis://:s3cret@localhost?colour=red"}, ValueError, "colour"),
+        ({"name": ""}, ValueError, "name must not be empty"),
+        ({"name": 1}, TypeError, "name must be text"),
+        ({"on_store_error": "open"}, ValueError, "'local', 'allow', 'deny'"),
+        ({"store_timeout": 0}, ValueError, "store_timeout must be more than 0"),
+    ],
+)
+def test_bad_options_are_refused_without_the_password(options, error, text):
+    with pytest.raises(error, match=re.escape(text)) as caught:
+        TokenBucketRateLimiter(**options)
+    assert "s3cret" not in f"{caught.value} {caught.value.__context__}"
+
+
+def test_the_variable_applies_only_where_no_store_is_named(monkeypatch):
+    monkeypatch.setenv("PEERCORE_LIMITER_STORE", "nonsense://")
+    assert TokenBucketRateLimiter(store="memory://").allow_now("a")
+    with pytest.raises(ValueError, match="PEERCORE_LIMITER_STORE must be"):
+        TokenBucketRateLimiter()
+
+
+def test_the_decorator_refuses_store_options_beside_a_limiter():
+    with pytest.raises(ValueError, match="beside limiter="):
+        rate_limit(limiter=TokenBucketRateLimiter(), store="shm://a")

@@ -1,0 +1,69 @@
+"""Stores for rate limiters: shared memory that is removed afterwards, and a Redis Cluster."""
+
+import time
+import uuid
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import redis
+
+from benchmarks import servers
+from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
+
+SLOW = 0.001
+"""Requests a minute at which no test sees a refill."""
+
+
+def limiter_on(store, burst=10, rate=SLOW, **options):
+    """A limiter whose server never seems to be away just because the machine is busy."""
+    return TokenBucketRateLimiter(RateLimitConfig(rate, burst), store=store, **{"store_timeout": 30, **options})
+
+
+def shm_files(url):
+    return sorted(Path("/dev/shm").glob(f"peercore-{url.removeprefix('shm://')}.*"))
+
+
+@contextmanager
+def shared_memory():
+    url = f"shm://test-{uuid.uuid4().hex}"
+    try:
+        yield url
+    finally:
+        for path in shm_files(url):
+            path.unlink()
+
+
+def command(server, *words):
+    """The server's response as it is, without redis-py's conversions."""
+    connection = redis.Connection(host="127.0.0.1", port=server.port, protocol=2, socket_timeout=60)
+    try:
+        connection.send_command(*words)
+        return connection.read_response()
+    finally:
+        connection.disconnect()
+
+
+def wait_for(condition):
+    give_up = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < give_up, "it never came about"
+        time.sleep(0.02)
+
+
+@contextmanager
+def cluster(*options, spare=0):
+    """Three primaries with a third of the slots each, and `spare` nodes without slots."""
+    with ExitStack() as stack:
+        nodes, buses = [], []
+        for _ in range(3 + spare):
+            buses.append(servers.free_port())
+            own = ("--cluster-enabled", "yes", "--cluster-port", str(buses[-1]))
+            nodes.append(stack.enter_context(servers.redis(*own, *options)))
+        for number, node in enumerate(nodes):
+            command(node, "CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+            if number < 3:
+                command(node, "CLUSTER", "ADDSLOTSRANGE", 16384 * number // 3, 16384 * (number + 1) // 3 - 1)
+            for other, bus in zip(nodes[:number], buses, strict=False):
+                command(node, "CLUSTER", "MEET", "127.0.0.1", other.port, bus)
+        wait_for(lambda: all(b"cluster_state:ok" in command(node, "CLUSTER", "INFO") for node in nodes))
+        yield nodes
