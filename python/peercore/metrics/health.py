@@ -94,6 +94,13 @@ def _many_callers(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     yield from _nearly_full("callers are waiting", figures["waiting"], figures["max_waiters"])
 
 
+@_rule(DEGRADED, "rate_limiter")
+def _store_away(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """its Redis store is unavailable"""
+    if figures.get("store_error"):
+        yield f"its store is unavailable: {figures['store_error']}"
+
+
 @_rule(UNHEALTHY, "queue")
 def _not_written(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """its file accepts no transaction within half a second"""
