@@ -74,9 +74,6 @@ PyObject* admit(RateLimiterObject* self, const LimitRequest& request) {
 }
 
 PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost) {
-  if (self->store == LimiterStore::shared) [[unlikely]] {
-    return check_shared(self, key, config, cost);
-  }
   LimitRequest request;
   request.cost = cost;
   if (!prepare(self, key, config, request)) {
@@ -100,9 +97,6 @@ PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, do
 }
 
 PyObject* allow_key(RateLimiterObject* self, PyObject* key, double cost) {
-  if (self->store == LimiterStore::shared) [[unlikely]] {
-    return allow_shared(self, key, cost, std::nullopt);
-  }
   LimitRequest request;
   request.cost = cost;
   if (!prepare(self, key, nullptr, request)) {
@@ -159,17 +153,22 @@ Step to_step(PyObject* value, PyObject** result) noexcept {
   return value != nullptr ? Step::returned : Step::raised;
 }
 
+template <auto Check>
 Step run_check(PyObject* const* arguments, PyObject** result) {
   double cost = 1.0;
   return to_step(
-      read_cost(arguments[3], cost) ? check_key(as_limiter(arguments[0]), arguments[1], arguments[2], cost) : nullptr,
+      read_cost(arguments[3], cost) ? Check(as_limiter(arguments[0]), arguments[1], arguments[2], cost) : nullptr,
       result);
 }
 
+template <auto Allow>
 Step run_allow(PyObject* const* arguments, PyObject** result) {
   double cost = 1.0;
-  return to_step(read_cost(arguments[2], cost) ? allow_key(as_limiter(arguments[0]), arguments[1], cost) : nullptr,
-                 result);
+  return to_step(read_cost(arguments[2], cost) ? Allow(as_limiter(arguments[0]), arguments[1], cost) : nullptr, result);
+}
+
+PyObject* allow_shared_key(RateLimiterObject* self, PyObject* key, double cost) {
+  return allow_shared(self, key, cost, std::nullopt);
 }
 
 Step run_check_many(PyObject* const* arguments, PyObject** result) {
@@ -179,20 +178,25 @@ Step run_check_many(PyObject* const* arguments, PyObject** result) {
 }
 
 // On a server the work is the Python coroutine's.
-template <auto Run>
-Step unless_remote(PyObject* const* arguments, PyObject** result) {
-  if (as_limiter(arguments[0])->store == LimiterStore::remote) [[unlikely]] {
-    return Step::delegate;
+template <auto Embedded, auto Shared>
+Step by_store(PyObject* const* arguments, PyObject** result) {
+  const LimiterStore store = as_limiter(arguments[0])->store;
+  if (store == LimiterStore::embedded) [[likely]] {
+    return Embedded(arguments, result);
   }
-  return Run(arguments, result);
+  return store == LimiterStore::shared ? Shared(arguments, result) : Step::delegate;
 }
+
+constexpr auto kRunCheck = by_store<run_check<check_key>, run_check<check_shared>>;
+constexpr auto kRunAllow = by_store<run_allow<allow_key>, run_allow<allow_shared_key>>;
+constexpr auto kRunCheckMany = by_store<run_check_many, run_check_many>;
 
 // Loads the bucket into the cache between the call and the await.
 void expect_key(PyObject* const* arguments) { expect(as_limiter(arguments[0]), arguments[1]); }
 
 constexpr NativeOperation kCheck{
     .name = "rate_limiter.check_rate_limit",
-    .run = Guarded<unless_remote<run_check>, Step::raised>::call,
+    .run = Guarded<kRunCheck, Step::raised>::call,
     .expect = expect_key,
     .self_type = rate_limiter_type,
     .parameters = {"key", "config", "cost"},
@@ -201,7 +205,7 @@ constexpr NativeOperation kCheck{
 };
 constexpr NativeOperation kAllow{
     .name = "rate_limiter.allow",
-    .run = Guarded<unless_remote<run_allow>, Step::raised>::call,
+    .run = Guarded<kRunAllow, Step::raised>::call,
     .expect = expect_key,
     .self_type = rate_limiter_type,
     .parameters = {"key", "cost"},
@@ -210,7 +214,7 @@ constexpr NativeOperation kAllow{
 };
 constexpr NativeOperation kCheckMany{
     .name = "rate_limiter.check_many",
-    .run = Guarded<unless_remote<run_check_many>, Step::raised>::call,
+    .run = Guarded<kRunCheckMany, Step::raised>::call,
     .self_type = rate_limiter_type,
     .parameters = {"keys", "cost"},
     .required = 1,
@@ -265,15 +269,15 @@ PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyOb
 }
 
 PyObject* allow_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  return call_now<run_allow>(self, args, count, keywords, kAllow.parameters);
+  return call_now<kRunAllow>(self, args, count, keywords, kAllow.parameters);
 }
 
 PyObject* check_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  return call_now<run_check>(self, args, count, keywords, kCheck.parameters);
+  return call_now<kRunCheck>(self, args, count, keywords, kCheck.parameters);
 }
 
 PyObject* check_many_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyObject* keywords) {
-  return call_now<run_check_many>(self, args, count, keywords, kCheckMany.parameters);
+  return call_now<kRunCheckMany>(self, args, count, keywords, kCheckMany.parameters);
 }
 
 // For a limiter whose server is away: check_now on the buckets of this process.

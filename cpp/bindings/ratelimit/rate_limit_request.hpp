@@ -94,8 +94,8 @@ struct LimitRequest {
 
 // ---- the info dict
 
-inline PyObject* retry_after(const RateLimiterObject* self, const LimitRequest& request,
-                             const ratelimit::Decision& decision) {
+[[gnu::noinline]] inline PyObject* retry_after(const RateLimiterObject* self, const LimitRequest& request,
+                                               const ratelimit::Decision& decision) {
   const auto& config = request.config.native;
   const auto& rules = self->state->table.rules();
   if (self->integer_retry_after) {
@@ -106,8 +106,8 @@ inline PyObject* retry_after(const RateLimiterObject* self, const LimitRequest& 
   return PyFloat_FromDouble(std::max(ratelimit::round_up_to_tenth(wait), kMinRetryAfter));
 }
 
-inline PyObject* make_result(const RateLimiterObject* self, const LimitRequest& request,
-                             const ratelimit::Decision& decision, double window_start_epoch) {
+[[gnu::always_inline]] inline PyObject* make_result(const RateLimiterObject* self, const LimitRequest& request,
+                                                    const ratelimit::Decision& decision, double window_start_epoch) {
   const auto remaining = decision.admitted ? static_cast<long>(std::max(decision.bucket.tokens, 0.0)) : 0L;
   const double reset_at = window_start_epoch + request.config.native.window.count();
   InfoValues values;

@@ -117,6 +117,7 @@ bool SharedBuckets::digest(PyObject* key, SharedTable::Digest& out) const {
   const std::string_view text(static_cast<const char*>(PyUnicode_DATA(key)),
                               static_cast<std::size_t>(PyUnicode_GET_LENGTH(key)) * width);
   out = std::max<std::uint64_t>(crypto::siphash13({secret[0] ^ (described ? width + 8 : width), secret[1]}, text), 1);
+  table.prefetch(out);  // while the clock is read and the lock taken
   return true;
 }
 

@@ -7,6 +7,8 @@
 #include <utility>
 #include <vector>
 
+#include "peercore/base/prefetch.hpp"
+
 namespace peercore::ratelimit {
 namespace {
 
@@ -170,6 +172,8 @@ std::optional<SharedTable::Slot> SharedTable::sweep(Slot from, std::uint32_t max
     ++counters_->cleaned;
   });
 }
+
+void SharedTable::prefetch(Digest key) const noexcept { peercore::prefetch(&chain_of(key)); }
 
 std::size_t SharedTable::size() const noexcept { return header_->size; }
 

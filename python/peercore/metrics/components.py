@@ -70,7 +70,7 @@ COMPONENTS = {
             Metric("buckets_removed_total", "Buckets dropped.", {"cleaned": "idle", "evicted": "evicted"}, "reason"),
             Metric("waiting_callers", "Callers waiting in acquire().", "waiting"),
             Metric("memory_bytes", "Memory used by buckets.", "memory_bytes"),
-            Metric("store_up", "0 while the store of its buckets is unavailable.", "store_up"),
+            Metric("store_unavailable", "1 during an outage of its store.", "store_unavailable"),
             Metric("store_fallbacks_total", "Requests decided by on_store_error.", "store_fallbacks"),
         ),
     ),

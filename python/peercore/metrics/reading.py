@@ -42,7 +42,7 @@ def rate_limiter(limiter: Any) -> Figures:
         "waiting": inner._waiting,
         "max_waiters": inner.max_waiters,
         "store_error": inner._remote and inner._remote.error,
-        "store_up": int(inner._remote is None or inner._remote.error is None),
+        "store_unavailable": int(inner._remote is not None and inner._remote.error is not None),
         "store_fallbacks": 0 if inner._remote is None else inner._remote.fallbacks,
     }
 

@@ -10,6 +10,7 @@ import struct
 import threading
 import time
 import weakref
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
@@ -22,8 +23,10 @@ from peercore.ratelimit.redis_pipeline import (
     Connections,
     ErrorResponse,
     Pipeline,
+    is_about_password,
     node_address,
     pack,
+    reason_of,
     split_address,
 )
 
@@ -42,9 +45,10 @@ SCRIPT = b"""#!lua
 local time = redis.call('TIME')
 local now = time[1] + time[2] / 1e6
 local call, pack, unpack, min, max = redis.call, struct.pack, struct.unpack, math.min, math.max
-local decisions = {}
-for i, key in ipairs(KEYS) do
-  local operation, rate, burst, window, limit, slack, cost = unpack('<Bdddddd', ARGV[1], i * 49 - 48)
+local requests, decisions = ARGV[1], {}
+for i = 1, #KEYS do
+  local key = KEYS[i]
+  local operation, rate, burst, window, limit, slack, cost = unpack('<Bdddddd', requests, i * 49 - 48)
   local tokens, updated, start, count, admitted = burst, now, now, 0, false
   local stored = operation ~= 2 and call('GET', key)
   if stored and #stored == 32 then
@@ -87,7 +91,6 @@ _MAX_BATCH = 256
 """Buckets in one call of the script, which keeps the server from its other clients for a millisecond."""
 _MAX_REDIRECTS = 8
 _PROBE_INTERVAL_S = 0.5
-_AUTHENTICATION = re.compile(r"(?i)password|authenticat|\bAUTH\b|NOAUTH|WRONGPASS")
 
 _Item = tuple[bytes, bytes, "asyncio.Future[Decision | None]"]
 
@@ -122,7 +125,8 @@ class RedisClient:
         if prefix in self.outages:
             future.set_result(None)
         else:
-            sender.add(prefix, (key, request, future))
+            sender.batches[prefix].append((key, request, future))
+            sender.flush_soon()
         return future
 
     async def scan(self, prefix: bytes) -> AsyncIterator[list[bytes]]:
@@ -144,7 +148,7 @@ class RedisClient:
                     )
                     yield keys
         except Exception as error:
-            raise ConnectionError(self.connections.reason(error)) from None
+            raise ConnectionError(reason_of(error)) from None
 
     def home(self, prefix: bytes) -> Address:
         """Return the node that is thought to have a limiter's buckets."""
@@ -152,8 +156,7 @@ class RedisClient:
 
     def report(self, prefix: bytes, error: Exception) -> None:
         """Begin an outage, or go on with it."""
-        reason = self.connections.reason(error)
-        refused = _AUTHENTICATION.search(f"{type(error).__name__} {error}") is not None
+        reason, refused = reason_of(error), is_about_password(error)
         if refused:
             reason = f"authentication failed, check the user and password in the URL ({reason})"
         with self._lock:
@@ -216,15 +219,9 @@ class _Sender:
     def __init__(self, client: RedisClient, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self._client = client
-        self._batches: dict[bytes, list[_Item]] = {}
+        self.batches: defaultdict[bytes, list[_Item]] = defaultdict(list)
         self._pipelines: dict[Address, Pipeline] = {}
         self._flush_due = False
-
-    def add(self, prefix: bytes, item: _Item) -> None:
-        if (batch := self._batches.get(prefix)) is None:
-            batch = self._batches[prefix] = []
-            self._flush_soon()
-        batch.append(item)
 
     async def call(self, address: Address, *command: bytes) -> Any:
         future = self.loop.create_future()
@@ -277,18 +274,18 @@ class _Sender:
         pipeline.add(pack(*script, b"%d" % len(keys), *keys, b"".join(requests)), on_response)
 
     def _pipeline(self, address: Address) -> Pipeline:
-        self._flush_soon()
+        self.flush_soon()
         if address not in self._pipelines:
             self._pipelines[address] = Pipeline(self._client.connections, address, self.loop)
         return self._pipelines[address]
 
-    def _flush_soon(self) -> None:
+    def flush_soon(self) -> None:
         if not self._flush_due:
             self._flush_due = True
             self.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        batches, self._batches = self._batches, {}
+        batches, self.batches = self.batches, defaultdict(list)
         for prefix, items in batches.items():
             for start in range(0, len(items), _MAX_BATCH):
                 self.send(prefix, items[start : start + _MAX_BATCH], self._client.home(prefix))

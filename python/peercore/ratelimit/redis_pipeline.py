@@ -89,7 +89,7 @@ class Connections:
         try:
             self._class(**self._options)
         except (TypeError, redis.RedisError) as error:
-            raise ValueError(f"the Redis URL has an option that redis-py refuses: {self.reason(error)}") from None
+            raise ValueError(f"the Redis URL has an option that redis-py refuses: {error}") from None
 
     def connect(self, address: Address) -> Any:
         """Return a new redis-py connection with a non-blocking socket. Blocks."""
@@ -119,12 +119,17 @@ class Connections:
                 pass
             connection.disconnect()
 
-    def reason(self, error: Exception) -> str:
-        """Return an error as text without the password, which a server may quote."""
-        text = str(error) or type(error).__name__
-        for secret in filter(None, map(self._options.get, ("password", "ssl_password"))):
-            text = text.replace(secret, "***")
-        return text[:300]
+
+def reason_of(error: Exception) -> str:
+    """Return an error as text, without the arguments that a server quotes of an unknown command such as AUTH."""
+    return str(error).partition(", with args")[0][:300] or type(error).__name__
+
+
+def is_about_password(error: Exception) -> bool:
+    """Return whether the server refused to authenticate, or wants it done."""
+    if isinstance(error, (redis.ResponseError, ErrorResponse)):
+        return "AUTH" in reason_of(error).upper()
+    return isinstance(error, redis.AuthenticationError)
 
 
 def node_address(line: str, asked: Address) -> Address:
@@ -220,6 +225,8 @@ class Pipeline:
         try:
             while self._unsent:
                 del self._unsent[: socket.send(self._unsent)]
+                if self._write_blocked:  # the server has read on
+                    self._heard_at = time.monotonic()
         except _WOULD_BLOCK:
             pass
         except OSError as error:

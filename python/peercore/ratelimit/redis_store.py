@@ -40,7 +40,7 @@ class RedisStore:
     async def check(self, limiter: TokenBucketRateLimiter, key: Any, config: Any, cost: int) -> Result:
         """`check_rate_limit`."""
         config, numbers = limiter._remote_request(key, config, cost, False)
-        decision = await self._submit(key, REQUEST.pack(TAKE, *numbers))
+        decision = await self._submit(key, TAKE, numbers)
         return self._result(limiter, key, config, cost, numbers, decision)
 
     async def check_many(self, limiter: TokenBucketRateLimiter, keys: Iterable[Any], cost: int) -> list[bool]:
@@ -50,7 +50,7 @@ class RedisStore:
         requests = [(key, *limiter._remote_request(key, None, cost, False)) for key in keys]
         if not requests:
             limiter._remote_request(None, limiter.default_config, cost, False)  # a bad cost is refused even so
-        futures = [self._submit(key, REQUEST.pack(TAKE, *numbers)) for key, _, numbers in requests]
+        futures = [self._submit(key, TAKE, numbers) for key, _, numbers in requests]
         return [
             self._result(limiter, key, config, cost, numbers, await future)[0]
             for (key, config, numbers), future in zip(requests, futures, strict=True)
@@ -62,11 +62,11 @@ class RedisStore:
 
         def give_back(done: asyncio.Future[Decision | None]) -> None:
             if (decision := done.result()) is not None and decision[0]:
-                self._submit(key, REQUEST.pack(GIVE_BACK, *numbers))
+                self._submit(key, GIVE_BACK, numbers)
                 if (queue := limiter._wait_queues.get(key)) is not None:
                     queue.reschedule()
 
-        future = self._submit(key, REQUEST.pack(TAKE, *numbers))
+        future = self._submit(key, TAKE, numbers)
         try:
             decision = await asyncio.shield(future)
         except asyncio.CancelledError:
@@ -98,8 +98,8 @@ class RedisStore:
         if None in await asyncio.gather(*(self._client.submit(self._prefix, key, DELETION) for key in keys)):
             raise ConnectionError(self.error)
 
-    def _submit(self, key: Any, request: bytes) -> asyncio.Future[Decision | None]:
-        return self._client.submit(self._prefix, self._prefix + stored_key(key), request)
+    def _submit(self, key: Any, operation: int, numbers: tuple[float, ...]) -> asyncio.Future[Decision | None]:
+        return self._client.submit(self._prefix, self._prefix + stored_key(key), REQUEST.pack(operation, *numbers))
 
     def _result(
         self,

@@ -140,9 +140,16 @@ async def test_a_server_that_refuses_writes_is_one_outage(server, caplog):
     assert len(complaints(caplog)) == 1
 
 
-@pytest.mark.parametrize("userinfo", [":s3cret@", "nobody:s3cret@", ""])
-async def test_a_wrong_password_is_reported_as_that_and_not_shown(userinfo, caplog):
-    with servers.redis("--requirepass", "right") as server:
+@pytest.mark.parametrize(
+    ("userinfo", "options"),
+    [
+        *[(userinfo, ["--requirepass", "right"]) for userinfo in (":s3cret@", "nobody:s3cret@", "")],
+        (":s3cret@", []),
+        (":s3cret@", ["--rename-command", "AUTH", "OTHER"]),
+    ],
+)
+async def test_a_wrong_password_is_reported_as_that_and_not_shown(userinfo, options, caplog):
+    with servers.redis(*options) as server:
         limiter = limiter_on(f"redis://{userinfo}127.0.0.1:{server.port}")
         assert await limiter.allow("a")
         (record,) = caplog.records
@@ -150,6 +157,15 @@ async def test_a_wrong_password_is_reported_as_that_and_not_shown(userinfo, capl
         assert (record.levelname, health["status"]) == ("ERROR", "degraded")
         assert "authentication failed, check the user and password" in record.getMessage()
         assert "s3cret" not in f"{caplog.text} {limiter!r} {health}"
+
+
+async def test_the_documented_permissions_are_enough(server):
+    commands = ["+eval", "+evalsha", "+time", "+get", "+set", "+del", "+scan"]
+    command(server, "ACL", "SETUSER", "limiter", "on", ">s3cret", "~peercore:rl1:*", *commands)
+    limiter = limiter_on(f"redis://limiter:s3cret@127.0.0.1:{server.port}", on_store_error="deny")
+    assert await limiter.allow("a", 10)
+    await limiter.reset()
+    assert await limiter.allow("a", 10)
 
 
 async def test_tls_with_a_password_and_a_database(authority):

@@ -48,6 +48,7 @@ class SharedTable {
   std::optional<Slot> sweep(Slot from, std::uint32_t max_slots, Seconds now, Seconds idle) noexcept;
 
   // These need no lock.
+  void prefetch(Digest key) const noexcept;
   [[nodiscard]] std::size_t size() const noexcept;
   [[nodiscard]] std::size_t capacity() const noexcept { return capacity_; }
   [[nodiscard]] std::size_t memory_bytes() const noexcept;
