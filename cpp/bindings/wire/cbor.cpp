@@ -1,3 +1,5 @@
+#include <array>
+
 #include "base/byte_view.hpp"
 #include "base/datetime.hpp"
 #include "base/errors.hpp"
@@ -17,6 +19,37 @@ PyObject* decode(PyObject*, PyObject* data) {
   const ByteView view(data);
   return view.ok() ? read_cbor(view.bytes()) : nullptr;
 }
+
+PyObject* encode_cbor2(PyObject*, PyObject* const* args, Py_ssize_t count) {
+  return count == 2 ? cbor2_bytes(args[0], args[1]) : PyErr_Format(PyExc_TypeError, "expected a value and a function");
+}
+
+PyObject* decode_with_tags(PyObject*, PyObject* const* args, Py_ssize_t count) {
+  if (count != 2 || !PyDict_Check(args[1])) {
+    return PyErr_Format(PyExc_TypeError, "expected bytes and a dict");
+  }
+  const ByteView view(args[0]);
+  return view.ok() ? read_cbor(view.bytes(), args[1]) : nullptr;
+}
+
+// datetime's own takes longer than encoding all the rest of a message. A subclass, a heap type, may override it.
+PyObject* isoformat(PyObject*, PyObject* datetime) {
+  ZonedTime time;
+  if (!is_datetime(datetime) || PyType_HasFeature(Py_TYPE(datetime), Py_TPFLAGS_HEAPTYPE) != 0 ||
+      !has_plain_zone(datetime) || read_datetime(datetime, time) != TimeRefusal::none) {
+    return PyErr_Occurred() != nullptr ? nullptr : PyObject_CallMethod(datetime, "isoformat", nullptr);
+  }
+  std::array<char, kMaxIsoBytes> text{};
+  return PyUnicode_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(write_iso(time, text.data())));
+}
+
+std::array<PyMethodDef, 4> private_functions = {
+    {{"encode_cbor2", method(Guarded<encode_cbor2>::call), METH_FASTCALL,
+      "encode_cbor2(value, convert): what cbor2.dumps writes; convert(object) gives (tag, content) for other types."},
+     {"decode_cbor_with_tags", method(Guarded<decode_with_tags>::call), METH_FASTCALL,
+      "decode_cbor_with_tags(data, tags): decode_cbor, with tags[number](content) for other tags."},
+     {"isoformat", Guarded<isoformat>::call, METH_O, "isoformat(time): time.isoformat()."},
+     {nullptr, nullptr, 0, nullptr}}};
 
 constexpr const char* kEncodeText = R"(encode(value, /)
 --
@@ -50,7 +83,8 @@ bool add_function(PyObject* module, const char* name, PyMethodDef& method) {
 
 bool register_cbor(PyObject* module) {
   return prepare_datetime() && add_function(module, "encode_cbor", encode_method) &&
-         add_function(module, "decode_cbor", decode_method);
+         add_function(module, "decode_cbor", decode_method) &&
+         PyModule_AddFunctions(module, private_functions.data()) == 0;
 }
 
 }  // namespace peercore::bindings

@@ -28,7 +28,7 @@ class PythonValues {
  public:
   using Value = PyObject*;
 
-  explicit PythonValues(std::size_t bytes) noexcept : bytes_(bytes) {}
+  PythonValues(std::size_t bytes, PyObject* tags) noexcept : bytes_(bytes), tags_(tags) {}
 
   /// Why the last one could not be made; `none` when a Python error is set.
   [[nodiscard]] Flaw flaw() const noexcept { return flaw_; }
@@ -92,6 +92,17 @@ class PythonValues {
     return made;
   }
   static PyObject* time(const ZonedTime& time) { return make_datetime(time); }
+
+  [[nodiscard]] bool knows_tag(std::uint64_t tag) const noexcept {
+    const Ref number = Ref::steal(tags_ != nullptr ? positive(tag) : nullptr);
+    return number && PyDict_Contains(tags_, number.get()) == 1;
+  }
+  PyObject* tagged(std::uint64_t tag, PyObject* content) const noexcept {
+    const Ref held = Ref::steal(content);
+    const Ref number = Ref::steal(positive(tag));
+    const Ref make = Ref::steal(number ? PyObject_GetItem(tags_, number.get()) : nullptr);
+    return make ? PyObject_CallOneArg(make.get(), content) : nullptr;
+  }
 
   // A container is kept from the garbage collector, which may run Python code, until it is whole.
   static PyObject* list(std::uint64_t count, bool hashable) noexcept {
@@ -189,6 +200,7 @@ class PythonValues {
   }
 
   std::size_t bytes_;  // of the document
+  PyObject* tags_;
   std::optional<EqualHashes> hashes_;
   Flaw flaw_ = Flaw::none;
   JsonKeys& keys_ = common_keys();
@@ -204,8 +216,8 @@ void raise_cbor_error(const std::string& message) {
 
 }  // namespace
 
-PyObject* read_cbor(std::string_view bytes) {
-  PythonValues values(bytes.size());
+PyObject* read_cbor(std::string_view bytes, PyObject* tags) {
+  PythonValues values(bytes.size(), tags);
   wire::cbor::Reader<PythonValues> reader(bytes, values);
   PyObject* const value = reader.document();
   if (value == nullptr && PyErr_Occurred() == nullptr) {

@@ -14,6 +14,9 @@ namespace peercore::bindings {
 ///
 /// With the GIL held and no Python error set. A garbage collection may run Python code meanwhile; `bytes` must stay
 /// where they are. Nothing in the result refers to them.
-[[nodiscard]] PyObject* read_cbor(std::string_view bytes);
+///
+/// `tags`: a dict from the number of a further tag to a function that makes a value of its content. What that raises
+/// is passed on.
+[[nodiscard]] PyObject* read_cbor(std::string_view bytes, PyObject* tags = nullptr);
 
 }  // namespace peercore::bindings

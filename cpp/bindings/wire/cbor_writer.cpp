@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <array>
+#include <bit>
+#include <cmath>
 #include <new>
 #include <vector>
 
@@ -17,10 +19,10 @@ namespace {
 
 constexpr wire::cbor::Limits kLimits;
 
-// Walks over a value and writes it. A careful one holds on to all that it visits.
+// Walks over a value and writes it. A careful one holds on to all that it visits. With `convert` it writes like cbor2.
 class Writer : public CborScalars {
  public:
-  using CborScalars::CborScalars;
+  Writer(CborOutput& out, bool careful, PyObject* convert) : CborScalars(out, careful), convert_(convert) {}
 
   bool value(PyObject* value) {
     if (PyUnicode_CheckExact(value)) {
@@ -33,7 +35,7 @@ class Writer : public CborScalars {
       return nested(value, &Writer::dict);
     }
     if (PyFloat_CheckExact(value)) {
-      return real(value);
+      return floating(value);
     }
     if (value == Py_None || value == Py_True || value == Py_False) {
       constant(value);
@@ -61,7 +63,7 @@ class Writer : public CborScalars {
       return integer(value);
     }
     if (PyFloat_Check(value)) {
-      return real(value);
+      return floating(value);
     }
     if (PyDict_Check(value)) {
       return nested(value, &Writer::dict);
@@ -69,16 +71,41 @@ class Writer : public CborScalars {
     if (PyList_Check(value)) {
       return nested(value, &Writer::list);
     }
-    if (PyByteArray_Check(value) || PyMemoryView_Check(value)) {
+    if (PyByteArray_Check(value) || (PyMemoryView_Check(value) && !like_cbor2())) {
       return buffer(value);
     }
     if (PyAnySet_Check(value)) {
       return careful() && nested(value, &Writer::set);
     }
-    if (is_datetime(value)) {
+    if (is_datetime(value) && (has_plain_zone(value) || !like_cbor2())) {
       return (has_plain_zone(value) || careful()) && time(value);
     }
-    return refusal_.wrong_type(value);
+    return like_cbor2() ? careful() && converted(value) : refusal_.wrong_type(value);
+  }
+
+  [[nodiscard]] bool like_cbor2() const noexcept { return convert_ != nullptr; }
+
+  bool floating(PyObject* number) {
+    if (!like_cbor2() || !std::isfinite(PyFloat_AS_DOUBLE(number))) {
+      return real(number);
+    }
+    out_.put(wire::cbor::first_byte(Major::simple, wire::cbor::kEightBytesFollow));
+    out_.written(put_number<8>(out_.room(8), std::bit_cast<std::uint64_t>(PyFloat_AS_DOUBLE(number))));
+    return true;
+  }
+
+  bool converted(PyObject* object) {
+    const Ref pair = Ref::steal(PyObject_CallOneArg(convert_, object));
+    PyObject *tag = nullptr, *content = nullptr;
+    if (!pair || PyArg_UnpackTuple(pair.get(), "convert", 2, 2, &tag, &content) == 0) {
+      return false;
+    }
+    hold(content);
+    if (tag != Py_None) {
+      head(Major::tag, PyLong_AsUnsignedLongLong(tag));
+    }
+    // A tag is a level to the reader. Without one, the content is the container that counts.
+    return PyErr_Occurred() == nullptr && (tag == Py_None ? value(content) : nested(content, &Writer::value));
   }
 
   void hold(PyObject* object) {
@@ -141,6 +168,9 @@ class Writer : public CborScalars {
       return false;
     }
     head(Major::map, count);
+    if (like_cbor2()) {
+      return unsorted_dict(dict, count);
+    }
     if (count <= kFewKeys) [[likely]] {
       // Uninitialised, because clearing them would cost more.
       std::array<CborEntry, kFewKeys> entries;
@@ -150,6 +180,22 @@ class Writer : public CborScalars {
     std::vector<CborEntry> entries(count);
     std::vector<const CborEntry*> ordered(count);
     return entries_of(dict, entries.data(), ordered.data(), count);
+  }
+
+  bool unsorted_dict(PyObject* dict, std::size_t count) {
+    PyObject *key = nullptr, *item = nullptr;
+    Py_ssize_t position = 0;
+    for (; count > 0 && next_item(dict, position, key, item); --count) {
+      hold(key);
+      hold(item);
+      if (!value(key)) {
+        return refusal_.inside_key(dict);
+      }
+      if (!value(item)) {
+        return refusal_.inside(dict, key);
+      }
+    }
+    return count == 0 || refusal_.because("the dict was changed while it was written");
   }
 
   void put_key(const CborEntry& entry) {
@@ -237,7 +283,7 @@ class Writer : public CborScalars {
     if (PyErr_Occurred() != nullptr) {
       return false;
     }
-    if (!sort_pieces(pieces)) {
+    if (!like_cbor2() && !sort_pieces(pieces)) {
       return refusal_.because("two items have the same encoding");
     }
     head(Major::tag, wire::cbor::kSet);
@@ -246,16 +292,17 @@ class Writer : public CborScalars {
     return true;
   }
 
+  PyObject* const convert_;
   std::size_t depth_ = 0;
   std::size_t items_ = 0;
   std::vector<Ref> held_;
 };
 
 // With the text as it was when there is an error.
-bool write(CborOutput& out, PyObject* value, std::string_view name) {
+bool write(CborOutput& out, PyObject* value, std::string_view name, PyObject* convert = nullptr) {
   const std::size_t start = out.size();
   for (const bool careful : {false, true}) {
-    Writer writer(out, careful);
+    Writer writer(out, careful, convert);
     if (writer.value(value)) {
       return true;
     }
@@ -298,6 +345,18 @@ class KeptRoom {
 std::string KeptRoom::kept_;
 bool KeptRoom::taken_ = false;
 
+PyObject* new_bytes(PyObject* value, std::string_view name, PyObject* convert) {
+  try {
+    KeptRoom room;
+    CborOutput output(room.text(), 0);
+    return write(output, value, name, convert)
+               ? PyBytes_FromStringAndSize(room.text().data(), static_cast<Py_ssize_t>(output.size()))
+               : nullptr;
+  } catch (const std::bad_alloc&) {
+    return PyErr_NoMemory();
+  }
+}
+
 }  // namespace
 
 std::size_t write_cbor(std::string& room, PyObject* value, std::string_view name) {
@@ -310,16 +369,8 @@ std::size_t write_cbor(std::string& room, PyObject* value, std::string_view name
   }
 }
 
-PyObject* cbor_bytes(PyObject* value, std::string_view name) {
-  try {
-    KeptRoom room;
-    CborOutput output(room.text(), 0);
-    return write(output, value, name)
-               ? PyBytes_FromStringAndSize(room.text().data(), static_cast<Py_ssize_t>(output.size()))
-               : nullptr;
-  } catch (const std::bad_alloc&) {
-    return PyErr_NoMemory();
-  }
-}
+PyObject* cbor_bytes(PyObject* value, std::string_view name) { return new_bytes(value, name, nullptr); }
+
+PyObject* cbor2_bytes(PyObject* value, PyObject* convert) { return new_bytes(value, "frame", convert); }
 
 }  // namespace peercore::bindings

@@ -45,8 +45,8 @@ def codec_rows(bench: Bench, others: Mapping[str, Codec | None]) -> list[Row]:
     for name, (encode, decode) in codecs.items():
         if decode(encode(MESSAGE)) != MESSAGE:
             raise ResultsDiffer(f"{name} does not decode the message that it encoded")
-        sides["encode"].append(Side(name, partial(_sample, encode, MESSAGE, calls)))
-        sides["decode"].append(Side(name, partial(_sample, decode, encode(MESSAGE), calls)))
+        sides["encode"].append(Side(name, partial(call_ns, encode, MESSAGE, calls)))
+        sides["decode"].append(Side(name, partial(call_ns, decode, encode(MESSAGE), calls)))
     rows = []
     for direction, each in sides.items():
         samples = interleave(each, bench.rounds, bench.scale.pick(10, 1))
@@ -54,7 +54,8 @@ def codec_rows(bench: Bench, others: Mapping[str, Codec | None]) -> list[Row]:
     return rows
 
 
-def _sample(function: Callable[[Any], Any], argument: object, calls: int) -> float:
+def call_ns(function: Callable[[Any], Any], argument: object, calls: int) -> float:
+    """Return the CPU time of one call."""
     start = thread_time_ns()
     deque(map(function, repeat(argument, calls)), maxlen=0)  # a loop that takes next to nothing
     return (thread_time_ns() - start) / calls

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import io
-import json
 import os
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from typing import Any, NamedTuple
+
+from peercore.wire.json_text import json_text
 
 CHUNK = 1 << 16
 """Bytes read from a file at a time."""
@@ -73,14 +74,6 @@ def body_of(data: Any, json_value: Any) -> Body:
     if isinstance(data, Iterable):
         return Body(pieces=_each(data), length=None, content_type="application/octet-stream")
     raise TypeError(f"data must be bytes, str, a form, a file or an iterable of bytes, not {type(data).__name__}")
-
-
-def json_text(value: Any, separators: tuple[str, str] | None = None) -> str:
-    """Return `json.dumps(value)`, but raise ValueError in place of RecursionError."""
-    try:
-        return json.dumps(value, separators=separators)
-    except RecursionError:
-        raise ValueError("the value is nested too deeply to be written as JSON: flatten it") from None
 
 
 def _whole(data: bytes, content_type: str) -> Body:

@@ -21,7 +21,10 @@ from peercore.overlay import catalog
 
 HERE = Path(__file__).parent
 SWITCH = ("-m", "peercore", "run", "--module", "all", "--module", "message_queue")
-SERVICES = (*catalog.SERVICES, "message_queue")
+USED_SERVICES = (
+    *("rate_limiter", "persistent_offline_queue", "registry", "distributed_registry", "entry_validator"),
+    *("connection_pool", "message_router", "multi_hop_router", "message_queue"),
+)
 V12_SENDING = """
 
 async def send_message(self, *arguments, **options):
@@ -76,7 +79,7 @@ def test_both_runs_pass_the_same_tests(runs: list[Run]) -> None:
     assert len(plain.outcomes) >= 19
 
 
-@pytest.mark.parametrize("name", SERVICES)
+@pytest.mark.parametrize("name", USED_SERVICES)
 @pytest.mark.slow
 def test_each_service_was_v1_2s_and_then_ours(runs: list[Run], name: str) -> None:
     spellings = [each for each in (name, f"services.{name}") if each in runs[0].modules]

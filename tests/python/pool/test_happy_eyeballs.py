@@ -9,8 +9,8 @@ import pytest
 import uvloop
 from websockets.asyncio.server import serve
 
-from peercore.pool import happy_eyeballs
 from peercore.pool.websocket_opening import open_websocket
+from peercore.wire import happy_eyeballs
 
 LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 

@@ -17,7 +17,6 @@ from websocket_fakes import Raw
 from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed
 
-from peercore.pool import websocket_opening
 from peercore.pool.errors import (
     BadAnswer,
     PeerCertificateError,
@@ -28,6 +27,7 @@ from peercore.pool.errors import (
     WebSocketError,
 )
 from peercore.pool.websocket_opening import open_websocket
+from peercore.wire import websocket_client
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
@@ -470,7 +470,7 @@ def test_tls(run, authority):
             assert await connection.receive() == "x" * 100_000
             assert await connection.ping() > 0
             await connection.close()
-            websocket_opening._default_context.cache_clear()
+            websocket_client._default_context.cache_clear()
             with mock.patch("ssl.create_default_context", wraps=ssl.create_default_context) as reads_authorities:
                 for _ in range(2):
                     with pytest.raises(PeerCertificateError, match=r"unable to get local issuer|self-signed"):

@@ -373,7 +373,7 @@ async def test_a_server_that_still_reads_a_backlog_is_not_lost_for_a_late_pong()
 
 
 async def test_a_server_that_closes_and_reads_no_more_is_cut_off(monkeypatch):
-    monkeypatch.setattr("peercore.pool.websocket_connection.CLOSE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("peercore.wire.websocket_connection.CLOSE_TIMEOUT_S", 0.01)
     over = asyncio.Event()
 
     async def close_unread(answer, reader, writer):

@@ -57,6 +57,19 @@ std::optional<std::string_view> only(std::span<const http::Header> headers, std:
   return found;
 }
 
+// Takes the first line off a text whose lines all end with CRLF.
+std::string_view take_line(std::string_view& text) noexcept {
+  const std::string_view line = text.substr(0, text.find("\r\n"));
+  text.remove_prefix(line.size() + 2);
+  return line;
+}
+
+// 16 bytes in base64.
+bool is_key(std::string_view key) noexcept {
+  constexpr std::string_view kDigits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+  return key.size() == 24 && key.find_first_not_of(kDigits) == 22 && key.ends_with("==");
+}
+
 http::ParserLimits response_limits() {
   http::ParserLimits limits;
   limits.head_bytes = kHandshakeBytes;
@@ -159,6 +172,99 @@ Result<void> ClientHandshake::check(const http::ResponseHead& head) {
     return broken("the server chose a subprotocol that was not offered");
   }
   return {};
+}
+
+Result<std::size_t> ServerHandshake::read(std::string_view input) {
+  constexpr std::string_view kMethod = "GET ";
+  if (!kMethod.starts_with(input.substr(0, kMethod.size()))) {
+    return refuse(400, "a WebSocket handshake is a GET request");
+  }
+  const std::size_t end = input.substr(0, kHandshakeBytes).find("\r\n\r\n");
+  if (end == std::string_view::npos) {
+    if (input.size() < kHandshakeBytes) {
+      return std::size_t{0};
+    }
+    return refuse(431, "the request exceeds " + std::to_string(kHandshakeBytes) + " bytes");
+  }
+  const Result<void> good = read_head(input.substr(0, end + 2).substr(kMethod.size()));
+  return good ? Result<std::size_t>(end + 4) : Result<std::size_t>(good.error());
+}
+
+Result<void> ServerHandshake::read_head(std::string_view head) {
+  const std::string_view first = take_line(head);
+  const std::string_view target = first.substr(0, first.find(' '));
+  const std::string_view version = first.substr(target.size());
+  const bool visible = std::all_of(target.begin(), target.end(), [](char c) { return c > ' ' && c <= '~'; });
+  if (!target.starts_with('/') || !visible || (version != " HTTP/1.1" && version != " HTTP/1.0")) {
+    return refuse(400, "the request line is not GET /path HTTP/1.1");
+  }
+  target_ = target;
+  std::vector<http::Header> headers;
+  while (!head.empty()) {
+    const std::string_view line = take_line(head);
+    const std::string_view name = line.substr(0, line.find(':'));
+    if (name.size() == line.size() || !http::is_token(name) || !http::is_field_value(line)) {
+      return refuse(400, "a header field is malformed");
+    }
+    headers.push_back({name, http::without_outer_space(line.substr(name.size() + 1))});
+    has_origin_ = has_origin_ || http::equals_ignoring_case(name, "Origin");
+  }
+  return check(headers);
+}
+
+Result<void> ServerHandshake::check(std::span<const http::Header> headers) {
+  if (!http::list_contains(joined(headers, "Upgrade"), "websocket") ||
+      !http::list_contains(joined(headers, "Connection"), "Upgrade")) {
+    return refuse(426, "only WebSockets are served here; a proxy has to pass on Upgrade and Connection");
+  }
+  if (only(headers, "Sec-WebSocket-Version") != kVersion) {
+    return refuse(426, "Sec-WebSocket-Version is not 13");
+  }
+  const std::string length = joined(headers, "Content-Length");
+  if (!joined(headers, "Transfer-Encoding").empty() || (!length.empty() && length != "0")) {
+    return refuse(400, "a WebSocket handshake has no body");
+  }
+  const std::string_view key = only(headers, "Sec-WebSocket-Key").value_or("");
+  if (!is_key(key)) {
+    return refuse(400, "Sec-WebSocket-Key is not 16 bytes in base64");
+  }
+  const std::string offer = joined(headers, "Sec-WebSocket-Protocol");
+  std::string_view rest = offer;
+  for (std::string_view name = http::take_list_element(rest); !name.empty(); name = http::take_list_element(rest)) {
+    if (!http::is_token(name)) {
+      return refuse(400, "a subprotocol is not a token");
+    }
+    subprotocols_.emplace_back(name);
+  }
+  Result<std::string> token = accept_token(key);
+  if (!token) {
+    return token.error();
+  }
+  accept_ = std::move(token).value();
+  return {};
+}
+
+Error ServerHandshake::refuse(int status, std::string why) {
+  refusal_status_ = status;
+  return broken(std::move(why));
+}
+
+void ServerHandshake::append_acceptance(std::string& out, std::string_view subprotocol) const {
+  out.append("HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n");
+  out.append("Sec-WebSocket-Accept: ").append(accept_);
+  if (std::find(subprotocols_.begin(), subprotocols_.end(), subprotocol) != subprotocols_.end()) {
+    out.append("\r\nSec-WebSocket-Protocol: ").append(subprotocol);
+  }
+  out.append("\r\n\r\n");
+}
+
+void append_refusal(std::string& out, int status, std::string_view reason) {
+  out.append("HTTP/1.1 ").append(std::to_string(status)).append(" WebSocket Refused\r\n");
+  if (status == 426) {
+    out.append("Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n");
+  }
+  out.append("Connection: close\r\nContent-Type: text/plain\r\nContent-Length: ");
+  out.append(std::to_string(reason.size())).append("\r\n\r\n").append(reason);
 }
 
 }  // namespace peercore::wire::websocket

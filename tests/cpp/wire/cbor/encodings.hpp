@@ -77,6 +77,8 @@ class Encodings {
     append_iso(time, text);
     return make(head_of(Major::tag, kTimeText) + string_of(Major::text, text));
   }
+  static bool knows_tag(std::uint64_t tag) noexcept { return tag == 4; }
+  Value tagged(std::uint64_t tag, Value content) { return make(head_of(Major::tag, tag) + take(content)); }
 
   Value list(std::uint64_t count, bool /*hashable*/) { return container(Major::array, count); }
   Value map(std::uint64_t count) { return container(Major::map, 2 * count); }

@@ -114,6 +114,12 @@ TEST(CborReader, SaysWhatIsWrongAndWhere) {
   EXPECT_EQ(read("d9010201"), "byte 0: tag 258 does not belong to this kind of item");
 }
 
+TEST(CborReader, HandsOverTheTagsThatTheCallerKnows) {
+  EXPECT_EQ(read("c48221190096"), "c482211896");
+  EXPECT_EQ(read("c48221"), "byte 3: the declared length exceeds the remaining input");
+  EXPECT_EQ(read("c4c4c4c400", {3, 100}), "byte 3: nested deeper than 3 levels");
+}
+
 TEST(CborReader, DepthIsBounded) {
   const Limits limits{3, 100};
   EXPECT_EQ(read("81818100", limits), "81818100");

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <array>
+#include <tuple>
 #include <utility>
 
 namespace peercore::wire::websocket {
@@ -136,6 +137,60 @@ TEST(ClientHandshakeTest, OnlyARedirectWithOneLocationLeadsOn) {
   EXPECT_EQ(location("302 Found\r\nlocation: /new"), "/new");
   EXPECT_EQ(location("302 Found\r\nLocation: /a\r\nLocation: /b"), "");
   EXPECT_EQ(location("201 Created\r\nLocation: /new"), "");
+}
+
+const std::string kRequest =
+    "GET /chat?x=1 HTTP/1.1\r\nHost: h\r\nupgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n"
+    "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n"
+    "Sec-WebSocket-Protocol: a, b\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n";
+
+TEST(ServerHandshakeTest, AcceptsARequestThatComesByteByByte) {
+  ServerHandshake server;
+  for (std::size_t size = 0; size < kRequest.size(); ++size) {
+    ASSERT_EQ(server.read(kRequest.substr(0, size)).value(), 0U);
+  }
+  ASSERT_EQ(server.read(kRequest + "frames").value(), kRequest.size());
+  EXPECT_EQ(server.target(), "/chat?x=1");
+  EXPECT_FALSE(server.has_origin());
+  std::string out;
+  server.append_acceptance(out, "not offered");
+  EXPECT_EQ(out, kResponse);
+  out.clear();
+  server.append_acceptance(out, "b");
+  EXPECT_EQ(out, replaced(kResponse, "\r\n\r\n", "\r\nSec-WebSocket-Protocol: b\r\n\r\n"));
+}
+
+TEST(ServerHandshakeTest, NoticesAnEmptyOrigin) {
+  ServerHandshake server;
+  ASSERT_TRUE(server.read(replaced(kRequest, "Host: h", "oRigin:")));
+  EXPECT_TRUE(server.has_origin());
+}
+
+TEST(ServerHandshakeTest, RefusesWithTheFittingStatus) {
+  const std::string large = "X: " + std::string(kHandshakeBytes, 'x');
+  const std::vector<std::tuple<std::string_view, std::string_view, int>> cases = {
+      {"GET", "POST", 400},
+      {"/chat", "chat", 400},
+      {"/chat", "/\xff", 400},
+      {"HTTP/1.1", "HTTP/2", 400},
+      {"Host: h", "Host", 400},
+      {"Host: h", "Origin : h", 400},
+      {"Host: h", "Host: h\nOrigin: o", 400},
+      {"Host: h", "Content-Length: 1", 400},
+      {"Host: h", "Transfer-Encoding: chunked", 400},
+      {"Host: h", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==", 400},
+      {"ZQ==", "ZQ=", 400},
+      {"a, b", "a b", 400},
+      {"upgrade: WebSocket", "upgrade: h2c", 426},
+      {"keep-alive, Upgrade", "close", 426},
+      {": 13", ": 8", 426},
+      {"Host: h", large, 431},
+  };
+  for (const auto& [what, by, status] : cases) {
+    ServerHandshake server;
+    EXPECT_FALSE(server.read(replaced(kRequest, what, by))) << by;
+    EXPECT_EQ(server.refusal_status(), status) << by;
+  }
 }
 
 }  // namespace

@@ -24,8 +24,9 @@ namespace peercore::wire::cbor {
 /// `Values::Value` is a handle, false when nothing could be made (`Values::flaw()` then says why). The receiver of a
 /// handle owns it; `drop` gives it back. `set_item`, `put` and `add` take over what they are given, also when they
 /// fail. `finish_list` and `finish` take a filled container and give it back; `finish` gives nothing, and the container
-/// is gone, when it holds fewer than were put in. What is made with `hashable` must be able to be a key. One use, one
-/// thread; the bytes stay where they are.
+/// is gone, when it holds fewer than were put in. What is made with `hashable` must be able to be a key. `tagged`
+/// takes over the content of a tag that is not built in, if `knows_tag` says so. One use, one thread; the bytes stay
+/// where they are.
 template <class Values>
 class Reader {
  public:
@@ -253,7 +254,7 @@ class Reader {
       return fail(Flaw::truncated, head);
     }
     if (tag > kNegativeBig && tag != kSet) {
-      return fail(Flaw::unknown_tag, head, tag);
+      return other_tag(tag, head, hashable);
     }
     const auto first = static_cast<std::uint8_t>(*at_++);
     std::uint64_t number = 0;
@@ -276,6 +277,14 @@ class Reader {
       return made(values_.big(take(number), tag == kNegativeBig), head);
     }
     return tag == kSet && major == Major::array ? set(number, content, hashable) : fail(Flaw::wrong_content, head, tag);
+  }
+
+  Value other_tag(std::uint64_t tag, const char* head, bool hashable) {
+    if (!values_.knows_tag(tag)) {
+      return fail(Flaw::unknown_tag, head, tag);
+    }
+    const Value content = item(hashable);
+    return content ? made(values_.tagged(tag, content), head) : Value{};
   }
 
   static std::optional<double> seconds_of(std::uint8_t first, std::uint64_t number) noexcept {

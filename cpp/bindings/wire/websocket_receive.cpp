@@ -2,8 +2,8 @@
 // stepped, so messages are received in order even when a waiter is cancelled.
 
 #include "base/errors.hpp"
-#include "pool/websocket_stream.hpp"
 #include "wire/json_reader.hpp"
+#include "wire/websocket_stream.hpp"
 
 namespace peercore::bindings {
 namespace {

@@ -1,4 +1,4 @@
-#include "pool/websocket_stream.hpp"
+#include "wire/websocket_stream.hpp"
 
 #include <sys/socket.h>
 

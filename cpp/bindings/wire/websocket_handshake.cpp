@@ -7,6 +7,7 @@
 #include "base/bindings.hpp"
 #include "peercore/wire/websocket/endpoint.hpp"
 #include "peercore/wire/websocket/handshake.hpp"
+#include "wire/ephemeral_certificate.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -21,6 +22,21 @@ std::array<std::uint8_t, 16> nonce_of(std::string_view bytes) {
   }
   std::copy(bytes.begin(), bytes.end(), nonce.begin());
   return nonce;
+}
+
+/// The length that a handshake has read. Raises peercore.wire.errors.HandshakeError.
+std::size_t length_or_raise(const Result<std::size_t>& length) {
+  if (length) {
+    return length.value();
+  }
+  const Errc code = length.error().code;
+  const char* const kind = code == Errc::http_malformed   ? "malformed"
+                           : code == Errc::http_too_large ? "too_large"
+                                                          : "refused";
+  const py::object type = py::module_::import("peercore.wire.errors").attr("HandshakeError");
+  const std::string text = length.error().message();
+  py::set_error(type, type(py::bytes(text).attr("decode")("utf-8", "replace"), kind));
+  throw py::error_already_set();
 }
 
 /// The opening handshake of one connection to an endpoint, the client's half. One thread at a time.
@@ -45,7 +61,7 @@ class Handshake {
     return out;
   }
 
-  std::size_t read(std::string_view received) { return value_or_raise(client_.read(received)); }
+  std::size_t read(std::string_view received) { return length_or_raise(client_.read(received)); }
 
  private:
   websocket::Endpoint endpoint_;
@@ -71,6 +87,38 @@ void register_websocket_handshake(py::module_& module) {
           "read",
           [](Handshake& self, const py::bytes& received) { return self.read(static_cast<std::string>(received)); },
           py::arg("received"), "Return the length of the response in the received bytes; 0 while incomplete.");
+
+  module.def("ephemeral_certificate", &ephemeral_certificate, "Return a new self-signed certificate and its key.");
+
+  using Server = websocket::ServerHandshake;
+  py::class_<Server>(module, "WebSocketServerHandshake", "The opening handshake of one incoming connection.")
+      .def(py::init<>())
+      .def_property_readonly("refusal_status", &Server::refusal_status)
+      .def_property_readonly("target", &Server::target)
+      .def_property_readonly("subprotocols", &Server::subprotocols)
+      .def_property_readonly("has_origin", &Server::has_origin)
+      .def(
+          "read",
+          [](Server& self, const py::buffer& received) {
+            return length_or_raise(self.read(view_of(received).bytes()));
+          },
+          py::arg("received"), "Return the length of the request in the received bytes; 0 while incomplete.")
+      .def(
+          "acceptance",
+          [](const Server& self, std::string_view subprotocol) {
+            std::string out;
+            self.append_acceptance(out, subprotocol);
+            return py::bytes(out);
+          },
+          py::arg("subprotocol"))
+      .def_static(
+          "refusal",
+          [](int status, std::string_view reason) {
+            std::string out;
+            websocket::append_refusal(out, status, reason);
+            return py::bytes(out);
+          },
+          py::arg("status"), py::arg("reason"));
 }
 
 }  // namespace peercore::bindings

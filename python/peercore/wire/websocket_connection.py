@@ -1,4 +1,4 @@
-"""One outgoing WebSocket on an asyncio transport: RFC 6455 over the native stream, for asyncio and uvloop."""
+"""One WebSocket on an asyncio transport: RFC 6455 over the native stream, for asyncio and uvloop."""
 
 from __future__ import annotations
 
@@ -6,14 +6,22 @@ import asyncio
 import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
+from types import ModuleType
 from typing import Any
 
 from peercore import _core
-from peercore.pool.body import json_text
+from peercore.base.waiting import wait_for
+from peercore.wire import errors as wire_errors
+from peercore.wire.json_text import json_text
 
 READ_BUFFER_BYTES = 64 * 1024
+DEFAULT_MAX_MESSAGE_BYTES = 1 << 20
 NORMAL_CLOSURE = 1000
+GOING_AWAY = 1001
 _ABNORMAL_CLOSURE = 1006
+POLICY_VIOLATION = 1008
+_MESSAGE_TOO_BIG = 1009
 _PING = 9
 CLOSE_TIMEOUT_S = 5.0
 
@@ -29,7 +37,7 @@ def _buffer_of(loop: asyncio.AbstractEventLoop) -> memoryview:
 
 
 class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
-    """An open WebSocket, made by `open_websocket`. Used on its loop only.
+    """Either side of a WebSocket, opened by `connect` or by a `WebSocketListener`. Used on its loop only.
 
     send(str | bytes), send_json(object), receive() -> str | bytes, receive_json() -> object are awaited, as are `ping`
     and `close`. A message is on its way when `send` returns; awaiting it waits for a peer that reads slowly. Tasks that
@@ -37,20 +45,23 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
     that callback instead, which is called on the loop and must not block. It responds to pings itself.
 
     subprotocol: str, what the server chose, "" for none. closed: bool.
-    When it is over, the methods raise WebSocketClosed (with `code` and `reason`), or WebSocketError if the server broke
-    the protocol or sent a message above the limit; messages that came before are received first. permessage-deflate is
-    not supported: wslay, which frames the messages, does not have it.
+    When it is over, the methods raise WebSocketClosed (with `code` and `reason`), or WebSocketError if the peer broke
+    the protocol or sent a message above the limit; both are taken from the module `errors`. Messages that came before
+    are received first. permessage-deflate is not supported: wslay, which frames the messages, does not have it.
     """
 
     def __init__(
         self,
         *,
-        max_message_bytes: int,
+        max_message_bytes: int = DEFAULT_MAX_MESSAGE_BYTES,
         on_message: Callable[[Any], object] | None = None,
         on_closed: Callable[[WebSocketConnection], object] | None = None,
+        server: bool = False,
+        errors: ModuleType = wire_errors,
     ) -> None:
         self._loop = loop = asyncio.get_running_loop()
-        super().__init__(loop, _buffer_of(loop), max_message_bytes)
+        super().__init__(loop, _buffer_of(loop), max_message_bytes, server)
+        self._errors = errors
         self._transport: asyncio.Transport | None = None
         self._on_closed = on_closed
         self._over = loop.create_future()
@@ -71,7 +82,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
     @property
     def error(self) -> Exception:
         """What ended the connection."""
-        return self._error or _closed(_ABNORMAL_CLOSURE)
+        return self._error or self._errors.WebSocketClosed(_ABNORMAL_CLOSURE)
 
     @property
     def closed(self) -> bool:
@@ -85,7 +96,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         return transport is not None and not transport.is_closing() and not transport.is_reading()
 
     def watch_sending(self) -> Callable[[], bool]:
-        """Return a function that tells whether the server has, since now, read any of what waits to be sent."""
+        """Return a function that tells whether the peer has, since now, read any of what waits to be sent."""
         drains, unsent = self._drains, self._unsent()
         return lambda: not self.closed and (self._drains != drains or self._unsent() < unsent)
 
@@ -106,22 +117,36 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         finally:
             self._pings.pop(payload, None)
 
+    async def keep_alive(self, interval: float, timeout: float | None) -> None:
+        """Ping every `interval` seconds until the connection is over. Cut it when a pong is `timeout` seconds late.
+
+        A pong is not late while the peer reads a backlog of ours, or while it may be behind unread messages.
+        """
+        while not (await asyncio.wait([self._over], timeout=interval))[0]:
+            still_reads = self.watch_sending()
+            try:
+                await wait_for(self.ping(), timeout)
+            except asyncio.TimeoutError:
+                if not (still_reads() or (self.reading_paused and not self._unsent())):
+                    self._finish(self._errors.WebSocketClosed(_ABNORMAL_CLOSURE, f"no pong in {timeout} s"), cut=False)
+                    self.abort()
+            except self._errors.WebSocketError:
+                return
+
     async def close(
         self, code: int = NORMAL_CLOSURE, reason: str = "", timeout: float = CLOSE_TIMEOUT_S, *, receive_on: bool = True
     ) -> None:
-        """Close: send a close frame, wait for the server's. After `timeout` seconds the connection is cut.
+        """Close: send a close frame, wait for the peer's. After `timeout` seconds the connection is cut.
 
-        Messages that the server sent before it saw ours can be received, up to 2,048 or 8 MB. Tasks that wait for one
+        Messages that the peer sent before it saw ours can be received, up to 2,048 or 8 MB. Tasks that wait for one
         go on waiting meanwhile, unless `receive_on` is False. Can be repeated. Raises ValueError for a code that may
         not be sent, a reason above 123 bytes.
         """
         if not self.closed:
             self._send_close(code, reason.encode())
-            self._error = _closed(code, reason)
-            self._begin_closing(self._error)
-            if (
-                self._transport is not None and self.reading_paused
-            ):  # the server's close frame is behind unread messages
+            self._error = error = self._errors.WebSocketClosed(code, reason)
+            self._begin_closing(error)
+            if self._transport is not None and self.reading_paused:  # the peer's close frame is behind unread messages
                 self._transport.resume_reading()
         if not receive_on:
             self._finish(self.error, cut=False)
@@ -133,7 +158,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def abort(self) -> None:
         """Cut the connection, without a close frame."""
-        self._finish(_closed(_ABNORMAL_CLOSURE), cut=False)
+        self._finish(self.error, cut=False)
         if self._transport is not None:
             self._transport.abort()
 
@@ -154,7 +179,8 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail all waiters and call `on_closed`."""
-        self._finish(_closed(_ABNORMAL_CLOSURE, "" if exc is None else f"{type(exc).__name__}: {exc}"), cut=False)
+        reason = "" if exc is None else f"{type(exc).__name__}: {exc}"
+        self._finish(self._errors.WebSocketClosed(_ABNORMAL_CLOSURE, reason), cut=False)
         self._transport = None
         if self._cut_off is not None:
             self._cut_off.cancel()
@@ -166,7 +192,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             on_closed(self)
 
     def eof_received(self) -> None:
-        """Let the transport close: the server cannot send a close frame any more."""
+        """Let the transport close: the peer cannot send a close frame any more."""
         self._detach()
 
     def pause_writing(self) -> None:
@@ -199,13 +225,18 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     def _on_close(self, code: int, reason: bytes) -> None:
         self._send_close(code, reason)
-        self._finish(_closed(code, reason.decode()), cut=True)
+        self._finish(self._errors.WebSocketClosed(code, reason.decode()), cut=True)
 
     def _on_error(self, code: int, text: bytes) -> None:
-        from peercore.pool.errors import WebSocketError
-
         self._send_close(code, text[:120])
-        self._finish(WebSocketError(text.decode()), cut=True)
+        self._finish(self._errors.WebSocketError(text.decode()), cut=code != _MESSAGE_TOO_BIG)
+        if code == _MESSAGE_TOO_BIG and self._transport is not None:
+            # The rest is read and dropped. Closing now would reset a peer that is still sending, before it reads why.
+            self._cut_off = self._loop.call_later(CLOSE_TIMEOUT_S, self.abort)
+            self._transport.resume_reading()
+            if self._transport.can_write_eof():
+                with suppress(OSError):
+                    self._transport.write_eof()
 
     def _on_callback_error(self, error: Exception) -> None:
         context = {"message": "Callback of a WebSocket failed", "exception": error, "protocol": self}
@@ -221,11 +252,5 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         if cut and self._transport is not None:
             self._detach()
             self._transport.close()
-            if self._cut_off is None:  # a server that reads no more would keep it open for ever
+            if self._cut_off is None:  # a peer that reads no more would keep it open for ever
                 self._cut_off = self._loop.call_later(CLOSE_TIMEOUT_S, self.abort)
-
-
-def _closed(code: int, reason: str = "") -> Exception:
-    from peercore.pool.errors import WebSocketClosed
-
-    return WebSocketClosed(code, reason)

@@ -1,11 +1,11 @@
-// _core.WebSocketStream: base class of the protocol of an outgoing WebSocket. Its hot methods are raw C-API.
+// _core.WebSocketStream: base class of the protocol of a WebSocket. Its hot methods are raw C-API.
 
 #include <limits>
 
 #include "base/byte_view.hpp"
 #include "base/errors.hpp"
 #include "base/registration.hpp"
-#include "pool/websocket_stream.hpp"
+#include "wire/websocket_stream.hpp"
 
 namespace peercore::bindings {
 namespace {

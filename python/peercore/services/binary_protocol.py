@@ -1,0 +1,263 @@
+"""v1.2's `services.binary_protocol` on the native CBOR codec. Frames have the same bytes; cbor2 is not needed.
+
+A frame is the length of its body (4 bytes, big-endian), then a map in CBOR or JSON.
+"""
+
+from __future__ import annotations
+
+import inspect
+import struct
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from enum import Enum
+from typing import Any
+
+from peercore import _core
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.wire.cbor2_types import TAGS, convert
+
+logger = get_logger("services.binary_protocol")
+
+PROTOCOL_VERSION = "1.2.0"
+CBOR_AVAILABLE = True
+CBOR_VERSION = f"peercore {_core.__version__}"
+MAX_FRAME_BYTES = 64 << 20
+
+_LENGTH = struct.Struct(">I")
+_JSON_START = ord("{")  # in CBOR a text of 4 GiB or more, never a map
+_bad_frames = LogThrottle(10, 60.0)
+
+
+class MessageType(Enum):
+    """What a message is for."""
+
+    HEARTBEAT = 1
+    HANDSHAKE = 2
+    DATA = 3
+    ACK = 4
+    ERROR = 5
+    DISCOVERY = 6
+    TASK = 7
+    CHAT = 8
+
+
+class ProtocolVersion(Enum):
+    """Major and minor version, four bits each."""
+
+    V1_0 = 0x10
+    V1_1 = 0x11
+    V1_2 = 0x12
+
+
+# Calling an Enum takes as long as decoding a message.
+_TYPES = {each.value: each for each in MessageType}
+_VERSIONS = {each.value: each for each in ProtocolVersion}
+
+
+@dataclass
+class BinaryMessage:
+    """One message. `timestamp` defaults to now; `signature` is carried and never checked."""
+
+    message_type: MessageType
+    payload: dict[str, Any]
+    version: ProtocolVersion = ProtocolVersion.V1_2
+    message_id: str | None = None
+    sender_id: str | None = None
+    timestamp: datetime | None = None
+    signature: bytes | None = None
+
+    def __post_init__(self) -> None:
+        if self.timestamp is None:
+            self.timestamp = datetime.now(timezone.utc)
+
+
+class CBORCodec:
+    """Turns messages into frames and back. It reads both formats.
+
+    Parameters
+    ----------
+    use_compression
+        True writes CBOR, False JSON. Nothing is compressed.
+    """
+
+    def __init__(self, use_compression: bool = True) -> None:
+        self.use_compression = use_compression
+        self._encode_count = 0
+        self._decode_count = 0
+
+    def encode(self, message: BinaryMessage) -> bytes:
+        """Return the frame of a message.
+
+        Raises
+        ------
+        TypeError
+            For a value that the format does not have; JSON has no bytes, and so no signature.
+        ValueError
+            For a datetime without a time zone, more than 256 levels, or more than 64 MiB.
+        """
+        timestamp = message.timestamp
+        fields: dict[str, Any] = {
+            "v": message.version._value_,
+            "t": message.message_type._value_,
+            "p": message.payload,
+            "ts": timestamp and _core.isoformat(timestamp),
+        }
+        if message.message_id:
+            fields["id"] = message.message_id
+        if message.sender_id:
+            fields["s"] = message.sender_id
+        if message.signature:
+            fields["sig"] = message.signature
+        body = _core.encode_cbor2(fields, convert) if self.use_compression else _core.json_body(fields)
+        if len(body) > MAX_FRAME_BYTES:
+            raise _too_large(len(body))
+        self._encode_count += 1
+        return _LENGTH.pack(len(body)) + body
+
+    def decode(self, data: bytes) -> BinaryMessage | None:
+        """Return the message of the frame that `data` begins with; None if that is incomplete or invalid."""
+        try:
+            end = 4 + _LENGTH.unpack_from(data)[0]
+            if end > len(data):
+                return None
+            body = data[4:end]
+            fields = _core.read_json_body(body) if body[0] == _JSON_START else _core.decode_cbor_with_tags(body, TAGS)
+            timestamp = fields.get("ts")
+            message = BinaryMessage(
+                _TYPES[fields["t"]],
+                fields["p"],
+                _VERSIONS[fields.get("v", 0x12)],
+                fields.get("id"),
+                fields.get("s"),
+                datetime.fromisoformat(timestamp) if timestamp else None,
+                fields.get("sig"),
+            )
+        except Exception as error:
+            if _bad_frames.admit() is not None:
+                logger.warning("Skipped an invalid frame: %s: %.200s", type(error).__name__, error)
+            return None
+        self._decode_count += 1
+        return message
+
+    def compare_size(self, message: BinaryMessage) -> dict[str, Any]:
+        """Return the bytes of the frame (`cbor`) and of the message in plain JSON, and the savings."""
+        frame = len(self.encode(message))
+        plain = {
+            "version": message.version.name,
+            "type": message.message_type.name,
+            "payload": message.payload,
+            "timestamp": message.timestamp and message.timestamp.isoformat(),
+            "message_id": message.message_id,
+            "sender_id": message.sender_id,
+        }
+        text = len(_core.json_body(plain))
+        savings = text - frame
+        return {"cbor": frame, "json": text, "savings": savings, "savings_percent": round(savings / text * 100, 1)}
+
+    def get_stats(self) -> dict[str, Any]:
+        """Return how many messages were encoded and decoded, and in which format."""
+        return {
+            "encode_count": self._encode_count,
+            "decode_count": self._decode_count,
+            "cbor_available": CBOR_AVAILABLE,
+            "compression_enabled": self.use_compression,
+        }
+
+
+class BinaryProtocolHandler:
+    """Splits one byte stream into messages, and calls a handler for each type."""
+
+    def __init__(self) -> None:
+        self.codec = CBORCodec()
+        self._handlers: dict[MessageType, Callable[[BinaryMessage], Any]] = {}
+        self._buffer = bytearray()
+
+    def register_handler(self, msg_type: MessageType, handler: Callable[[BinaryMessage], Any]) -> None:
+        """Set the handler that `process_message` calls for a type."""
+        self._handlers[msg_type] = handler
+
+    def encode_message(
+        self,
+        msg_type: MessageType,
+        payload: dict[str, Any],
+        sender_id: str | None = None,
+        message_id: str | None = None,
+    ) -> bytes:
+        """Return the frame of a new message. Raises as `CBORCodec.encode` does."""
+        return self.codec.encode(BinaryMessage(msg_type, payload, message_id=message_id, sender_id=sender_id))
+
+    def feed_data(self, data: bytes) -> list[BinaryMessage]:
+        """Return the messages that `data` completes. A partial frame is kept, an invalid one skipped.
+
+        Raises
+        ------
+        ValueError
+            If a frame declares more than 64 MiB; what is buffered is dropped. Messages before that frame are returned
+            first, and the next call raises.
+        """
+        buffer = self._buffer
+        buffer += data
+        messages: list[BinaryMessage] = []
+        while len(buffer) >= 4:
+            (length,) = _LENGTH.unpack_from(buffer)
+            if length > MAX_FRAME_BYTES and not messages:
+                buffer.clear()
+                raise _too_large(length)
+            if length > min(len(buffer) - 4, MAX_FRAME_BYTES):
+                break
+            frame = bytes(buffer[: 4 + length])
+            del buffer[: 4 + length]  # a bytearray drops its start without moving the rest
+            if (message := self.codec.decode(frame)) is not None:
+                messages.append(message)
+        return messages
+
+    async def process_message(self, message: BinaryMessage) -> None:
+        """Call and await the handler of the message's type, if there is one."""
+        handler = self._handlers.get(message.message_type)
+        if handler is not None and inspect.isawaitable(result := handler(message)):
+            await result
+
+
+def _too_large(length: int) -> ValueError:
+    return ValueError(f"a frame of {length} bytes exceeds the maximum of {MAX_FRAME_BYTES}; send it in chunks")
+
+
+def create_binary_protocol_handler() -> BinaryProtocolHandler:
+    """Return a new handler."""
+    return BinaryProtocolHandler()
+
+
+def encode_simple(msg_type: MessageType, payload: dict[str, Any], sender_id: str | None = None) -> bytes:
+    """Return the CBOR frame of a new message. Raises as `CBORCodec.encode` does."""
+    return CBORCodec().encode(BinaryMessage(msg_type, payload, sender_id=sender_id))
+
+
+def build_heartbeat_payload(entity_id: str, timestamp: datetime | None = None) -> dict[str, Any]:
+    """Return the payload of a HEARTBEAT; `timestamp` defaults to now."""
+    timestamp = timestamp or datetime.now(timezone.utc)
+    return {"entity_id": entity_id, "timestamp": timestamp.isoformat(), "type": "heartbeat"}
+
+
+def build_handshake_payload(
+    entity_id: str, public_key: bytes | None = None, supported_versions: list[str] | None = None
+) -> dict[str, Any]:
+    """Return the payload of a HANDSHAKE, with the key in hex."""
+    return {
+        "entity_id": entity_id,
+        "public_key": public_key.hex() if public_key else None,
+        "supported_versions": supported_versions or ["1.2"],
+        "type": "handshake_request",
+    }
+
+
+def build_task_payload(task_id: str, task_type: str, parameters: dict[str, Any], priority: int = 5) -> dict[str, Any]:
+    """Return the payload of a TASK, created now."""
+    return {
+        "task_id": task_id,
+        "task_type": task_type,
+        "parameters": parameters,
+        "priority": priority,
+        "created_at": datetime.now(timezone.utc).isoformat(),
+    }

@@ -1,0 +1,352 @@
+"""v1.2's `services.websocket_transport` on the native WebSocket code; the websockets package is not needed.
+
+Messages are JSON text. A client names itself in its first one, and nothing checks that name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from enum import Enum
+from typing import Any
+
+from peercore import _core
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.base.url import without_credentials
+from peercore.base.waiting import wait_for
+from peercore.wire import websocket_client
+from peercore.wire.errors import WebSocketError
+from peercore.wire.websocket_connection import GOING_AWAY, POLICY_VIOLATION, WebSocketConnection
+from peercore.wire.websocket_listener import Request, WebSocketListener
+
+logger = get_logger("services.websocket_transport")
+
+_SUBPROTOCOL = "ai-collaboration-v1"
+_FIRST_MESSAGE_TIMEOUT_S = 10.0
+_bad_frames = LogThrottle(10, 60.0)
+_handler_errors = LogThrottle(100, 60.0)
+
+
+class WSConnectionState(Enum):
+    """Where a client stands. ERROR: connecting failed, or every attempt to reconnect."""
+
+    DISCONNECTED = "disconnected"
+    CONNECTING = "connecting"
+    CONNECTED = "connected"
+    RECONNECTING = "reconnecting"
+    ERROR = "error"
+
+
+@dataclass
+class WSConnectionConfig:
+    """A client's intervals and timeouts, in seconds."""
+
+    heartbeat_interval: float = 30.0
+    reconnect_interval: float = 5.0
+    max_reconnect_attempts: int = 10
+    connection_timeout: float = 10.0
+    ping_timeout: float = 10.0
+    close_timeout: float = 5.0
+
+
+@dataclass
+class WSMessage:
+    """One message. `timestamp` defaults to now."""
+
+    message_type: str
+    payload: dict[str, Any]
+    sender_id: str | None = None
+    timestamp: datetime | None = None
+
+    def __post_init__(self) -> None:
+        if self.timestamp is None:
+            self.timestamp = datetime.now(timezone.utc)
+
+    def to_json(self) -> str:
+        """Return the text that is sent. Raises TypeError or ValueError for a payload that JSON does not have."""
+        timestamp = self.timestamp and _core.isoformat(self.timestamp)
+        fields = {"type": self.message_type, "payload": self.payload, "sender_id": self.sender_id}
+        return _core.json_body({**fields, "timestamp": timestamp}).decode()
+
+    @classmethod
+    def from_json(cls, data: str | bytes) -> WSMessage:
+        """Return the message of a text. Raises JSONDecodeError, or KeyError without `type` or `payload`."""
+        fields = _core.read_json(data if isinstance(data, str) else bytes(data))
+        message_type, payload, timestamp = fields["type"], fields["payload"], fields.get("timestamp")
+        timestamp = datetime.fromisoformat(timestamp) if timestamp else None
+        return cls(message_type, payload, fields.get("sender_id"), timestamp)
+
+
+class WebSocketClient:
+    """A connection to a server that is opened again when it is lost.
+
+    Parameters
+    ----------
+    uri
+        A ws:// or wss:// URL.
+    entity_id
+        The name that the server knows this client by.
+    message_handler
+        Awaited with each message, in order. Its errors are logged.
+    """
+
+    def __init__(
+        self,
+        uri: str,
+        entity_id: str,
+        config: WSConnectionConfig | None = None,
+        message_handler: Callable[[WSMessage], Any] | None = None,
+    ) -> None:
+        self.uri = uri
+        self.entity_id = entity_id
+        self.config = config or WSConnectionConfig()
+        self.message_handler = message_handler
+        self.state = WSConnectionState.DISCONNECTED
+        self._connection: WebSocketConnection | None = None  # the latest, until `disconnect`
+        self._opening: asyncio.Task[bool] | None = None
+        self._tasks = _Tasks()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.entity_id!r} to {without_credentials(self.uri)}: {self.state.value}>"
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether messages can be sent."""
+        return self._connection is not None and not self._connection.closed
+
+    async def connect(self) -> bool:
+        """Connect, or wait for the attempt in progress. Return whether it succeeded."""
+        if self.is_connected:
+            return True
+        if self._opening is None or self._opening.done():
+            if self.state is not WSConnectionState.RECONNECTING:
+                self.state = WSConnectionState.CONNECTING
+            self._opening = self._tasks.start(self._open())
+        opening = self._opening
+        await asyncio.wait([opening])
+        return not opening.cancelled() and opening.result()
+
+    async def disconnect(self) -> None:
+        """Close the connection, and stop connecting. A handler may call it."""
+        connection, self._connection, self._opening = self._connection, None, None
+        self.state = WSConnectionState.DISCONNECTED
+        cancelled = self._tasks.cancel()
+        if connection is not None:
+            await connection.close(timeout=self.config.close_timeout)
+        await cancelled()
+
+    async def send(self, message: WSMessage) -> bool:
+        """Send a message. Return False if there is no connection or the message has no JSON form."""
+        return await _send(self._connection, message)
+
+    async def _open(self) -> bool:
+        connection = WebSocketConnection()
+        try:
+            opened = websocket_client.connect(connection, self.uri, subprotocols=[_SUBPROTOCOL])
+            await wait_for(opened, self.config.connection_timeout)
+            await _send(connection, WSMessage("identify", {"entity_id": self.entity_id, "version": "1.2"}))
+        except BaseException as error:
+            connection.abort()
+            if not isinstance(error, Exception):
+                raise
+            logger.warning("Cannot connect to %s: %r", without_credentials(str(self.uri)), error)
+            if self.state is WSConnectionState.CONNECTING:
+                self.state = WSConnectionState.ERROR
+            return False
+        self._connection, self.state = connection, WSConnectionState.CONNECTED
+        if self.config.heartbeat_interval:
+            self._tasks.start(connection.keep_alive(self.config.heartbeat_interval, self.config.ping_timeout))
+        self._tasks.start(self._serve(connection))
+        return True
+
+    async def _serve(self, connection: WebSocketConnection) -> None:
+        try:
+            while self._connection is connection and (message := await _receive(connection)):
+                if message.message_type == "ping":
+                    await _send(connection, WSMessage("pong", message.payload))
+                else:
+                    await _call(self.message_handler, message)
+        except asyncio.CancelledError:
+            if self._connection is connection:  # not by `disconnect`: the loop is shutting down
+                connection.abort()
+            raise
+        if self._connection is connection:
+            await self._reconnect(connection)
+
+    async def _reconnect(self, lost: WebSocketConnection) -> None:
+        logger.info("Lost the connection to %s: %s", without_credentials(self.uri), lost.error)
+        self.state = WSConnectionState.RECONNECTING
+        for _ in range(self.config.max_reconnect_attempts):
+            await asyncio.sleep(self.config.reconnect_interval)
+            if self._connection is not lost or await self.connect():
+                return
+        logger.error("Gave up reconnecting to %s", without_credentials(self.uri))
+        self.state = WSConnectionState.ERROR
+
+
+class WebSocketServer:
+    """Accepts clients at any path.
+
+    Parameters
+    ----------
+    port
+        With 0, `start` sets the attribute to the port that it got.
+    message_handler
+        Awaited with a client's entity id (None if it gave none) and each of its messages, in order. Its errors are
+        logged.
+    """
+
+    def __init__(
+        self, host: str = "0.0.0.0", port: int = 8765, message_handler: Callable[[Any, WSMessage], Any] | None = None
+    ) -> None:
+        self.host = host
+        self.port = port
+        self.message_handler = message_handler
+        self._listener: WebSocketListener | None = None
+        self._connections: set[WebSocketConnection] = set()
+        self._clients: dict[str, WebSocketConnection] = {}
+        self._tasks = _Tasks()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.host}:{self.port}, {len(self._clients)} clients>"
+
+    async def start(self) -> None:
+        """Listen, unless it does already. Raises OSError if the address cannot be bound."""
+        if self._listener is None:
+            listener = WebSocketListener(self._accept, _SUBPROTOCOL)
+            self.port = await listener.start(self.host, self.port)
+            self._listener = listener
+
+    async def stop(self) -> None:
+        """Stop listening, cancel running handlers and close all connections. A handler may call it."""
+        listener, self._listener = self._listener, None
+        if listener is not None:
+            listener.close()
+        connections, self._connections = self._connections, set()
+        self._clients.clear()
+        cancelled = self._tasks.cancel()
+        await asyncio.gather(*(each.close(GOING_AWAY) for each in connections))
+        await cancelled()
+
+    async def send_to(self, entity_id: str, message: WSMessage) -> bool:
+        """Send a message to a client. Return False if it is not connected or the message has no JSON form."""
+        return await _send(self._clients.get(entity_id), message)
+
+    async def broadcast(self, message: WSMessage, exclude: set[str] | None = None) -> None:
+        """Send a message to all clients but those in `exclude`. One that reads slowly delays no other."""
+        await asyncio.gather(*(self.send_to(each, message) for each in self._clients if each not in (exclude or ())))
+
+    def get_connected_clients(self) -> set[str]:
+        """Return the entity ids of the connected clients."""
+        return {entity_id for entity_id, connection in self._clients.items() if not connection.closed}
+
+    def _accept(self, _request: Request) -> WebSocketConnection:
+        connection = WebSocketConnection(server=True)
+        self._connections.add(connection)
+        self._tasks.start(connection.keep_alive(WSConnectionConfig.heartbeat_interval, WSConnectionConfig.ping_timeout))
+        self._tasks.start(self._serve(connection))
+        return connection
+
+    async def _serve(self, connection: WebSocketConnection) -> None:
+        entity_id = None
+        try:
+            try:
+                message = await wait_for(_receive(connection), _FIRST_MESSAGE_TIMEOUT_S)
+            except asyncio.TimeoutError:
+                await connection.close(POLICY_VIOLATION, "no message in time; identify first")
+                return
+            if message and message.message_type == "identify":
+                entity_id = _entity_id(message.payload)
+                if entity_id is not None:
+                    self._clients[entity_id] = connection
+                    await _send(connection, WSMessage("identified", {"status": "ok", "entity_id": entity_id}))
+                message = await _receive(connection)
+            while message and connection in self._connections:
+                await _call(self.message_handler, entity_id, message)
+                message = await _receive(connection)
+            await connection.wait_closed()
+        finally:
+            if entity_id is not None and self._clients.get(entity_id) is connection:
+                del self._clients[entity_id]
+            if connection in self._connections:  # else `stop` is closing it
+                self._connections.remove(connection)
+                connection.abort()
+
+
+class _Tasks:
+    """The tasks of a client or server."""
+
+    def __init__(self) -> None:
+        self._running: set[asyncio.Task[Any]] = set()
+
+    def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.create_task(work)
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+        return task
+
+    def cancel(self) -> Callable[[], Awaitable[object]]:
+        """Cancel all but the caller's own; return a function that waits for them."""
+        others = self._running - {asyncio.current_task()}
+        for task in others:
+            task.cancel()
+        return lambda: asyncio.wait(others) if others else asyncio.sleep(0)
+
+
+def _entity_id(payload: Any) -> Any:
+    given = payload.get("entity_id") if isinstance(payload, dict) else None
+    return given if given and isinstance(given, (str, int)) else None
+
+
+async def _receive(connection: WebSocketConnection) -> WSMessage | None:
+    """Return the next valid message; None when the connection is over."""
+    while True:
+        try:
+            return WSMessage.from_json(await connection.receive())
+        except WebSocketError:
+            return None
+        except (ValueError, KeyError, TypeError, RecursionError) as error:
+            if _bad_frames.admit() is not None:
+                logger.warning("Skipped an invalid message: %s: %.200s", type(error).__name__, error)
+
+
+async def _send(connection: WebSocketConnection | None, message: WSMessage) -> bool:
+    if connection is None or connection.closed:
+        return False
+    try:
+        await connection.send(message.to_json())
+    except Exception as error:
+        logger.warning("Cannot send a message: %s: %s", type(error).__name__, error)
+        return False
+    return True
+
+
+async def _call(handler: Callable[..., Any] | None, *arguments: Any) -> None:
+    try:
+        if handler is not None and inspect.isawaitable(result := handler(*arguments)):
+            await result
+    except Exception:
+        if _handler_errors.admit() is not None:
+            logger.exception("The message handler failed")
+
+
+async def create_websocket_client(
+    uri: str, entity_id: str, message_handler: Callable[[WSMessage], Any] | None = None
+) -> WebSocketClient:
+    """Return a client after its `connect`, also if that failed: see `is_connected`."""
+    client = WebSocketClient(uri, entity_id, message_handler=message_handler)
+    await client.connect()
+    return client
+
+
+async def create_websocket_server(
+    host: str = "0.0.0.0", port: int = 8765, message_handler: Callable[[Any, WSMessage], Any] | None = None
+) -> WebSocketServer:
+    """Return a server that listens. Raises OSError if the address cannot be bound."""
+    server = WebSocketServer(host, port, message_handler)
+    await server.start()
+    return server

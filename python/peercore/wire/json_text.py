@@ -1,0 +1,14 @@
+"""JSON text of the values that the native writer leaves to Python."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+
+def json_text(value: Any, separators: tuple[str, str] | None = None) -> str:
+    """Return `json.dumps(value)`, but raise ValueError in place of RecursionError."""
+    try:
+        return json.dumps(value, separators=separators)
+    except RecursionError:
+        raise ValueError("the value is nested too deeply to be written as JSON: flatten it") from None
