@@ -19,6 +19,9 @@ SERVICES: dict[str, str] = {
     "connection_pool": "peercore.services.connection_pool",
     "message_router": "peercore.services.message_router",
     "multi_hop_router": "peercore.services.multi_hop_router",
+    "binary_protocol": "peercore.services.binary_protocol",
+    "websocket_transport": "peercore.services.websocket_transport",
+    "chunked_transfer": "peercore.services.chunked_transfer",
 }
 """Service name -> the module that replaces it. A new service joins the overlay by its line here."""
 
@@ -48,6 +51,8 @@ ALL = "all"
 V12_MODULES = frozenset(
     {
         "api_server",
+        "binary_protocol",
+        "chunked_transfer",
         "connection_pool",
         "dht",
         "distributed_registry",
@@ -59,6 +64,7 @@ V12_MODULES = frozenset(
         "persistent_offline_queue",
         "rate_limiter",
         "registry",
+        "websocket_transport",
     }
 )
 """Module names of a v1.2 services folder; two of them side by side are what makes a folder one."""

@@ -31,6 +31,7 @@ peercore._core.EntryVerifier
 peercore._core.SigningKey
 peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
+peercore._core.WebSocketServerHandshake
 peercore._core.LoopIo
 peercore._core.CircuitCarrier
 peercore._core.ReceiveHook

@@ -122,9 +122,8 @@ def test_lines_stay_readable() -> None:
 LAYERS = [
     {"_core", "base"},
     {"asgi", "cbor", "compat", "identity", "originals"},
-    {"dht", "outbox", "ratelimit"},
+    {"dht", "outbox", "ratelimit", "wire"},
     {"pool", "queue"},
-    {"wire"},
     {"transports"},
     {"node"},
     {"bandwidth", "groups", "mailbox", "registry", "topics"},
