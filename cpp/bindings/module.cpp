@@ -1,5 +1,6 @@
 #include "base/bindings.hpp"
 #include "base/registration.hpp"
+#include "crypto/sealing.hpp"
 
 namespace pc = peercore::bindings;
 
@@ -14,6 +15,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_queue_messages(module);
   pc::register_queue_engine(module);
   pc::register_identity(module);
+  pc::register_sealing(module);
   pc::register_entry_table(module);
   pc::register_loop_io(module);
   pc::register_http_peer(module);

@@ -122,7 +122,7 @@ def test_lines_stay_readable() -> None:
 LAYERS = [
     {"_core", "base"},
     {"asgi", "cbor", "compat", "identity", "originals"},
-    {"dht", "outbox", "ratelimit"},
+    {"dht", "outbox", "ratelimit", "sealing"},
     {"pool", "queue"},
     {"wire"},
     {"transports"},
