@@ -122,7 +122,7 @@ def test_lines_stay_readable() -> None:
 LAYERS = [
     {"_core", "base"},
     {"asgi", "cbor", "compat", "identity", "originals"},
-    {"dht", "outbox", "ratelimit", "sealing"},
+    {"dht", "outbox", "ratelimit", "sealing", "wire"},
     {"pool", "queue"},
     {"transports"},
     {"node"},
