@@ -1,19 +1,29 @@
-"""A node's receiving side over HTTP, for peers that speak v1.2."""
+"""A node inside a web server: messages from peers that speak v1.2, and links over WebSockets."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import MutableMapping
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.asgi import DEFAULT_MAX_BODY_BYTES, MessageApplication
+from peercore.asgi import DEFAULT_MAX_BODY_BYTES, MessageApplication, Receive, Send, _path
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
 from peercore.node.chunks import CHUNK, Chunks
 from peercore.node.handlers import NoHandler
 from peercore.node.http_peers import LINKS, QUERY, RESPONSE
 from peercore.node.http_post import HANDLING_FAILED
 from peercore.node.message import HttpMessage, InvalidMessage, check_unencrypted, is_from_v12
+from peercore.transports.host import Host
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
+
+logger = get_logger("peercore.node")
+
+LINK_PATH = "/link"
+_refusals = LogThrottle(1, 60.0)
 
 
 class NodeApplication(MessageApplication):
@@ -23,6 +33,27 @@ class NodeApplication(MessageApplication):
         super().__init__(app, max_body_bytes)
         self._node = node
         self._chunks = Chunks(max_body_bytes)
+
+    async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
+        if scope["type"] != "websocket":
+            await super().__call__(scope, receive, send)
+            return
+        from peercore.transports.websocket import SUBPROTOCOL  # few nodes need these
+        from peercore.transports.websocket_asgi import serve_link
+
+        if _path(scope) == LINK_PATH and SUBPROTOCOL in scope.get("subprotocols", ()):
+            await serve_link(self._host(), scope, receive, send)
+        elif self._app is not None:
+            await self._app(scope, receive, send)
+        else:
+            await serve_link(None, scope, receive, send)
+
+    def _host(self) -> Host | None:
+        if self._node._core is not None and self._node._loop is asyncio.get_running_loop():
+            return self._node.transport_host
+        if _refusals.admit() is not None:
+            logger.warning("Refused a link: the node does not run on the server's event loop; start it in the lifespan")
+        return None
 
     async def take(self, data: Any) -> tuple[int, Any] | None:
         """Return the status and body of the response to a posted message."""

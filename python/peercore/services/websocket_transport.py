@@ -244,7 +244,7 @@ class WebSocketServer:
         """Return the entity ids of the connected clients."""
         return {entity_id for entity_id, connection in self._clients.items() if not connection.closed}
 
-    def _accept(self, _request: Request) -> WebSocketConnection:
+    def _accept(self, _request: Request, _address: object) -> WebSocketConnection:
         connection = WebSocketConnection(server=True)
         self._connections.add(connection)
         self._tasks.start(connection.keep_alive(WSConnectionConfig.heartbeat_interval, WSConnectionConfig.ping_timeout))

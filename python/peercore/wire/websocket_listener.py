@@ -26,13 +26,13 @@ class WebSocketListener:
     Parameters
     ----------
     accept
-        Called with each valid request. It returns a new `WebSocketConnection(server=True)`, which is open by the next
-        iteration of the loop, or raises HandshakeError, whose text the client gets with status 403.
+        Called with each valid request and its socket address. It returns a new `WebSocketConnection(server=True)`,
+        which is opened at once, or raises HandshakeError, whose text the client gets with status 403.
     subprotocol
         Chosen if the client offers it.
     """
 
-    def __init__(self, accept: Callable[[Request], WebSocketConnection], subprotocol: str) -> None:
+    def __init__(self, accept: Callable[[Request, Any], WebSocketConnection], subprotocol: str) -> None:
         self._accept = accept
         self._subprotocol = subprotocol
         self._server: asyncio.Server | None = None
@@ -90,7 +90,7 @@ class _Handshake(asyncio.Protocol):
         try:
             if not (size := self._request.read(self._received)):
                 return
-            connection = self._listener._accept(self._request)
+            connection = self._listener._accept(self._request, self._transport.get_extra_info("peername"))
         except HandshakeError as error:
             self._refuse(403 if size else self._request.refusal_status, str(error))
             return

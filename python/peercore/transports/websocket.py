@@ -1,0 +1,204 @@
+"""``ws://`` and ``wss://``: a link's bytes in binary messages, under the subprotocol `peercore`."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import ipaddress
+import os
+import ssl
+from collections.abc import Iterator, Sequence
+from typing import Any
+from urllib.parse import unquote_to_bytes
+
+from peercore import _core
+from peercore.base.url import ascii_url, parse_url
+from peercore.transports.addresses import public_form
+from peercore.transports.host import Host, Transport
+from peercore.transports.stream import Stream
+from peercore.wire import websocket_client
+from peercore.wire.errors import HandshakeError
+from peercore.wire.websocket_connection import WebSocketConnection
+from peercore.wire.websocket_listener import Request, WebSocketListener
+
+SUBPROTOCOL = "peercore"
+MAX_MESSAGE_BYTES = 32_000
+"""Of what is sent. Servers take 1 MiB or more, some cloud gateways 32 KiB."""
+PING_INTERVAL_S = 25.0
+"""Whatever the link's own keep-alive is: proxies cut a connection that is silent for 30 or 60 s."""
+_CLOSE_TIMEOUT_S = 1.0
+
+
+class WebSocketTransport(Transport):
+    """Listens at any path, since a proxy may rewrite it. Certificates are not verified: the link authenticates."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
+        self._listeners: list[WebSocketListener] = []
+        self._connections: set[_Connection] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._refused = 0
+        self._client_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._client_tls.check_hostname = False
+        self._client_tls.verify_mode = ssl.CERT_NONE
+
+    def check(self, address: str) -> None:
+        try:
+            _core.WebSocketHandshake(_split_user(address)[0], bytes(16))
+        except ValueError as error:
+            expected = "expected ws://HOST:PORT/PATH, or wss://"
+            raise ValueError(f'"{public_form(address)}" is not a node address: {error}; {expected}') from None
+
+    def may_dial_learned(self, address: str) -> bool:
+        return True
+
+    async def listen(self, address: str) -> str:
+        url = parse_url(address)
+        if url.userinfo:
+            raise ValueError(f"cannot listen on {public_form(address)} with a password: use allow or network_key")
+        listener = WebSocketListener(lambda request, client: self._accept(url.scheme, request, client), SUBPROTOCOL)
+        self._listeners.append(listener)
+        tls = _server_tls(self.host.tls_certificate) if url.scheme == "wss" else None
+        try:
+            port = await listener.start(url.host, url.port, tls)
+        except OSError as error:
+            raise OSError(error.errno, f"cannot listen on {address}: {error.strerror}") from None
+        host = f"[{url.host}]" if ":" in url.host else url.host
+        return f"{url.scheme}://{host}:{port}{url.rest}"
+
+    async def dial(self, address: str, peer_id: str) -> Stream:
+        url, headers = _split_user(address)
+        connection = _Connection(self, server=False)
+        try:
+            await websocket_client.connect(
+                connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=self._client_tls
+            )
+            if connection.subprotocol != SUBPROTOCOL:
+                raise HandshakeError(f"the WebSocket there is no node's: it did not choose the subprotocol {SUBPROTOCOL}")
+        except BaseException:
+            connection.abort()
+            raise
+        self._spawn(connection.keep_alive(PING_INTERVAL_S, None))  # the link notices a silent peer
+        return connection.stream
+
+    def stats(self) -> dict[str, int]:
+        return {"websockets_refused": self._refused}
+
+    async def close(self) -> None:
+        for listener in self._listeners:
+            listener.close()
+        try:
+            # The links are closing them, after their last bytes.
+            if ends := [asyncio.ensure_future(each.wait_closed()) for each in self._connections]:
+                await asyncio.wait(ends, timeout=_CLOSE_TIMEOUT_S)
+        finally:
+            for connection in list(self._connections):
+                connection.abort()
+        await asyncio.gather(*ends, *self._tasks)
+
+    def _accept(self, scheme: str, request: Request, client: Any) -> WebSocketConnection:
+        if reason := refusal(request.subprotocols, request.has_origin):
+            self._refused += 1
+            raise HandshakeError(reason)
+        connection = _Connection(self, server=True)
+        self.host.accept(connection.stream, scheme, source_of(client))
+        return connection
+
+    def _spawn(self, work: Any) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+
+class _Connection(WebSocketConnection):
+    """Passes what happens on a WebSocket to its `stream`."""
+
+    def __init__(self, owner: WebSocketTransport, *, server: bool) -> None:
+        super().__init__(on_message=self._on_message, on_closed=lambda _: owner._connections.discard(self), server=server)
+        self.owner = owner
+        self.stream = Stream()
+
+    def begin(self, transport: asyncio.Transport, received: bytes) -> None:
+        self.owner._connections.add(self)
+        self.stream.connection_made(_Writer(self, transport))
+        super().begin(transport, received)
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self.stream.pause_writing()
+
+    def resume_writing(self) -> None:
+        super().resume_writing()
+        self.stream.resume_writing()
+
+    def _on_message(self, message: bytes | str) -> None:
+        if isinstance(message, bytes):
+            self.stream.data_received(message)
+        else:
+            self.abort()
+
+    def _finish(self, error: Exception, *, cut: bool) -> None:
+        super()._finish(error, cut=cut)
+        self.stream.connection_lost(error)
+
+
+class _Writer:
+    """A WebSocket as the transport of a Stream."""
+
+    def __init__(self, connection: _Connection, transport: asyncio.Transport) -> None:
+        self._connection = connection
+        self.pause_reading = transport.pause_reading
+        self.resume_reading = transport.resume_reading
+        self.abort = connection.abort
+
+    def write(self, data: bytes) -> None:
+        for message in split(data):
+            self._connection.send(message).close()  # sent by now; the stream is paused instead of waiting
+
+    def close(self) -> None:
+        self._connection.owner._spawn(self._connection.close())
+
+
+def split(data: bytes) -> Iterator[bytes]:
+    """Yield the messages that carry `data`."""
+    for start in range(0, len(data), MAX_MESSAGE_BYTES):
+        yield data[start : start + MAX_MESSAGE_BYTES]
+
+
+def refusal(subprotocols: Sequence[str], has_origin: bool) -> str:
+    """Return why a handshake gets no link, or an empty string."""
+    if has_origin:  # else any page that the user opens could reach a node on localhost
+        return "a handshake with an Origin header, as web pages send it, gets no link"
+    return "" if SUBPROTOCOL in subprotocols else f"a link needs the subprotocol {SUBPROTOCOL}"
+
+
+def source_of(client: Sequence[Any] | None) -> str:
+    """Return the key for `max_links_per_source` of a socket address: an IPv4 address or an IPv6 /64, as for TCP."""
+    try:
+        address = ipaddress.ip_address(client[0] if client else "")
+    except ValueError:
+        return ""
+    return (getattr(address, "ipv4_mapped", None) or address).packed[:8].hex()
+
+
+def _split_user(address: str) -> tuple[str, list[tuple[str, str]]]:
+    """Return the URL without ``user:password@``, and the header that carries those."""
+    address = ascii_url(address)
+    if not (userinfo := parse_url(address).userinfo):
+        return address, []
+    credentials = base64.b64encode(unquote_to_bytes(userinfo if ":" in userinfo else userinfo + ":")).decode()
+    return address.replace(userinfo + "@", "", 1), [("Authorization", f"Basic {credentials}")]
+
+
+def _server_tls(certificate: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    if certificate:
+        try:
+            context.load_cert_chain(certificate, password="")  # or it would be asked for on the terminal
+        except OSError as error:
+            raise ValueError(f"tls_certificate {certificate!r} is no PEM file with chain and key: {error}") from None
+        return context
+    with open(os.memfd_create("certificate"), "wb", buffering=0) as file:  # the key reaches no disk
+        file.write(_core.ephemeral_certificate())
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    return context
