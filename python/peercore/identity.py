@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import os
 import re
 import stat
@@ -45,8 +46,8 @@ _Self = TypeVar("_Self", bound="Identity")
 class Identity:
     """An Ed25519 key pair and its peer id. Immutable and thread-safe.
 
-    Make one with `create`, `load` or `from_seed`. The private key never appears in a `repr`, log or pickle, and is
-    wiped on destruction. Two identities are equal when their public keys are.
+    Make one with `create`, `load`, `load_or_create` or `from_seed`. The private key never appears in a `repr`, log or
+    pickle, and is wiped on destruction. Two identities are equal when their public keys are.
     """
 
     __slots__ = ("_key", "_public_key", "_peer_id", "__weakref__")
@@ -116,6 +117,23 @@ class Identity:
             return cls.from_seed(_seed_in(content))
         except ValueError as error:
             raise ValueError(f"{name} holds no Ed25519 private key that can be read: {error}") from None
+
+    @classmethod
+    def load_or_create(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
+        """Return the identity in a file; if there is no file, create one with mode 0600, and its folder.
+
+        Processes that do this at the same time all get the same identity.
+
+        Raises
+        ------
+        OSError, ValueError
+            As `load` and `save`. A file that cannot be read is never replaced.
+        """
+        if not os.path.lexists(path):
+            os.makedirs(os.path.dirname(path) or os.curdir, 0o700, exist_ok=True)
+            with contextlib.suppress(FileExistsError):  # another process was first
+                cls.create().save(path)
+        return cls.load(path)
 
     def save(self, path: str | os.PathLike[str], *, overwrite: bool = False) -> None:
         """Write the private key atomically, with mode 0600.

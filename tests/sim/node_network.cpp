@@ -208,7 +208,8 @@ void Network::on_timer(net::Timer /*timer*/, std::uint64_t tag) { events_.extrac
 Seconds Network::delay() { return min_delay + (max_delay - min_delay) * std::uniform_real_distribution()(random); }
 
 void Network::transmit(const std::string& from, const std::string& to, std::function<void()> arrive) {
-  at(time + delay(), [this, from, to, arrive = std::move(arrive)] {
+  const Seconds detour = detours.contains(from) ? detours.at(from) : Seconds{0};
+  at(time + delay() + detour, [this, from, to, arrive = std::move(arrive)] {
     if (isolated_.contains(from) == isolated_.contains(to)) {
       arrive();
     } else {

@@ -46,6 +46,7 @@ class Network final : private VirtualClock, public net::Scheduler, private net::
   std::mt19937_64 random;
   Seconds min_delay{0.001};  ///< one way
   Seconds max_delay{0.001};
+  std::map<std::string, Seconds> detours;              ///< by host: added to the delay of what it sends
   std::size_t buffer_bytes = std::size_t{256} << 10U;  ///< in flight or unread, in each direction
   std::vector<Seconds> dials;                          ///< when each began
   /// Flushed after every timer, as an event loop does after each iteration.

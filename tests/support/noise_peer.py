@@ -31,7 +31,13 @@ class NoisePeer:
     """One side of a link, written from docs/formats/wire_format.md."""
 
     def __init__(
-        self, initiator: bool, identity: bytes, static: bytes, ephemeral: bytes | None = None, features: int = 0
+        self,
+        initiator: bool,
+        identity: bytes,
+        static: bytes,
+        ephemeral: bytes | None = None,
+        features: int = 0,
+        network_key: bytes | None = None,
     ) -> None:
         key = Ed25519PrivateKey.from_private_bytes(identity)
         self.public_key = key.public_key().public_bytes_raw()
@@ -41,7 +47,9 @@ class NoisePeer:
         self.initiator = initiator
         self.begun = False
         self.seen = ""
-        self.noise = NoiseConnection.from_name(b"Noise_XX_25519_AESGCM_SHA256")
+        self.noise = NoiseConnection.from_name(b"Noise_XX%b_25519_AESGCM_SHA256" % (b"psk0" if network_key else b""))
+        if network_key:
+            self.noise.set_psks(network_key)
         (self.noise.set_as_initiator if initiator else self.noise.set_as_responder)()
         self.noise.set_prologue(b"peercore link 1")
         self.noise.set_keypair_from_private_bytes(Keypair.STATIC, static)

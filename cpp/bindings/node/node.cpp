@@ -61,13 +61,19 @@ node::Config read_config(const py::kwargs& given) {
   config.max_message_rate = given["max_message_rate"].cast<double>();
   config.shared_memory = given["shared_memory"].cast<bool>();
   config.tls_certificate = given["tls_certificate"].cast<std::string>();
+  if (const auto key = given["network_key"].cast<std::string_view>(); !key.empty()) {
+    auto& bytes = config.network_key.emplace().bytes;
+    std::copy_n(key.begin(), std::min(key.size(), bytes.size()), bytes.begin());
+  }
   return config;
 }
 
 std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
-                               const py::object& deliver, const py::object& on_link, const py::kwargs& config) {
+                               const py::object& deliver, const py::object& on_link, const py::object& ways,
+                               const py::kwargs& config) {
   const Seconds linger{config["linger"].cast<double>()};
-  auto made = NodeHost::create(std::move(driver), identity, read_config(config), deliver.ptr(), on_link.ptr(), linger);
+  auto made = NodeHost::create(std::move(driver), identity, read_config(config), deliver.ptr(), on_link.ptr(),
+                               ways.ptr(), linger);
   if (made == nullptr) {
     throw py::error_already_set();
   }
@@ -197,6 +203,8 @@ NodeHost* host_of(PyObject* object) noexcept {
   return caster.load(object, false) ? static_cast<NodeHost*>(caster.value) : nullptr;
 }
 
+void register_node_ways(py::module_& module);
+
 void register_node(py::module_& module) {
   register_link_handshake(module);
   register_relay(module);
@@ -206,7 +214,8 @@ void register_node(py::module_& module) {
   py::class_<PendingRequest>(module, "PendingRequest", "A request of a node that waits for its response.")
       .def("cancel", &PendingRequest::cancel, "Withdraw it.");
   py::class_<NodeHost>(module, "Node", "The native part of a running peercore.Node.")
-      .def(py::init(&make), py::arg("driver"), py::arg("identity"), py::arg("deliver"), py::arg("on_link"))
+      .def(py::init(&make), py::arg("driver"), py::arg("identity"), py::arg("deliver"), py::arg("on_link"),
+           py::arg("ways"))
       .def_property_readonly("running", &NodeHost::running, "Whether it was neither closed nor inherited by a child.")
       .def(
           "listen",
@@ -218,7 +227,7 @@ void register_node(py::module_& module) {
           "dial",
           [](NodeHost& self, const std::string& address, const std::string& peer_id) {
             static_cast<void>(node_of(self));
-            const node::Endpoint to = value_or_raise(node::Endpoint::parse(address));
+            const node::Endpoint to = value_or_raise(node::Endpoint::parse_any(address));
             if (to.relay && peer_id.empty()) {
               throw py::value_error("peer_id is missing: pass it to dial a peer through a relay");
             }
@@ -228,13 +237,6 @@ void register_node(py::module_& module) {
             return checked(self.dial(to, peer_id));
           },
           py::arg("address"), py::arg("peer_id"), "Return a future of the peer's id.")
-      .def(
-          "add_peer",
-          [](NodeHost& self, const std::string& peer_id, const std::string& address) {
-            const node::Endpoint endpoint = value_or_raise(node::Endpoint::parse(address));
-            static_cast<void>(value_or_raise(node_of(self).add_peer(peer_id, endpoint)));
-          },
-          py::arg("peer_id"), py::arg("address"), "Remember where a peer is.")
       .def(
           "await_link",
           [](NodeHost& self, const std::string& peer_id) -> py::object {
@@ -325,15 +327,15 @@ void register_node(py::module_& module) {
           py::arg("hook").none(false), "Show the hook every message, until it is removed or the node closes.")
       .def("remove_hook", &NodeHost::remove_hook, py::arg("hook"), "Undo `add_hook`.")
       .def_static(
-          "check_peer",
-          [](std::string_view peer_id, std::string_view address) {
-            static_cast<void>(value_or_raise(node::Endpoint::parse(address)));
-            check(node::check_peer_id(peer_id));
-          },
-          py::arg("peer_id"), py::arg("address"), "Raise the ValueError that `add_peer` would.")
+          "check_peer_id", [](std::string_view peer_id) { check(node::check_peer_id(peer_id)); }, py::arg("peer_id"),
+          "Raise ValueError for what is no peer id.")
+      .def_static(
+          "check_address",
+          [](std::string_view text) { static_cast<void>(value_or_raise(node::Endpoint::parse(text))); },
+          py::arg("text"), "Raise ValueError unless it is an address of a native scheme.")
       .def_static(
           "is_address", [](std::string_view text) { return static_cast<bool>(node::Endpoint::parse(text)); },
-          py::arg("text"), "Whether `add_peer` accepts the address.")
+          py::arg("text"), "Whether it is an address of a native scheme.")
       .def(
           "leave",
           [](NodeHost& self) {
@@ -343,6 +345,7 @@ void register_node(py::module_& module) {
           "Close every link gracefully. Return a future that is done when that has happened.")
       .def(
           "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
+  register_node_ways(module);
   if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {
     throw py::error_already_set();
   }

@@ -16,7 +16,6 @@
 #include "peercore/crypto/ed25519.hpp"
 #include "peercore/link/message_format.hpp"
 #include "peercore/node/peer_id.hpp"
-#include "peercore/node/socket_transport.hpp"
 #include "peercore/wire/cbor/head.hpp"
 #include "wire/cbor_reader.hpp"
 #include "wire/encoded_payload.hpp"
@@ -64,6 +63,14 @@ Ref payload_of(const link::Message& message) {
   return Ref::steal(read_cbor(message.payload));
 }
 
+void raise_unknown(std::string_view peer_id) {
+  if (PyObject* type = errors_class("UnknownPeer")) {
+    const Result<void> valid = node::check_peer_id(peer_id);
+    PyErr_Format(type, "no address of the peer \"%s\" is known, and it has no link to this node%s",
+                 std::string(peer_id).c_str(), valid ? "" : (" (" + valid.error().message() + ")").c_str());
+  }
+}
+
 Ref text_of(std::string_view text) {
   return Ref::steal(PyUnicode_DecodeUTF8(text.data(), static_cast<Py_ssize_t>(text.size()), nullptr));
 }
@@ -72,10 +79,16 @@ Ref text_of(std::string_view text) {
 
 std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
                                            const node::Config& config, PyObject* deliver, PyObject* on_link,
-                                           Seconds linger) {
-  std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, on_link, linger));
+                                           PyObject* ways, Seconds linger) {
+  std::unique_ptr<NodeHost> made(new NodeHost(std::move(driver), deliver, on_link, ways, linger));
   net::LoopDriver& io = made->driver_->io();
-  auto node = node::Node::create(io, std::make_unique<node::SocketTransport>(io, config), identity, config, *made);
+  auto transport = std::make_unique<PythonTransport>(
+      io, config, [&host = *made](std::uint64_t number, const std::string& address, const std::string& peer_id) {
+        const CollectionPaused paused;
+        host.call_ways("dial", Ref::steal(Py_BuildValue("Kss", number, address.c_str(), peer_id.c_str())));
+      });
+  made->transport_ = transport.get();
+  auto node = node::Node::create(io, std::move(transport), identity, config, *made);
   if (!node) {
     raise(node.error());
     return nullptr;
@@ -94,6 +107,7 @@ void NodeHost::close(const char* reason) {
   // The callbacks may hold the last reference to this, so they are released last.
   const Ref deliver = std::move(deliver_);
   const Ref link_callback = std::move(on_link_);
+  const Ref ways = std::move(ways_);
   const std::deque<Call> calls = std::exchange(calls_, {});
   driver_->remove_client(*this);
   node_->cut({Errc::link_lost, reason});
@@ -141,13 +155,35 @@ node::Peer* NodeHost::require_peer(std::string_view peer_id) {
   if (!require_running()) {
     return nullptr;
   }
-  node::Peer* const peer = find(peer_id);
-  if (PyObject* type = peer == nullptr ? errors_class("UnknownPeer") : nullptr) {
-    const Result<void> valid = node::check_peer_id(peer_id);
-    PyErr_Format(type, "no address of the peer \"%s\" is known, and it has no link to this node%s",
-                 std::string(peer_id).c_str(), valid ? "" : (" (" + valid.error().message() + ")").c_str());
+  if (node::Peer* const peer = find(peer_id)) {
+    return peer;
   }
-  return peer;
+  const std::string id(peer_id);
+  const Ref findable = node::check_peer_id(id)
+                           ? Ref::steal(PyObject_CallMethod(ways_.get(), "may_find", "s", id.c_str()))
+                           : Ref::share(Py_False);
+  if (findable.get() != Py_True) {
+    if (findable) {
+      raise_unknown(id);
+    }
+    return nullptr;
+  }
+  const Result<node::Peer*> peer = node_->seek(id);
+  if (!peer) {
+    return raise(peer.error());
+  }
+  state_of(*peer.value()).removed = true;  // unknown to others until it has an address
+  return peer.value();
+}
+
+void NodeHost::learn(node::Peer& peer, node::Ways::Origin origin, const std::vector<node::Endpoint>& endpoints) {
+  if (!endpoints.empty()) {
+    node_->learn(peer, origin, endpoints);
+  } else if (peer.sought && origin == node::Ways::Origin::found) {
+    unknown_ = &peer;
+    node_->remove_peer(peer);
+    unknown_ = nullptr;
+  }
 }
 
 PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent) {
@@ -298,6 +334,15 @@ PyObject* NodeHost::dial(const node::Endpoint& to, const std::string& peer_id) {
   Ref future = Ref::steal(driver_->new_future());
   if (future) {
     node_->dial(to, peer_id, outcome_for(future));
+  }
+  return future.release();
+}
+
+PyObject* NodeHost::dial_over(std::unique_ptr<net::ByteStream> stream, const std::string& scheme,
+                              const std::string& peer_id) {
+  Ref future = Ref::steal(driver_->new_future());
+  if (future) {
+    node_->dial_over(std::move(stream), scheme, peer_id, outcome_for(future));
   }
   return future.release();
 }
@@ -469,7 +514,11 @@ void NodeHost::on_answer(node::Peer& peer, node::Ticket ticket, const link::Mess
 
 void NodeHost::on_failed(node::Ticket ticket, const Error& error) {
   const Ref future = future_of(ticket);
-  raise(error);
+  if (unknown_ != nullptr) {
+    raise_unknown(unknown_->id);
+  } else {
+    raise(error);
+  }
   set_future_exception(future.get(), take_exception().get());
   // Retrieving the exception keeps the future from logging it.
   if ((ticket & kPosted) != 0 && !Ref::steal(PyObject_CallMethod(future.get(), "exception", nullptr))) {
@@ -500,6 +549,37 @@ void NodeHost::on_link(node::Peer& peer, bool up) {
   }
   calls_.push_back({Ref::share(on_link_.get()), Ref::share(state.id.get()), Ref::share(up ? Py_True : Py_False)});
   driver_->want_turn();
+}
+
+// The handshake waits for the result, so this is the one place where Python runs inside a link's read.
+bool NodeHost::allows(const std::string& peer_id) {
+  if (!ways_) {
+    return false;  // closing
+  }
+  const CollectionPaused paused;
+  const Ref allowed = Ref::steal(PyObject_CallMethod(ways_.get(), "allows", "s", peer_id.c_str()));
+  if (!allowed && PyErr_ExceptionMatches(PyExc_KeyboardInterrupt) != 0) {
+    PyErr_Clear();
+    PyErr_SetInterrupt();  // raised again where it can end the loop
+  } else if (!allowed) {
+    PyErr_WriteUnraisable(ways_.get());
+  }
+  return allowed.get() == Py_True;
+}
+
+void NodeHost::on_unreachable(node::Peer& peer) {
+  const CollectionPaused paused;
+  call_ways("search", Ref::share(state_of(peer).id.get()));
+}
+
+void NodeHost::call_ways(const char* method, Ref argument) {
+  Ref callee = ways_ && argument ? Ref::steal(PyObject_GetAttrString(ways_.get(), method)) : Ref();
+  if (callee) {
+    calls_.push_back({std::move(callee), std::move(argument), Ref()});
+    driver_->want_turn();
+  } else if (PyErr_Occurred() != nullptr) {
+    PyErr_WriteUnraisable(ways_.get());
+  }
 }
 
 // ---- events of the loop

@@ -11,6 +11,7 @@
 
 #include "base/loop_io.hpp"
 #include "base/python_api.hpp"
+#include "node/python_transport.hpp"
 #include "peercore/node/node.hpp"
 
 namespace peercore::bindings {
@@ -48,15 +49,17 @@ class ReceiveHook {
 /// is written at its end. Thread safety: the GIL, on the loop's thread. Ownership: its driver, and pending futures.
 class NodeHost final : private node::Node::Observer, private LoopClient {
  public:
-  /// Null with a Python error set. `linger` as in `LoopClient`.
+  /// Null with a Python error set. `ways`: a `peercore.node.ways.Ways`. `linger` as in `LoopClient`.
   [[nodiscard]] static std::unique_ptr<NodeHost> create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
                                                         const node::Config& config, PyObject* deliver,
-                                                        PyObject* on_link, Seconds linger);
+                                                        PyObject* on_link, PyObject* ways, Seconds linger);
   NodeHost(const NodeHost&) = delete;
   NodeHost& operator=(const NodeHost&) = delete;
   ~NodeHost();
 
   [[nodiscard]] node::Node& node() noexcept { return *node_; }
+  [[nodiscard]] PythonTransport& transport() noexcept { return *transport_; }
+  [[nodiscard]] LoopIo& driver() noexcept { return *driver_; }
   /// False after `close`, and when its loop was closed or the process forked.
   [[nodiscard]] bool running() const noexcept { return node_ != nullptr; }
   /// Whether it is running, and its loop is the one that runs on this thread.
@@ -65,7 +68,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
 
   /// Null for an unknown or removed peer. Only while it is running.
   [[nodiscard]] node::Peer* find(std::string_view peer_id);
-  /// The same at any time; null with NodeClosed or UnknownPeer set.
+  /// The same at any time, and also a peer whose address may be found; null with NodeClosed or UnknownPeer set.
   [[nodiscard]] node::Peer* require_peer(std::string_view peer_id);
   /// False with NodeClosed set.
   [[nodiscard]] bool require_running() const;
@@ -79,6 +82,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] PyObject* request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds timeout,
                                   Seconds spin, bool urgent, std::uint64_t& number);
   [[nodiscard]] PyObject* dial(const node::Endpoint& to, const std::string& peer_id);
+  [[nodiscard]] PyObject* dial_over(std::unique_ptr<net::ByteStream> stream, const std::string& scheme,
+                                    const std::string& peer_id);
   [[nodiscard]] PyObject* await_link(node::Peer& peer);
   /// Done when the peer's send queue has shrunk.
   [[nodiscard]] PyObject* room(node::Peer& peer);
@@ -98,6 +103,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   void deliver_again(PyObject* messages);
   void want_batch() noexcept { driver_->want_batch(); }
   void remove_peer(node::Peer& peer);
+  /// As `Node::learn`. If a search has found nothing of an unknown peer, what waits for it fails with UnknownPeer.
+  void learn(node::Peer& peer, node::Ways::Origin origin, const std::vector<node::Endpoint>& endpoints);
   void add_hook(std::shared_ptr<ReceiveHook> hook);
   void remove_hook(const std::shared_ptr<ReceiveHook>& hook);
   /// Cuts every connection. Pending futures fail with LinkLost.
@@ -134,8 +141,12 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
     return Ref::steal(reinterpret_cast<PyObject*>(ticket & ~kPosted));  // NOLINT(performance-no-int-to-ptr): it was one
   }
 
-  NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, PyObject* on_link, Seconds linger)
-      : driver_(std::move(driver)), deliver_(Ref::share(deliver)), on_link_(Ref::share(on_link)), linger_(linger) {}
+  NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, PyObject* on_link, PyObject* ways, Seconds linger)
+      : driver_(std::move(driver)),
+        deliver_(Ref::share(deliver)),
+        on_link_(Ref::share(on_link)),
+        ways_(Ref::share(ways)),
+        linger_(linger) {}
 
   void on_message(node::Peer& peer, const link::Message& message) override;
   void on_delivered(node::Ticket ticket) override;
@@ -143,6 +154,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   void on_failed(node::Ticket ticket, const Error& error) override;
   void on_room(node::Peer& peer) override;
   void on_link(node::Peer& peer, bool up) override;
+  [[nodiscard]] bool allows(const std::string& peer_id) override;
+  void on_unreachable(node::Peer& peer) override;
   link::TailAllocator::TailBuffer allocate_tail(std::string_view beginning, std::size_t size) override;
 
   [[nodiscard]] bool has_pending_events() const noexcept override { return has_undelivered() || left_; }
@@ -160,18 +173,23 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] static Ref type_of(PeerState& state, std::string_view type);
   [[nodiscard]] Ref reject(node::Peer& peer);
   void enqueue(Ref message, PyObject* type);
+  /// Calls a method of `ways_` after this turn.
+  void call_ways(const char* method, Ref argument);
   void finish_leaving();
   [[nodiscard]] bool run_hook_callbacks();
 
   std::shared_ptr<LoopIo> driver_;
   Ref deliver_;
   Ref on_link_;
+  Ref ways_;
   const Seconds linger_;
   std::unique_ptr<node::Node> node_;
-  std::deque<Call> calls_;  ///< due before `arrived_` is delivered
-  Ref arrived_;             ///< list of undelivered Message
-  Ref arrived_type_;        ///< the second argument of `deliver` for them
-  Ref left_;                ///< future of `leave`
+  PythonTransport* transport_ = nullptr;  ///< owned by `node_`
+  const node::Peer* unknown_ = nullptr;   ///< while `learn` fails what waits for it
+  std::deque<Call> calls_;                ///< due before `arrived_` is delivered
+  Ref arrived_;                           ///< list of undelivered Message
+  Ref arrived_type_;                      ///< the second argument of `deliver` for them
+  Ref left_;                              ///< future of `leave`
   std::vector<std::shared_ptr<ReceiveHook>> hooks_;
   std::string lookup_key_;                                               ///< so that `find` need not allocate
   std::string encode_buffer_;                                            ///< for `EncodedPayload`

@@ -21,6 +21,8 @@ constexpr Bounds around_identity(std::size_t keys) noexcept {
 // Sizes of the three messages.
 constexpr std::array<Bounds, 3> kBounds = {
     {{kKey, kKey}, around_identity(kKey + kSealedKey), around_identity(kSealedKey)}};
+// With a network key, a tag follows the first message's key.
+constexpr Bounds kKeyedFirst{kSealedKey, kSealedKey};
 
 }  // namespace
 
@@ -29,7 +31,7 @@ LinkHandshake::LinkHandshake(const LinkIdentity& own, IdentityVerifier& verifier
       verifier_(verifier),
       role_(options.role),
       wanted_(std::move(options.peer_id)),
-      noise_(options.role, own.static_key(), kPrologue, std::move(options.ephemeral)) {}
+      noise_(options.role, own.static_key(), kPrologue, std::move(options.ephemeral), own.network_key()) {}
 
 Result<void> LinkHandshake::start(std::string& out) {
   return role_ == Role::initiator ? write({}, out) : Result<void>();
@@ -76,7 +78,8 @@ Result<std::size_t> LinkHandshake::take_bytes(std::string_view bytes, std::strin
 Result<std::size_t> LinkHandshake::announced_bytes() const {
   const std::size_t size =
       std::size_t{static_cast<std::uint8_t>(partial_[0])} << 8U | static_cast<std::uint8_t>(partial_[1]);
-  const Bounds bounds = kBounds.at(static_cast<std::size_t>(noise_.messages()));
+  const bool keyed = noise_.messages() == 0 && own_.network_key();
+  const Bounds bounds = keyed ? kKeyedFirst : kBounds.at(static_cast<std::size_t>(noise_.messages()));
   if (size < bounds.min || size > bounds.max) {
     return Error{Errc::link_handshake, "not a peercore handshake: got a message of " + std::to_string(size) +
                                            " bytes, expected " + std::to_string(bounds.min) + " to " +

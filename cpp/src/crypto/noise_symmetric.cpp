@@ -39,6 +39,15 @@ void NoiseSymmetric::mix_key(std::string_view input) {
   nonce_ = 0;
 }
 
+// HKDF's second output goes into the hash, and its third becomes the key.
+void NoiseSymmetric::mix_key_and_hash(std::string_view input) {
+  Hmac hmac;
+  const Secret extracted = hmac.digest(chaining_key_, input);
+  mix_key(input);
+  mix_hash(view_of(key_.bytes));
+  key_ = hmac.digest(extracted, view_of(key_.bytes), "\x03");
+}
+
 Result<void> NoiseSymmetric::encrypt_and_hash(std::string_view plaintext, std::string& out) {
   const std::size_t before = out.size();
   if (!has_key_) {

@@ -28,9 +28,17 @@ DhPublicKey key_of(std::string_view bytes) {
 
 }  // namespace
 
-NoiseXX::NoiseXX(Role role, const DhKeyPair& static_key, std::string_view prologue, std::optional<DhKeyPair> ephemeral)
-    : role_(role), static_key_(static_key), ephemeral_(std::move(ephemeral)), symmetric_(kName) {
+NoiseXX::NoiseXX(Role role, const DhKeyPair& static_key, std::string_view prologue, std::optional<DhKeyPair> ephemeral,
+                 const std::optional<Secret>& psk)
+    : role_(role),
+      has_psk_(psk),
+      static_key_(static_key),
+      ephemeral_(std::move(ephemeral)),
+      symmetric_(psk ? kPskName : kName) {
   symmetric_.mix_hash(prologue);
+  if (psk) {
+    symmetric_.mix_key_and_hash(view_of(psk->bytes));
+  }
 }
 
 bool NoiseXX::next_is_write() const noexcept {
@@ -105,7 +113,7 @@ Result<void> NoiseXX::write_ephemeral(std::string& out) {
   }
   const std::string_view key = view_of(ephemeral_->public_key());
   out += key;
-  symmetric_.mix_hash(key);
+  mix_public_ephemeral(key);
   return {};
 }
 
@@ -115,8 +123,15 @@ Result<void> NoiseXX::read_ephemeral(std::string_view& message) {
     return too_short();
   }
   remote_ephemeral_ = key_of(key);
-  symmetric_.mix_hash(key);
+  mix_public_ephemeral(key);
   return {};
+}
+
+void NoiseXX::mix_public_ephemeral(std::string_view key) {
+  symmetric_.mix_hash(key);
+  if (has_psk_) {
+    symmetric_.mix_key(key);
+  }
 }
 
 Result<void> NoiseXX::write_static(std::string& out) {

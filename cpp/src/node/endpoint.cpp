@@ -16,11 +16,15 @@ Error refuse(std::string_view text, std::string_view reason) {
   return {Errc::invalid_argument, "\"" + std::string(text) + "\" is not a node address: " + std::string(reason)};
 }
 
+bool is_native(std::string_view prefix) noexcept {
+  return prefix == kTcp || prefix == kTls || prefix == kUnix || prefix == kRelay;
+}
+
 }  // namespace
 
 Result<Endpoint> Endpoint::parse(std::string_view text) {
   const std::string scheme = wire::http::scheme_of(text) + "://";
-  if (scheme != kTcp && scheme != kTls && scheme != kUnix && scheme != kRelay) {
+  if (!is_native(scheme)) {
     return refuse(text, "expected the scheme tcp://, tls://, unix:// or relay://");
   }
   const std::string_view rest = text.substr(scheme.size());
@@ -39,6 +43,16 @@ Result<Endpoint> Endpoint::parse(std::string_view text) {
   return Endpoint{url.value().host, url.value().port, {}, scheme == kTls, relay};
 }
 
+Result<Endpoint> Endpoint::parse_any(std::string_view text) {
+  const std::string scheme = wire::http::scheme_of(text);
+  if (scheme.empty() || is_native(scheme + "://")) {
+    return parse(text);
+  }
+  Endpoint other;
+  other.url = text;
+  return other;
+}
+
 Endpoint Endpoint::of(const net::Address& bound, bool tls) {
   const std::string text = bound.text();
   if (bound.family() == AF_UNIX) {
@@ -49,7 +63,12 @@ Endpoint Endpoint::of(const net::Address& bound, bool tls) {
   return {host, static_cast<std::uint16_t>(std::stoul(text.substr(colon + 1))), {}, tls};
 }
 
+std::string Endpoint::scheme() const { return wire::http::scheme_of(text()); }
+
 std::string Endpoint::text() const {
+  if (!url.empty()) {
+    return url;
+  }
   if (!path.empty()) {
     return std::string(relay ? kRelay : kUnix) + path;
   }

@@ -5,7 +5,6 @@
 
 #include "peercore/base/backoff.hpp"
 #include "peercore/crypto/random.hpp"
-#include "peercore/node/peer_id.hpp"
 
 namespace peercore::node {
 namespace {
@@ -13,10 +12,8 @@ namespace {
 // How long the memory of a burst of messages is retained.
 constexpr Seconds kBurst{1.0};
 
-std::uint64_t tag_of(const Peer& peer) noexcept { return reinterpret_cast<std::uintptr_t>(&peer); }
-Peer& peer_of(std::uint64_t tag) noexcept {
-  // NOLINTNEXTLINE(performance-no-int-to-ptr): it was one
-  return *reinterpret_cast<Peer*>(static_cast<std::uintptr_t>(tag));
+Error not_allowed(const std::string& peer_id) {
+  return {Errc::link_handshake, "the peer " + peer_id + " is not allowed on this node (see `allow`)"};
 }
 
 std::string with_last_error(std::string_view text, const Peer& peer) {
@@ -34,6 +31,7 @@ Result<std::unique_ptr<Node>> Node::create(net::Scheduler& scheduler, std::uniqu
   if (!shown) {
     return shown.error();
   }
+  shown.value().set_network_key(config.network_key);
   const auto key = crypto::random_hash_key();
   const auto number = crypto::random_hash_key();
   if (!key || !number) {
@@ -74,8 +72,9 @@ Node::~Node() {
 }
 
 Result<Endpoint> Node::listen(const Endpoint& at) {
-  auto listening =
-      transport_->listen(at, [this](auto stream, const std::string& source) { accept(std::move(stream), source); });
+  auto listening = transport_->listen(at, [this, scheme = at.scheme()](auto stream, const std::string& source) {
+    accept(std::move(stream), scheme, source);
+  });
   if (!listening) {
     return listening.error();
   }
@@ -84,14 +83,20 @@ Result<Endpoint> Node::listen(const Endpoint& at) {
 }
 
 void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
-  if (leaving_) {
+  if (leaving_ || (!peer_id.empty() && !observer_.allows(peer_id))) {
+    const Error refusal = leaving_ ? Error{Errc::link_lost, kStopped} : not_allowed(peer_id);
+    if (Peer* const peer = find(peer_id); peer != nullptr && peer->connections == 0 && !leaving_) {
+      peer->last_error = refusal;
+      scheduler_.cancel(peer->give_up_at);
+      peer->give_up_at = scheduler_.schedule(scheduler_.now(), give_up_, tag_of(*peer));
+    }
     if (linked) {
-      linked(Error{Errc::link_lost, kStopped});
+      linked(refusal);
     }
     return;
   }
   const auto same = std::find_if(attempts_.begin(), attempts_.end(), [&](const auto& each) {
-    return each.second.endpoint == to && each.second.peer_id == peer_id;
+    return each.second.route.endpoint == to && each.second.peer_id == peer_id;
   });
   Attempt& attempt = same != attempts_.end() ? same->second : attempts_[++last_number_];
   if (linked) {
@@ -101,40 +106,22 @@ void Node::dial(const Endpoint& to, const std::string& peer_id, Linked linked) {
     return;
   }
   const std::uint64_t number = last_number_;
-  attempt.endpoint = to;
+  attempt.route = {to.scheme(), to};
   attempt.peer_id = peer_id;
   ++counters_.dialled;
   if (Peer* const peer = find(peer_id)) {
     peer->dial = number;
+    check_soon(*peer, kHeadStart);
   }
   attempt.dial = transport_->dial(to, peer_id, scheduler_.now() + config_.connect_timeout,
                                   [this, number](auto stream) { connected(number, std::move(stream)); });
 }
 
-Result<Peer*> Node::add_peer(const std::string& peer_id, const Endpoint& endpoint) {
-  if (auto valid = check_peer_id(peer_id); !valid) {
-    return valid.error();
-  }
-  auto known = find_or_add(peer_id, true);
-  if (!known) {
-    return known;
-  }
-  Peer& peer = *known.value();
-  const std::optional<Endpoint> before = std::exchange(peer.endpoint, endpoint);
-  if (before != endpoint) {
-    abandon_attempt(peer);
-  }
-  if (peer.connection != nullptr && before && before != endpoint) {
-    dial(endpoint, peer_id, nullptr);  // the old link may lead to a dead or outgoing process
-  } else if (peer.connection == nullptr && peer.needs_link()) {
-    need_link(peer);
-  }
-  return known;
-}
-
 void Node::remove_peer(Peer& peer) {
   peer.endpoint.reset();
-  peer.wanted = false;
+  peer.ways = {};
+  peer.probes.clear();
+  peer.wanted = peer.sought = false;
   if (peer.connections == 0) {
     const Error removed{Errc::link_lost, "the peer was removed"};
     finish(peer.dial, removed);
@@ -262,7 +249,10 @@ void Node::cut(const Error& error) {
 
 // ---- Connection events
 
-void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source) {
+void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& scheme, const std::string& source) {
+  if (leaving_) {
+    return;
+  }
   ++counters_.accepted;
   const std::uint64_t number = ++last_number_;
   const auto too_many = handshakes_.begin(number, source);
@@ -270,7 +260,8 @@ void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& so
     ++counters_.handshakes_cut;
     on_closed(*connections_.at(*too_many));
   }
-  Connection& connection = begin(number, std::move(stream), {crypto::LinkHandshake::Role::responder, {}});
+  Connection& connection =
+      begin(number, std::move(stream), {crypto::LinkHandshake::Role::responder, {}}, {scheme, std::nullopt});
   connection.source = source;
   connection.flush();
 }
@@ -278,6 +269,10 @@ void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& so
 void Node::stop_connecting(const Error& error) {
   leaving_ = true;
   listeners_.clear();
+  for (const auto& [id, peer] : peers_) {
+    scheduler_.cancel(peer->check_at);
+    peer->probes.clear();
+  }
   while (!attempts_.empty()) {
     finish(attempts_.begin()->first, error);
   }
@@ -289,14 +284,17 @@ void Node::connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStrea
     return;
   }
   const Attempt& attempt = attempts_.at(number);
-  Connection& connection =
-      begin(number, std::move(stream).value(), {crypto::LinkHandshake::Role::initiator, attempt.peer_id});
+  Connection& connection = begin(number, std::move(stream).value(),
+                                 {crypto::LinkHandshake::Role::initiator, attempt.peer_id}, attempt.route);
   connection.dialled = true;
-  connection.relay = attempt.endpoint.relay ? attempt.endpoint.text() : "";
+  const std::optional<Endpoint>& to = attempt.route.endpoint;
+  connection.relay = to && to->relay ? to->text() : "";
   connection.flush();
 }
 
-Connection& Node::begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options) {
+Connection& Node::begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
+                        Route route) {
+  routes_[number] = std::move(route);
   return *(connections_[number] = std::make_unique<Connection>(shared_, number, std::move(stream), std::move(options)));
 }
 
@@ -315,14 +313,33 @@ void Node::finish(std::uint64_t attempt, Result<Peer*> result) {
   if (!result) {
     ++counters_.dials_failed;
     if (peer != nullptr) {
-      peer->last_error = result.error();
-    }
-    if (peer != nullptr && peer->connection == nullptr && !leaving_) {
-      redial(*peer);
+      on_dial_failed(*peer, ended.route, result.error());
     }
   }
   for (const Linked& linked : ended.linked) {
     linked(result);
+  }
+}
+
+void Node::on_dial_failed(Peer& peer, const Route& route, const Error& error) {
+  peer.last_error = error;
+  if (route.endpoint) {
+    peer.ways.on_failed(*route.endpoint, scheduler_.now());
+  }
+  if (peer.connection != nullptr || leaving_) {
+    return;
+  }
+  redial(peer);
+  if (peer.searches == 0 && !peer.ways.has_untried()) {
+    scheduler_.cancel(peer.check_at);
+    check_soon(peer, Seconds{0});
+  }
+  // Those who `await_link` while there are several ways, or a search, have now seen each way fail.
+  const bool has_choice = peer.ways.size() > 1 || !peer.ways.has_added();
+  if (has_choice && !peer.ways.has_untried() && peer.dial == 0 && peer.connections == 0) {
+    for (const Linked& linked : std::exchange(peer.linked, {})) {
+      linked(error);
+    }
   }
 }
 
@@ -341,7 +358,9 @@ void Node::abandon_attempt(Peer& peer) {
 
 link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& remote) {
   const auto others = links_from_.find(connection.source);
-  if (others != links_from_.end() && others->second >= config_.max_links_per_source) {
+  if (!observer_.allows(remote.peer_id)) {
+    connection.refusal = not_allowed(remote.peer_id).message();
+  } else if (others != links_from_.end() && others->second >= config_.max_links_per_source) {
     connection.refusal = "too many links from that address (max_links_per_source is " +
                          std::to_string(config_.max_links_per_source) + ")";
   } else if (const auto peer = find_or_add(remote.peer_id, connection.dialled); !peer) {
@@ -366,6 +385,9 @@ void Node::on_open(Connection& connection, bool restarted) {
   ++counters_.opened;
   handshakes_.end(connection.number());
   peer.connection = &connection;
+  peer.route = routes_.at(connection.number());
+  peer.sought = false;
+  peer.searches = 0;
   clear_full(peer);  // a held peer gets no credit on a new link, so two full nodes would deadlock
   peer.redials = 0;
   peer.last_error.reset();
@@ -378,15 +400,21 @@ void Node::on_open(Connection& connection, bool restarted) {
   }
   observer_.on_link(peer, true);
   if (const auto found = attempts_.find(connection.number()); found != attempts_.end()) {
-    const bool moved = found->second.outdated && peer.endpoint && peer.endpoint != found->second.endpoint;
-    if (!moved) {
-      peer.endpoint = found->second.endpoint;
+    const std::optional<Endpoint>& used = peer.route.endpoint;
+    const bool moved = used && found->second.outdated && peer.endpoint && !peer.ways.contains(*used);
+    if (used && !moved) {
+      peer.endpoint = used;
+      peer.ways.on_linked(*used, scheduler_.now());
     }
     peer.wanted = true;
     finish(connection.number(), &peer);
     if (moved) {
-      dial(*peer.endpoint, peer.id, nullptr);
+      dial_next(peer);
     }
+  }
+  scheduler_.cancel(peer.check_at);
+  if (peer.ways.has_alternative(peer.route)) {
+    check_soon(peer, Seconds{0});
   }
   for (const Linked& linked : std::exchange(peer.linked, {})) {
     linked(&peer);
@@ -444,8 +472,11 @@ void Node::flush_later(Connection& connection, Connection::Flush when) {
 void Node::on_closed(Connection& connection) {
   const std::uint64_t number = connection.number();
   const link::Reason reason = connection.link().reason();
-  const Error error = connection.error();
+  Error error = connection.error();
   Peer* const peer = connection.peer;
+  if (config_.network_key && peer == nullptr && error.code == Errc::link_handshake && connection.refusal.empty()) {
+    error.detail += "; the other node may have another network_key, or none";  // it does not say
+  }
   const std::string peer_id = peer != nullptr ? peer->id : std::string();
   const bool was_current = peer != nullptr && peer->connection == &connection;
   if (peer != nullptr && peer->leaving == &connection) {
@@ -456,10 +487,14 @@ void Node::on_closed(Connection& connection) {
     links_from_.erase(others);
   }
   handshakes_.end(number);
+  routes_.erase(number);
   connections_.erase(number);  // first, because its link refers to the peer's session
   const bool graceful = reason == link::Reason::leaving || reason == link::Reason::replaced;
   counters_.left += reason == link::Reason::leaving ? 1U : 0U;
   counters_.lost += was_current && !graceful ? 1U : 0U;
+  if (was_current && !graceful && peer->route.endpoint) {
+    peer->ways.on_failed(*peer->route.endpoint, scheduler_.now());
+  }
   if (peer != nullptr) {
     --peer->connections;
     peer->connection = was_current ? nullptr : peer->connection;
@@ -512,12 +547,12 @@ Result<Peer*> Node::find_or_add(const std::string& peer_id, bool trusted) {
   return (peers_[peer_id] = std::move(peer)).get();
 }
 
-// Evicts the idle peer that has been absent longest. Peers with an address are kept.
+// Evicts the idle peer that has been absent longest. Peers with an added address are kept.
 bool Node::evict_peer() {
   auto oldest = peers_.end();
   for (auto each = peers_.begin(); each != peers_.end(); ++each) {
     const Peer& peer = *each->second;
-    const bool idle = peer.connections == 0 && !peer.endpoint && peer.dial == 0 && !peer.needs_link() &&
+    const bool idle = peer.connections == 0 && !peer.ways.has_added() && peer.dial == 0 && !peer.needs_link() &&
                       peer.expected == 0 && !peer.pinned;
     if (idle && (oldest == peers_.end() || peer.seen_at < oldest->second->seen_at)) {
       oldest = each;
@@ -531,7 +566,9 @@ bool Node::evict_peer() {
   return true;
 }
 
-void Node::stop_timers(const Peer& peer) noexcept {
+void Node::stop_timers(Peer& peer) noexcept {
+  peer.probes.clear();
+  scheduler_.cancel(peer.check_at);
   scheduler_.cancel(peer.redial_at);
   scheduler_.cancel(peer.give_up_at);
   scheduler_.cancel(peer.resume_at);
@@ -623,9 +660,12 @@ void Node::need_link(Peer& peer, Connection::Flush when) {
   if (!scheduler_.is_scheduled(peer.give_up_at)) {
     peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
   }
-  if (peer.endpoint && peer.dial == 0 && !scheduler_.is_scheduled(peer.redial_at)) {
-    dial(*peer.endpoint, peer.id, nullptr);
+  // A dial would undo a move to a better way that the peer is making.
+  const bool opening = peer.session->link() != nullptr && !peer.session->link()->open();
+  if (peer.dial == 0 && !opening && !scheduler_.is_scheduled(peer.redial_at)) {
+    dial_next(peer);
   }
+  check_soon(peer, peer.endpoint || opening ? kHeadStart : Seconds{0});
 }
 
 void Node::await_link(Peer& peer, Linked linked) {
@@ -634,10 +674,11 @@ void Node::await_link(Peer& peer, Linked linked) {
     return;
   }
   need_link(peer);
-  if (const auto attempt = attempts_.find(peer.dial); attempt != attempts_.end()) {
+  const bool has_choice = peer.sought || (peer.ways.size() > 1 && peer.ways.has_untried());
+  if (const auto attempt = attempts_.find(peer.dial); attempt != attempts_.end() && !has_choice) {
     attempt->second.linked.push_back(std::move(linked));
-  } else if (peer.connections > 0) {
-    peer.linked.push_back(std::move(linked));  // the peer has dialled this node
+  } else if (has_choice || peer.connections > 0) {  // or the peer has dialled this node
+    peer.linked.push_back(std::move(linked));
   } else {
     linked(Error{Errc::link_lost, "the peer is not connected"});
   }
@@ -650,19 +691,21 @@ void Node::redial(Peer& peer) {
     return;
   }
   const double jitter = std::uniform_real_distribution(0.5, 1.0)(random_);
-  const Seconds delay = backoff_delay(peer.redials++, config_.first_redial, config_.max_redial);
+  const bool at_once = peer.ways.has_untried() && peer.ways.has_failed(*peer.endpoint);
+  const Seconds delay = at_once ? Seconds{0} : backoff_delay(peer.redials++, config_.first_redial, config_.max_redial);
   peer.redial_at = scheduler_.schedule(scheduler_.now() + delay * jitter, redial_, tag_of(peer));
 }
 
 void Node::on_redial(std::uint64_t tag) {
   Peer& peer = peer_of(tag);
-  if (peer.connection == nullptr && peer.dial == 0 && peer.endpoint) {
-    dial(*peer.endpoint, peer.id, nullptr);
+  if (peer.connection == nullptr && peer.dial == 0) {
+    dial_next(peer);
   }
 }
 
 void Node::on_disconnected(Peer& peer, bool lost) {
   peer.seen_at = scheduler_.now();
+  scheduler_.cancel(peer.check_at);
   if (leaving_) {
     give_up(peer, {Errc::link_lost, kStopped});
     return;
@@ -671,6 +714,7 @@ void Node::on_disconnected(Peer& peer, bool lost) {
   peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
   if (lost || peer.needs_link()) {
     redial(peer);
+    check_soon(peer, kHeadStart);
   }
 }
 
@@ -696,6 +740,9 @@ void Node::give_up(Peer& peer, const Error& error) {
     }
     return;
   }
+  peer.probes.clear();
+  scheduler_.cancel(peer.check_at);
+  peer.searches = 0;
   peer.unanswered = 0;
   peer.full = false;
   update_hold(peer);

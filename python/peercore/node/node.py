@@ -39,6 +39,8 @@ from peercore.node.http_peers import HttpPeers
 from peercore.node.peers import Peers
 from peercore.node.send_queues import Batch, SendQueues
 from peercore.node.spill import Spill
+from peercore.node.ways import Allow, Ways, read_network_key
+from peercore.transports.host import Host
 
 if TYPE_CHECKING:
     from peercore.node.protocol import Protocol
@@ -70,8 +72,12 @@ class Node(_core.NodeCalls):
     identity
         Peers know this node by `identity.peer_id`.
     listen
-        One address or several: ``tcp://host:port`` (port 0: any), ``unix:///path``, or ``tls://host:port`` for
-        networks that admit only TLS. None: others cannot dial this node.
+        One address or several: ``tcp://host:port`` (port 0: any), ``unix:///path``, ``tls://host:port`` for
+        networks that admit only TLS, or another scheme of docs/transports.md. None: others cannot dial this node.
+    allow
+        Who gets a link, whichever side dials: peer ids (empty: nobody), or a quick, plain function of the peer id.
+    network_key
+        32 secret bytes. The node links only with nodes that have the same; others do not even learn its id.
     queue_policy, max_queue_bytes, queue
         When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
         messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
@@ -121,6 +127,8 @@ class Node(_core.NodeCalls):
         tls_certificate: str | None = None,
         onion_relay: bool = False,
         shared_memory: bool = True,
+        allow: Allow = None,
+        network_key: bytes | None = None,
     ) -> None:
         check_options(identity, queue_policy, queue)
         self._identity = identity
@@ -129,7 +137,8 @@ class Node(_core.NodeCalls):
         connection_timeout = read_interval("connection_timeout", connection_timeout)
         give_up_after = read_interval("give_up_after", give_up_after)
         self._spin = read_number("spin_us", spin_us, 0, _MAX_SPIN_US) / 1e6
-        self._options: dict[str, float | str] = {
+        self._network_key = read_network_key(network_key)
+        self._options: dict[str, float | str | bytes] = {
             "max_queue_bytes": max_queue_bytes,
             "connection_timeout": connection_timeout,
             "keep_alive_interval": read_interval("keep_alive_interval", keep_alive_interval),
@@ -143,6 +152,7 @@ class Node(_core.NodeCalls):
             "tls_certificate": os.fspath(tls_certificate or ""),
             "linger": self._spin,
             "shared_memory": read_flag("shared_memory", shared_memory),
+            "network_key": self._network_key or b"",
         }
         self._handlers = Handlers(read_count("max_handlers", max_handlers))
         self._queues = SendQueues(queue_policy == BLOCK, max_queue_bytes)
@@ -151,39 +161,48 @@ class Node(_core.NodeCalls):
         self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
         self._is_onion_relay = read_flag("onion_relay", onion_relay)
         self._onion: OnionRouter | None = None
-        self._addresses: list[str] = []
-        self._added: dict[str, str] = {}
+        self._added: dict[str, list[str]] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._starting: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
+        host = Host(identity.peer_id, connection_timeout, os.fspath(tls_certificate or ""))
+        self._addresses = host._addresses  # which transports change
+        self._ways = Ways(host, allow, self._protocols)
         self._link_callbacks: list[Callable[[str, bool], object]] = []
         self._linked: set[str] = set()  # as last reported to them
 
     # -- lifecycle
 
     async def start(self) -> None:
-        """Listen, and start the attached protocols. Raises PeerConnectError when an address cannot be listened on."""
+        """Listen, and start the attached protocols.
+
+        Raises
+        ------
+        OSError, ValueError, ImportError
+            An address cannot be listened on; it is bad, or of an unknown scheme; its scheme needs an extra.
+        """
         if self._has_outlived_its_loop():
             await self.stop()
         if self._stopping is not None:
             await asyncio.shield(self._stopping)
         if self._core is None and self._spill is not None:
             await self._spill.open()
-        if self._core is not None:
+        if self._core is not None or self._starting is not None:
             raise RuntimeError("this node has been started already")
         self._loop = asyncio.get_running_loop()
         driver, deliver = io_of(self._loop), self._handlers.deliver
-        core = _core.Node(driver, self._identity._key, deliver, self._link_changed, **self._options)
+        make = partial(_core.Node, driver, self._identity._key, deliver, self._link_changed, self._ways)
+        started = self._starting = self._loop.create_future()
         try:
-            self._addresses = [core.listen(address) for address in self._listen]
-            for peer_id, address in self._added.items():
-                core.add_peer(peer_id, address)
-        except BaseException:
-            core.close()
-            raise
-        self._core = core
+            core = self._core = await self._ways.start(self._listen, partial(make, **self._options))
+        finally:
+            self._starting = None
+            started.set_result(None)
         self._handlers.serve(core)
         try:
+            for peer_id, addresses in self._added.items():
+                core.add_peer(peer_id, addresses)
             for protocol in list(self._protocols):
                 protocol._node_started()
         except BaseException:
@@ -195,6 +214,8 @@ class Node(_core.NodeCalls):
     async def stop(self, timeout: float = 5.0) -> None:
         """Let handlers finish and queued messages leave, for at most `timeout` seconds. Safe to call at any time."""
         timeout = read_timeout(timeout)
+        if self._starting is not None:
+            await asyncio.shield(self._starting)
         if self._has_outlived_its_loop():
             sweep()  # ends the core, and frees its ports
             self._loop, self._stopping = asyncio.get_running_loop(), None
@@ -221,10 +242,10 @@ class Node(_core.NodeCalls):
         finally:
             core.close()
             self._core = self._handlers.core = None
-            self._addresses = []
             self._report_links_down()
             tasks = [task for protocol in self._protocols for task in protocol._node_stopped()]
             try:
+                await self._ways.stop()
                 await self._http.close()
             finally:
                 self._stopping = None
@@ -260,16 +281,26 @@ class Node(_core.NodeCalls):
 
     @property
     def addresses(self) -> list[str]:
-        """Where the node listens, with the ports that the system chose; empty while it does not run."""
+        """Where the node is reached now, with the ports that the system chose; empty while it does not run."""
         return list(self._addresses)
+
+    @property
+    def network_key(self) -> bytes | None:
+        """The key of the node's private mesh, or None."""
+        return self._network_key
+
+    @property
+    def transport_host(self) -> Host:
+        """For code that hands the node open streams, or holds addresses for it."""
+        return self._ways.host
 
     @property
     def peers(self) -> Peers:
         """Peer id -> address of every peer that is known, linked or not."""
         return Peers(self)
 
-    def add_peer(self, peer_id: str, address: str) -> None:
-        """Set a peer's address. It is dialled when something is sent, or at once if the address replaces another.
+    def add_peer(self, peer_id: str, address: str | Iterable[str]) -> None:
+        """Set a peer's addresses. It is dialled when something is sent, or at once if the one in use is replaced.
 
         Parameters
         ----------
@@ -278,28 +309,36 @@ class Node(_core.NodeCalls):
         address
             As in `listen`, a relay's (``relay://…``), or the ``http://`` URL of a v1.2 service. Messages to the latter
             are posted to its ``/message``; if a native node responds there, they switch to a link.
+            Of several, in any order and none of them ``http://``, the node uses the best that works.
 
         Raises
         ------
         ValueError
             A bad address or peer id.
         """
-        check_text(peer_id=peer_id, address=address)
-        address = address.strip()
-        if scheme_of(address) in HTTP_SCHEMES:
-            self._http.add(peer_id, address)
+        given = list(address) if isinstance(address, Iterable) and not isinstance(address, str) else [address]
+        check_text(peer_id=peer_id, address="" if all(isinstance(each, str) for each in given) else address)
+        addresses = read_addresses(given)
+        if not addresses:
+            raise ValueError(f"the peer {peer_id} needs at least one address; remove_peer forgets them all")
+        if any(scheme_of(each) in HTTP_SCHEMES for each in addresses):
+            if len(addresses) > 1:
+                raise ValueError(f"an http:// address must be the only one of the peer {peer_id}")
+            self._http.add(peer_id, addresses[0])
             self._added.pop(peer_id, None)
         elif peer_id != self.peer_id:
-            _core.Node.check_peer(peer_id, address)
+            addresses = self._ways.check_all(addresses)
+            _core.Node.check_peer_id(peer_id)
             self._http.peers.pop(peer_id, None)
             if self._core is not None:
-                self._core.add_peer(peer_id, address)
-            self._added[peer_id] = address
+                self._core.add_peer(peer_id, addresses)
+            self._added[peer_id] = addresses
 
     def remove_peer(self, peer_id: str) -> None:
         """Forget a peer's address. An open link stays; without one, what waits for the peer fails with LinkLost."""
         check_text(peer_id=peer_id)
         self._added.pop(peer_id, None)
+        self._ways.forget(peer_id)
         self._http.peers.pop(peer_id, None)
         if self._core is not None:
             self._core.remove_peer(peer_id)
@@ -312,10 +351,10 @@ class Node(_core.NodeCalls):
         WrongPeerError
             `peer_id` is given, and the node there has another.
         HandshakeError, PeerConnectError, ValueError
-            What listens there is no node; nothing does; the address is bad.
+            What listens there is no node, or none of this mesh; nothing does; the address is bad.
         """
         check_text(address=address, peer_id=peer_id or "")
-        found: str = await self._running().dial(address.strip(), peer_id or "")
+        found: str = await self._running().dial(self._ways.transports.check(address.strip()), peer_id or "")
         return found
 
     # -- sending
@@ -577,6 +616,11 @@ class Node(_core.NodeCalls):
         """
         return self._core.links() if self._core is not None else {}
 
+    @property
+    def transports(self) -> dict[str, str]:
+        """Peer id -> the scheme in use, such as "tcp", for every open link."""
+        return self._core.transports() if self._core is not None else {}
+
     def get_stats(self) -> dict[str, int]:
         """Return counters since the start (links, messages, bytes, failures) and gauges (peers, links).
 
@@ -585,14 +629,14 @@ class Node(_core.NodeCalls):
         core = self._core
         if core is None:
             raise NodeClosed("the node is not running")
-        counts = core.stats() | self._http.counts | self._handlers.counts
+        counts = self._ways.transports.stats() | core.stats() | self._http.counts | self._handlers.counts
         counts |= {"handlers_running": self._handlers.running, "circuits_carried": 0, "cells_carried": 0}
         for protocol in self._protocols:
             counts |= protocol.node_stats() if protocol.running else {}
         return counts
 
     def _known(self) -> dict[str, str]:
-        linked = self._core.peers() if self._core is not None else self._added
+        linked = self._core.peers() if self._core is not None else {key: all_[0] for key, all_ in self._added.items()}
         return {**self._http.addresses(), **linked} if self._http.peers else linked
 
     def _running(self, peer_id: object = "", message_type: object = "") -> _core.Node:
@@ -605,5 +649,5 @@ class Node(_core.NodeCalls):
         return self._core
 
     def __repr__(self) -> str:
-        state = ", ".join(self._addresses) or ("running" if self._core is not None else "not running")
+        state = ", ".join(self.addresses) or ("running" if self._core is not None else "not running")
         return f"<{type(self).__name__} {self.peer_id[:16]}… {state}>"

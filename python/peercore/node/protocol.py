@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import _core
@@ -13,6 +13,7 @@ from peercore.base.options import check_seconds
 from peercore.node.arguments import check_message_handler
 from peercore.node.errors import NodeClosed
 from peercore.node.handlers import DEFAULT_TYPE, Handler
+from peercore.transports.addresses import advertised
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -66,6 +67,28 @@ class Protocol:
     def node_stats(self) -> dict[str, int]:
         """Return counters to add to `Node.get_stats`."""
         return {}
+
+    async def find_addresses(self, peer_id: str) -> list[str]:
+        """Return where a peer may be, the best first; they are used after those from `Node.add_peer`.
+
+        The node asks while messages wait for a peer that has no address, or none that works: again with back-off,
+        and for `connection_timeout` at most. If no protocol knows the peer, the messages fail with UnknownPeer.
+        """
+        return []
+
+    # -- addresses
+
+    def advertised_addresses(self) -> list[str]:
+        """Return the node's addresses, fit to tell others: the host's own for 0.0.0.0, loopback last, no passwords."""
+        return advertised(self.node.addresses)
+
+    def learn_addresses(self, peer_id: str, addresses: Iterable[str]) -> None:
+        """Give the node untrusted hints of where a peer is, to be dialled when no other address works.
+
+        The newest eight are kept, for 10,000 peers. Bad ones are skipped, and so are Unix sockets, passwords, and
+        schemes of plug-ins that are not in use. The peer appears in `Node.peers` once something is sent to it.
+        """
+        self.node._ways.learn(peer_id, addresses)
 
     # -- lifecycle
 

@@ -2,12 +2,14 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
 
 #include "peercore/base/result.hpp"
 #include "peercore/crypto/ed25519.hpp"
+#include "peercore/crypto/secret.hpp"
 #include "peercore/crypto/verified_cache.hpp"
 #include "peercore/crypto/x25519.hpp"
 
@@ -33,12 +35,16 @@ class LinkIdentity {
   [[nodiscard]] const DhKeyPair& static_key() const noexcept { return static_key_; }
   /// The identity payload (docs/formats/wire_format.md).
   [[nodiscard]] std::string_view payload() const noexcept { return payload_; }
+  /// With a key, a handshake succeeds only with a peer that has the same. Set it before the first handshake.
+  [[nodiscard]] const std::optional<Secret>& network_key() const noexcept { return network_key_; }
+  void set_network_key(const std::optional<Secret>& key) noexcept { network_key_ = key; }
 
  private:
   PublicKey public_key_;
   std::uint32_t features_;
   DhKeyPair static_key_;
   std::string payload_;
+  std::optional<Secret> network_key_;
 };
 
 /// A peer's verified identity payload.

@@ -26,6 +26,7 @@ class NoiseSymmetric {
 
   void mix_hash(std::string_view data);
   void mix_key(std::string_view input);
+  void mix_key_and_hash(std::string_view input);
 
   /// Appends the ciphertext, or the plaintext itself while there is no key.
   [[nodiscard]] Result<void> encrypt_and_hash(std::string_view plaintext, std::string& out);

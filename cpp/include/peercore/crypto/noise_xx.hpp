@@ -16,17 +16,20 @@ namespace peercore::crypto {
 /// One side of Noise_XX_25519_AESGCM_SHA256 (revision 34): `-> e`, `<- e, ee, s, es`, `-> s, se`. The first payload is
 /// cleartext, the second is encrypted to an unauthenticated peer, the third to the authenticated one.
 ///
+/// With a pre-shared key it is Noise_XXpsk0 (section 9): the first message already proves that key.
+///
 /// Not thread-safe. After an error every call fails.
 class NoiseXX {
  public:
   enum class Role : std::uint8_t { initiator, responder };
   static constexpr std::string_view kName = "Noise_XX_25519_AESGCM_SHA256";
+  static constexpr std::string_view kPskName = "Noise_XXpsk0_25519_AESGCM_SHA256";
   /// Of a whole message (section 3).
   static constexpr std::size_t kMaxMessage = 65535;
 
   /// `static_key` outlives the handshake. Only tests pass `ephemeral`.
   NoiseXX(Role role, const DhKeyPair& static_key, std::string_view prologue,
-          std::optional<DhKeyPair> ephemeral = std::nullopt);
+          std::optional<DhKeyPair> ephemeral = std::nullopt, const std::optional<Secret>& psk = std::nullopt);
 
   /// Whether the next message is this side's.
   [[nodiscard]] bool next_is_write() const noexcept;
@@ -59,6 +62,7 @@ class NoiseXX {
   [[nodiscard]] Result<void> read_parts(std::string_view message, std::string& payload);
   [[nodiscard]] Result<void> write_ephemeral(std::string& out);
   [[nodiscard]] Result<void> read_ephemeral(std::string_view& message);
+  void mix_public_ephemeral(std::string_view key);
   [[nodiscard]] Result<void> write_static(std::string& out);
   [[nodiscard]] Result<void> read_static(std::string_view& message);
   /// Mixes in the secret of both ephemeral keys (`ee`).
@@ -68,6 +72,7 @@ class NoiseXX {
   [[nodiscard]] Result<void> mix_agreed(const DhKeyPair& own, const DhPublicKey& other);
 
   const Role role_;
+  const bool has_psk_;
   const DhKeyPair& static_key_;
   std::optional<DhKeyPair> ephemeral_;
   std::optional<DhPublicKey> remote_ephemeral_;

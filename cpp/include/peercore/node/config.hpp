@@ -7,6 +7,7 @@
 
 #include "peercore/base/clock.hpp"
 #include "peercore/base/result.hpp"
+#include "peercore/crypto/secret.hpp"
 #include "peercore/link/settings.hpp"
 
 namespace peercore::node {
@@ -14,6 +15,9 @@ namespace peercore::node {
 /// A node's settings.
 struct Config {
   link::Settings link;
+
+  /// Links only with nodes that have the same key; others get no response. Unset: only with nodes that have none.
+  std::optional<crypto::Secret> network_key;
 
   /// Excludes the handshake, which has `link.handshake_timeout`. v1.2's connection_timeout.
   Seconds connect_timeout{10.0};

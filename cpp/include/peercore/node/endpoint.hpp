@@ -20,13 +20,18 @@ struct Endpoint {
   std::string path;  ///< of a Unix socket; empty for TCP
   bool tls = false;
   bool relay = false;  ///< reached by sending `relay_request` first
+  std::string url{};   ///< the whole address if its scheme is another; then the other fields are unset
 
   /// Errc::invalid_argument with the text and the reason.
   [[nodiscard]] static Result<Endpoint> parse(std::string_view text);
+  /// As `parse`, and takes an address of another scheme as it is.
+  [[nodiscard]] static Result<Endpoint> parse_any(std::string_view text);
   [[nodiscard]] static Endpoint of(const net::Address& bound, bool tls = false);
 
   /// As `parse` reads it.
   [[nodiscard]] std::string text() const;
+  /// Such as "tcp".
+  [[nodiscard]] std::string scheme() const;
   /// The address to listen on. Errc::invalid_argument for a relay, or a host name other than "localhost".
   [[nodiscard]] Result<net::Address> address() const;
 

@@ -5,6 +5,7 @@
 #include <functional>
 #include <memory>
 #include <random>
+#include <span>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -53,6 +54,10 @@ class Node final : private Connection::Owner {
     virtual void on_room(Peer& peer) = 0;
     /// A link has opened, or the peer's last connection has closed or it has restarted. May repeat the last value.
     virtual void on_link(Peer& /*peer*/, bool /*up*/) {}
+    /// Whether the peer may have a link. Asked before a dial, and after every handshake.
+    [[nodiscard]] virtual bool allows(const std::string& /*peer_id*/) { return true; }
+    /// Something waits for a peer that has no address, or none that works so far: see `learn`. Repeats with back-off.
+    virtual void on_unreachable(Peer& /*peer*/) {}
 
    protected:
     Observer() = default;
@@ -79,12 +84,24 @@ class Node final : private Connection::Owner {
   /// concurrent dials share one attempt. `linked` gets the peer, Errc::link_wrong_peer, link_handshake or the
   /// transport's error; after `leave`, Errc::link_lost at once.
   void dial(const Endpoint& to, const std::string& peer_id, Linked linked);
-  /// Records a peer's address; it is dialled on the first send. If the address of a linked peer changes, a new link
-  /// replaces the old one when it opens. Errc::invalid_argument for an invalid id.
-  [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, const Endpoint& endpoint);
+  /// As `dial`, on a stream that is open already. The link replaces the peer's present one; no address is recorded.
+  void dial_over(std::unique_ptr<net::ByteStream> stream, const std::string& scheme, const std::string& peer_id,
+                 Linked linked);
+  /// Responds to a handshake on a stream, as if a listener had accepted it. `source` as in `Transport::Accepted`.
+  void accept(std::unique_ptr<net::ByteStream> stream, const std::string& scheme, const std::string& source);
+  /// Records a peer's addresses; the best that works (`Ways`) is used from the first send on. If a linked peer's
+  /// address is not among them, a new link replaces the old one when it opens. Errc::invalid_argument for an invalid id.
+  [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, std::span<const Endpoint> endpoints);
+  [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, const Endpoint& endpoint) {
+    return add_peer(peer_id, std::span(&endpoint, 1));
+  }
+  /// Records a peer without an address, so that messages can wait for `learn`. Errors as `add_peer`.
+  [[nodiscard]] Result<Peer*> seek(const std::string& peer_id);
+  /// Replaces the addresses that were found or hinted at. They come after those of `add_peer`.
+  void learn(Peer& peer, Ways::Origin origin, const std::vector<Endpoint>& endpoints);
   /// Calls `linked` when there is a link or one attempt has failed, possibly at once. Queued messages wait for retries.
   void await_link(Peer& peer, Linked linked);
-  /// Forgets the peer's address. An open link stays; without one, what waits for the peer fails with Errc::link_lost.
+  /// Forgets the peer's addresses. An open link stays; without one, what waits for the peer fails with Errc::link_lost.
   void remove_peer(Peer& peer);
   /// Null for an unknown peer.
   [[nodiscard]] Peer* find(const std::string& peer_id) const noexcept;
@@ -151,7 +168,7 @@ class Node final : private Connection::Owner {
  private:
   /// An outgoing connection, until its link opens.
   struct Attempt {
-    Endpoint endpoint;
+    Route route;
     std::string peer_id;
     std::vector<Linked> linked;
     Transport::Handle dial;
@@ -176,17 +193,27 @@ class Node final : private Connection::Owner {
   void on_closed(Connection& connection) override;
   void on_trim(std::uint64_t /*tag*/) { context_.blocks().trim(); }
   void flush_later(Connection& connection, Connection::Flush when);
-  void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source);
   void stop_connecting(const Error& error);
   void connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStream>> stream);
-  Connection& begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options);
+  Connection& begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
+                    Route route);
   void finish(std::uint64_t attempt, Result<Peer*> result);
+  void on_dial_failed(Peer& peer, const Route& route, const Error& error);
   void abandon_attempt(Peer& peer);
+
+  // Ways (node_ways.cpp)
+  void dial_next(Peer& peer);
+  void check_soon(Peer& peer, Seconds delay);
+  void on_check(std::uint64_t peer);
+  [[nodiscard]] bool is_silent(const Peer& peer) const;
+  void probe(Peer& peer, const Endpoint& endpoint);
+  void on_probed(Peer& peer, const Endpoint& endpoint, std::optional<Seconds> round_trip);
+  void move_to(Peer& peer, const Endpoint& endpoint);
 
   // Peers
   [[nodiscard]] Result<Peer*> find_or_add(const std::string& peer_id, bool trusted);
   [[nodiscard]] bool evict_peer();
-  void stop_timers(const Peer& peer) noexcept;
+  void stop_timers(Peer& peer) noexcept;
   void need_link(Peer& peer, Connection::Flush when = Connection::Flush::now);
   void redial(Peer& peer);
   void give_up(Peer& peer, const Error& error);
@@ -215,7 +242,17 @@ class Node final : private Connection::Owner {
     Node& node_;
   };
 
+  [[nodiscard]] static std::uint64_t tag_of(const Peer& peer) noexcept {
+    return reinterpret_cast<std::uintptr_t>(&peer);
+  }
+  [[nodiscard]] static Peer& peer_of(std::uint64_t tag) noexcept {
+    // NOLINTNEXTLINE(performance-no-int-to-ptr): it was one
+    return *reinterpret_cast<Peer*>(static_cast<std::uintptr_t>(tag));
+  }
+
   static constexpr const char* kStopped = "this node was stopped";
+  /// How long a dial has to itself before the other ways are probed: RFC 8305's connection attempt delay.
+  static constexpr Seconds kHeadStart{0.25};
 
   Observer& observer_;
   Config config_;
@@ -233,6 +270,7 @@ class Node final : private Connection::Owner {
   Due<&Node::on_give_up> give_up_{*this};
   Due<&Node::on_deadline> deadline_{*this};
   Due<&Node::on_resume> resume_{*this};
+  Due<&Node::on_check> check_{*this};
   Due<&Node::on_trim> trim_{*this};
   net::Timer trim_at_;
   bool leaving_ = false;
@@ -243,6 +281,7 @@ class Node final : private Connection::Owner {
   std::unordered_map<std::string, std::unique_ptr<Peer>> peers_;
   std::unordered_map<std::uint64_t, Attempt> attempts_;
   std::unordered_map<std::uint64_t, std::unique_ptr<Connection>> connections_;
+  std::unordered_map<std::uint64_t, Route> routes_;  ///< of `connections_`
   std::unordered_map<std::uint64_t, Request> requests_;
   std::unordered_map<std::string, std::size_t> links_from_;  ///< by `Connection::source`
   std::vector<std::uint64_t> unflushed_;                     ///< connections with pending output

@@ -14,6 +14,8 @@
 #include "peercore/net/timer_heap.hpp"
 #include "peercore/node/deliveries.hpp"
 #include "peercore/node/endpoint.hpp"
+#include "peercore/node/probe.hpp"
+#include "peercore/node/ways.hpp"
 
 namespace peercore::node {
 
@@ -31,8 +33,16 @@ class Peer {
   Peer& operator=(const Peer&) = delete;
 
   const std::string id;
-  std::optional<Endpoint> endpoint;  ///< unset for a peer that has only dialled in
+  std::optional<Endpoint> endpoint;  ///< the one of `ways` in use; unset for a peer that has only dialled in
   bool wanted = false;               ///< dialled by this node, so redialled when lost
+
+  Ways ways;
+  Route route;  ///< of `connection`
+  std::vector<std::unique_ptr<Probe>> probes;
+  net::Timer check_at;
+  Seconds pinged_at{0};   ///< to detect silence
+  unsigned searches = 0;  ///< since the last link
+  bool sought = false;    ///< known only by its id so far (`Node::seek`)
 
   std::unique_ptr<link::Session> session;
   Connection* connection = nullptr;  ///< carries the session

@@ -1,0 +1,194 @@
+// The part of Node that keeps each peer on its best way. `Ways` decides; this probes, watches for silence, and dials.
+//
+// A link moves by a dial beside it: the new link takes over the session, so nothing is lost or repeated.
+#include <algorithm>
+#include <utility>
+
+#include "peercore/base/backoff.hpp"
+#include "peercore/node/node.hpp"
+#include "peercore/node/peer_id.hpp"
+
+namespace peercore::node {
+namespace {
+
+constexpr Seconds kMaxSearchDelay{2.0};
+// For a link that has an alternative: how often it is checked, and pinged if nothing has arrived meanwhile.
+constexpr Seconds kCheckInterval{1.0};
+// After this and a few round trips without a response to that ping, the other ways are probed.
+constexpr Seconds kSilence{1.5};
+
+}  // namespace
+
+Result<Peer*> Node::add_peer(const std::string& peer_id, std::span<const Endpoint> endpoints) {
+  if (auto valid = check_peer_id(peer_id); !valid) {
+    return valid.error();
+  }
+  auto known = find_or_add(peer_id, true);
+  if (!known) {
+    return known;
+  }
+  Peer& peer = *known.value();
+  const bool had_added = peer.ways.has_added();
+  const bool changed = peer.ways.set(Ways::Origin::added, {endpoints.begin(), endpoints.end()});
+  const bool kept = had_added && peer.endpoint && peer.ways.contains(*peer.endpoint);
+  peer.sought = false;
+  if (changed && !kept) {
+    abandon_attempt(peer);
+    peer.endpoint = peer.ways.next();
+  }
+  if (peer.connection != nullptr && had_added && !kept && peer.endpoint) {
+    dial(*peer.endpoint, peer_id, nullptr);  // the old link may lead to a dead or outgoing process
+  } else if (peer.connection != nullptr) {
+    check_soon(peer, Seconds{0});
+  } else if (peer.needs_link()) {
+    need_link(peer);
+  }
+  return known;
+}
+
+Result<Peer*> Node::seek(const std::string& peer_id) {
+  if (auto valid = check_peer_id(peer_id); !valid) {
+    return valid.error();
+  }
+  auto known = find_or_add(peer_id, true);
+  if (known) {
+    known.value()->sought = known.value()->ways.size() == 0;
+  }
+  return known;
+}
+
+void Node::learn(Peer& peer, Ways::Origin origin, const std::vector<Endpoint>& endpoints) {
+  if (!peer.ways.set(origin, endpoints)) {
+    return;
+  }
+  peer.sought = false;
+  if (!peer.endpoint || !peer.ways.contains(*peer.endpoint)) {
+    peer.endpoint = peer.ways.next();
+  }
+  if (peer.connection != nullptr) {
+    check_soon(peer, Seconds{0});
+  } else if (peer.needs_link()) {
+    scheduler_.cancel(peer.redial_at);
+    need_link(peer);
+  }
+}
+
+void Node::dial_over(std::unique_ptr<net::ByteStream> stream, const std::string& scheme, const std::string& peer_id,
+                     Linked linked) {
+  if (leaving_) {
+    linked(Error{Errc::link_lost, kStopped});
+    return;
+  }
+  const std::uint64_t number = ++last_number_;
+  ++counters_.dialled;
+  Attempt& attempt = attempts_[number];
+  attempt.route.scheme = scheme;
+  attempt.peer_id = peer_id;
+  attempt.linked.push_back(std::move(linked));
+  if (Peer* const peer = find(peer_id); peer != nullptr && peer->dial == 0) {
+    peer->dial = number;
+  }
+  connected(number, std::move(stream));
+}
+
+void Node::dial_next(Peer& peer) {
+  if (const std::optional<Endpoint> next = peer.ways.next()) {
+    peer.endpoint = next;
+    dial(*next, peer.id, nullptr);
+  }
+}
+
+void Node::check_soon(Peer& peer, Seconds delay) {
+  if (!leaving_ && !scheduler_.is_scheduled(peer.check_at)) {
+    peer.check_at = scheduler_.schedule(scheduler_.now() + delay, check_, tag_of(peer));
+  }
+}
+
+// Runs only while the peer is being dialled or has an alternative, so an ordinary link costs no timer.
+void Node::on_check(std::uint64_t tag) {
+  Peer& peer = peer_of(tag);
+  const bool linked = peer.connection != nullptr;
+  if (linked ? !peer.ways.has_alternative(peer.route) : peer.dial == 0 && !peer.needs_link()) {
+    return;
+  }
+  check_soon(peer, linked ? kCheckInterval : backoff_delay(peer.searches++, kHeadStart, kMaxSearchDelay));
+  const Seconds now = scheduler_.now();
+  if (linked && !is_silent(peer)) {
+    link::Link* const link = peer.session->link();
+    if (link != nullptr && peer.pinged_at <= link->received_at() && now >= link->received_at() + kCheckInterval) {
+      peer.pinged_at = now;
+      link->ping(now);
+      flush_later(*peer.connection, Connection::Flush::now);
+    }
+    for (const Endpoint& endpoint : peer.ways.take_due_probes(peer.route, now)) {
+      probe(peer, endpoint);
+    }
+    return;
+  }
+  const auto attempt = attempts_.find(peer.dial);
+  if (attempt != attempts_.end() || linked || (peer.connections > 0 && peer.ways.size() > 1)) {
+    for (const Endpoint& endpoint : peer.ways.all()) {
+      if (attempt == attempts_.end() || attempt->second.route.endpoint != endpoint) {
+        probe(peer, endpoint);
+      }
+    }
+  }
+  if (peer.needs_link()) {
+    observer_.on_unreachable(peer);
+  }
+}
+
+// A silent link is not closed: the peer may only be busy. It is replaced if the peer responds elsewhere meanwhile.
+bool Node::is_silent(const Peer& peer) const {
+  const link::Link& link = peer.connection->link();
+  return peer.pinged_at > link.received_at() &&
+         scheduler_.now() >= peer.pinged_at + kSilence + 4 * link.round_trip().value_or(Seconds{0});
+}
+
+void Node::probe(Peer& peer, const Endpoint& endpoint) {
+  if (std::any_of(peer.probes.begin(), peer.probes.end(), [&](const auto& it) { return it->endpoint() == endpoint; })) {
+    return;
+  }
+  peer.probes.push_back(std::make_unique<Probe>(
+      scheduler_, *transport_, identity_, verifier_, endpoint, peer.id, Ways::kProbeTimeout,
+      [this, &peer, endpoint](std::optional<Seconds> round_trip) { on_probed(peer, endpoint, round_trip); }));
+}
+
+void Node::on_probed(Peer& peer, const Endpoint& endpoint, std::optional<Seconds> round_trip) {
+  std::erase_if(peer.probes, [&](const auto& each) { return each->endpoint() == endpoint; });
+  if (!round_trip) {
+    peer.ways.on_failed(endpoint, scheduler_.now());
+    return;
+  }
+  peer.ways.on_probed(endpoint, *round_trip);
+  const bool silent = peer.connection != nullptr && is_silent(peer);
+  if (silent && peer.route.endpoint) {
+    peer.ways.on_failed(*peer.route.endpoint, scheduler_.now());
+  }
+  if (silent || (peer.connection == nullptr && (peer.dial != 0 || peer.needs_link()))) {
+    move_to(peer, endpoint);
+  } else if (const auto better = peer.ways.better_than(peer.route);
+             better && peer.connection != nullptr && peer.dial == 0) {
+    move_to(peer, *better);
+  }
+}
+
+// The pending dial has been overtaken by a probe that began later. Dropping the other probes keeps a slower way from
+// overtaking this one in turn.
+void Node::move_to(Peer& peer, const Endpoint& endpoint) {
+  const std::uint64_t overtaken = peer.dial;
+  const auto attempt = attempts_.find(overtaken);
+  if (!peer.ways.contains(endpoint) || (attempt != attempts_.end() && attempt->second.route.endpoint == endpoint)) {
+    return;
+  }
+  peer.probes.clear();
+  abandon_attempt(peer);
+  dial(endpoint, peer.id, nullptr);
+  if (const auto connection = connections_.find(overtaken); connection != connections_.end()) {
+    on_closed(*connection->second);
+  } else {
+    finish(overtaken, Error{Errc::connect_timeout, "another address of the peer responded first"});
+  }
+}
+
+}  // namespace peercore::node

@@ -1,0 +1,231 @@
+"""What the native node leaves to Python on the way to a peer: who is allowed, where a peer is, and other schemes."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.base.url import scheme_of
+from peercore.base.waiting import wait_for
+from peercore.node.protocol import Protocol
+from peercore.transports.host import Host, native_form
+from peercore.transports.schemes import Transports, is_native
+
+logger = get_logger("peercore.node")
+
+Allow = Iterable[str] | Callable[[str], bool] | None
+
+NETWORK_KEY_BYTES = 32
+_MAX_LEARNED = 8
+"""Addresses of one peer from hints, and again from each protocol's search."""
+_MAX_EXAMINED = 64
+_MAX_HINTED_PEERS = 10_000
+
+
+def read_network_key(key: object) -> bytes | None:
+    """Return the key as bytes. Raises TypeError or ValueError, which show none of it."""
+    if key is None:
+        return None
+    if not isinstance(key, bytes | bytearray | memoryview):
+        raise TypeError(f"network_key must be 32 bytes, such as secrets.token_bytes(32), not {type(key).__name__}")
+    if len(raw := bytes(key)) != NETWORK_KEY_BYTES:
+        raise ValueError(f"network_key must be 32 bytes, such as secrets.token_bytes(32), not {len(raw)}")
+    return raw
+
+
+def _read_allow(allow: Allow) -> Callable[[str], bool] | None:
+    if inspect.iscoroutinefunction(allow):
+        raise TypeError("allow must be a plain function, not an async one: the handshake waits for it")
+    if allow is None or callable(allow):
+        return allow
+    if not isinstance(allow, Iterable):
+        raise TypeError(f"allow must be peer ids or a function of the peer id, not {type(allow).__name__}")
+    peer_ids = frozenset([allow] if isinstance(allow, str) else allow)
+    for peer_id in peer_ids:
+        if not isinstance(peer_id, str):
+            raise TypeError(f"allow must hold peer ids as str, not {type(peer_id).__name__}")
+        _core.Node.check_peer_id(peer_id)
+    return peer_ids.__contains__
+
+
+class Ways:
+    """The transports and learned addresses of one node. Belongs to its event loop."""
+
+    def __init__(self, host: Host, allow: Allow, protocols: list[Protocol]) -> None:
+        self.host = host
+        self.transports = Transports(host)
+        self._allow = _read_allow(allow)
+        self._protocols = protocols
+        self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first
+        self._searching: set[str] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    # -- called by the node
+
+    async def start(self, listen: list[str], make_core: Callable[[], _core.Node]) -> _core.Node:
+        """Listen everywhere or nowhere. The native node is made last, so that no link opens before the node runs."""
+        host, core = self.host, None
+        early = host._early = []
+        try:
+            addresses = [self.transports.check(address) for address in listen]
+            for index, address in enumerate(listen):
+                if not is_native(address):
+                    addresses[index] = await self.transports.listen(address)
+            core = make_core()
+            addresses = [
+                core.listen(bound) if is_native(given) else bound
+                for given, bound in zip(listen, addresses, strict=True)
+            ]
+            host._core, host._addresses[:] = core, list(dict.fromkeys(addresses + host._addresses))
+        except BaseException:
+            if core is not None:
+                core.close()
+            await self.stop()
+            raise
+        finally:
+            host._early = None
+            for accept in early:
+                accept()
+        return core
+
+    async def stop(self) -> None:
+        """End dials and searches, and close the transports."""
+        self.host._core, self.host._addresses[:] = None, []
+        tasks = {task for task in self._tasks if not task.get_loop().is_closed()}
+        self._tasks.clear()
+        self._searching.clear()
+        for task in tasks:
+            task.cancel()
+        try:
+            if tasks:
+                await asyncio.wait(tasks, timeout=self.host.connection_timeout)
+        finally:
+            await self.transports.close()
+
+    def check_all(self, addresses: list[str]) -> list[str]:
+        """Return the public forms of a peer's addresses. One whose transport does not load is skipped if others do."""
+        usable, failures = [], []
+        for address in addresses:
+            try:
+                usable.append(self.transports.check(address))
+            except ValueError:
+                raise
+            except Exception as error:
+                failures.append((scheme_of(address), error))
+        if not usable:
+            raise failures[0][1]
+        for scheme, failure in failures:
+            logger.warning("A peer's %s:// address is skipped: %s", scheme, failure)
+        return usable
+
+    def learn(self, peer_id: str, addresses: Iterable[str]) -> None:
+        """Keep hints, the newest first. Anybody may have made them up, so they may not name a Unix socket."""
+        try:
+            _core.Node.check_peer_id(peer_id)
+        except (TypeError, ValueError):
+            return
+        hints = [address for address in self._usable(addresses) if "///" not in address]
+        if not hints or not isinstance(peer_id, str) or peer_id == self.host.peer_id:
+            return
+        hints = self._hints[peer_id] = list(dict.fromkeys(hints + self._hints.pop(peer_id, [])))[:_MAX_LEARNED]
+        if len(self._hints) > _MAX_HINTED_PEERS:
+            del self._hints[next(iter(self._hints))]
+        self._tell(peer_id, hints, found=False)
+
+    def forget(self, peer_id: str) -> None:
+        """Drop the hints for a peer."""
+        self._hints.pop(peer_id, None)
+
+    # -- called by the native node
+
+    def allows(self, peer_id: str) -> bool:
+        """Return whether the peer may have a link; not if the application's function fails."""
+        try:
+            allowed: object = self._allow is None or self._allow(peer_id)
+            if inspect.isawaitable(allowed):
+                raise TypeError("allow must return True or False, not an awaitable")
+            return bool(allowed)
+        except Exception:
+            logger.exception("`allow` failed, so the peer %s is refused", peer_id, extra={"peer_id": peer_id})
+            return False
+
+    def may_find(self, peer_id: str) -> bool:
+        """Return whether messages for an unknown peer should wait for `search`."""
+        return peer_id in self._hints or (peer_id != self.host.peer_id and bool(self._finders()))
+
+    def search(self, peer_id: str) -> None:
+        """Look for addresses of a peer that has none that works."""
+        if peer_id in self._hints:
+            self._tell(peer_id, self._hints[peer_id], found=False)
+        if not self._finders():
+            self._tell(peer_id, [], found=True)
+        elif peer_id not in self._searching:
+            self._searching.add(peer_id)
+            self._spawn(self._search(peer_id))
+
+    def dial(self, request: tuple[int, str, str]) -> None:
+        """Open a stream to an address that is not native."""
+        self._spawn(self._dial(*request))
+
+    # -- tasks
+
+    async def _dial(self, number: int, address: str, peer_id: str) -> None:
+        core = self.host._core
+        try:
+            stream = await self.transports.dial(address, peer_id)
+            if core is not None and core.running:
+                core.finish_dial(number, native_form(stream), scheme_of(address))
+            else:
+                stream.close()
+        except Exception as error:
+            if core is not None and core.running:
+                core.fail_dial(number, f"cannot connect to {address}: {type(error).__name__}: {error}")
+
+    async def _search(self, peer_id: str) -> None:
+        """Ask all protocols at once, and use their results in their order."""
+        asked = [asyncio.ensure_future(self._ask(protocol, peer_id)) for protocol in self._finders()]
+        found: list[str] = []
+        try:
+            for task in asked:
+                found += await task
+                if found:
+                    self._tell(peer_id, found, found=True)
+            self._tell(peer_id, found, found=True)
+        finally:
+            self._searching.discard(peer_id)
+            for task in asked:
+                task.cancel()
+
+    async def _ask(self, protocol: Protocol, peer_id: str) -> list[str]:
+        try:
+            return self._usable(await wait_for(protocol.find_addresses(peer_id), self.host.connection_timeout))
+        except Exception:
+            logger.exception("%s failed to find a peer", type(protocol).__name__, extra={"peer_id": peer_id})
+            return []
+
+    def _finders(self) -> list[Protocol]:
+        return [
+            protocol
+            for protocol in self._protocols
+            if protocol.running and getattr(protocol.find_addresses, "__func__", None) is not Protocol.find_addresses
+        ]
+
+    def _usable(self, addresses: object) -> list[str]:
+        if not isinstance(addresses, Iterable):
+            return []
+        given = [addresses] if isinstance(addresses, str) else itertools.islice(addresses, _MAX_EXAMINED)
+        return list(dict.fromkeys(filter(self.transports.may_learn, given)))[:_MAX_LEARNED]
+
+    def _tell(self, peer_id: str, addresses: list[str], found: bool) -> None:
+        if self.host._core is not None and self.host._core.running:
+            self.host._core.learn(peer_id, addresses, found)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)

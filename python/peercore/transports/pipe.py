@@ -1,0 +1,129 @@
+"""``pipe://NAMESPACE/NAME``: between one user's processes on one host, by a Unix socket in a private folder."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import os
+import re
+import socket
+import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from peercore.transports.host import Host, Transport
+
+_PART = r"(?!\.\.?(?:/|$))[^/\\@%\x00-\x1f]+"
+_MAX_PART_BYTES = 80
+_BACKLOG = 1024
+_ACCEPT_PAUSE_S = 0.1
+
+
+class PipeTransport(Transport):
+    """The sockets are ``BASE/NAMESPACE/NAME``, with BASE from `PEERCORE_PIPE_BASE` or else in the temporary folder."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
+        self._listeners: list[tuple[socket.socket, Path, os.stat_result]] = []
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._process = os.getpid()
+
+    def check(self, address: str) -> None:
+        _path_of(address)
+
+    def may_dial_learned(self, address: str) -> bool:
+        return True
+
+    async def listen(self, address: str) -> str:
+        path = _path_of(address)
+        path.parent.parent.mkdir(0o700, parents=True, exist_ok=True)
+        path.parent.mkdir(0o700, exist_ok=True)
+        listener = _new_socket()
+        try:
+            with _private_folder(path) as (folder, short_path):
+                fcntl.flock(folder, fcntl.LOCK_EX)  # of two that find the same stale socket, only one replaces it
+                if _is_stale(short_path):
+                    os.unlink(short_path)
+                listener.bind(short_path)
+                os.chmod(short_path, 0o600)
+                listener.listen(_BACKLOG)
+                self._listeners.append((listener, path, os.lstat(short_path)))
+        except OSError as error:
+            listener.close()
+            raise OSError(error.errno, f"cannot listen on {address} ({path}): {error.strerror}") from None
+        self._loop = asyncio.get_running_loop()
+        self._watch(listener)
+        return address
+
+    async def dial(self, address: str, peer_id: str) -> socket.socket:
+        stream = _new_socket()
+        try:
+            with _private_folder(_path_of(address)) as (_, short_path):
+                stream.connect(short_path)  # a Unix socket connects or fails at once
+        except OSError:
+            stream.close()
+            raise
+        return stream
+
+    async def close(self) -> None:
+        for listener, path, status in self._listeners:
+            if self._loop is not None and not self._loop.is_closed():
+                self._loop.remove_reader(listener)
+            with suppress(OSError):  # while it still listens, nobody takes it for stale
+                if os.getpid() == self._process and os.path.samestat(path.lstat(), status):
+                    path.unlink()
+            listener.close()
+
+    def _watch(self, listener: socket.socket) -> None:
+        if listener.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(listener, self._accept, listener)
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            self.host.accept(listener.accept()[0], "pipe")
+        except OSError:  # out of descriptors, probably
+            asyncio.get_running_loop().remove_reader(listener)
+            asyncio.get_running_loop().call_later(_ACCEPT_PAUSE_S, self._watch, listener)
+
+
+def _path_of(address: str) -> Path:
+    parts = re.fullmatch(f"({_PART})/({_PART})", address.partition("://")[2])
+    if not parts or max(len(os.fsencode(part)) for part in parts.groups()) > _MAX_PART_BYTES:
+        raise ValueError(
+            f'"{address}" is not a node address: expected pipe://NAMESPACE/NAME, each of 1 to {_MAX_PART_BYTES} bytes, '
+            'without "/", "\\", "@" or "%", and neither "." nor ".."'
+        )
+    base = os.environ.get("PEERCORE_PIPE_BASE") or Path(tempfile.gettempdir(), f"peercore-{os.geteuid()}")
+    return Path(base, *parts.groups()).absolute()
+
+
+@contextmanager
+def _private_folder(path: Path) -> Iterator[tuple[int, str]]:
+    """Yield the descriptor of a socket's folder, and a path by it that fits into a socket address."""
+    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        status = os.fstat(folder)
+        if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+            raise PermissionError(
+                errno.EACCES, f"{path.parent} is another user's, or others may write to it: set PEERCORE_PIPE_BASE"
+            )
+        yield folder, f"/proc/self/fd/{folder}/{path.name}"
+    finally:
+        fcntl.flock(folder, fcntl.LOCK_UN)  # a forked child may share the descriptor
+        os.close(folder)
+
+
+def _new_socket() -> socket.socket:
+    made = socket.socket(socket.AF_UNIX)
+    made.setblocking(False)
+    return made
+
+
+def _is_stale(path: str) -> bool:
+    """Return whether it is a socket on which nobody listens, as a killed process leaves it."""
+    with suppress(FileNotFoundError), _new_socket() as probe:
+        return stat.S_ISSOCK(os.lstat(path).st_mode) and probe.connect_ex(path) == errno.ECONNREFUSED
+    return False

@@ -1,0 +1,147 @@
+"""Which transport serves a scheme, and the transports of one node."""
+
+from __future__ import annotations
+
+import asyncio
+import pkgutil
+import socket
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.base.url import scheme_of
+from peercore.base.waiting import wait_for
+from peercore.transports.addresses import public_form, without_password
+from peercore.transports.host import Host, Transport
+from peercore.transports.stream import Stream
+
+logger = get_logger("peercore.transports")
+
+_Result = TypeVar("_Result")
+
+NATIVE = ("tcp", "tls", "unix", "relay")
+BUILT_IN = {
+    "memory": "peercore.transports.memory:MemoryTransport",
+    "pipe": "peercore.transports.pipe:PipeTransport",
+}
+ENTRY_POINTS = "peercore.transports"
+
+_MAX_LEARNED_LENGTH = 512
+_CLOSE_TIMEOUT_S = 5.0
+
+
+def is_native(address: str) -> bool:
+    """Return whether the native node listens on and dials the address itself, or refuses it for having no scheme."""
+    return scheme_of(address) in (*NATIVE, "")
+
+
+class Transports:
+    """The transports of one node, each loaded when its scheme is first used. Keeps the passwords of its addresses."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._loaded: dict[str, Transport] = {}
+        self._given: dict[str, str] = {}  # public form -> as the application gave it
+
+    def check(self, address: str) -> str:
+        """Return the public form of an address from the application, by which it can be dialled from now on.
+
+        Raises ValueError for a bad one, and whatever loading its transport raises.
+        """
+        public = public_form(address)
+        if is_native(address):
+            _core.Node.check_address(public)
+            if public.lower() != address.lower():
+                raise ValueError(f'"{public}" is not a node address: expected only a host and a port, without a user')
+            return public
+        try:
+            self._load(public).check(address)
+        except Exception as error:
+            failure = without_password(error, address)
+        else:
+            if public != address or public not in self._given:  # a copy from `Node.addresses` has no password
+                self._given[public] = address
+            return public
+        raise failure  # outside the handler, so that the original is not its context
+
+    def may_learn(self, address: object) -> bool:
+        """Return whether an address from the network may be dialled. Never loads a plug-in."""
+        if not isinstance(address, str) or len(address) > _MAX_LEARNED_LENGTH or not address.isprintable():
+            return False
+        if public_form(address) != address:
+            return False
+        if is_native(address):
+            return _core.Node.is_address(address)
+        if scheme_of(address) not in BUILT_IN and scheme_of(address) not in self._loaded:
+            return False
+        try:
+            transport = self._load(address)
+            transport.check(address)
+            return transport.may_dial_learned(address)
+        except Exception:
+            return False
+
+    async def listen(self, address: str) -> str:
+        """Listen on an address that is not native; return the public form of where."""
+        self.check(address)
+        return public_form(await self._call(address, lambda transport: transport.listen(address)))
+
+    async def dial(self, public: str, peer_id: str) -> Stream | socket.socket:
+        """Open a stream to an address that is not native."""
+        if public not in self._given and not self.may_learn(public):
+            raise ValueError("this address was not given to this node, and its transport dials no others")
+        address = self._given.get(public, public)
+        return await self._call(address, lambda transport: transport.dial(address, peer_id))
+
+    def stats(self) -> dict[str, int]:
+        """Return the sum of the transports' counters."""
+        counts: Counter[str] = Counter()
+        for scheme, transport in self._loaded.items():
+            try:
+                counts.update(transport.stats())
+            except Exception as error:
+                logger.warning("The counters of %s:// failed with %s", scheme, type(error).__name__)
+        return dict(counts)
+
+    async def close(self) -> None:
+        """Close all transports; a failure is logged."""
+        loaded, self._loaded = self._loaded, {}
+        if not loaded:
+            return
+        closing = (wait_for(transport.close(), _CLOSE_TIMEOUT_S) for transport in loaded.values())
+        for scheme, error in zip(loaded, await asyncio.gather(*closing, return_exceptions=True), strict=True):
+            if error is not None:
+                logger.warning("Closing %s:// failed with %s", scheme, type(error).__name__)
+
+    async def _call(self, address: str, operation: Callable[[Transport], Awaitable[_Result]]) -> _Result:
+        timeout = self._host.connection_timeout
+        try:
+            return await wait_for(operation(self._load(address)), timeout)
+        except Exception as error:
+            failure = without_password(error, address)
+        if isinstance(failure, asyncio.TimeoutError) and not str(failure):
+            failure = TimeoutError(f"no response at {public_form(address)} (connection_timeout={timeout:g})")
+        raise failure
+
+    def _load(self, address: str) -> Transport:
+        scheme = scheme_of(address)
+        if scheme not in self._loaded:
+            factory = pkgutil.resolve_name(BUILT_IN[scheme]) if scheme in BUILT_IN else _plug_in(address)
+            self._loaded[scheme] = factory(self._host)
+        return self._loaded[scheme]
+
+
+def _plug_in(address: str) -> Callable[[Host], Transport]:
+    from importlib.metadata import entry_points  # slow to import
+
+    installed = entry_points(group=ENTRY_POINTS)
+    if scheme_of(address) not in installed.names:
+        known = ", ".join(f"{scheme}://" for scheme in (*NATIVE, *BUILT_IN, *sorted(installed.names)))
+        raise ValueError(
+            f'"{public_form(address)}" is not a node address: expected the scheme {known}, or install a package that '
+            f"adds {scheme_of(address)}:// to the entry points {ENTRY_POINTS}"
+        )
+    factory: Callable[[Host], Transport] = installed[scheme_of(address)].load()
+    return factory
