@@ -14,6 +14,7 @@ from benchmarks.node.relayed import relay_rows
 from benchmarks.node.rival_clients import NATS, RIVALS, SENDERS, STREAMS, ZENOH, StreamRequester, missing_rivals
 from benchmarks.node.rival_servers import serve_spinning
 from benchmarks.node.tcp import tcp_rows
+from benchmarks.node.websocket import websocket_rows
 from peercore.bench import node as shipped
 from peercore.bench.baseline import V1_2
 from peercore.bench.harness import PEERCORE, Parts
@@ -88,6 +89,7 @@ BENCH = FullNodeBench
 PARTS: Parts = {
     **shipped.PARTS,
     "over TCP": tcp_rows,
+    "over WebSocket": websocket_rows,
     "spinning": spinning_rows,
     "one core": one_core_rows,
     "small batches": burst_rows,

@@ -25,6 +25,8 @@ NATIVE = ("tcp", "tls", "unix", "relay")
 BUILT_IN = {
     "memory": "peercore.transports.memory:MemoryTransport",
     "pipe": "peercore.transports.pipe:PipeTransport",
+    "ws": "peercore.transports.websocket:WebSocketTransport",
+    "wss": "peercore.transports.websocket:WebSocketTransport",
 }
 ENTRY_POINTS = "peercore.transports"
 

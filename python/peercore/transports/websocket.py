@@ -6,6 +6,7 @@ import asyncio
 import base64
 import ipaddress
 import os
+import re
 import ssl
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -27,6 +28,7 @@ MAX_MESSAGE_BYTES = 32_000
 PING_INTERVAL_S = 25.0
 """Whatever the link's own keep-alive is: proxies cut a connection that is silent for 30 or 60 s."""
 _CLOSE_TIMEOUT_S = 1.0
+_ANY_PORT = re.compile(r"^(\w+://[^/?#]*):0(?![^/?#])")  # which the URL parser refuses
 
 
 class WebSocketTransport(Transport):
@@ -44,7 +46,7 @@ class WebSocketTransport(Transport):
 
     def check(self, address: str) -> None:
         try:
-            _core.WebSocketHandshake(_split_user(address)[0], bytes(16))
+            _core.WebSocketHandshake(_split_user(_ANY_PORT.sub(r"\1", address))[0], bytes(16))
         except ValueError as error:
             expected = "expected ws://HOST:PORT/PATH, or wss://"
             raise ValueError(f'"{public_form(address)}" is not a node address: {error}; {expected}') from None
@@ -53,14 +55,14 @@ class WebSocketTransport(Transport):
         return True
 
     async def listen(self, address: str) -> str:
-        url = parse_url(address)
+        url = parse_url(_ANY_PORT.sub(r"\1", address))
         if url.userinfo:
             raise ValueError(f"cannot listen on {public_form(address)} with a password: use allow or network_key")
         listener = WebSocketListener(lambda request, client: self._accept(url.scheme, request, client), SUBPROTOCOL)
         self._listeners.append(listener)
         tls = _server_tls(self.host.tls_certificate) if url.scheme == "wss" else None
         try:
-            port = await listener.start(url.host, url.port, tls)
+            port = await listener.start(url.host, 0 if _ANY_PORT.match(address) else url.port, tls)
         except OSError as error:
             raise OSError(error.errno, f"cannot listen on {address}: {error.strerror}") from None
         host = f"[{url.host}]" if ":" in url.host else url.host
@@ -74,7 +76,9 @@ class WebSocketTransport(Transport):
                 connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=self._client_tls
             )
             if connection.subprotocol != SUBPROTOCOL:
-                raise HandshakeError(f"the WebSocket there is no node's: it did not choose the subprotocol {SUBPROTOCOL}")
+                raise HandshakeError(
+                    f"the WebSocket there is no node's: it did not choose the subprotocol {SUBPROTOCOL}"
+                )
         except BaseException:
             connection.abort()
             raise
@@ -114,7 +118,9 @@ class _Connection(WebSocketConnection):
     """Passes what happens on a WebSocket to its `stream`."""
 
     def __init__(self, owner: WebSocketTransport, *, server: bool) -> None:
-        super().__init__(on_message=self._on_message, on_closed=lambda _: owner._connections.discard(self), server=server)
+        super().__init__(
+            on_message=self._on_message, on_closed=lambda _: owner._connections.discard(self), server=server
+        )
         self.owner = owner
         self.stream = Stream()
 
@@ -153,7 +159,7 @@ class _Writer:
 
     def write(self, data: bytes) -> None:
         for message in split(data):
-            self._connection.send(message).close()  # sent by now; the stream is paused instead of waiting
+            self._connection.send_nowait(message)
 
     def close(self) -> None:
         self._connection.owner._spawn(self._connection.close())

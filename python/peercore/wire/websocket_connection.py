@@ -105,6 +105,11 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
 
     # -- what users call
 
+    def send_nowait(self, message: str | bytes) -> None:
+        """Send without backpressure, for a subclass that applies its own in `pause_writing`."""
+        drained: Any = self.send(message)
+        drained.close()
+
     async def ping(self) -> float:
         """Send a ping and wait for its pong; seconds between the two. Raises WebSocketClosed if none comes any more."""
         self._pings_sent += 1

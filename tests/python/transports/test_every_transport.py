@@ -54,6 +54,16 @@ async def tls(folder: Path) -> AsyncIterator[str]:
 
 
 @medium
+async def ws(folder: Path) -> AsyncIterator[str]:
+    yield "ws://127.0.0.1:0/any/path"
+
+
+@medium
+async def wss(folder: Path) -> AsyncIterator[str]:
+    yield "wss://127.0.0.1:0"
+
+
+@medium
 async def relay(folder: Path) -> AsyncIterator[str]:
     yield "tcp://127.0.0.1:0"
 

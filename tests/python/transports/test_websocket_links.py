@@ -71,7 +71,9 @@ async def echoes(left, right, address):
 @pytest.mark.parametrize(("scheme", "more"), [("wss", "proxy_http_version 1.1;"), ("ws", "")])
 async def test_through_nginx(left, right, scheme, more):
     with behind_nginx(right.addresses[0], more) as proxy:
-        await echoes(left, right, f"{scheme}://127.0.0.1:{proxy.tls_port if scheme == 'wss' else proxy.port}/agents/a@é?x=1")
+        await echoes(
+            left, right, f"{scheme}://127.0.0.1:{proxy.tls_port if scheme == 'wss' else proxy.port}/agents/a@é?x=1"
+        )
 
 
 async def test_a_password_is_sent_to_the_proxy_and_shown_nowhere(left, right):
@@ -188,7 +190,9 @@ async def test_the_certificate_of_the_node_is_presented(tmp_path):
         await Node(identity(2), "wss://127.0.0.1:0", tls_certificate=str(made.key_file)).start()
 
 
-@pytest.mark.parametrize("address", ["ws://", "ws:///path", "wss://127.0.0.1:99999", "ws://a b", "ws://u:secret@127.0.0.1:0"])
+@pytest.mark.parametrize(
+    "address", ["ws://", "ws:///path", "wss://127.0.0.1:99999", "ws://a b", "ws://u:secret@127.0.0.1:0"]
+)
 async def test_a_bad_address_fails_the_start(address):
     with pytest.raises(ValueError, match=r"not a node address|with a password") as refused:
         await Node(identity(2), address).start()
