@@ -87,7 +87,7 @@ class WebSocketClient:
     Parameters
     ----------
     uri
-        A ws:// or wss:// URL.
+        A ws:// or wss:// URL. ``user:password@`` in it is sent as Basic authentication.
     entity_id
         The name that the server knows this client by.
     message_handler
@@ -146,7 +146,8 @@ class WebSocketClient:
     async def _open(self) -> bool:
         connection = WebSocketConnection()
         try:
-            opened = websocket_client.connect(connection, self.uri, subprotocols=[_SUBPROTOCOL])
+            url, headers = websocket_client.split_user(self.uri)
+            opened = websocket_client.connect(connection, url, headers=headers, subprotocols=[_SUBPROTOCOL])
             await wait_for(opened, self.config.connection_timeout)
             await _send(connection, WSMessage("identify", {"entity_id": self.entity_id, "version": "1.2"}))
         except BaseException as error:

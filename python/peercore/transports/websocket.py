@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import ipaddress
 import os
 import re
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any
-from urllib.parse import unquote_to_bytes
 
 from peercore import _core
-from peercore.base.url import ascii_url, parse_url
+from peercore.base.url import parse_url
 from peercore.transports.addresses import public_form
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream
@@ -39,14 +37,13 @@ class WebSocketTransport(Transport):
         self._listeners: list[WebSocketListener] = []
         self._connections: set[_Connection] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._refused = 0
         self._client_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._client_tls.check_hostname = False
         self._client_tls.verify_mode = ssl.CERT_NONE
 
     def check(self, address: str) -> None:
         try:
-            _core.WebSocketHandshake(_split_user(_ANY_PORT.sub(r"\1", address))[0], bytes(16))
+            _core.WebSocketHandshake(websocket_client.split_user(_ANY_PORT.sub(r"\1", address))[0], bytes(16))
         except ValueError as error:
             expected = "expected ws://HOST:PORT/PATH, or wss://"
             raise ValueError(f'"{public_form(address)}" is not a node address: {error}; {expected}') from None
@@ -69,7 +66,7 @@ class WebSocketTransport(Transport):
         return f"{url.scheme}://{host}:{port}{url.rest}"
 
     async def dial(self, address: str, peer_id: str) -> Stream:
-        url, headers = _split_user(address)
+        url, headers = websocket_client.split_user(address)
         connection = _Connection(self, server=False)
         try:
             await websocket_client.connect(
@@ -85,9 +82,6 @@ class WebSocketTransport(Transport):
         self._spawn(connection.keep_alive(PING_INTERVAL_S, None))  # the link notices a silent peer
         return connection.stream
 
-    def stats(self) -> dict[str, int]:
-        return {"websockets_refused": self._refused}
-
     async def close(self) -> None:
         for listener in self._listeners:
             listener.close()
@@ -102,13 +96,12 @@ class WebSocketTransport(Transport):
 
     def _accept(self, scheme: str, request: Request, client: Any) -> WebSocketConnection:
         if reason := refusal(request.subprotocols, request.has_origin):
-            self._refused += 1
             raise HandshakeError(reason)
         connection = _Connection(self, server=True)
         self.host.accept(connection.stream, scheme, source_of(client))
         return connection
 
-    def _spawn(self, work: Any) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -185,15 +178,6 @@ def source_of(client: Sequence[Any] | None) -> str:
     except ValueError:
         return ""
     return (getattr(address, "ipv4_mapped", None) or address).packed[:8].hex()
-
-
-def _split_user(address: str) -> tuple[str, list[tuple[str, str]]]:
-    """Return the URL without ``user:password@``, and the header that carries those."""
-    address = ascii_url(address)
-    if not (userinfo := parse_url(address).userinfo):
-        return address, []
-    credentials = base64.b64encode(unquote_to_bytes(userinfo if ":" in userinfo else userinfo + ":")).decode()
-    return address.replace(userinfo + "@", "", 1), [("Authorization", f"Basic {credentials}")]
 
 
 def _server_tls(certificate: str) -> ssl.SSLContext:

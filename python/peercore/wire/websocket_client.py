@@ -62,6 +62,18 @@ async def connect(
     raise HandshakeError(f"the WebSocket handshake was redirected {MAX_HANDSHAKES} times, last to {url}")
 
 
+def split_user(url: str) -> tuple[str, list[tuple[str, str]]]:
+    """Return the URL without ``user:password@``, and the header that carries those."""
+    url = ascii_url(url)
+    if not (userinfo := parse_url(url).userinfo):
+        return url, []
+    from base64 import b64encode  # slow to import, and rarely needed
+    from urllib.parse import unquote_to_bytes
+
+    credentials = b64encode(unquote_to_bytes(userinfo if ":" in userinfo else userinfo + ":")).decode()
+    return url.replace(userinfo + "@", "", 1), [("Authorization", f"Basic {credentials}")]
+
+
 def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core.WebSocketHandshake]:
     """Return where the refused handshake with `url` redirects to, and a handshake for that."""
     from urllib.parse import quote, urljoin  # slow to import, and rarely needed

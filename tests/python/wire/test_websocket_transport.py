@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 from waiting import until
 from websockets.asyncio.client import connect
-from websockets.asyncio.server import serve
+from websockets.asyncio.server import basic_auth, serve
 from websockets.exceptions import ConnectionClosed
 
 from peercore.services import websocket_transport
@@ -168,6 +168,17 @@ async def test_the_client_identifies_answers_pings_and_skips_junk():
     assert seen == ["ai-collaboration-v1", identify, {"type": "pong", "payload": {"n": 1}, **common}, 1000]
     assert (got, client.state) == (["fail", "last"], WSConnectionState.DISCONNECTED)
     assert not await client.send(WSMessage("late", {}))
+
+
+async def test_a_password_in_the_url_is_sent_and_not_shown(caplog):
+    async with serve(
+        lambda each: each.wait_closed(), "127.0.0.1", 0, process_request=basic_auth("", ("a", "p@ss"))
+    ) as theirs:
+        for password, accepted in (("p%40ss", True), ("wrong", False)):
+            client = await create_websocket_client(url_of(theirs).replace("//", f"//a:{password}@"), "a")
+            assert client.is_connected is accepted
+            assert password not in repr(client) + caplog.text
+            await client.disconnect()
 
 
 async def test_connecting_fails_without_raising():
