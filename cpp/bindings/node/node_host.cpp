@@ -88,6 +88,11 @@ std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const
         host.call_ways("dial", Ref::steal(Py_BuildValue("Kss", number, address.c_str(), peer_id.c_str())));
       });
   made->transport_ = transport.get();
+  const Ref allows_all = Ref::steal(PyObject_GetAttrString(ways, "allows_all"));
+  if (!allows_all) {
+    return nullptr;
+  }
+  made->allows_all_ = allows_all.get() == Py_True;
   auto node = node::Node::create(io, std::move(transport), identity, config, *made);
   if (!node) {
     raise(node.error());
@@ -553,8 +558,8 @@ void NodeHost::on_link(node::Peer& peer, bool up) {
 
 // The handshake waits for the result, so this is the one place where Python runs inside a link's read.
 bool NodeHost::allows(const std::string& peer_id) {
-  if (!ways_) {
-    return false;  // closing
+  if (allows_all_ || !ways_) {  // the second: while closing
+    return allows_all_;
   }
   const CollectionPaused paused;
   const Ref allowed = Ref::steal(PyObject_CallMethod(ways_.get(), "allows", "s", peer_id.c_str()));

@@ -182,6 +182,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   Ref deliver_;
   Ref on_link_;
   Ref ways_;
+  bool allows_all_ = false;  ///< so that no Python runs inside a link unless the application has asked for it
   const Seconds linger_;
   std::unique_ptr<node::Node> node_;
   PythonTransport* transport_ = nullptr;  ///< owned by `node_`

@@ -59,6 +59,7 @@ class Ways:
     def __init__(self, host: Host, allow: Allow, protocols: list[Protocol]) -> None:
         self.host = host
         self.transports = Transports(host)
+        self.allows_all = allow is None
         self._allow = _read_allow(allow)
         self._protocols = protocols
         self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first

@@ -90,7 +90,7 @@ class Node final : private Connection::Owner {
   /// Responds to a handshake on a stream, as if a listener had accepted it. `source` as in `Transport::Accepted`.
   void accept(std::unique_ptr<net::ByteStream> stream, const std::string& scheme, const std::string& source);
   /// Records a peer's addresses; the best that works (`Ways`) is used from the first send on. If a linked peer's
-  /// address is not among them, a new link replaces the old one when it opens. Errc::invalid_argument for an invalid id.
+  /// address is not among them, a new link replaces the old one. Errc::invalid_argument for an invalid id.
   [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, std::span<const Endpoint> endpoints);
   [[nodiscard]] Result<Peer*> add_peer(const std::string& peer_id, const Endpoint& endpoint) {
     return add_peer(peer_id, std::span(&endpoint, 1));
