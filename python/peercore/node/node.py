@@ -570,7 +570,8 @@ class Node(_core.NodeCalls):
         """Return an ASGI application that passes what v1.2 peers post to ``/message`` to this node's handlers.
 
         Such a message has `verified` False: its sender is not authenticated. The handler's result is the response's
-        `reply`. `app` gets all other requests. `limits`: `max_body_bytes`, 16 MiB by default.
+        `reply`. A WebSocket at ``/link`` with the subprotocol ``peercore`` becomes a link, if the node runs on the
+        server's loop. `app` gets all other requests and WebSockets. `limits`: `max_body_bytes`, 16 MiB by default.
         """
         return NodeApplication(self, app, **limits)
 
