@@ -1,0 +1,92 @@
+"""What a node needs of an agent, and the agent that is a function."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.access import logger
+from peercore.agents.rpc import Interrupted, RpcError
+from peercore.agents.session import Session
+from peercore.agents.stream import StreamClosed
+
+
+class Agent:
+    """Base of the kinds of agents."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.capabilities: list[str] = []
+        self.allow: Callable[[str], bool] | None = None
+        self.tools: list[str] = []
+        self.started = asyncio.Event()
+        """Set once `tools` is known, or the start has failed."""
+        self.work: set[asyncio.Task[Any]] = set()
+        """Its calls."""
+        self.sessions: set[asyncio.Task[Any]] = set()
+
+    async def run(self) -> None:
+        """Hold what the agent needs, until cancelled."""
+        self.started.set()
+
+    async def call(self, method: str, params: Any) -> Any:
+        """Return the result of a request outside a session. Raises RpcError."""
+        raise NotImplementedError
+
+    async def serve(self, session: Session) -> None:
+        """Respond to a session's requests, until StreamClosed. Here each one is a `call`."""
+        running: dict[Any, asyncio.Task[None]] = {}
+        try:
+            while True:
+                message, _ = await session.receive()
+                running = {request_id: task for request_id, task in running.items() if not task.done()}
+                match message:
+                    case {"method": str(method), "id": request_id}:
+                        work = self._respond(session, request_id, method, message.get("params", {}))
+                        running[request_id] = asyncio.create_task(work)
+                    case {"method": "notifications/cancelled", "params": {"requestId": int() | str() as request_id}}:
+                        if task := running.get(request_id):
+                            task.cancel()
+        finally:
+            for task in running.values():
+                task.cancel()
+
+    async def _respond(self, session: Session, request_id: Any, method: str, params: Any) -> None:
+        with suppress(StreamClosed):
+            try:
+                await session.send(self.encode(rpc.result_response(request_id, await self.call(method, params))), request_id)
+            except StreamClosed:
+                raise
+            except Exception as error:
+                await session.send_error(request_id, self.as_rpc_error(error, method))
+
+    def encode(self, result: Any) -> bytes:
+        """Return a result's JSON. Raises Interrupted."""
+        try:
+            return rpc.encode(result)
+        except ValueError as error:
+            raise Interrupted(f"the result of the agent {self.name!r} cannot be sent: {error}") from None
+
+    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+        """Return what the caller is told of an exception, and log those that are unexpected."""
+        if isinstance(error, RpcError):
+            return error
+        logger.error("The agent %r failed in %.100r", self.name, method, exc_info=error)
+        return RpcError(rpc.INTERNAL_ERROR, f"the agent {self.name!r} failed: {type(error).__name__}: {error}")
+
+
+class FunctionAgent(Agent):
+    """An async function of ``(method, params)``."""
+
+    def __init__(self, name: str, function: Callable[[str, Any], Awaitable[Any]]) -> None:
+        super().__init__(name)
+        self._function = function
+
+    async def call(self, method: str, params: Any) -> Any:
+        """Return what the function returns."""
+        result = self._function(method, params)
+        return await result if inspect.isawaitable(result) else result

@@ -1,0 +1,480 @@
+"""P2PNode: a node with agents."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import itertools
+import os
+import random
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peercore.agents import rpc
+from peercore.agents.access import caller, is_local, permits
+from peercore.agents.agent import Agent, FunctionAgent
+from peercore.agents.client import Client
+from peercore.agents.directory import Directory
+from peercore.agents.records import Peer, is_agent_name
+from peercore.agents.rpc import Refused, RpcError
+from peercore.agents.server import Server
+from peercore.agents.stdio import StdioAgent
+from peercore.agents.stream import Stream
+from peercore.base.url import parse_url, scheme_of
+from peercore.identity import Identity
+from peercore.node.node import Node
+from peercore.node.arguments import read_addresses, read_flag, read_interval
+from peercore.node.ways import Allow, _read_allow
+from peercore.transports.addresses import advertised, public_form
+
+if TYPE_CHECKING:
+    from a2a.client import ClientConfig, ClientFactory
+    from a2a.types import AgentCard
+
+_Self = TypeVar("_Self", bound="P2PNode")
+
+_NODE = "node"
+"""The name under which a node responds itself."""
+_NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are limited for each peer instead
+_JOIN_WAIT_S = 3.0
+_AGENT_START_WAIT_S = 5.0
+_DRAIN_S = 2.0
+"""For running calls, when their agent is withdrawn."""
+_PROBE_S = 1.0
+_SUSPECT_S = 15.0
+"""A node that did not respond within `_PROBE_S` is the last choice of `call_capability` for so long."""
+_MAX_REMEMBERED = 10_000
+
+
+class P2PNode:
+    """Offers agents to the other nodes of a mesh, and calls theirs. Use ``async with``, or `start` and `stop`.
+
+    Parameters
+    ----------
+    identity
+        Its peer id is `node_id`.
+    address
+        Where the node is reached, as `listen` of a `Node`. None: it only dials.
+    bootstrap_nodes
+        Seeds: addresses of other P2PNodes, or Peers if their id is to be checked. Those that are away are tried again.
+    enable_encryption
+        Only True.
+    allow
+        Who may call: peer ids, or a function of the peer id that is asked for each call. By default all who have the
+        `network_key`; without one, this user's processes on this host. It does not limit links or the directory.
+    **options
+        Those of `Node`. `give_up_after`, here 10 s, is how long a call outlasts the loss of its link.
+
+    Attributes
+    ----------
+    node
+        The `Node`, for further protocols.
+    peer_registry
+        Has ``list_peers()`` and ``get_peer(node_id)``.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        address: str | Iterable[str] | None = "tcp://127.0.0.1:0",
+        bootstrap_nodes: Iterable[str | Peer] | None = None,
+        enable_encryption: bool = True,
+        *,
+        allow: Allow = None,
+        **options: Any,
+    ) -> None:
+        if not read_flag("enable_encryption", enable_encryption):
+            raise ValueError("enable_encryption=False is refused: links are always encrypted")
+        options = _NODE_DEFAULTS | options
+        self._addresses = [] if address is None else read_addresses(address)
+        self._public: str | None = None  # the given address, if the node binds elsewhere
+        self.node = Node(identity, self._addresses, **options)
+        self.node_id = identity.peer_id
+        seeds = [bootstrap_nodes] if isinstance(bootstrap_nodes, str) else bootstrap_nodes or ()
+        self._seeds = [seed if isinstance(seed, Peer) else Peer("", read_addresses([seed])[0]) for seed in seeds]
+        self._is_guarded = allow is not None or self.node.network_key is not None
+        self._has_relays = bool(options.get("relays"))
+        self._server = Server(self.node, _read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
+        self._client = Client(self.node)
+        self.peer_registry = Directory(self.node, self._advertised, self._offered)
+        for protocol in (self._server, self._client, self.peer_registry):
+            protocol.attach()
+        self._agents = self._server.agents
+        self._agents[_NODE] = FunctionAgent(_NODE, self._describe)
+        self._runs: dict[Agent, asyncio.Task[None]] = {}
+        self._ending: set[asyncio.Task[None]] = set()
+        self._starts_until = 0.0
+        self._ids = itertools.count(1)
+        self._turns: dict[str, int] = {}
+        self._suspects: dict[str, float] = {}  # until when
+
+    # -- lifecycle
+
+    async def start(self, host: str | None = None, port: int | None = None) -> None:
+        """Listen, start the agents, and join through the seeds, for which it waits three seconds at most.
+
+        Parameters
+        ----------
+        host, port
+            Where to bind, in place of those in `address`.
+
+        Raises
+        ------
+        ValueError
+            Others than this host could reach the node, and nothing says who may call; or an address is bad.
+        OSError, ImportError
+            As `Node.start`.
+        """
+        if self._server.running and not self.node._has_outlived_its_loop():
+            raise RuntimeError("this node has been started already")
+        listen = list(self._addresses)
+        if host is not None or port is not None:
+            listen[:1] = [_with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
+        exposed = [public_form(address) for address in listen if not is_local(address)] + ["a relay"] * self._has_relays
+        if exposed and not self._is_guarded:
+            raise ValueError(
+                f"other hosts could reach this node at {exposed[0]}, and a tool is code execution: "
+                "say who may call with allow= or network_key="
+            )
+        self.node._listen, self._public = listen, None
+        await self.node.start()
+        try:
+            if self._addresses and listen[0] != self._addresses[0]:
+                self._public = _public_address(self._addresses[0], listen[0], self.node.addresses[0])
+            self._server.is_open = True
+            for agent in self._agents.values():
+                self._run(agent)
+            if joins := [self.peer_registry.add_seed(seed.address, seed.node_id or None) for seed in self._seeds]:
+                for join in (await asyncio.wait(joins, timeout=_JOIN_WAIT_S))[0]:
+                    join.result()
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def stop(self) -> None:
+        """Withdraw the agents, give running calls two seconds, and end all processes. Safe to call at any time."""
+        try:
+            if self._server.is_open and not self.node._has_outlived_its_loop():
+                self._server.is_open = False
+                self.peer_registry.announce()
+                for agent in list(self._runs):
+                    self._withdraw(agent)
+            if self._ending:
+                await asyncio.wait(self._ending)
+        finally:
+            await self.node.stop()
+
+    async def __aenter__(self: _Self) -> _Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.stop()
+
+    @property
+    def address(self) -> str | None:
+        """Where others reach this node, with the port that the system chose; None if they cannot dial it."""
+        return next(iter(self._advertised() or map(public_form, self._addresses)), None)
+
+    def _advertised(self) -> list[str]:
+        public = [self._public] if self._public and self._server.running else []
+        return list(dict.fromkeys(public + advertised(self.node.addresses)))
+
+    # -- this node's agents
+
+    def register_agent(
+        self, name: str, agent: Any, capabilities: Iterable[str] | None = None, *, allow: Allow = None
+    ) -> None:
+        """Offer an agent, before or after `start`.
+
+        Parameters
+        ----------
+        name
+            Without ":" or "/", and not "node".
+        agent
+            An `MCPServer`; a list, the command of a stdio MCP server; an A2A `DefaultRequestHandler`; or an async
+            function of ``(method, params)`` that returns the result or raises `RpcError`.
+        capabilities
+            By which others find it, besides the names of its MCP tools.
+        allow
+            Which of the node's callers may call this agent: peer ids, or a function of the peer id.
+
+        Raises
+        ------
+        TypeError, ValueError
+            The agent is none of these; the name is bad or taken.
+        """
+        if not is_agent_name(name) or name == _NODE:
+            raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
+        if name in self._agents:
+            raise ValueError(f"an agent {name!r} is registered already: call unregister_agent first")
+        offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
+        if not all(isinstance(each, str) and each.isprintable() for each in offered):
+            raise TypeError(f"capabilities must be printable strings, not {offered!r}")
+        made = _make_agent(name, agent, self.node_id)
+        made.capabilities, made.allow = offered, _read_allow(allow)
+        self._agents[name] = made
+        if self._server.is_open:
+            self._run(made)
+
+    def unregister_agent(self, name: str) -> bool:
+        """Withdraw an agent, and return whether there was one. Its running calls get two seconds."""
+        if name == _NODE or (agent := self._agents.pop(name, None)) is None:
+            return False
+        if agent in self._runs:
+            self._withdraw(agent)
+            self.peer_registry.announce_soon()
+        return True
+
+    def list_agents(self) -> list[str]:
+        """Return the names of this node's agents, in the order of their registration."""
+        return [name for name in self._agents if name != _NODE]
+
+    def _run(self, agent: Agent) -> None:
+        agent.started = asyncio.Event()
+        self._runs[agent] = self._server.spawn(agent.run())
+        self._starts_until = monotonic() + _AGENT_START_WAIT_S
+        self.peer_registry.announce_soon()
+
+    def _withdraw(self, agent: Agent) -> None:
+        async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
+            if calls:
+                await asyncio.wait(calls, timeout=_DRAIN_S)
+            for tasks in (calls | agent.sessions, {run}):
+                for task in tasks:
+                    task.cancel()
+                if tasks:
+                    await asyncio.wait(tasks, timeout=_AGENT_START_WAIT_S)
+
+        task = self._server.spawn(end(self._runs.pop(agent), set(agent.work)))
+        self._ending.add(task)
+        task.add_done_callback(self._ending.discard)
+
+    def _offered(self) -> dict[str, list[str]]:
+        agents = [self._agents[name] for name in self.list_agents()] if self._server.is_open else []
+        return {agent.name: list(dict.fromkeys(agent.capabilities + agent.tools)) for agent in agents}
+
+    async def _describe(self, method: str, params: Any) -> dict[str, Any]:
+        peer_id = caller() or ""
+        names = [
+            name for name in self.list_agents() if peer_id == self.node_id or permits(self._agents[name].allow, peer_id)
+        ]
+        match method.removeprefix("node/"):
+            case "list_agents":
+                return {"agents": names}
+            case "list_peers":
+                return {"peers": [dataclasses.asdict(peer) for peer in self.peer_registry.list_peers()]}
+            case "get_info":
+                return {"node_id": self.node_id, "address": self.address, "agents": names}
+        raise RpcError(rpc.METHOD_NOT_FOUND, f"a node has list_agents, list_peers and get_info, not {method!r:.100}")
+
+    # -- other nodes
+
+    async def connect_to_peer(self, peer: Peer) -> bool:
+        """Join through a node, as through a seed. Return False if it is not at its address; ValueError if that is bad."""
+        if not (joined := await self.peer_registry.add_seed(peer.address, peer.node_id or None)):
+            self.peer_registry.remove_seed(peer.node_id or peer.address)
+        return joined
+
+    async def disconnect_from_peer(self, node_id: str) -> bool:
+        """End this node's calls and sessions with another, and stop listing it. Return whether it was listed."""
+        self._client.leave(node_id)
+        return self.peer_registry.disconnect(node_id)
+
+    async def find_agents(self, capability: str) -> list[str]:
+        """Return the agents with a capability, this node's too, as sorted targets: ``"<node id>:<name>"``."""
+        return [f"{node_id}:{name}" for node_id, name in await self._providers(capability)]
+
+    async def _providers(self, capability: str) -> list[tuple[str, str]]:
+        if (left := self._starts_until - monotonic()) > 0:  # the tools of a new agent are not known at once
+            starts = [asyncio.ensure_future(agent.started.wait()) for agent in self._runs if not agent.started.is_set()]
+            try:
+                if starts:
+                    await asyncio.wait(starts, timeout=left)
+            finally:
+                for start in starts:
+                    start.cancel()
+        own = [(self.node_id, name) for name, offered in self._offered().items() if capability in offered]
+        return sorted(own + self.peer_registry.providers(capability))
+
+    # -- calls
+
+    async def call_agent(self, target: str, method: str, params: Any = None) -> dict[str, Any]:
+        """Call an agent, at most once, and return the JSON-RPC response. Cancelling it cancels the agent's work.
+
+        Parameters
+        ----------
+        target
+            ``"<node id>:<name>"``, or the name of a local agent.
+
+        Returns
+        -------
+        dict
+            With "result" or "error". The ``data`` of the mesh's own errors is ``{"may_have_run": bool}``.
+        """
+        try:
+            node_id, name = self._split(target)
+            return rpc.result_response(next(self._ids), await self._call(node_id, name, method, _body(method, params)))
+        except RpcError as error:
+            return rpc.error_response(next(self._ids), error)
+
+    async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
+        """As `call_agent`, to the providers in turn. It tries the next one only if the call cannot have run."""
+        try:
+            result = await self._call_provider(capability, method, _body(method, params))
+            return rpc.result_response(next(self._ids), result)
+        except RpcError as error:
+            return rpc.error_response(next(self._ids), error)
+
+    async def handle_request(self, request: Mapping[str, Any] | str | bytes) -> dict[str, Any]:
+        """Return the response to a JSON-RPC request of this node's own, given as a dict or as JSON.
+
+        Its method is ``<node id>:<agent>/<method>``, ``local:<agent>/<method>``, ``node/<method>``, or else one of the
+        first local agent.
+        """
+        if isinstance(request, str | bytes):
+            try:
+                request = rpc.decode(request.encode() if isinstance(request, str) else request)
+            except ValueError as error:
+                return rpc.error_response(None, Refused(rpc.PARSE_ERROR, f"the request is not JSON: {error}"))
+        fields = request if isinstance(request, Mapping) else {}
+        request_id, method = fields.get("id"), fields.get("method")
+        is_valid = fields.get("jsonrpc", "2.0") == "2.0" and (request_id is None or rpc.is_id(request_id))
+        if not is_valid or not isinstance(method, str):
+            text = 'a request is an object with "jsonrpc": "2.0", a text as "method", and a text or number as "id"'
+            return rpc.error_response(request_id if rpc.is_id(request_id) else None, Refused(rpc.INVALID_REQUEST, text))
+        target, _, rest = method.partition("/")
+        if ":" in target or target == _NODE:
+            method = rest
+        elif (target := next(iter(self.list_agents()), "")) == "":
+            return rpc.error_response(request_id, Refused(rpc.METHOD_NOT_FOUND, f"this node has no agent for {method!r}"))
+        return await self.call_agent(target, method, fields.get("params")) | {"id": request_id}
+
+    def _split(self, target: object) -> tuple[str, str]:
+        if isinstance(target, str):
+            node_id, _, name = target.rpartition(":")
+            if name and target.isprintable():
+                return self.node_id if node_id in ("", "local") else node_id, name
+        raise Refused(rpc.INVALID_REQUEST, f'a target is "<node id>:<agent>" or a local agent, not {target!r:.200}')
+
+    def _call(self, node_id: str, name: str, method: str, body: bytes) -> Any:
+        if node_id == self.node_id:
+            return self._server.call(name, method, body)
+        self._check_connected(node_id)
+        return self._client.call(node_id, name, method, body)
+
+    async def _open_session(self, target: str) -> Stream:
+        node_id, name = self._split(target)
+        if node_id == self.node_id:
+            return self._server.open(name)
+        self._check_connected(node_id)
+        return await self._client.open(node_id, name)
+
+    def _check_connected(self, node_id: str) -> None:
+        if not self.peer_registry.may_link(node_id):
+            raise Refused(rpc.METHOD_NOT_FOUND, f"the node {node_id} was disconnected: call connect_to_peer")
+
+    async def _call_provider(self, capability: str, method: str, body: bytes) -> Any:
+        if not (providers := await self._providers(capability)):
+            await self.peer_registry.wait_for(partial(self.peer_registry.providers, capability))
+            if not (providers := await self._providers(capability)):
+                raise Refused(rpc.METHOD_NOT_FOUND, f"no agent has the capability {capability!r}")
+        now = monotonic()
+        self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
+        if len(self._turns) > _MAX_REMEMBERED:
+            self._turns.clear()
+        turn = self._turns[capability] = self._turns.get(capability, random.getrandbits(30)) + 1
+        first = [provider for provider in providers if provider[0] not in self._suspects]
+        last = [provider for provider in providers if provider[0] in self._suspects]
+        turn %= len(first) or 1
+        refusals: list[Refused] = []
+        for choices in (first[turn:] + first[:turn], last):
+            for node_id, name in choices:
+                is_probed = choices is not last and len(providers) > 1 and node_id != self.node_id
+                if is_probed and not await self._client.responds(node_id, _PROBE_S):
+                    self._suspects[node_id] = monotonic() + _SUSPECT_S
+                    last.append((node_id, name))
+                    continue
+                try:
+                    return await self._call(node_id, name, method, body)
+                except Refused as refusal:
+                    refusals.append(refusal)
+        raise Refused(refusals[0].code, f"no agent with the capability {capability!r} took the call: {refusals[0]}")
+
+    # -- the official clients
+
+    def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
+        """Return a transport for ``mcp.Client``: one session with an agent. Entering raises MCPError if it is refused."""
+        from peercore.agents.mcp_sdk import transport
+
+        return transport(partial(self._open_session, target))
+
+    async def a2a_card(self, target: str) -> AgentCard:
+        """Return an A2A agent's card, whose first interface is ``peercore://<node id>/<agent>``. Raises A2AClientError."""
+        from peercore.agents.a2a_sdk import card_of
+
+        return await card_of(self, target)
+
+    def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
+        """Return the SDK's factory of clients, which reaches ``peercore://`` interfaces through this node."""
+        from peercore.agents.a2a_sdk import factory
+
+        return factory(self, config)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.node_id[:16]}… {self.address}>"
+
+
+def _make_agent(name: str, agent: Any, node_id: str) -> Agent:
+    if isinstance(agent, list | tuple):
+        if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
+            raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
+        return StdioAgent(name, [os.fspath(word) for word in agent])
+    # An object of an SDK means that the SDK is imported.
+    if isinstance(agent, getattr(sys.modules.get("mcp.server"), "MCPServer", ())):
+        from peercore.agents.mcp_sdk import McpAgent
+
+        return McpAgent(name, agent)
+    if isinstance(agent, getattr(sys.modules.get("a2a.server.request_handlers"), "RequestHandler", ())):
+        from peercore.agents.a2a_sdk import A2aAgent
+
+        return A2aAgent(name, agent, node_id)
+    if callable(agent) and not isinstance(agent, type):
+        return FunctionAgent(name, agent)
+    raise TypeError(
+        "an agent is an MCPServer, a command as a list, an A2A DefaultRequestHandler "
+        f"or an async function of (method, params), not {type(agent).__name__}"
+    )
+
+
+def _body(method: object, params: object) -> bytes:
+    """Return the JSON of a call's params. Raises Refused."""
+    if not isinstance(method, str) or not method or not method.isprintable():
+        raise Refused(rpc.INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
+    if params is not None and not isinstance(params, dict | list | tuple):
+        raise Refused(rpc.INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
+    try:
+        return b"{}" if params is None else rpc.encode(params)
+    except ValueError as error:
+        raise Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {error}") from None
+
+
+def _with_host(address: str, host: str | None, port: int | None) -> str:
+    """Return an address with another host or port."""
+    if scheme_of(address) not in ("tcp", "tls", "ws", "wss"):
+        raise ValueError(f"{public_form(address)} has no host and port to bind: call start() without them")
+    url = parse_url(address)
+    host = url.host if host is None else host.strip("[]") or "0.0.0.0"
+    return f"{url.scheme}://{f'[{host}]' if ':' in host else host}:{url.port if port is None else port}{url.rest}"
+
+
+def _public_address(given: str, asked: str, bound: str) -> str | None:
+    """Return the address that others are to dial when the node binds elsewhere; None if the bound one will do."""
+    url = parse_url(given)
+    if url.host in ("0.0.0.0", "::", parse_url(bound).host):
+        return None
+    return public_form(_with_host(given, None, url.port if url.port and parse_url(asked).port else parse_url(bound).port))

@@ -1,0 +1,113 @@
+"""JSON-RPC 2.0 as agents speak it, and the names and numbers of its messages on a link (docs/formats/agents.md)."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+VERSION = 1
+HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
+RESULT, ERROR, REFUSED, STALE = range(4)
+"""The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
+
+PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32601, -32602, -32603
+MAX_MESSAGE_BYTES = 16 << 20
+
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")).encode
+_decode = json.JSONDecoder().decode
+
+
+class RpcError(Exception):
+    """A JSON-RPC error. A function agent raises it to respond with this `code`, `message` and `data`."""
+
+    def __init__(self, code: int, message: str, data: Any = None) -> None:
+        super().__init__(message)
+        self.code, self.message, self.data = code, message, data
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the error object of a response."""
+        return {"code": self.code, "message": self.message} | ({} if self.data is None else {"data": self.data})
+
+    @staticmethod
+    def from_json(error: Any) -> RpcError:
+        """Return the error of a response, however malformed."""
+        match error:
+            case {"code": int(code), "message": str(message)}:
+                return RpcError(code, message, error.get("data"))
+        return RpcError(INTERNAL_ERROR, f"malformed error response: {error!r:.200}")
+
+
+class Refused(RpcError):
+    """The call cannot have run, so another provider may get it."""
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(code, message, {"may_have_run": False})
+
+
+class Interrupted(RpcError):
+    """The call has no response, and may have run."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(INTERNAL_ERROR, message, {"may_have_run": True})
+
+
+def encode(value: Any) -> bytes:
+    """Return JSON of at most 16 MiB. Raises ValueError."""
+    try:
+        data = _encode(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate
+    except (TypeError, RecursionError) as error:
+        raise ValueError(str(error)) from None
+    if len(data) > MAX_MESSAGE_BYTES:
+        raise ValueError(too_large(len(data)))
+    return data
+
+
+def decode(data: bytes) -> Any:
+    """Return the value of JSON in UTF-8, of at most 16 MiB. Raises ValueError."""
+    if len(data) > MAX_MESSAGE_BYTES:
+        raise ValueError(too_large(len(data)))
+    try:
+        return _decode(data.decode())
+    except RecursionError:
+        raise ValueError("the JSON is nested too deeply") from None
+
+
+def too_large(size: int) -> str:
+    """Return the text for a message beyond the limit."""
+    return f"a message of {size} bytes exceeds the limit of 16 MiB"
+
+
+def is_id(value: object) -> bool:
+    """Return whether a request may have this id."""
+    return type(value) in (int, str, float)
+
+
+def result_response(request_id: Any, result: Any) -> dict[str, Any]:
+    """Return the response to a request that has succeeded."""
+    return {"jsonrpc": "2.0", "id": request_id, "result": result}
+
+
+def error_response(request_id: Any, error: RpcError) -> dict[str, Any]:
+    """Return the response to a request that has failed."""
+    return {"jsonrpc": "2.0", "id": request_id, "error": error.as_json()}
+
+
+def pack_error(error: RpcError) -> list[Any]:
+    """Return the response on a link for a failure."""
+    try:
+        return [REFUSED if isinstance(error, Refused) else ERROR, encode(error.as_json())]
+    except ValueError as problem:
+        return pack_error(Interrupted(f"the agent's error cannot be sent: {problem}"))
+
+
+def unpack(response: Any, node_id: str) -> Any:
+    """Return the result in a response on a link. Raises RpcError."""
+    try:
+        status, body = response
+        value = decode(body)
+    except (TypeError, ValueError, AttributeError):
+        raise Interrupted(f"the node {node_id} sent a malformed response") from None
+    if status == RESULT:
+        return value
+    error = RpcError.from_json(value)
+    raise Refused(error.code, error.message) if status == REFUSED else error

@@ -1,0 +1,267 @@
+"""The called side: who may call, and the calls and sessions of each caller."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.access import current_caller, is_same_user, logger, permits, principal_of
+from peercore.agents.agent import Agent
+from peercore.agents.rpc import Interrupted, Refused
+from peercore.agents.session import MAX_SESSIONS, Quota, Session
+from peercore.agents.stream import CANCEL, CLOSE, LAST, LEAVE, FrameSender, Stream, StreamClosed
+from peercore.node.message import Message
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+from peercore.node.errors import NodeError
+from peercore.node.protocol import Timer
+
+_REMEMBERED_CALLS = 4096
+_CLOSE_GRACE_S = 0.5
+"""For an agent to read the last messages of a session that has been closed."""
+_STALE = [rpc.STALE, b"null"]
+
+
+@dataclass(eq=False)
+class Caller:
+    """A process that has said hello. Its token dies with this state, so a repeat to a restarted node does not run."""
+
+    peer_id: str
+    quota: Quota
+    nonce: bytes = b""
+    sender: FrameSender | None = None
+    token: str = field(default_factory=lambda: os.urandom(8).hex())
+    calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
+    streams: dict[int, Stream] = field(default_factory=dict)
+    seen: set[int] = field(default_factory=set)
+    seen_before: set[int] = field(default_factory=set)
+    deadline: Timer | None = None
+
+    def is_new(self, number: int) -> bool:
+        """Return whether a call has neither come nor been cancelled lately, and remember it."""
+        if number in self.seen or number in self.seen_before or number in self.calls or number in self.streams:
+            return False
+        if len(self.seen) == _REMEMBERED_CALLS:
+            self.seen, self.seen_before = set(), self.seen
+        self.seen.add(number)
+        return True
+
+
+class Server(Protocol):
+    """Runs the calls and sessions of a node's agents.
+
+    Parameters
+    ----------
+    allow
+        Who may call; None for those who prove to be this user on this host, unless the node has a network key.
+    give_up_after
+        Seconds without a link after which a caller's work is cancelled.
+    """
+
+    def __init__(self, node: Node, allow: Callable[[str], bool] | None, give_up_after: float) -> None:
+        super().__init__(node)
+        self.agents: dict[str, Agent] = {}
+        self.is_open = False
+        self._allow, self._give_up_after = allow, give_up_after
+        self._callers: dict[str, Caller] = {}
+        self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
+        self._own = Caller(node.peer_id, Quota(1 << 30))
+        self.claim(rpc.HELLO, self._on_hello)
+        self.claim(rpc.CALL, self._on_call)
+        self.claim(rpc.OPEN, self._on_open)
+        self.claim(rpc.UP, self._on_frame)
+
+    # -- this node's own calls
+
+    async def call(self, name: str, method: str, body: bytes) -> Any:
+        """Return the result of a local agent. Raises RpcError."""
+        task = asyncio.create_task(self._run_call(self._own, None, name, method, body))
+        try:
+            await asyncio.wait([task])
+        finally:
+            task.cancel()
+        if task.cancelled():
+            raise Interrupted(f"the call to the agent {name!r} was cancelled")
+        return rpc.unpack(task.result(), self.node.peer_id)
+
+    def open(self, name: str) -> Stream:
+        """Return a session with a local agent. Raises Refused."""
+        near, far = Stream.pair()
+        self._start_session(self._own, id(far), name, far)
+        return near
+
+    # -- callers
+
+    def _on_hello(self, message: Message) -> list[Any]:
+        match message.payload:
+            case [rpc.VERSION, bytes(nonce), delegation] if len(nonce) == 8:
+                pass
+            case _:
+                text = f"the node {self.node.peer_id} speaks version {rpc.VERSION} of the agents' protocol"
+                return rpc.pack_error(Refused(rpc.INVALID_REQUEST, text))
+        link = message.sender
+        caller = self._callers.get(link)
+        if caller is None or caller.nonce != nonce:
+            self._drop(link)
+            peer_id = principal_of(link, delegation)
+            needs_proof = self._allow is None and self.node.network_key is None
+            if not (is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)):
+                return rpc.pack_error(self._denied(peer_id, f"the node {self.node.peer_id}"))
+            quota = self._quotas.setdefault(peer_id, Quota())
+            caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self, link, rpc.DOWN))
+        return [rpc.RESULT, rpc.encode(caller.token)]
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Keep a caller's work across a short loss of its link, but not across its restart."""
+        if caller := self._callers.get(peer_id):
+            if caller.deadline:
+                caller.deadline.cancel()
+            if up:
+                self.spawn(self._check(peer_id, caller))
+            else:
+                caller.deadline = self.call_later(self._give_up_after, partial(self._drop, peer_id))
+
+    async def _check(self, link: str, caller: Caller) -> None:
+        try:
+            is_there = await self.node.request(link, rpc.CHECK, caller.nonce, timeout=None)
+        except NodeError:
+            is_there = False
+        if not is_there and self._callers.get(link) is caller:
+            self._drop(link)
+
+    def _drop(self, link: str) -> None:
+        if caller := self._callers.pop(link, None):
+            if caller.deadline:
+                caller.deadline.cancel()
+            for task in list(caller.calls.values()):
+                task.cancel()
+            for stream in list(caller.streams.values()):
+                stream.close(f"the node {self.node.peer_id} has ended the session", tell=link in self.node.links)
+
+    def on_stop(self) -> None:
+        """Forget all callers."""
+        for link in list(self._callers):
+            self._drop(link)
+
+    def _find(self, caller: Caller, name: str) -> Agent:
+        """Return an agent that the caller may call now. Raises Refused."""
+        agent = self.agents.get(name)
+        if caller is not self._own:
+            if not permits(self._allow, caller.peer_id):
+                raise self._denied(caller.peer_id, f"the node {self.node.peer_id}")
+            if agent and not permits(agent.allow, caller.peer_id):
+                raise self._denied(caller.peer_id, f"the agent {name!r}")
+        if not self.is_open:
+            raise Refused(rpc.INTERNAL_ERROR, f"the node {self.node.peer_id} is not running")
+        if agent is None:
+            raise Refused(rpc.METHOD_NOT_FOUND, f"the node {self.node.peer_id} has no agent {name!r:.300}")
+        return agent
+
+    @staticmethod
+    def _denied(peer_id: str, what: str) -> Refused:
+        return Refused(rpc.INVALID_REQUEST, f"the peer {peer_id} is not allowed to call {what}: add it to allow= there")
+
+    def _admit(self, link: str, token: object, number: object) -> Caller | None:
+        caller = self._callers.get(link)
+        return caller if caller and caller.token == token and type(number) is int and caller.is_new(number) else None
+
+    # -- calls
+
+    def _on_call(self, message: Message) -> Any:
+        match message.payload:
+            case [token, number, name, method, body] if (type(name), type(method), type(body)) == (str, str, bytes):
+                if caller := self._admit(message.sender, token, number):
+                    return self._run_call(caller, number, name, method, body)
+        return _STALE
+
+    async def _run_call(self, caller: Caller, number: int | None, name: str, method: str, body: bytes) -> list[Any]:
+        task, quota = asyncio.current_task(), caller.quota
+        assert task is not None
+        key = id(task) if number is None else number
+        caller.calls[key] = task
+        try:
+            await (quota.wait_for_call(len(body)) if quota.calls.locked() else quota.calls.acquire())
+            try:
+                agent = self._find(caller, name)
+                try:
+                    params = rpc.decode(body)
+                except ValueError as error:
+                    raise Refused(rpc.PARSE_ERROR, f"the params cannot be read: {error}") from None
+                current_caller.set(caller.peer_id)
+                agent.work.add(task)
+                try:
+                    return [rpc.RESULT, agent.encode(await agent.call(method, params))]
+                except Exception as error:
+                    return rpc.pack_error(agent.as_rpc_error(error, method))
+                finally:
+                    agent.work.discard(task)
+            finally:
+                quota.calls.release()
+        except Refused as error:
+            return rpc.pack_error(error)
+        finally:
+            del caller.calls[key]
+
+    # -- sessions
+
+    def _on_open(self, message: Message) -> list[Any]:
+        match message.payload:
+            case [token, number, str(name)] if caller := self._admit(message.sender, token, number):
+                try:
+                    self._start_session(caller, number, name, Stream(number, caller.sender))
+                except Refused as error:
+                    return rpc.pack_error(error)
+                return [rpc.RESULT, b"null"]
+        return _STALE
+
+    def _start_session(self, caller: Caller, number: int, name: str, stream: Stream) -> None:
+        agent = self._find(caller, name)
+        if not caller.quota.free_sessions:
+            raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_SESSIONS} sessions on this node: close one")
+        session = Session(stream, caller.quota, partial(self._find, caller, name))
+
+        async def serve() -> None:
+            current_caller.set(caller.peer_id)
+            try:
+                await agent.serve(session)
+            except StreamClosed:
+                pass
+            except Exception as error:
+                if not isinstance(error, Refused):
+                    logger.exception("A session of the agent %r failed", name)
+                stream.close(f"the agent {name!r} failed: {error}".encode(errors="replace").decode())
+
+        def on_done(_: object) -> None:
+            stream.on_close = lambda: None
+            stream.close(f"the agent {name!r} has ended the session")
+            session.end()
+            agent.sessions.discard(task)
+            caller.quota.free_sessions += 1
+            del caller.streams[number]
+
+        task = self.spawn(serve())
+        task.add_done_callback(on_done)
+        stream.on_close = partial(task.get_loop().call_later, _CLOSE_GRACE_S, task.cancel)
+        agent.sessions.add(task)
+        caller.quota.free_sessions -= 1
+        caller.streams[number] = stream
+
+    def _on_frame(self, message: Message) -> None:
+        caller = self._callers.get(message.sender)
+        match message.payload:
+            case [int(number), int(sequence), int(kind), value]:
+                if caller and (stream := caller.streams.get(number)):
+                    stream.on_frame(sequence, kind, value)
+                elif kind == LAST:
+                    self.send_nowait(message.sender, rpc.DOWN, [number, 0, CLOSE, "the session has ended"])
+                elif caller and kind == LEAVE and value == caller.nonce:
+                    self._drop(message.sender)
+                # A cancellation may overtake a large call, which then is no longer new.
+                elif caller and kind == CANCEL and not caller.is_new(number) and (task := caller.calls.get(number)):
+                    task.cancel()

@@ -1,0 +1,102 @@
+"""An agent's end of a session, and the limits of one caller."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.stream import Stream
+
+MAX_CALLS = MAX_SESSIONS = 100
+_MAX_WAITING_BYTES = 64 << 20
+_WAITING_OVERHEAD = 8192  # a task and its frames
+
+
+class Quota:
+    """What one peer has running on this node."""
+
+    def __init__(self, limit: int = MAX_CALLS) -> None:
+        self.calls = asyncio.Semaphore(limit)
+        self.free_sessions = limit
+        self._waiting_bytes = 0
+
+    async def wait_for_call(self, size: int) -> None:
+        """Acquire `calls` for a request of `size` bytes. Raises Refused if too much waits already."""
+        if self._waiting_bytes > _MAX_WAITING_BYTES:
+            raise _busy()
+        self._waiting_bytes += size + _WAITING_OVERHEAD
+        try:
+            await self.calls.acquire()
+        finally:
+            self._waiting_bytes -= size + _WAITING_OVERHEAD
+
+
+def _busy() -> Refused:
+    return Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_CALLS} calls running on this node: wait for one to end")
+
+
+class Session:
+    """JSON-RPC messages from and to one client. Its requests count as calls until their response or cancellation.
+
+    `check` raises Refused once the client may not call any more.
+    """
+
+    def __init__(self, stream: Stream, quota: Quota, check: Callable[[], object]) -> None:
+        self._stream, self._quota, self._check = stream, quota, check
+        self._running: set[Any] = set()
+
+    async def receive(self) -> tuple[dict[str, Any], bytes]:
+        """Return the next admitted message, parsed and as it came; refuse the others. Raises StreamClosed."""
+        while True:
+            data, request_id = await self._stream.receive(), None
+            try:
+                try:
+                    message = rpc.decode(data)
+                except ValueError as error:
+                    raise Refused(rpc.PARSE_ERROR, f"the message is not JSON: {error}") from None
+                match message:
+                    case {"method": str(), "id": request_id} if rpc.is_id(request_id):
+                        self._check()
+                        await self._admit(request_id)
+                    case {"method": "notifications/cancelled", "params": {"requestId": cancelled}}:
+                        self._release(cancelled)
+                    case dict() if "method" not in message or "id" not in message:
+                        self._check()
+                    case _:
+                        request_id = None
+                        raise Refused(rpc.INVALID_REQUEST, "expected one JSON-RPC message, with a text or number as id")
+                return message, data
+            except Refused as error:
+                await self.send_error(request_id, error, is_running=False)
+
+    async def send(self, data: bytes, response_to: Any = None) -> None:
+        """Send a message; in place of a response above 16 MiB, an error. Raises StreamClosed, ValueError."""
+        if len(data) > rpc.MAX_MESSAGE_BYTES and response_to is not None:
+            return await self.send_error(response_to, Interrupted(rpc.too_large(len(data))))
+        await self._stream.send(data)
+        self._release(response_to)
+
+    async def send_error(self, request_id: Any, error: RpcError, *, is_running: bool = True) -> None:
+        """Respond with an error. Raises StreamClosed."""
+        await self.send(rpc.encode(rpc.error_response(request_id, error)), request_id if is_running else None)
+
+    def end(self) -> None:
+        """Give back what the session's requests hold."""
+        for request_id in list(self._running):
+            self._release(request_id)
+
+    async def _admit(self, request_id: Any) -> None:
+        if request_id in self._running:
+            raise Refused(rpc.INVALID_REQUEST, f"a request with the id {request_id!r:.100} is running already")
+        if self._quota.calls.locked():  # waiting would hold up the cancellations and responses behind it
+            raise _busy()
+        await self._quota.calls.acquire()
+        self._running.add(request_id)
+
+    def _release(self, request_id: Any) -> None:
+        if rpc.is_id(request_id) and request_id in self._running:
+            self._running.remove(request_id)
+            self._quota.calls.release()
