@@ -1,0 +1,229 @@
+// The part of Node that runs lookups, and the stores that follow them.
+
+#include <algorithm>
+
+#include "peercore/dht/node.hpp"
+
+namespace peercore::dht {
+namespace {
+
+using State = Lookup::State;
+
+constexpr Seconds kMaxLookupTime{30};
+// So many of a key's closest nodes hand it over: the very closest may be gone.
+constexpr std::size_t kHandOverRank = 3;
+constexpr std::size_t kHandOverWindow = 8;
+
+bool merges(Action action) { return action == Action::collect || action == Action::publish; }
+
+State state_of(Call::Stage stage, Action action) {
+  switch (stage) {
+    case Call::Stage::slow:
+      return action == Action::join ? State::late : State::slow;  // nothing is lost if a join misses a node
+    case Call::Stage::late:
+      return State::late;
+    default:
+      return State::failed;
+  }
+}
+
+}  // namespace
+
+void Node::begin(Command command) {
+  const std::uint64_t number = ++last_operation_;
+  Operation& operation =
+      operations_.try_emplace(number, number, std::move(command), now_.monotonic + kMaxLookupTime).first->second;
+  const auto& [ticket, action, key, value] = operation.command;
+  if (action == Action::get && table_.is_among_closest(id_, key, kReplicas)) {  // else later stores have passed it by
+    if (std::string own = values_.get(key, now_.monotonic); !own.empty()) {
+      finish(operation, {ticket, true, std::move(own)});
+      return;
+    }
+  }
+  if (merges(action)) {
+    operation.merged = std::make_unique<ValueStore>(config_.limits);
+    operation.merged->put_signed(key, value, {}, now_);
+    operation.merged->put_signed(key, values_.get(key, now_.monotonic), {}, now_);
+  }
+  ++counters_.lookups;
+  for (const Contact& contact : table_.closest(key, 2 * kReplicas)) {
+    operation.lookup.add(contact, 1);
+  }
+  advance(operation);
+}
+
+void Node::advance(Operation& operation) {
+  const Command& command = operation.command;
+  const Method method = command.action == Action::get || operation.merged ? Method::find_value : Method::find_node;
+  while (Lookup::Candidate* next = operation.lookup.next()) {
+    ask({next->contact, method, command.key, {}, operation.number});
+    if (silent_.find(next->contact.endpoint) != nullptr) {
+      next->state = State::late;
+    }
+  }
+  if (operation.lookup.done() || now_.monotonic >= operation.deadline) {
+    conclude(operation);
+  }
+}
+
+// `response` is null if the call has reached another stage, or cannot be answered.
+void Node::on_progress(const Call& call, const Response* response) {
+  const auto found = operations_.find(call.operation);
+  if (found == operations_.end()) {
+    on_hand_over(call, response);
+    return;
+  }
+  Operation& operation = found->second;
+  if (call.method == Method::store) {
+    operation.stored = operation.stored || (response != nullptr && response->stored);
+    const bool was_awaited = response != nullptr ? call.stage < Call::Stage::late : call.stage == Call::Stage::late;
+    if (was_awaited && --operation.stores == 0) {
+      finish(operation, {operation.command.ticket, operation.stored, operation.command.value});
+    }
+  } else if (operation.storing) {
+    return;
+  } else if (response != nullptr) {
+    on_found(operation, call, *response);
+  } else {
+    State& state = operation.lookup.find(call.to)->state;
+    state = std::max(state, state_of(call.stage, operation.command.action));
+    advance(operation);
+  }
+}
+
+void Node::on_found(Operation& operation, const Call& call, const Response& response) {
+  Lookup::Candidate& candidate = *operation.lookup.find(call.to);
+  const std::uint16_t hops = candidate.hops;
+  if (response.kind == Response::Kind::value) {
+    if (operation.merged) {
+      operation.merged->put_signed(call.key, response.value, call.to.endpoint, now_);
+      operation.found.emplace_back(call.to, response.value);
+    } else if (!response.value.empty()) {
+      finish(operation, {operation.command.ticket, true, std::string(response.value), hops});
+      return;
+    }
+    // A value comes without contacts, and a closer node may have a better one.
+    candidate.state = State::asked;
+    ask({call.to, Method::find_node, call.key, {}, operation.number});
+    return;
+  }
+  candidate.state = State::answered;
+  for (const Contact& contact : response.contacts) {
+    const Endpoint& at = contact.endpoint;
+    if (contact.id != id_ && (at.is_v4() ? config_.ipv4 : config_.ipv6) &&
+        (!at.is_loopback() || call.to.endpoint.is_loopback())) {
+      operation.lookup.add(contact, static_cast<std::uint16_t>(hops + 1));
+    }
+  }
+  advance(operation);
+}
+
+void Node::conclude(Operation& operation) {
+  auto& [ticket, action, key, value] = operation.command;
+  if (action == Action::join) {
+    --joins_;
+    for (const Joiner& joiner : std::exchange(joiners_, {})) {
+      outcomes_.push_back({joiner.ticket, true, {}});
+    }
+    if (joins_ == 0) {
+      outcomes_.push_back({Outcome::kJoined, true, {}});
+      refresh();
+    }
+  } else if (operation.merged) {
+    value = operation.merged->get(key, now_.monotonic);
+  } else if (action == Action::get || action == Action::republish) {
+    value = values_.get(key, now_.monotonic);
+  }
+  if (!value.empty() && (action == Action::set || action == Action::publish || action == Action::republish)) {
+    store(operation);
+  } else {
+    finish(operation, {ticket, !value.empty(), value});
+  }
+}
+
+void Node::store(Operation& operation) {
+  const auto& [ticket, action, key, value] = operation.command;
+  std::vector<Lookup::Candidate> closest = operation.lookup.closest();
+  const bool is_holder = closest.size() < kReplicas || closer(id_, closest.back().contact.id, key);
+  if (action == Action::republish && !is_holder) {
+    closest.clear();  // its copy may be out of date, and is left to expire
+  } else if (action != Action::republish &&
+             (is_holder || action == Action::publish || !values_.get(key, now_.monotonic).empty())) {
+    values_.put(key, value, {}, now_);
+  }
+  operation.storing = true;
+  for (const Lookup::Candidate& each : closest) {
+    if (std::find(operation.found.begin(), operation.found.end(), std::pair(each.contact, value)) !=
+        operation.found.end()) {
+      operation.stored = true;
+    } else {
+      ++operation.stores;
+      ask({each.contact, Method::store, key, value, operation.number});
+    }
+  }
+  if (operation.stores == 0) {
+    finish(operation, {ticket, operation.stored, value});
+  }
+}
+
+void Node::finish(Operation& operation, Outcome outcome) {
+  if (outcome.ticket != 0) {
+    outcomes_.push_back(std::move(outcome));
+  }
+  const std::uint64_t number = operation.number;
+  operations_.erase(number);
+}
+
+// Looks up a random id in each bucket that a lookup of the own id does not cover.
+void Node::refresh() {
+  next_refresh_ = now_.monotonic + kRefreshInterval;
+  const std::vector<Contact> neighbours = table_.closest(id_, kReplicas);
+  const std::size_t depth = neighbours.size() < kReplicas ? 0 : shared_prefix(id_, neighbours.back().id) + 1;
+  for (std::size_t bucket = 0; bucket < depth; ++bucket) {
+    Id target = tokens_.next();
+    for (std::size_t i = 0; i <= bucket; ++i) {
+      if ((bit(target, i) != bit(id_, i)) != (i == bucket)) {
+        target[i / 8] ^= static_cast<std::uint8_t>(0x80U >> (i % 8));
+      }
+    }
+    commands_.push_back({0, Action::refresh, target, {}});
+  }
+}
+
+// It asks before it stores: a contact that is new to this node may be old in the network, and have a newer value.
+void Node::hand_over(std::uint64_t number) {
+  HandOver& transfer = hand_overs_.at(number);
+  while (transfer.calls < kHandOverWindow && !transfer.exhausted) {
+    transfer.last_key = values_.next_key(transfer.last_key);
+    const std::optional<Id>& key = transfer.last_key;
+    transfer.exhausted = !key;
+    if (key && table_.is_among_closest(id_, *key, kHandOverRank) &&
+        table_.is_among_closest(transfer.to.id, *key, kReplicas)) {
+      ++transfer.calls;
+      ask({transfer.to, Method::find_value, *key, {}, number});
+    }
+  }
+  if (transfer.calls == 0) {
+    hand_overs_.erase(number);
+  }
+}
+
+void Node::on_hand_over(const Call& call, const Response* response) {
+  const auto found = hand_overs_.find(call.operation);
+  if (found == hand_overs_.end() || (response == nullptr && call.stage == Call::Stage::slow)) {
+    return;
+  }
+  if (response == nullptr) {
+    hand_overs_.erase(found);
+    return;
+  }
+  std::string value = response->kind == Response::Kind::contacts ? values_.get(call.key, now_.monotonic) : "";
+  if (value.empty()) {
+    --found->second.calls;
+    hand_over(call.operation);
+  } else {
+    ask({call.to, Method::store, call.key, std::move(value), call.operation});
+  }
+}
+
+}  // namespace peercore::dht
