@@ -23,6 +23,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_websocket_handshake(module);
   pc::register_multi_hop(module);
   pc::register_node(module);
+  pc::register_dht(module);
   pc::register_entry_verifier(module);
   pc::refuse_pickling(module);
 }

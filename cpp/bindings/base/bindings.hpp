@@ -66,6 +66,7 @@ void register_breaker_state(pybind11::module_& module);
 
 void register_multi_hop(pybind11::module_& module);
 void register_node(pybind11::module_& module);
+void register_dht(pybind11::module_& module);
 void register_route_learning(pybind11::module_& module);
 void register_onion(pybind11::module_& module);
 void register_link_handshake(pybind11::module_& module);

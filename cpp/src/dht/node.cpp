@@ -75,7 +75,8 @@ void Node::on_datagram(const Endpoint& from, std::string_view bytes, Time now) {
 void Node::on_request(const Endpoint& from, const Request& request, std::size_t bytes) {
   if (const Call* own = request.sender == id_ ? calls_.find(request.token) : nullptr) {
     // This node is its own seed, or others remember an earlier node at its endpoint.
-    const Call call = calls_.take(*own);
+    Call call = calls_.take(*own);
+    call.stage = Call::Stage::failed;
     std::erase_if(seeds_, [&](const Seed& seed) { return seed.endpoint == call.to.endpoint; });
     on_progress(call, nullptr);
     return;
@@ -196,14 +197,12 @@ void Node::on_overdue(const Call& call) {
   }
   if (call.stage == Call::Stage::late) {
     silent_.put(at) = true;
+    on_seed(at, false);
   } else if (call.stage == Call::Stage::failed && silent_.find(at) != nullptr) {
     verified_.erase(at);
     if (const auto id = table_.id_at(at); id && table_.remove(*id) && table_.size() < Lookup::kParallel) {
       add_seed(at, now_.monotonic + kRefreshInterval);  // it may be this node that is offline
     }
-  }
-  if (call.method == Method::ping || call.stage == Call::Stage::failed) {
-    on_seed(at, false);
   }
   on_progress(call, nullptr);
 }

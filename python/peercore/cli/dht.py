@@ -1,0 +1,144 @@
+"""``python -m peercore dht``: be a node of a DHT, or read and write it."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Annotated, Optional
+
+import typer
+
+from peercore.base.logs import printable
+from peercore.cli import PROGRAM
+from peercore.cli.commands import new_app, require_command
+from peercore.cli.failures import complain
+from peercore.cli.node import print_json, run_async, termination
+from peercore.dht import Dht
+from peercore.dht.addresses import read_address
+from peercore.discovery.lan import on_lan
+from peercore.discovery.records import check_capability, find_providers
+from peercore.discovery.seeds import load_seeds
+
+_EPILOG = f"""\b
+Without --bootstrap the seeds are those of PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE.
+Exit codes: 0 done, 1 nothing found or no node answered, 2 wrong usage, 130 interrupted.
+
+\b
+Examples:
+  {PROGRAM} dht serve --listen udp://127.0.0.1:8468
+  {PROGRAM} dht set colour blue --bootstrap udp://127.0.0.1:8468
+  {PROGRAM} dht get colour --bootstrap udp://127.0.0.1:8468
+  {PROGRAM} dht find translate --lan
+"""
+
+app = new_app("Be a node of a DHT, read and write its values, or find nodes by capability.", _EPILOG)
+
+Seeds = Annotated[
+    Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
+    typer.Option(help="udp://host:port of another node; may be given several times.", show_default=False),
+]
+Lan = Annotated[bool, typer.Option("--lan", help="Find seeds on the local network too.")]
+Listen = Annotated[
+    Optional[str],  # noqa: UP045
+    typer.Option(help="The own udp://host:port. Default: any port of this machine.", show_default=False),
+]
+Key = Annotated[str, typer.Argument(help="Any text.", show_default=False)]
+
+
+@app.callback(invoke_without_command=True)
+def dht(context: typer.Context) -> None:
+    """Be a node of a DHT, read and write its values, or find nodes by capability."""
+    require_command(context)
+
+
+@app.command()
+def serve(
+    listen: Annotated[str, typer.Option(help="Where to listen.")] = "udp://0.0.0.0:8468",
+    bootstrap: Seeds = None,
+    lan: Lan = False,
+) -> None:
+    """Hold values and be a seed for others. Prints its address as JSON. Ctrl-C or SIGTERM ends it."""
+
+    async def work() -> None:
+        end = termination()
+        async with _joined(listen, bootstrap, lan, needs_others=False) as node:
+            print_json({"address": node.address})
+            await end.wait()
+
+    run_async(work())
+
+
+@app.command()
+def get(key: Key, bootstrap: Seeds = None, lan: Lan = False, listen: Listen = None) -> None:
+    """Print the value for a key: text as it is, other types as JSON."""
+
+    async def work(node: Dht) -> bool:
+        if isinstance(value := await node.get(key), str):
+            print(printable(value))
+        elif value is not None:
+            print_json(value)
+        return value is not None
+
+    _ask(work, f"no value for the key {key!r}", listen, bootstrap, lan)
+
+
+@app.command("set")
+def set_value(
+    key: Key,
+    value: Annotated[str, typer.Argument(help="Stored as text.", show_default=False)],
+    bootstrap: Seeds = None,
+    lan: Lan = False,
+    listen: Listen = None,
+) -> None:
+    """Store a value for a key."""
+    _ask(lambda node: node.set(key, value), "no node has stored the value", listen, bootstrap, lan)
+
+
+@app.command()
+def find(
+    capability: Annotated[str, typer.Argument(help="What the nodes can do.", show_default=False)],
+    bootstrap: Seeds = None,
+    lan: Lan = False,
+    listen: Listen = None,
+) -> None:
+    """Print the record of each node that has a capability, as a line of JSON."""
+
+    async def work(node: Dht) -> bool:
+        records = await find_providers(node, check_capability(capability))
+        for record in records:
+            print_json(dataclasses.asdict(record))
+        return bool(records)
+
+    _ask(work, f"no node has the capability {capability!r}", listen, bootstrap, lan)
+
+
+def _ask(
+    work: Callable[[Dht], Awaitable[bool]], failure: str, listen: str | None, bootstrap: list[str] | None, lan: bool
+) -> None:
+    async def run() -> None:
+        async with _joined(listen, bootstrap, lan, needs_others=True) as node:
+            if not await work(node):
+                complain("dht", failure)
+                raise typer.Exit(1)
+
+    run_async(run())
+
+
+@asynccontextmanager
+async def _joined(listen: str | None, bootstrap: list[str] | None, lan: bool, needs_others: bool) -> AsyncIterator[Dht]:
+    seeds = bootstrap or load_seeds()
+    if needs_others and not seeds and not lan:
+        raise typer.BadParameter("no seed: give --bootstrap udp://host:port or --lan, or set PEERCORE_BOOTSTRAP_FILE")
+    try:
+        ipv6 = any(":" in read_address("--bootstrap", seed).host for seed in seeds)
+        node = Dht(listen or ("udp://[::]:0" if ipv6 else "udp://0.0.0.0:0"), seeds)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(node)
+        if lan:
+            await stack.enter_async_context(on_lan(node))
+        if needs_others and not node.get_stats()["contacts"]:
+            raise ConnectionError(f"no DHT node answered at {', '.join(seeds) or 'the local network'}")
+        yield node

@@ -1,0 +1,5 @@
+"""A Kademlia distributed hash table that speaks the wire of the `kademlia` package: docs/discovery.md."""
+
+from peercore.dht.dht import Dht, Value
+
+__all__ = ["Dht", "Value"]

@@ -1,0 +1,243 @@
+"""A DHT node: the asyncio face of the native one, which runs on its own thread."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import itertools
+import socket
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, TypeVar
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.dht.addresses import Address, bind, read_address, resolve
+
+logger = get_logger("peercore.dht")
+
+Value = int | float | bool | str | bytes
+_Self = TypeVar("_Self", bound="Dht")
+_Outcome = tuple[bool, Any]
+
+_JOINED = 0
+"""The ticket of the outcome that tells of a join through another seed."""
+_NAME_WAIT_S = 3.0
+"""How long `start` waits for names, which are still looked up afterwards."""
+_FIRST_NAME_RETRY_S, _NAME_INTERVAL_S = 2.0, 300.0
+_LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+class Dht:
+    """A node of a Kademlia network. ``async with`` joins and leaves it.
+
+    It belongs to one event loop, but serves other nodes from a native thread, also while that loop is busy.
+
+    Parameters
+    ----------
+    listen
+        ``udp://host:port``; port 0 takes a free one. ``udp://[::]:port`` serves IPv4 and IPv6.
+    bootstrap
+        Addresses of other nodes. Those that do not answer are retried in the background.
+    network_key
+        32 secret bytes. The node then talks only with nodes that have the same, and encrypts its datagrams.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For a malformed address or key.
+    """
+
+    def __init__(
+        self,
+        listen: str = "udp://0.0.0.0:8468",
+        bootstrap: str | Iterable[str] | None = None,
+        *,
+        network_key: bytes | None = None,
+    ) -> None:
+        if network_key is not None and (not isinstance(network_key, bytes) or len(network_key) != 32):
+            raise ValueError("network_key must be 32 bytes, such as secrets.token_bytes(32)")
+        self._listen = self._address = read_address("listen", listen, any_port=True)
+        seeds = [bootstrap] if isinstance(bootstrap, str) else bootstrap or ()
+        self._seeds = list(dict.fromkeys(read_address("a seed in bootstrap", seed) for seed in seeds))
+        self._network_key = network_key
+        self._core: _core.Dht | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._tickets = itertools.count(_JOINED + 1)
+        self._pending: dict[int, asyncio.Future[_Outcome]] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._ipv4 = self._ipv6 = False
+        self._joins = 0
+
+    @property
+    def address(self) -> str:
+        """The URL of the socket; once started, with the real port."""
+        return str(self._address)
+
+    @property
+    def joins(self) -> int:
+        """How often the node has joined through a seed that had not answered before."""
+        return self._joins
+
+    async def start(self) -> None:
+        """Listen, and join through the first seed that answers. If none does, log a warning and go on alone.
+
+        Raises
+        ------
+        OSError
+            If the address is in use, or not this host's.
+        """
+        address = (await resolve(self._listen))[0]
+        if self._core is not None:
+            raise RuntimeError("this Dht is running already")
+        with bind(address) as bound:
+            self._address = Address(*bound.getsockname()[:2])
+            self._ipv6 = bound.family == socket.AF_INET6
+            self._ipv4 = not self._ipv6 or self._address.host == "::"
+            self._core = _core.Dht(bound.fileno(), self._ipv4, self._ipv6, self._network_key)
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(self._core.fileno(), self._on_outcomes, self._core)
+        try:
+            if self._seeds and not await self._join_any():
+                seeds = ", ".join(map(str, self._seeds[:5]))
+                logger.warning("No DHT seed has answered (%s): going on alone, and retrying them", seeds)
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def stop(self) -> None:
+        """Close the socket. Calls that are waiting raise RuntimeError. The values held here are dropped."""
+        core, self._core = self._core, None
+        if core is None or self._loop is None:
+            return
+        self._loop.remove_reader(core.fileno())  # does nothing on a closed loop
+        core.close()
+        if self._loop.is_closed():
+            return
+        for task in self._tasks:
+            task.cancel()
+        for waiter in self._pending.values():
+            if not waiter.done():
+                waiter.set_exception(RuntimeError("the Dht was stopped during this call"))
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    async def __aenter__(self: _Self) -> _Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.stop()
+
+    async def set(self, key: object, value: Value) -> bool:
+        """Store a value on the 20 nodes that are closest to its key. Anybody may read and replace it.
+
+        Parameters
+        ----------
+        key
+            Bytes; anything else stands for its `str`.
+        value
+            An int of 64 bits, a float, a bool, or a str or bytes of up to 8,137 bytes.
+
+        Returns
+        -------
+        bool
+            Whether another node has stored it. A node that is alone keeps it for those that join.
+
+        Raises
+        ------
+        TypeError, ValueError
+            For another value.
+        """
+        if not isinstance(value, Value):
+            raise TypeError(f"a DHT value must be an int, float, bool, str or bytes, not {type(value).__name__}")
+        if isinstance(value, int) and not -(2**63) <= value < 2**64:
+            raise ValueError(f"an int in the DHT must fit in 64 bits, got one of {value.bit_length()}; store its str")
+        return (await self._call(_core.Dht.set, _digest(key), value))[0]
+
+    async def get(self, key: object) -> Value | None:
+        """Return the value for a key, or None if no node that answers has one."""
+        value: Value | None = (await self._call(_core.Dht.get, _digest(key), None))[1]
+        return value
+
+    async def join(self, seeds: Iterable[Address]) -> bool:
+        """Add seeds with numeric addresses, and return whether the node has joined through one."""
+        numeric = [(_LOOPBACK_FOR.get(host, host), port) for host, port in seeds]
+        reachable = [(host, port) for host, port in numeric if (self._ipv6 if ":" in host else self._ipv4)]
+        if numeric and not reachable:
+            seed = Address(*numeric[0])
+            logger.warning("%s cannot reach the seed %s: listen on udp://[::] for IPv4 and IPv6", self.address, seed)
+        return (await self._call(_core.Dht.join, reachable))[0]
+
+    async def get_signed(self, digest: bytes) -> bytes | None:
+        """Return the newest valid entries of a record or provider page (docs/formats/dht.md), or None."""
+        value: bytes | None = (await self._call(_core.Dht.collect, digest, None))[1]
+        return value
+
+    async def set_signed(self, digest: bytes, value: bytes) -> bytes | None:
+        """Merge a record or provider page with what the network has, store the result there, and return it."""
+        merged: bytes | None = (await self._call(_core.Dht.publish, digest, value))[1]
+        return merged
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the numbers of contacts and values, and counters. Raises RuntimeError unless it is running."""
+        return self._running().stats()
+
+    def __repr__(self) -> str:
+        return f"<Dht {self.address}{'' if self._core else ', stopped'}>"
+
+    def _running(self) -> _core.Dht:
+        if self._core is None:
+            raise RuntimeError("this Dht is not running: use it inside `async with`")
+        return self._core
+
+    async def _call(self, method: Callable[..., None], *arguments: object) -> _Outcome:
+        core, loop, ticket = self._running(), asyncio.get_running_loop(), next(self._tickets)
+        if loop is not self._loop:
+            raise RuntimeError("this Dht belongs to the event loop, and the process, that started it")
+        method(core, ticket, *arguments)
+        waiter = self._pending[ticket] = loop.create_future()
+        try:
+            outcome: _Outcome = await waiter
+            return outcome
+        finally:
+            del self._pending[ticket]
+
+    def _on_outcomes(self, core: _core.Dht) -> None:
+        for ticket, ok, value in core.take():
+            self._joins += ticket == _JOINED
+            if (waiter := self._pending.get(ticket)) is not None and not waiter.done():
+                waiter.set_result((ok, value))
+
+    def _spawn(self, work: Coroutine[Any, Any, bool]) -> asyncio.Task[bool]:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _join_any(self) -> bool:
+        names = [seed for seed in self._seeds if not seed.is_numeric]
+        numeric = self._spawn(self.join([seed for seed in self._seeds if seed.is_numeric]))
+        attempts = {numeric, *(self._spawn(self._join_by_name(name, _FIRST_NAME_RETRY_S)) for name in names)}
+        while attempts:
+            timeout = None if numeric in attempts else _NAME_WAIT_S
+            done, attempts = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            self._running()
+            if not done or any(attempt.result() for attempt in done):
+                return bool(done)
+        return False
+
+    async def _join_by_name(self, name: Address, retry_after: float, delay: float = 0.0) -> bool:
+        """Join, and arrange the next attempt: the name may not exist yet, or move to another host."""
+        await asyncio.sleep(delay)
+        try:
+            joined = await self.join(await resolve(name))
+        except OSError as error:
+            logger.info("A DHT seed is skipped for now: %s", error)
+            joined = False
+        delay = _NAME_INTERVAL_S if joined else retry_after
+        self._spawn(self._join_by_name(name, min(2 * delay, _NAME_INTERVAL_S), delay))
+        return joined
+
+
+def _digest(key: object) -> bytes:
+    return hashlib.sha1(key if isinstance(key, bytes) else str(key).encode(), usedforsecurity=False).digest()

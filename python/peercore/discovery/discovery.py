@@ -1,0 +1,173 @@
+"""Publishes a node in the DHT, and tells it where its peers are."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
+from peercore.dht import Dht
+from peercore.discovery import records
+from peercore.discovery.lan import on_lan
+from peercore.discovery.records import Record
+from peercore.discovery.seeds import load_seeds
+from peercore.node import Node, Protocol
+
+if TYPE_CHECKING:
+    from peercore.registry.distributed import DistributedRegistry
+
+logger = get_logger("peercore.discovery")
+
+_Self = TypeVar("_Self", bound="Discovery")
+
+_POLL_S = 0.25
+"""Of the node's addresses. The host's own can change without any notice."""
+_REPEATS_S = (0.25, 1.5, 8.0, 40.0, 300.0)
+"""Between publications. The early ones repair a page that two providers wrote to a plain node at the same moment."""
+_WITHDRAW_S = 2.0
+
+
+class Discovery(Protocol):
+    """Lets a node find others, and be found, by peer id or capability. ``async with`` joins and publishes.
+
+    While it runs, `Node.send` and `Node.request` need only a peer's id.
+
+    Parameters
+    ----------
+    listen
+        The ``udp://host:port`` of its DHT node. Name a port if it is to be a seed.
+    bootstrap
+        Addresses of other DHT nodes. None: those of PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE.
+    capabilities
+        The names under which `find` returns this node to others.
+    registry
+        A `DistributedRegistry`, whose entries are found too.
+    lan
+        Find seeds on the local network, and be one, by mDNS. Needs the extra ``lan``.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For a malformed address or capability, or a bootstrap file that cannot be read.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        listen: str = "udp://0.0.0.0:0",
+        bootstrap: str | Iterable[str] | None = None,
+        capabilities: str | Iterable[str] | None = None,
+        registry: DistributedRegistry | None = None,
+        lan: bool = False,
+    ) -> None:
+        if not isinstance(node, Node):
+            raise TypeError(f"node must be a peercore.Node, not {type(node).__name__}")
+        if registry is not None and not hasattr(registry, "find_by_capability"):
+            raise TypeError(f"registry must be a DistributedRegistry, not {type(registry).__name__}")
+        super().__init__(node)
+        self.dht = Dht(listen, load_seeds() if bootstrap is None else bootstrap, network_key=node.network_key)
+        """Its DHT node, which also takes the application's values."""
+        self._capabilities = records.read_capabilities(capabilities)
+        self._registry = registry
+        self._lan = lan
+        self._publisher = records.Publisher(self.dht, node.identity)
+        self._addresses: list[str] = []
+        self._exit = AsyncExitStack()
+        self._counters = dict.fromkeys(("searches", "peers_found", "peers_not_found", "publications"), 0)
+
+    @property
+    def address(self) -> str:
+        """The address of its DHT node, which others can take as a seed."""
+        return self.dht.address
+
+    async def __aenter__(self: _Self) -> _Self:
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self.dht)
+            if self._lan:
+                await stack.enter_async_context(on_lan(self.dht, self.node.network_key))
+            await super().__aenter__()
+            stack.push_async_callback(super().__aexit__)
+            state = self._state()
+            await self._publish(*state[:2])
+            stack.push_async_callback(self._withdraw, asyncio.ensure_future(self._keep_published(state)))
+            self._exit = stack.pop_all()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self._exit.aclose()
+
+    async def find(self, capability: str) -> list[Record]:
+        """Return the records of the other nodes that have a capability: the registry's first, each peer once.
+
+        A node that has crashed is listed until its record expires.
+
+        Raises
+        ------
+        RuntimeError
+            Outside ``async with``.
+        """
+        in_dht = await records.find_providers(self.dht, records.check_capability(capability))
+        self._counters["searches"] += 1
+        entries = self._registry.find_by_capability(capability) if self._registry is not None else []
+        found = {entry.entity_id: Record(entry.entity_id, [], list(entry.capabilities)) for entry in entries}
+        for record in in_dht:
+            known = found.get(record.peer_id, record).capabilities
+            found[record.peer_id] = Record(record.peer_id, record.addresses, _unique(known + record.capabilities))
+        found.pop(self.node.peer_id, None)
+        return [
+            Record(peer_id, _unique(self._registered(peer_id) + record.addresses), record.capabilities)
+            for peer_id, record in found.items()
+        ]
+
+    async def find_addresses(self, peer_id: str) -> list[str]:
+        """Return where a peer is: by the registry, then by the DHT. The node calls it."""
+        record = await records.find_record(self.dht, peer_id)
+        addresses = _unique(self._registered(peer_id) + (record.addresses if record else []))
+        self._counters["peers_found" if addresses else "peers_not_found"] += 1
+        return addresses
+
+    def get_stats(self) -> dict[str, int]:
+        """Return its counters and its DHT node's. Raises RuntimeError outside ``async with``."""
+        return self.dht.get_stats() | self._counters
+
+    def _registered(self, peer_id: str) -> list[str]:
+        entry = self._registry.get_entry(peer_id) if self._registry is not None else None
+        return [entry.endpoint] if entry is not None and entry.endpoint else []
+
+    def _state(self) -> tuple[list[str], list[str], int]:
+        """Return the addresses and capabilities to publish, and what else calls for publishing when it changes."""
+        if self.running:
+            self._addresses = self.advertised_addresses()
+        return self._addresses, self._capabilities if self.running else [], self.dht.joins
+
+    async def _publish(self, addresses: list[str], capabilities: list[str]) -> None:
+        await self._publisher.publish(addresses, capabilities)
+        self._counters["publications"] += 1
+
+    async def _keep_published(self, published: tuple[list[str], list[str], int]) -> None:
+        repeats, last = 0, time.monotonic()
+        while True:
+            await asyncio.sleep(_POLL_S)
+            try:
+                if (state := self._state()) != published or time.monotonic() - last >= _REPEATS_S[repeats]:
+                    repeats = min(repeats + 1, len(_REPEATS_S) - 1) if state == published else 0
+                    await self._publish(*state[:2])
+                    published, last = state, time.monotonic()
+            except OSError as error:  # listing the host's addresses takes a descriptor
+                logger.warning("The node's record is not renewed: %s", error)
+                await asyncio.sleep(_REPEATS_S[2])
+
+    async def _withdraw(self, publishing: asyncio.Future[None]) -> None:
+        publishing.cancel()
+        await asyncio.wait([publishing])
+        if self._capabilities:
+            with suppress(asyncio.TimeoutError):
+                await wait_for(self._publisher.withdraw(self._addresses), _WITHDRAW_S)
+
+
+def _unique(names: list[str]) -> list[str]:
+    return list(dict.fromkeys(names))

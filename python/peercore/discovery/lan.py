@@ -1,0 +1,64 @@
+"""Seeds from the local network, by mDNS (RFC 6762). Only the DHT's address is announced; the rest is in the DHT."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import ipaddress
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from peercore.base.extras import needs_extra
+from peercore.dht import Dht
+from peercore.dht.addresses import Address, read_address
+from peercore.transports.addresses import advertised
+
+_FIRST_CONTACT_S, _POLL_S = 1.5, 0.05
+"""A responder may delay its response by up to a second."""
+_RESOLVE_MS = 3000
+_MAX_JOINING, _MAX_ADDRESSES = 64, 8
+
+
+@asynccontextmanager
+async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[None]:
+    """Announce a running DHT node, and join those that others announce. Entering waits briefly for a first contact."""
+    with needs_extra("lan", "lan=True"):
+        from zeroconf import InterfaceChoice, IPVersion, ServiceStateChange
+        from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
+
+    mesh = "peercore" if network_key is None else "pc-" + hmac.digest(network_key, b"peercore mdns", "sha256").hex()[:12]
+    service, label = f"_{mesh}._udp.local.", secrets.token_hex(8)
+    own = read_address("listen", dht.address)
+    hosts = [read_address("listen", address).host for address in advertised([dht.address])]
+    hosts = [host for host in hosts if not ipaddress.ip_address(host).is_loopback] or hosts
+    info = AsyncServiceInfo(service, f"{label}.{service}", own.port, server=f"{label}.local.", parsed_addresses=hosts)
+    is_wildcard = ipaddress.ip_address(own.host).is_unspecified
+    version = IPVersion.All if own.host == "::" else IPVersion.V6Only if ":" in own.host else IPVersion.V4Only
+    tasks: set[asyncio.Future[Any]] = set()
+
+    async def join(name: str) -> None:
+        found = AsyncServiceInfo(service, name)
+        if await found.async_request(mdns.zeroconf, _RESOLVE_MS) and found.port:
+            await dht.join(Address(host, found.port) for host in found.parsed_addresses(version)[:_MAX_ADDRESSES])
+
+    def on_change(name: str, state_change: ServiceStateChange, **_: object) -> None:
+        if state_change is not ServiceStateChange.Removed and name != info.name and len(tasks) < _MAX_JOINING:
+            tasks.add(task := asyncio.ensure_future(join(name)))
+            task.add_done_callback(tasks.discard)
+
+    async with AsyncZeroconf(InterfaceChoice.All if is_wildcard else [own.host], ip_version=version) as mdns:
+        try:
+            # The name is random, so the second of probing for a conflict is saved.
+            tasks.add(asyncio.ensure_future(await mdns.async_register_service(info, cooperating_responders=True)))
+            async with AsyncServiceBrowser(mdns.zeroconf, service, handlers=[on_change]):
+                for _ in range(int(_FIRST_CONTACT_S / _POLL_S)):
+                    if dht.get_stats()["contacts"]:
+                        break
+                    await asyncio.sleep(_POLL_S)
+                yield
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)

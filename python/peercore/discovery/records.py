@@ -1,0 +1,109 @@
+"""What nodes publish about themselves, and how it is found: docs/formats/dht.md."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from peercore import _core, cbor
+from peercore.dht import Dht
+from peercore.identity import Identity, peer_id_of
+
+LIFETIME_S = 1800
+_RENEW_AFTER_S = 240
+_MAX_CAPABILITY_BYTES, _MAX_ADDRESS_BYTES = 5000, 2900
+"""Of their encoded lists, which together fit in a record."""
+
+
+@dataclass(frozen=True)
+class Record:
+    """Where a node is, and what it says that it can do."""
+
+    peer_id: str
+    addresses: list[str]
+    capabilities: list[str]
+
+
+def read_capabilities(capabilities: str | Iterable[str] | None) -> list[str]:
+    """Return each capability once. Raises TypeError or ValueError."""
+    names = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
+    names = list(dict.fromkeys(map(check_capability, names)))
+    if (size := len(cbor.encode(names))) > _MAX_CAPABILITY_BYTES:
+        raise ValueError(f"capabilities take {size} bytes, over the {_MAX_CAPABILITY_BYTES} of a record: name fewer")
+    return names
+
+
+def check_capability(name: object) -> str:
+    """Return `name`. Raises TypeError or ValueError unless it is a text that is not empty."""
+    if not isinstance(name, str):
+        raise TypeError(f"a capability must be a str, got {name!r:.80}")
+    if not name.encode():
+        raise ValueError("a capability must not be empty")
+    return name
+
+
+async def find_record(dht: Dht, peer_id: str) -> Record | None:
+    """Return a peer's newest valid record, or None."""
+    value = await dht.get_signed(_core.dht_record_key(peer_id))
+    if value is None:
+        return None
+    try:
+        body = cbor.decode(_core.dht_entries(value)[0][2])
+    except ValueError:
+        return None
+    fields = [body.get(name) for name in ("addresses", "capabilities")] if isinstance(body, dict) else [None]
+    lists = [field for field in fields if isinstance(field, list) and all(isinstance(each, str) for each in field)]
+    return Record(peer_id, *lists) if len(lists) == 2 else None
+
+
+async def find_providers(dht: Dht, capability: str) -> list[Record]:
+    """Return the records that have a capability. A page only says whose to read, so it may be out of date."""
+
+    async def on_page(key: bytes) -> list[Record | None]:
+        entries = _core.dht_entries(await dht.get_signed(key) or b"")
+        return await asyncio.gather(*(find_record(dht, peer_id_of(owner)) for owner, _, _ in entries))
+
+    pages = await asyncio.gather(*map(on_page, _core.dht_page_keys(capability)))
+    return [record for page in pages for record in page if record and capability in record.capabilities]
+
+
+class Publisher:
+    """Signs and publishes the record of one node, and its entries in provider pages."""
+
+    def __init__(self, dht: Dht, identity: Identity) -> None:
+        self._dht = dht
+        self._key = identity._key
+        self._number = 0
+        self._expires = 0
+        self._body = b""
+
+    async def publish(self, addresses: list[str], capabilities: list[str]) -> None:
+        """Store them on the nodes that lack them. They are signed anew if they have changed or aged."""
+        body, now = _body(addresses, capabilities), time.time()
+        is_new = body != self._body or abs(now + LIFETIME_S - self._expires) >= _RENEW_AFTER_S
+        if is_new:
+            self._body, self._expires = body, int(now) + LIFETIME_S
+            self._number = max(self._number + 1, int(now * 1000))
+        pages = [self._dht.set_signed(*_core.dht_sign_page(self._key, name, self._expires)) for name in capabilities]
+        newest, *_ = await asyncio.gather(self._store_record(), *pages)
+        if is_new and newest is not None:
+            _, number, newest_body = _core.dht_entries(newest)[0]
+            if (number, newest_body) != (self._number, body):  # from an earlier run, whose clock was ahead
+                self._number = number + 1
+                await self._store_record()
+
+    async def withdraw(self, addresses: list[str]) -> None:
+        """Give up the capabilities, by a number so low that a successor with the same identity still wins."""
+        self._body, self._number = _body(addresses, []), self._number + 1
+        await self._store_record()
+
+    async def _store_record(self) -> bytes | None:
+        return await self._dht.set_signed(*_core.dht_sign_record(self._key, self._number, self._expires, self._body))
+
+
+def _body(addresses: list[str], capabilities: list[str]) -> bytes:
+    while len(cbor.encode(addresses)) > _MAX_ADDRESS_BYTES:
+        addresses = addresses[:-1]
+    return cbor.encode({"addresses": addresses, "capabilities": capabilities})
