@@ -24,3 +24,9 @@ require_package(OpenSSL DEBIAN libssl-dev 3.0 COMPONENTS Crypto)
 add_executable(epoll_server cpp/epoll_server.cpp)
 target_link_libraries(epoll_server PRIVATE OpenSSL::Crypto peercore_flags)
 set_target_properties(epoll_server PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")
+
+# Ten thousand DHT nodes, on the unit tests' virtual network.
+add_executable(dht_simulation cpp/dht_simulation.cpp)
+target_include_directories(dht_simulation PRIVATE "${PROJECT_SOURCE_DIR}/tests/cpp")
+target_link_libraries(dht_simulation PRIVATE peercore_dht peercore_flags)
+set_target_properties(dht_simulation PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")

@@ -83,7 +83,7 @@ add_component(node)
 target_link_libraries(peercore_node PUBLIC peercore_net peercore_link PRIVATE peercore_flags)
 
 add_component(dht)
-target_link_libraries(peercore_dht PUBLIC peercore_crypto peercore_net PRIVATE sodium peercore_flags)
+target_link_libraries(peercore_dht PUBLIC peercore_crypto peercore_net PRIVATE peercore_flags)
 target_precompile_headers(peercore_dht REUSE_FROM peercore_base)
 
 # What nearly every source includes is parsed once.

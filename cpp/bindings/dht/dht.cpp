@@ -81,7 +81,8 @@ net::FileDescriptor descriptor_or_raise(int fd) {
 /// Thread safety: the GIL. It is kept while waiting for the thread, which never blocks.
 class DhtHost {
  public:
-  DhtHost(int socket, const dht::Config& config) : ready_(descriptor_or_raise(::eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC))) {
+  DhtHost(int socket, const dht::Config& config)
+      : ready_(descriptor_or_raise(::eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC))) {
     net::FileDescriptor own = descriptor_or_raise(::fcntl(socket, F_DUPFD_CLOEXEC, 0));
     thread_ = value_or_raise(net::LoopThread::start());
     Result<void> listening;
@@ -255,9 +256,9 @@ void register_dht(py::module_& module) {
       .def("take", &DhtHost::take, "Return the (ticket, ok, value) of the finished operations.")
       .def("stats", &DhtHost::stats, "Return a new dict of counters.")
       .def("close", &DhtHost::close, "Close the socket and end the thread.");
-  for (const auto& [name, action] : {std::pair("get", dht::Action::get), std::pair("set", dht::Action::set),
-                                     std::pair("collect", dht::Action::collect),
-                                     std::pair("publish", dht::Action::publish)}) {
+  for (const auto& [name, action] :
+       {std::pair("get", dht::Action::get), std::pair("set", dht::Action::set),
+        std::pair("collect", dht::Action::collect), std::pair("publish", dht::Action::publish)}) {
     host.def(
         name,
         [which = action](DhtHost& self, std::uint64_t ticket, const py::bytes& key, const py::object& value) {

@@ -15,7 +15,8 @@ struct Signature {
   std::size_t arguments;
 };
 // In the order of Method.
-constexpr std::array<Signature, 5> kMethods{{{"ping", 1}, {"store", 3}, {"find_node", 2}, {"find_value", 2}, {"stun", 0}}};
+constexpr std::array<Signature, 5> kMethods{
+    {{"ping", 1}, {"store", 3}, {"find_node", 2}, {"find_value", 2}, {"stun", 0}}};
 
 // RFC 3629. A plain node cannot read a response with other text in it.
 bool is_utf8(std::string_view text) noexcept {

@@ -311,7 +311,7 @@ void Node::send(const Call& call) {
 }
 
 void Node::send(const Endpoint& to, std::string datagram) {
-  outgoing_.push_back({to, seal_ ? seal_->close(datagram, tokens_.next()) : std::move(datagram)});
+  outgoing_.push_back({to, seal_ ? seal_->close(datagram) : std::move(datagram)});
   ++counters_.datagrams_sent;
   counters_.bytes_sent += outgoing_.back().bytes.size();
 }

@@ -60,7 +60,8 @@ bool ValueStore::merge(const SignedValue& value, const Endpoint& source, Time no
       if (!value.verify(entry) || (held == items_.end() && !make_room_in_page(value.key, source.address()))) {
         break;  // so that one datagram wastes one signature check at most
       }
-      Item item{std::string(value.header), std::string(entry.bytes), entry.number, now.monotonic + lifetime, {}, source};
+      Item item{
+          std::string(value.header), std::string(entry.bytes), entry.number, now.monotonic + lifetime, {}, source};
       if (insert(slot, std::move(item))) {
         has_any = true;
         if (const auto plain = items_.find({value.key, {}}); plain != items_.end()) {

@@ -100,6 +100,7 @@ _PARTS = {
     "registry": "Show the agents in a registry's file or a node's export.",
     "node": "Run a node, ping another one, or send it something.",
     "onion": "Be an onion relay, or send a message over relays.",
+    "dht": "Be a node of a DHT, read and write it, or find nodes.",
     "status": "Show how a running service is.",
 }
 

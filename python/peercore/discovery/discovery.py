@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from peercore.base.logs import get_logger
+from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
 from peercore.dht import Dht
 from peercore.discovery import records
 from peercore.discovery.lan import on_lan
 from peercore.discovery.records import Record
 from peercore.discovery.seeds import load_seeds
-from peercore.node import Node, Protocol
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
     from peercore.registry.distributed import DistributedRegistry
@@ -76,6 +79,7 @@ class Discovery(Protocol):
         self._lan = lan
         self._publisher = records.Publisher(self.dht, node.identity)
         self._addresses: list[str] = []
+        self._services: dict[str, str] = {}
         self._exit = AsyncExitStack()
         self._counters = dict.fromkeys(("searches", "peers_found", "peers_not_found", "publications"), 0)
 
@@ -114,6 +118,8 @@ class Discovery(Protocol):
         self._counters["searches"] += 1
         entries = self._registry.find_by_capability(capability) if self._registry is not None else []
         found = {entry.entity_id: Record(entry.entity_id, [], list(entry.capabilities)) for entry in entries}
+        for entry in entries:
+            self._add_service(entry.entity_id, entry.endpoint)
         for record in in_dht:
             known = found.get(record.peer_id, record).capabilities
             found[record.peer_id] = Record(record.peer_id, record.addresses, _unique(known + record.capabilities))
@@ -137,6 +143,14 @@ class Discovery(Protocol):
     def _registered(self, peer_id: str) -> list[str]:
         entry = self._registry.get_entry(peer_id) if self._registry is not None else None
         return [entry.endpoint] if entry is not None and entry.endpoint else []
+
+    def _add_service(self, name: str, url: str) -> None:
+        """Make a v1.2 service a peer, unless the application has. Never a node: HTTP would not prove its id."""
+        if scheme_of(url) in HTTP_SCHEMES and not re.fullmatch("[0-9a-f]{64}", name):
+            if self.node.peers.get(name) in (None, self._services.get(name)) and self._services.get(name) != url:
+                with suppress(ValueError):
+                    self.node.add_peer(name, url)
+                    self._services[name] = self.node.peers[name]
 
     def _state(self) -> tuple[list[str], list[str], int]:
         """Return the addresses and capabilities to publish, and what else calls for publishing when it changes."""

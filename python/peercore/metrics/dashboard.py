@@ -37,6 +37,8 @@ _SHOWN = {
         "peers_given_up_total",
     ),
     "onion": ("packets_sent_total", "packets_lost_total", "refused_total"),
+    "dht": ("contacts", "datagrams_total", "stored_bytes"),
+    "discovery": ("peer_lookups_total",),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
 """Component -> its metrics that are worth a look every day."""

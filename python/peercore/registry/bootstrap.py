@@ -4,6 +4,7 @@
 peer is ``{"node_id": "node-b", "endpoint": "http://host-b:8000"}`` (other keys are ignored).
 `PEERCORE_BOOTSTRAP_PEERS`: the same in one line, ``node-b@http://host-b:8000,node-c@http://host-c:8000``.
 Semicolons, blanks and line ends separate peers as commas do.
+The file may also be v1.2's `bootstrap_nodes.json`, which names seeds for `peercore.discovery` and no peers.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from peercore.registry import json_text
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
 PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"
+STACK_LISTS = ("bootstrap_servers", "local_bootstrap")
+"""Of `bootstrap_nodes.json`."""
 
 MAX_FILE_BYTES = 2**20
 MAX_PEERS = 10_000
@@ -48,13 +51,18 @@ def load_bootstrap(environ: Mapping[str, str] = os.environ) -> list[BootstrapPee
     a run. Raises BootstrapError for anything that is not as described above, and if the file cannot be read.
     """
     peers = parse_peers(environ.get(PEERS_VARIABLE, ""))
-    path = os.path.expanduser(_unquoted(environ.get(FILE_VARIABLE, "")))
+    path = file_in(environ)
     named = {peer.node_id for peer in peers}
     return [*peers, *(peer for peer in (read_peers(path) if path else []) if peer.node_id not in named)]
 
 
-def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
-    """Return the peers of a JSON file, each node once, in order. Raises BootstrapError."""
+def file_in(environ: Mapping[str, str]) -> str:
+    """Return the path in `PEERCORE_BOOTSTRAP_FILE`, or an empty string."""
+    return os.path.expanduser(_unquoted(environ.get(FILE_VARIABLE, "")))
+
+
+def read_document(path: str | os.PathLike[str]) -> tuple[Any, str]:
+    """Return a JSON file's value and text. Raises BootstrapError."""
     source = str(path)
     try:
         with Path(path).open("rb") as file:
@@ -65,9 +73,22 @@ def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
         raise BootstrapError(f"{source}: longer than {MAX_FILE_BYTES} bytes")
     try:
         text = json_text.decode(data)
-        document = json.loads(text, object_pairs_hook=_without_repeated_keys)
+        return json.loads(text, object_pairs_hook=_without_repeated_keys), text
     except (ValueError, RecursionError) as error:
         raise BootstrapError(f"{source}: not JSON: {json_text.syntax_error(error)}") from None
+
+
+def has_peers(document: Any) -> bool:
+    """Return False for v1.2's `bootstrap_nodes.json`."""
+    return not isinstance(document, dict) or "peers" in document or document.keys().isdisjoint(STACK_LISTS)
+
+
+def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
+    """Return the peers of a JSON file, each node once, in order. Raises BootstrapError."""
+    source = str(path)
+    document, text = read_document(path)
+    if not has_peers(document):
+        return []
     entries, where = (document.get("peers"), "peers") if isinstance(document, dict) else (document, "")
     if not isinstance(entries, list):
         raise BootstrapError(f"{source}: a list of peers, or an object with a list `peers`, is expected")

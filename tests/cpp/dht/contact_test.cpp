@@ -18,7 +18,8 @@ TEST(Endpoint, AMappedAddressIsItsIpv4Address) {
 }
 
 TEST(Endpoint, KnowsWhichAddressesArePublic) {
-  for (const char* host : {"127.9.9.9", "10.0.0.1", "172.31.0.1", "192.168.1.1", "100.64.0.1", "::1", "fd00::1", "fe80::1"}) {
+  for (const char* host :
+       {"127.9.9.9", "10.0.0.1", "172.31.0.1", "192.168.1.1", "100.64.0.1", "::1", "fd00::1", "fe80::1"}) {
     EXPECT_TRUE(host_at(host).is_unicast() && !host_at(host).is_public()) << host;
   }
   for (const char* host : {"172.32.0.1", "192.0.2.1", "100.128.0.1", "2001:db8::1"}) {

@@ -19,8 +19,9 @@ TEST(Message, WritesAndReadsThePingOfThePackage) {
 
 TEST(Message, EveryTruncationIsMalformed) {
   const std::vector<Contact> contacts{{{1}, Network::endpoint(1)}, {{2}, *Endpoint::parse("::1", 9)}};
-  for (const std::string& whole : {write_request({{}, Method::store, {}, {}, text("v")}), write_request({{}, Method::stun, {}, {}, {}}),
-                                   write_contacts({}, contacts), write_value({}, text("v")), write_id({}, {})}) {
+  for (const std::string& whole :
+       {write_request({{}, Method::store, {}, {}, text("v")}), write_request({{}, Method::stun, {}, {}, {}}),
+        write_contacts({}, contacts), write_value({}, text("v")), write_id({}, {})}) {
     EXPECT_NE(parse_datagram(whole).index(), 0U);
     for (std::size_t size = 0; size < whole.size(); ++size) {
       EXPECT_EQ(parse_datagram(whole.substr(0, size)).index(), 0U) << size;

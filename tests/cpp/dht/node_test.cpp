@@ -44,7 +44,8 @@ TEST(DhtNode, JoinsThroughASeedThatComesLaterOrRestarts) {
   for (int start = 0; start < 2; ++start) {
     network.start({}, 1);
     network.run(Seconds(70));
-    EXPECT_EQ(network.node(0).table().closest({}, 9), (std::vector<Contact>{{network.node(1).id(), Network::endpoint(1)}}));
+    EXPECT_EQ(network.node(0).table().closest({}, 9),
+              (std::vector<Contact>{{network.node(1).id(), Network::endpoint(1)}}));
     EXPECT_EQ(network.node(1).table().size(), 1U);
   }
 }

@@ -58,7 +58,8 @@ TEST(Operations, OneHonestHolderIsEnough) {
   for (const std::size_t honest : std::span(holders).subspan(1)) {
     network.tamper = [&](std::size_t from, Datagram& datagram) {
       const auto message = parse_datagram(datagram.bytes);
-      if (const auto* response = std::get_if<Response>(&message); response && !response->value.empty() && from != honest) {
+      if (const auto* response = std::get_if<Response>(&message);
+          response && !response->value.empty() && from != honest) {
         datagram.bytes = write_value(response->token, lies[from % lies.size()]);
       }
     };

@@ -8,7 +8,8 @@ namespace peercore::dht::testing {
 namespace {
 
 TEST(Record, AnyChangedByteInvalidatesIt) {
-  for (const std::string& value : {sign_record(key_pair(1), 7, kEpoch, "body"), sign_page(key_pair(1), "ocr", kEpoch)}) {
+  for (const std::string& value :
+       {sign_record(key_pair(1), 7, kEpoch, "body"), sign_page(key_pair(1), "ocr", kEpoch)}) {
     const auto parsed = SignedValue::parse(value);
     ASSERT_TRUE(parsed && parsed->verify(parsed->entries[0]));
     for (std::size_t i = 0; i < value.size(); ++i) {

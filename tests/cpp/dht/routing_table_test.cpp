@@ -51,7 +51,8 @@ TEST(RoutingTable, AnIdAndAnEndpointOccurOnce) {
 }
 
 TEST(RoutingTable, OnlyPublicSubnetsAreLimited) {
-  for (const auto& [host, expected] : {std::pair("203.0.113.7", 10U), {"2001:db8::1", 10U}, {"10.0.0.1", 48U}, {"::1", 48U}}) {
+  for (const auto& [host, expected] :
+       {std::pair("203.0.113.7", 10U), {"2001:db8::1", 10U}, {"10.0.0.1", 48U}, {"::1", 48U}}) {
     RoutingTable table({}, 20, 2);
     for (std::uint8_t i = 0; i < 48; ++i) {
       table.seen({{static_cast<std::uint8_t>(0x80 >> (i / 6)), i}, *Endpoint::parse(host, i + 1)}, {});

@@ -11,7 +11,7 @@ TEST(Seal, OpensOnceAndOnlyWithTheKey) {
   crypto::Secret key, other;
   other.bytes[0] = 1;
   Seal seal(key, {});
-  const std::string sealed = seal.close("a datagram", {1});
+  const std::string sealed = seal.close("a datagram");
   EXPECT_EQ(sealed.find("datagram"), std::string::npos);
   EXPECT_FALSE(Seal(other, {}).open(sealed));
   for (std::size_t i = 0; i < sealed.size(); ++i) {

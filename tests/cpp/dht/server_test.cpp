@@ -6,8 +6,8 @@
 
 #include <future>
 
-#include "peercore/net/loop_thread.hpp"
 #include "dht/network.hpp"
+#include "peercore/net/loop_thread.hpp"
 
 namespace peercore::dht::testing {
 namespace {

@@ -37,9 +37,9 @@ TEST(ValueStore, ARecordYieldsOnlyToItsOwnersNewerOne) {
   EXPECT_TRUE(store.put(key, record_numbered(5), {}, kStart));
   std::string forged = record_numbered(9);
   forged.back() ^= 1;
-  for (const std::string& other : {text("plain"), record_numbered(4), record_numbered(9, 2), forged,
-                                   sign_record(key_pair(1), 9, kEpoch, "expired"),
-                                   sign_record(key_pair(1), 9, kEpoch + 90'000, "too long")}) {
+  for (const std::string& other :
+       {text("plain"), record_numbered(4), record_numbered(9, 2), forged,
+        sign_record(key_pair(1), 9, kEpoch, "expired"), sign_record(key_pair(1), 9, kEpoch + 90'000, "too long")}) {
     EXPECT_FALSE(store.put(key, other, {}, kStart));
   }
   EXPECT_EQ(store.get(key, {}), record_numbered(5));

@@ -52,7 +52,7 @@ class Calls {
 
  private:
   std::deque<Call> waiting_;
-  std::unordered_map<std::uint64_t, Call> sent_;                        ///< by the beginning of the token
+  std::unordered_map<std::uint64_t, Call> sent_;                         ///< by the beginning of the token
   std::array<std::deque<std::pair<Seconds, std::uint64_t>>, 3> stages_;  ///< deadlines, in order
   std::uint64_t burst_ = 0;
   std::size_t unanswered_ = 0;  ///< of this burst

@@ -30,7 +30,7 @@ class Lookup {
   struct Candidate {
     Contact contact;
     State state = State::unasked;
-    std::uint16_t hops = 1;   ///< 1 from the own table, else one more than the node that named it
+    std::uint16_t hops = 1;  ///< 1 from the own table, else one more than the node that named it
   };
 
   explicit Lookup(const Id& target) : target_(target) {}

@@ -13,12 +13,12 @@ namespace peercore::dht {
 /// Encrypts the datagrams of a private DHT with XChaCha20-Poly1305: docs/formats/dht.md. Not thread-safe.
 class Seal {
  public:
-  static constexpr std::size_t kOverheadBytes = 38;
+  static constexpr std::size_t kOverheadBytes = 42;
 
   Seal(const crypto::Secret& network_key, const crypto::HashKey& hash_key);
 
-  /// `nonce` must be random.
-  [[nodiscard]] std::string close(std::string_view datagram, const Token& nonce) const;
+  /// Empty if the system has no entropy.
+  [[nodiscard]] std::string close(std::string_view datagram) const;
   /// nullopt without the same key, and for a repeat of a recent datagram.
   [[nodiscard]] std::optional<std::string> open(std::string_view sealed);
 
