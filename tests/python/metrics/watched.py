@@ -10,6 +10,7 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.discovery import Discovery
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
@@ -34,6 +35,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         await pool.get("b", "/")
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
+        discovery = await Discovery(node, "udp://127.0.0.1:0", []).__aenter__()
         await cluster.start()
         await hops.start()
         with Relay() as relay:
@@ -51,7 +53,9 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "hops": hops,
                 "node": node,
                 "relay": relay,
+                "discovery": discovery,
             }
+        await discovery.__aexit__()
         await hops.stop()
         await cluster.stop()
         await pool.stop()

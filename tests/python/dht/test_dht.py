@@ -1,0 +1,188 @@
+"""`Dht` on real sockets, beside the `kademlia` package. The protocol's logic is tested in tests/cpp/dht."""
+
+import asyncio
+import ctypes
+import logging
+import os
+import re
+import select
+import socket
+import sys
+import threading
+from typing import Any
+
+import pytest
+import umsgpack
+from dht_nodes import ANY_PORT, network
+from waiting import until
+
+from benchmarks.namespaces import hosts
+from peercore.dht import Dht
+
+VALUES = [0, -1, -(2**63), 2**64 - 1, 1.0, float("inf"), True, False, "", "grün 🌍", "x" * 8137, b"", b"\xff" * 8137]
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize("seed", ["ours", "plain"])
+async def test_values_keep_their_type_both_ways_whoever_seeds(host: str, seed: str) -> None:
+    async with network() as net:
+        await getattr(net, seed)(host)
+        plain, ours = await net.plain(host), await net.ours(host)
+        for index, value in enumerate(VALUES):
+            assert await ours.set(index, value)
+            assert await plain.set(b"%d!" % index, value)
+            for read in (await plain.get(index), await ours.get(b"%d!" % index)):
+                assert (read, type(read)) == (value, type(value))
+        assert await ours.get("missing") is None
+
+
+async def test_every_node_of_a_mixed_network_reads_what_any_wrote() -> None:
+    async with network() as net:
+        nodes = [await (net.plain() if index % 3 == 1 else net.ours()) for index in range(36)]
+        assert all([await node.set(index, index) for index, node in enumerate(nodes[:6])])
+        await nodes[0].stop()
+        for node in nodes[1:]:
+            assert await node.get(5) == 5
+
+
+def test_one_socket_serves_ipv4_and_ipv6(namespaces: None) -> None:
+    code = """
+import asyncio
+from peercore.dht import Dht
+async def main():
+    async with Dht("udp://[::]:8468") as seed, Dht("udp://0.0.0.0:0", "localhost:8468") as four:
+        async with Dht("udp://[::1]:0", seed.address) as six:
+            assert await four.set("k", 4) and await six.get("k") == 4
+asyncio.run(main())
+"""
+    with hosts(1) as (host,):
+        host.run(f"{sys.executable} -W error -", code)
+
+
+async def test_it_responds_while_python_holds_the_gil() -> None:
+    async with network() as net:
+        asker = net.socket((await net.ours()).address)
+        libc, ping = ctypes.PyDLL(None), b"\0" + bytes(20) + umsgpack.packb(["stun", []])  # PyDLL keeps the GIL
+        wanted = (ctypes.c_int * 2)(asker.raw.fileno(), select.POLLIN)
+        libc.send(asker.raw.fileno(), ping, len(ping), 0)
+        assert libc.poll(wanted, 1, 60_000) == 1
+        assert umsgpack.unpackb(asker.raw.recv(99)[21:]) == list(asker.raw.getsockname())
+
+
+async def test_a_large_response_waits_until_the_asker_has_answered() -> None:
+    async with network() as net:
+        node = await net.ours()
+        asker = net.socket(node.address)
+        assert net.socket(node.address).call("store", asker.id, bytes(20), "x" * 8000) is True
+        sent = asker.ask("find_value", asker.id, bytes(20))
+        ping = asker.raw.recv(9000)
+        assert len(ping) <= 3 * sent
+        assert asker.call("stun") == list(asker.raw.getsockname())
+        assert node.get_stats()["contacts"] == 0
+        asker.raw.send(b"\1" + ping[1:21] + umsgpack.packb(asker.id))
+        while (response := asker.raw.recv(9000))[0] == 0:
+            pass
+        assert umsgpack.unpackb(response[21:]) == {"value": "x" * 8000}
+        assert node.get_stats()["contacts"] == 1
+
+
+async def test_a_flood_is_held_to_16_mb_and_junk_is_counted() -> None:
+    async with network() as net:
+        node = await net.ours()
+        await (await net.ours()).set("honest", 1)
+        flood = net.socket(node.address, "127.0.0.2")
+        for _ in range(2200):
+            assert flood.call("store", flood.id, os.urandom(20), bytes(8000)) is True
+        for junk in (b"", b"\0" * 22, b"\1" * 21 + b"\xdd" * 5, b"\0" * 21 + b"\x91" * 60_000):
+            flood.raw.send(junk)
+        flood.call("stun")
+        stats = node.get_stats()
+        assert 15_900_000 < stats["stored_bytes"] < 16_001_000
+        assert stats["malformed"] == 4
+        assert await node.get("honest") == 1
+
+
+async def test_dead_seeds_do_no_harm(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    over, real = threading.Event(), socket.getaddrinfo
+
+    def look_up(host: str, *arguments: Any, **options: Any) -> Any:
+        if host == "slow":
+            over.wait(60)
+        return real("127.0.0.1", *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    async with network() as net:
+        seed = await net.ours()
+        mute = f"udp://127.0.0.1:{net.socket(seed.address).raw.getsockname()[1]}"
+        async with Dht(ANY_PORT, [mute, "udp://slow:1", seed.address.replace("127.0.0.1", "seed")]) as node:
+            assert await node.set("k", 1)
+        over.set()
+        assert not caplog.records
+        async with Dht(ANY_PORT, mute) as alone:
+            assert await alone.set("k", 1) is False
+    assert [(record.levelno, mute in record.getMessage()) for record in caplog.records] == [(logging.WARNING, True)]
+
+
+async def test_a_thousand_calls_at_once_and_cancelled_ones() -> None:
+    async with network() as net:
+        nodes = [await net.ours() for _ in range(4)]
+        cancelled = [asyncio.ensure_future(nodes[1].get(index)) for index in range(100)]
+        await asyncio.sleep(0)
+        for call in cancelled:
+            call.cancel()
+        assert all(await asyncio.gather(*(nodes[1].set(index, index) for index in range(1000))))
+        late = await net.ours()
+        await until(lambda: late.get_stats()["values"] == 1000)
+
+
+async def test_stopping_fails_waiting_calls_and_frees_the_port() -> None:
+    async with network() as net:
+        seed, node = await net.ours(), await net.ours()
+        with pytest.raises(OSError, match=f"cannot listen on {node.address}"):
+            await Dht(node.address).start()
+        await seed.stop()
+        waiting = asyncio.ensure_future(node.get("k"))
+        await asyncio.sleep(0)
+        await node.stop()
+        for call in (waiting, node.get("k")):
+            with pytest.raises(RuntimeError, match="stopped|not running"):
+                await call
+        async with Dht(node.address) as again:
+            assert again.address == node.address
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+async def test_a_forked_child_gets_an_error_and_leaves_the_parent_alone() -> None:
+    async with network() as net:
+        node = await net.ours()
+        if (child := os.fork()) == 0:
+            try:
+                node.get_stats()
+            except RuntimeError:
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+        assert await (await net.ours()).set("k", 1)
+
+
+@pytest.mark.parametrize(
+    ("value", "error", "text"),
+    [
+        (None, TypeError, "not NoneType"),
+        ({}, TypeError, "not dict"),
+        (2**64, ValueError, "64 bits"),
+        ("ü" * 4069, ValueError, "8137 bytes, got 8138"),
+        ("\ud800", ValueError, "surrogate"),
+    ],
+)
+async def test_a_value_that_the_wire_cannot_carry_is_refused(value: Any, error: type[Exception], text: str) -> None:
+    async with Dht(ANY_PORT) as node:
+        with pytest.raises(error, match=text):
+            await node.set("k", value)
+
+
+@pytest.mark.parametrize("seed", ["", "host", "udp://host:0", "udp://host:65536", "tcp://host:1", "udp://host:1/x", "::1"])
+def test_a_malformed_seed_is_named(seed: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(f"must be udp://host:port, got {seed!r}")):
+        Dht(ANY_PORT, [seed])

@@ -1,0 +1,43 @@
+"""Two hosts, with every default: mDNS, and listening on 0.0.0.0."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from benchmarks.namespaces import NEAR, pair
+
+AGENT = """
+import asyncio, json, sys
+from peercore import Identity, Node
+from peercore.discovery import Discovery
+
+async def main():
+    async with Node(Identity.create(), "tcp://0.0.0.0:7400", network_key={key!r}) as node:
+        node.on("hello", lambda message: "hi")
+        async with Discovery(node, capabilities=["ocr"], lan=True) as discovery:
+            if sys.argv[1] == "wait":
+                print(flush=True)
+                await asyncio.to_thread(sys.stdin.read)
+                return
+            while not (found := await discovery.find("ocr")):
+                await asyncio.sleep(0.1)
+            print(json.dumps([found[0].addresses, await node.request(found[0].peer_id, "hello")]))
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("key", [None, pytest.param(b"k" * 32, marks=pytest.mark.slow)])
+def test_nodes_on_a_lan_find_each_other_without_a_seed(namespaces: None, key: bytes | None) -> None:
+    command = [sys.executable, "-W", "error", "-c", AGENT.format(key=key)]
+    with (
+        pair() as (near, far),
+        subprocess.Popen(near.command(*command, "wait"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first,
+    ):
+        assert first.stdout is not None
+        assert first.stdout.readline()
+        second = subprocess.run(far.command(*command, "find"), capture_output=True, text=True, timeout=60)
+    assert (second.stderr, first.returncode) == ("", 0)
+    assert json.loads(second.stdout) == [[f"tcp://{NEAR}:7400", "tcp://127.0.0.1:7400"], "hi"]
