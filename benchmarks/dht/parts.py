@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import select
@@ -102,8 +103,7 @@ def find_node_rows(bench: Bench) -> list[Row]:
         if (child := os.fork()) == 0:
             _ask(port, ids, sockets, rounds)
         start = process_time_ns()
-        _, status = await bench.loop.run_in_executor(None, os.waitpid, child, 0)
-        if status:
+        if (await asyncio.to_thread(os.waitpid, child, 0))[1]:
             raise ResultsDiffer("a response was missing, or had fewer than 20 contacts")
         return (process_time_ns() - start) / (rounds * _ASKERS) / 1000
 

@@ -81,6 +81,10 @@ class Run {
       return;
     }
     const Datagram asked = asked_[asked_.size() - 1 - in_.below(32) % asked_.size()];
+    if (in_.below(8) == 0) {
+      node_.on_refused(std::string_view(asked.bytes).substr(0, in_.byte()), now());
+      return;
+    }
     const Request request = std::get<Request>(parse_datagram(asked.bytes));
     std::vector<Contact> contacts(in_.below(8));
     std::generate(contacts.begin(), contacts.end(), [&] { return contact(); });

@@ -158,6 +158,12 @@ class Reader {
   bool ok_ = true;
 };
 
+Token token_in(std::string_view datagram) noexcept {
+  Token token{};
+  std::memcpy(token.data(), datagram.data() + 1, token.size());
+  return token;
+}
+
 bool read_request(Reader& in, Request& request) {
   const auto name = in.array() == 2 ? in.get<Text>() : std::nullopt;
   const std::uint64_t count = in.array();
@@ -302,8 +308,7 @@ std::variant<std::monostate, Request, Response> parse_datagram(std::string_view 
   if (datagram.size() <= kHeaderBytes) {
     return {};
   }
-  Token token{};
-  std::memcpy(token.data(), datagram.data() + 1, token.size());
+  const Token token = token_in(datagram);
   Reader in(datagram.substr(kHeaderBytes));
   if (Request request; datagram[0] == kRequest && read_request(in, request)) {
     request.token = token;
@@ -314,6 +319,10 @@ std::variant<std::monostate, Request, Response> parse_datagram(std::string_view 
     return response;
   }
   return {};
+}
+
+std::optional<Token> request_token(std::string_view datagram) {
+  return datagram.size() >= kHeaderBytes && datagram[0] == kRequest ? std::optional(token_in(datagram)) : std::nullopt;
 }
 
 std::string write_request(const Request& request) {

@@ -8,6 +8,7 @@ namespace peercore::dht {
 namespace {
 
 constexpr Seconds kNever{std::numeric_limits<double>::infinity()};
+constexpr Seconds kFirstSeedRetry{0.25};
 constexpr Seconds kMaintenanceInterval{60};
 constexpr std::size_t kChecksPerMaintenance = 8;
 constexpr std::uint64_t kMaintenancesPerAging = 5;
@@ -70,6 +71,21 @@ void Node::on_datagram(const Endpoint& from, std::string_view bytes, Time now) {
     on_response(from, std::get<Response>(message));
   }
   flush();
+}
+
+void Node::on_refused(std::string_view quoted, Time now) {
+  now_ = now;
+  const std::string opened = seal_ ? seal_->open(quoted).value_or("") : "";
+  const auto token = request_token(seal_ ? opened : quoted);
+  if (const Call* found = token ? calls_.find(*token) : nullptr) {
+    Call call = calls_.take(*found);
+    for (const Call::Stage stage : {Call::Stage::late, Call::Stage::failed}) {
+      if (std::exchange(call.stage, stage) < stage) {
+        on_overdue(call);
+      }
+    }
+    flush();
+  }
 }
 
 void Node::on_request(const Endpoint& from, const Request& request, std::size_t bytes) {
@@ -190,11 +206,7 @@ void Node::admit(const Contact& contact) {
 
 void Node::on_overdue(const Call& call) {
   const Endpoint& at = call.to.endpoint;
-  if (call.stage == Call::Stage::failed) {
-    ++counters_.timeouts;
-  } else if (call.method != Method::store || call.stage == Call::Stage::slow) {
-    send(call);  // but no store that its caller may already have followed with a newer value
-  }
+  counters_.timeouts += call.stage == Call::Stage::failed ? 1 : 0;
   if (call.stage == Call::Stage::late) {
     silent_.put(at) = true;
     on_seed(at, false);
@@ -237,12 +249,16 @@ void Node::on_seed(const Endpoint& endpoint, bool alive) {
 void Node::tick(Time now) {
   now_ = now;
   while (const auto overdue = calls_.next_overdue(now.monotonic)) {
+    // A late store is not repeated: its caller may go on to store a newer value.
+    if (overdue->stage <= (overdue->method == Method::store ? Call::Stage::slow : Call::Stage::late)) {
+      send(*overdue);
+    }
     on_overdue(*overdue);
   }
   std::erase_if(seeds_, [&](const Seed& seed) { return seed.until <= now.monotonic; });
   for (Seed& seed : seeds_) {
     if (seed.next_ping <= now.monotonic) {
-      seed.backoff = std::clamp(2 * seed.backoff, Seconds(2), kMaintenanceInterval);
+      seed.backoff = std::clamp(2 * seed.backoff, kFirstSeedRetry, kMaintenanceInterval);
       seed.next_ping = now.monotonic + seed.backoff;
       ask({{{}, seed.endpoint}, Method::ping, {}, {}});
     }

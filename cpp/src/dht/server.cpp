@@ -1,10 +1,12 @@
 #include "peercore/dht/server.hpp"
 
+#include <linux/errqueue.h>
 #include <netinet/in.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <utility>
 
 namespace peercore::dht {
@@ -48,6 +50,7 @@ struct Server::Buffers {
   std::array<iovec, kBatch> pieces;
   std::array<SocketAddress, kBatch> addresses;
   std::array<std::array<char, kDatagramBytes>, kBatch> received;
+  alignas(cmsghdr) std::array<std::array<char, 128>, kBatch> errors;
 
   void point(std::size_t i, char* bytes, std::size_t size) {
     pieces[i] = {bytes, size};
@@ -56,6 +59,28 @@ struct Server::Buffers {
     headers[i].msg_hdr.msg_namelen = sizeof(SocketAddress);
     headers[i].msg_hdr.msg_iov = &pieces[i];
     headers[i].msg_hdr.msg_iovlen = 1;
+  }
+
+  std::size_t receive(int socket, int flags) {
+    for (std::size_t i = 0; i < kBatch; ++i) {
+      point(i, received[i].data(), kDatagramBytes);
+      if (flags == MSG_ERRQUEUE) {
+        headers[i].msg_hdr.msg_control = errors[i].data();
+        headers[i].msg_hdr.msg_controllen = errors[i].size();
+      }
+    }
+    return static_cast<std::size_t>(std::max(0, ::recvmmsg(socket, headers.data(), kBatch, flags | MSG_DONTWAIT, nullptr)));
+  }
+
+  [[nodiscard]] std::string_view datagram(std::size_t i) const { return {received[i].data(), headers[i].msg_len}; }
+
+  // Other errors, such as a smaller MTU on the path, say nothing about the node.
+  [[nodiscard]] bool says_unreachable(std::size_t i) const {
+    sock_extended_err error{};
+    if (headers[i].msg_hdr.msg_controllen >= CMSG_LEN(sizeof error)) {
+      std::memcpy(&error, &errors[i][CMSG_LEN(0)], sizeof error);
+    }
+    return error.ee_errno == ECONNREFUSED || error.ee_errno == EHOSTUNREACH;
   }
 };
 
@@ -73,6 +98,12 @@ Server::~Server() {
 }
 
 Result<void> Server::listen() {
+  // ICMP errors tell at once of a node that has ended.
+  const int on = 1;
+  ::setsockopt(socket_.get(), IPPROTO_IP, IP_RECVERR, &on, sizeof on);
+  if (ipv6_) {
+    ::setsockopt(socket_.get(), IPPROTO_IPV6, IPV6_RECVERR, &on, sizeof on);
+  }
   perform();
   return loop_.poller().add(socket_.get(), EPOLLIN, *this);
 }
@@ -87,15 +118,18 @@ void Server::start(Command command) {
   perform();
 }
 
-void Server::on_ready(std::uint32_t /*events*/) {
-  Buffers& in = *buffers_;
-  for (std::size_t i = 0; i < kBatch; ++i) {
-    in.point(i, in.received[i].data(), kDatagramBytes);
-  }
-  const int count = ::recvmmsg(socket_.get(), in.headers.data(), kBatch, MSG_DONTWAIT, nullptr);
+void Server::on_ready(std::uint32_t events) {
   const Time time = now();
-  for (std::size_t i = 0; std::cmp_less(i, count); ++i) {
-    node_.on_datagram(endpoint_of(in.addresses[i], ipv6_), {in.received[i].data(), in.headers[i].msg_len}, time);
+  Buffers& in = *buffers_;
+  if ((events & EPOLLERR) != 0) {
+    for (std::size_t i = 0, count = in.receive(socket_.get(), MSG_ERRQUEUE); i < count; ++i) {
+      if (in.says_unreachable(i)) {
+        node_.on_refused(in.datagram(i), time);
+      }
+    }
+  }
+  for (std::size_t i = 0, count = in.receive(socket_.get(), 0); i < count; ++i) {
+    node_.on_datagram(endpoint_of(in.addresses[i], ipv6_), in.datagram(i), time);
   }
   perform();
 }
@@ -107,14 +141,18 @@ void Server::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
 
 void Server::perform() {
   std::vector<Datagram>& outgoing = node_.outgoing();
-  for (std::size_t at = 0; at < outgoing.size();) {
+  for (std::size_t at = 0, failures = 0; at < outgoing.size();) {
     const std::size_t count = std::min(kBatch, outgoing.size() - at);
     for (std::size_t i = 0; i < count; ++i) {
       buffers_->addresses[i] = address_of(outgoing[at + i].to, ipv6_);
       buffers_->point(i, outgoing[at + i].bytes.data(), outgoing[at + i].bytes.size());
     }
     const int sent = ::sendmmsg(socket_.get(), buffers_->headers.data(), static_cast<unsigned>(count), MSG_DONTWAIT);
-    at += static_cast<std::size_t>(std::max(sent, 1));  // one that cannot be sent is lost, as on the way
+    // A failure may only report an ICMP error for an earlier datagram. After the second it is lost, as on the way.
+    if (sent > 0 || ++failures == 2) {
+      at += static_cast<std::size_t>(std::max(sent, 1));
+      failures = 0;
+    }
   }
   outgoing.clear();
   if (!node_.outcomes().empty()) {

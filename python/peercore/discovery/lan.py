@@ -28,7 +28,9 @@ async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[No
         from zeroconf import InterfaceChoice, IPVersion, ServiceStateChange
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-    mesh = "peercore" if network_key is None else "pc-" + hmac.digest(network_key, b"peercore mdns", "sha256").hex()[:12]
+    mesh = (
+        "peercore" if network_key is None else "pc-" + hmac.digest(network_key, b"peercore mdns", "sha256").hex()[:12]
+    )
     service, label = f"_{mesh}._udp.local.", secrets.token_hex(8)
     own = read_address("listen", dht.address)
     hosts = [read_address("listen", address).host for address in advertised([dht.address])]

@@ -50,4 +50,7 @@ def _in_file(path: str) -> Iterator[tuple[str, Any]]:
             logger.warning("Seeds are skipped: %s: %s must be a list, not %s", path, name, type(entries).__name__)
             continue
         for index, entry in enumerate(entries):
-            yield f"{path}: {name}[{index}].dht_endpoint", entry.get("dht_endpoint") if isinstance(entry, dict) else None
+            yield (
+                f"{path}: {name}[{index}].dht_endpoint",
+                entry.get("dht_endpoint") if isinstance(entry, dict) else None,
+            )

@@ -406,7 +406,9 @@ COMPONENTS = {
                 {"datagrams_sent": "sent", "datagrams_received": "received"},
                 "direction",
             ),
-            Metric("bytes_total", "Bytes in datagrams.", {"bytes_sent": "sent", "bytes_received": "received"}, "direction"),
+            Metric(
+                "bytes_total", "Bytes in datagrams.", {"bytes_sent": "sent", "bytes_received": "received"}, "direction"
+            ),
             Metric("malformed_total", "Datagrams dropped as malformed, or as a stranger's.", "malformed"),
             Metric("stores_refused_total", "Stores refused for lack of room, or to keep a record.", "stores_refused"),
             Metric("lookups_total", "Lookups begun.", "lookups"),

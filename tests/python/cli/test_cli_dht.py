@@ -20,7 +20,7 @@ async def test_the_commands_share_a_network_with_programs(tmp_path: Path) -> Non
         done = await asyncio.to_thread(subprocess.run, command, env=environ, capture_output=True, text=True)
         return done.returncode, done.stdout + done.stderr
 
-    with subprocess.Popen([*DHT, "serve", "--listen", ANY_PORT], stdout=subprocess.PIPE) as serve:
+    with subprocess.Popen([*DHT, "serve", "--listen", ANY_PORT], stdout=subprocess.PIPE) as serve:  # noqa: ASYNC220
         try:
             assert serve.stdout is not None
             async with network() as net:

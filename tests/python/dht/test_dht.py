@@ -9,6 +9,7 @@ import select
 import socket
 import sys
 import threading
+from functools import partial
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from waiting import until
 
 from benchmarks.namespaces import hosts
 from peercore.dht import Dht
+from peercore.dht.addresses import read_address
 
 VALUES = [0, -1, -(2**63), 2**64 - 1, 1.0, float("inf"), True, False, "", "grün 🌍", "x" * 8137, b"", b"\xff" * 8137]
 
@@ -123,6 +125,16 @@ async def test_dead_seeds_do_no_harm(monkeypatch: pytest.MonkeyPatch, caplog: py
     assert [(record.levelno, mute in record.getMessage()) for record in caplog.records] == [(logging.WARNING, True)]
 
 
+@pytest.mark.parametrize(("host", "key"), [("127.0.0.1", None), ("[::1]", b"k" * 32)])
+async def test_a_node_that_has_ended_is_dropped_without_waiting(host: str, key: bytes | None) -> None:
+    new = partial(Dht, f"udp://{host}:0", network_key=key)
+    async with new() as seed, new(seed.address) as node:
+        async with new(seed.address):
+            await until(lambda: node.get_stats()["contacts"] == 2)
+        assert await node.set("k", 1)
+        assert node.get_stats()["contacts"] == 1  # silence would take longer than the call
+
+
 async def test_a_thousand_calls_at_once_and_cancelled_ones() -> None:
     async with network() as net:
         nodes = [await net.ours() for _ in range(4)]
@@ -141,11 +153,12 @@ async def test_stopping_fails_waiting_calls_and_frees_the_port() -> None:
         with pytest.raises(OSError, match=f"cannot listen on {node.address}"):
             await Dht(node.address).start()
         await seed.stop()
+        net.stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind(read_address("seed", seed.address))
         waiting = asyncio.ensure_future(node.get("k"))
         await asyncio.sleep(0)
         await node.stop()
         for call in (waiting, node.get("k")):
-            with pytest.raises(RuntimeError, match="stopped|not running"):
+            with pytest.raises(RuntimeError, match=r"stopped|not running"):
                 await call
         async with Dht(node.address) as again:
             assert again.address == node.address
@@ -162,7 +175,7 @@ async def test_a_forked_child_gets_an_error_and_leaves_the_parent_alone() -> Non
                 os._exit(0)
             finally:
                 os._exit(1)
-        assert os.waitpid(child, 0)[1] == 0
+        assert (await asyncio.to_thread(os.waitpid, child, 0))[1] == 0
         assert await (await net.ours()).set("k", 1)
 
 
@@ -182,7 +195,9 @@ async def test_a_value_that_the_wire_cannot_carry_is_refused(value: Any, error: 
             await node.set("k", value)
 
 
-@pytest.mark.parametrize("seed", ["", "host", "udp://host:0", "udp://host:65536", "tcp://host:1", "udp://host:1/x", "::1"])
+@pytest.mark.parametrize(
+    "seed", ["", "host", "udp://host:0", "udp://host:65536", "tcp://host:1", "udp://host:1/x", "::1"]
+)
 def test_a_malformed_seed_is_named(seed: str) -> None:
     with pytest.raises(ValueError, match=re.escape(f"must be udp://host:port, got {seed!r}")):
         Dht(ANY_PORT, [seed])

@@ -76,7 +76,12 @@ async def test_plain_nodes_hold_records_and_one_honest_one_is_enough() -> None:
             return _core.dht_sign_record(by._key, number, int(time.time()) + 600, body)[1]
 
         true = signed(owner, 2, "tcp://true:1")
-        lies = [signed(owner, 1, "tcp://old:1"), signed(identity(2), 9, "tcp://foreign:1"), true.replace(b"true", b"fake"), 7]
+        lies = [
+            signed(owner, 1, "tcp://old:1"),
+            signed(identity(2), 9, "tcp://foreign:1"),
+            true.replace(b"true", b"fake"),
+            7,
+        ]
         for server, value in zip(plain, [*lies, true], strict=True):
             server.storage[key] = value
         seeker = await net.add_agent()
@@ -134,7 +139,7 @@ async def test_hybrid_finds_each_once_and_dials_in_order() -> None:
             other = await net.add_agent(registry=registry)
             other.node.add_peer(peer_id, added.addresses[0])
             assert await other.node.request(peer_id, "where") == added.addresses
-        await until(lambda: not seeker.node.links())
+        await until(lambda: not seeker.node.links)
         assert await seeker.node.request(peer_id, "where") == both.node.addresses
 
 

@@ -41,5 +41,5 @@ def test_the_registrys_variables_give_their_udp_peers(tmp_path: Path) -> None:
 
 
 def test_a_file_of_another_kind_is_an_error(tmp_path: Path) -> None:
-    with pytest.raises(BootstrapError, match="nodes.json"):
+    with pytest.raises(BootstrapError, match=r"nodes\.json"):
         load_seeds(environment(tmp_path, {"nodes": []}))

@@ -60,6 +60,8 @@ struct Response {
 
 /// std::monostate for a malformed datagram. Bytes after the message are ignored. Values point into `datagram`.
 [[nodiscard]] std::variant<std::monostate, Request, Response> parse_datagram(std::string_view datagram);
+/// From the beginning of a request.
+[[nodiscard]] std::optional<Token> request_token(std::string_view datagram);
 
 [[nodiscard]] std::string write_request(const Request& request);
 [[nodiscard]] std::string write_id(const Token& token, const Id& id);

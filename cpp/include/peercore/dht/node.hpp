@@ -90,6 +90,8 @@ class Node {
   void join(std::uint64_t ticket, const std::vector<Endpoint>& seeds, Time now);
   void start(Command command, Time now);
   void on_datagram(const Endpoint& from, std::string_view bytes, Time now);
+  /// An ICMP error has quoted the beginning of a datagram of this node. The token in it proves that.
+  void on_refused(std::string_view quoted, Time now);
   /// Call it at `deadline`, which any other call may move.
   void tick(Time now);
   [[nodiscard]] Seconds deadline() const noexcept;
