@@ -1,0 +1,64 @@
+"""``python -m peercore mailbox``: keep messages for agents that sleep."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Annotated, Any, Optional
+
+import typer
+
+from peercore import Node, _core
+from peercore.cli import PROGRAM
+from peercore.cli.commands import new_app, require_command
+from peercore.cli.failures import reported
+from peercore.cli.node import KeyFile, identity_in, print_json, run_async, termination
+from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
+from peercore.queue.offline_queue import PersistentOfflineQueue
+
+_EPILOG = f"""\b
+Messages are sealed for one mailbox's id: give it an --identity, or what waits is of no use after a restart.
+Exit codes: 0 done, 1 it could not listen or open its queue, 2 wrong usage, 130 interrupted.
+
+\b
+Example:
+  {PROGRAM} mailbox serve mail.db --identity mailbox.pem --listen tcp://0.0.0.0:7600 --allow 5f1c… --allow 91c0…
+"""
+
+app = new_app("Keep sealed messages for agents that sleep or cannot be dialled.", _EPILOG)
+app.callback(invoke_without_command=True)(require_command)
+
+
+@app.command(epilog=_EPILOG)
+def serve(
+    allow: Annotated[
+        list[str], typer.Option(help="Peer id that may send and receive; may be given several times.", show_default=False)
+    ],
+    queue: Annotated[str, typer.Argument(help="The queue's file, or its postgresql:// URL.")] = "data/mailbox.db",
+    listen: Annotated[
+        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
+        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
+    ] = None,
+    identity: KeyFile = None,
+    max_messages: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_MESSAGES,
+    max_bytes: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_BYTES,
+    ttl: Annotated[float, typer.Option(min=0.001, help="Seconds for which a message is kept.")] = DEFAULT_TTL_S,
+) -> None:
+    """Run a mailbox. The first line has its peer id and its addresses. Ctrl-C or SIGTERM ends it."""
+    for peer_id in allow:
+        try:
+            _core.Node.check_peer_id(peer_id)
+        except ValueError as error:
+            raise typer.BadParameter(str(error), param_hint="--allow") from None
+    node = Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"])
+    with reported("mailbox", sqlite3.Error):
+        run_async(_serve(node, queue, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl))
+
+
+async def _serve(node: Node, location: str, **options: Any) -> None:
+    end, queue = termination(), PersistentOfflineQueue(location)
+    try:
+        async with node, Mailbox(node, queue, **options):
+            print_json({"peer_id": node.peer_id, "addresses": node.addresses})
+            await end.wait()
+    finally:
+        await queue.close()

@@ -1,0 +1,116 @@
+"""``python -m peercore topic``: publish a message, or print those of a filter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Annotated, Any, Optional
+
+import typer
+
+from peercore import Identity, Node
+from peercore.cli import PROGRAM
+from peercore.cli.commands import new_app, require_command
+from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, termination
+from peercore.node.errors import Unconfirmed
+from peercore.topics import TopicMessage, Topics
+from peercore.topics.names import check_filter, check_name
+
+_EPILOG = f"""\b
+The address of any node that has topics is enough to join. A first `sub` needs none.
+Exit codes: 0 done, 1 no node with topics was reached, 2 wrong usage, 130 interrupted.
+
+\b
+Examples:
+  {PROGRAM} topic sub 'sensors/#' --listen tcp://127.0.0.1:7400
+  {PROGRAM} topic pub sensors/door '{{"open": true}}' --join tcp://127.0.0.1:7400 --retain
+"""
+_JOIN_HELP = "Address of a node that has topics; may be given several times."
+
+app = new_app("Publish to a topic, or subscribe to some.", _EPILOG)
+app.callback(invoke_without_command=True)(require_command)
+
+Qos = Annotated[int, typer.Option(min=0, max=1, help="As in MQTT.")]
+
+
+@app.command()
+def pub(
+    topic: Annotated[str, typer.Argument(help="Its name.", show_default=False)],
+    join: Annotated[list[str], typer.Option(help=_JOIN_HELP, show_default=False)],
+    payload: Annotated[str, typer.Argument(help="The payload, as JSON. Default: empty.", show_default=False)] = "",
+    qos: Qos = 0,
+    retain: Annotated[bool, typer.Option("--retain", help="Keep it for later subscribers; if empty, delete.")] = False,
+    identity: KeyFile = None,
+) -> None:
+    """Publish one message; another node has it when this ends well."""
+    _check(check_name, topic, "TOPIC")
+    value = payload_in(payload) if payload else b""
+    run_async(_publish(identity_in(identity), join, (topic, value, qos, retain)))
+
+
+@app.command()
+def sub(
+    filter: Annotated[str, typer.Argument(help="+ stands for one level, a final # for any.", show_default=False)],
+    join: Annotated[Optional[list[str]], typer.Option(help=_JOIN_HELP)] = None,  # noqa: UP045
+    listen: Annotated[
+        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
+        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
+    ] = None,
+    qos: Qos = 0,
+    count: Annotated[int, typer.Option(min=0, help="End after so many messages; 0: never.")] = 0,
+    identity: KeyFile = None,
+) -> None:
+    """Print every message that matches as a line of JSON.
+
+    The first line has the peer id and the addresses. Ctrl-C or SIGTERM ends it.
+    """
+    _check(check_filter, filter, "FILTER")
+    run_async(_subscribe(Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"]), join or [], filter, qos, count))
+
+
+def _check(check: Callable[[str], None], text: str, name: str) -> None:
+    try:
+        check(text)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint=name) from None
+
+
+async def _dial_any(node: Node, addresses: list[str]) -> None:
+    """Dial all; raise the first error if none works."""
+    errors = []
+    for address in addresses:
+        try:
+            await node.dial(address)
+        except OSError as error:
+            errors.append(error)
+    if errors and len(errors) == len(addresses):
+        raise errors[0]
+
+
+async def _publish(identity: Identity, others: list[str], message: tuple[str, Any, int, bool]) -> None:
+    async with Node(identity, None) as node, Topics(node) as topics:
+        await _dial_any(node, others)
+        await topics.publish(*message)
+    if topics.get_stats()["unconfirmed"]:
+        raise Unconfirmed(f"no node with topics responded at {', '.join(others)}")
+
+
+async def _subscribe(node: Node, others: list[str], filter: str, qos: int, count: int) -> None:
+    def show(message: TopicMessage) -> None:
+        nonlocal count
+        if end.is_set():
+            return
+        try:
+            print_json({name: getattr(message, name) for name in ("topic", "payload", "sender", "retained")})
+        except BrokenPipeError:  # the reader has gone, as with `| head`
+            end.set()
+        if (count := count - 1) == 0:
+            end.set()
+
+    end = termination()
+    async with node, Topics(node) as topics:
+        await _dial_any(node, others)
+        await topics.subscribe(filter, show, qos)
+        if others and not topics.neighbours:
+            raise Unconfirmed(f"no node with topics responded at {', '.join(others)}")
+        print_json({"peer_id": node.peer_id, "addresses": node.addresses})
+        await end.wait()

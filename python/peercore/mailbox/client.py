@@ -1,0 +1,219 @@
+"""MailboxClient: sends through a mailbox, and collects from it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import time
+from collections import Counter, defaultdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peercore import _core, cbor
+from peercore.base.backoff import backoff_delay
+from peercore.base.logs import get_logger
+from peercore.base.options import check_seconds
+from peercore.base.waiting import wait_for
+from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
+from peercore.mailbox.envelope import (
+    MAX_SEALED_BYTES,
+    REQUEST_TYPE,
+    Letter,
+    MailMessage,
+    delivery_type,
+    open_letter,
+    seal_letter,
+)
+from peercore.mailbox.errors import REFUSALS, MailboxError
+from peercore.mailbox.replays import CLOCK_SKEW_S, ReplayGuard
+from peercore.node.arguments import check_text
+from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, RequestFailed
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+logger = get_logger("peercore.mailbox")
+
+_Self = TypeVar("_Self", bound="MailboxClient")
+
+_REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no way to dial
+_RETRY_DELAYS_S = (1.0, 4.0)  # for a handler that fails or is missing
+
+
+class MailboxClient(Protocol):
+    """Registers at a mailbox, and passes what waits there to the node's handlers, one at a time. Use ``async with``.
+
+    Entering raises NotAllowed, or the errors of `Node.request` if the mailbox cannot be reached. Later it reconnects.
+
+    Parameters
+    ----------
+    mailbox_peer_id
+        A peer that the node can reach.
+    directory
+        Where it notes which messages it has handled. None: in memory, so a later client cannot tell a replay.
+
+    Raises
+    ------
+    ValueError, OSError
+        For a bad peer id, or if what is in `directory` cannot be read.
+    """
+
+    def __init__(self, node: Node, mailbox_peer_id: str, *, directory: str | os.PathLike[str] | None = None) -> None:
+        super().__init__(node)
+        check_text(mailbox_peer_id=mailbox_peer_id)
+        _core.Node.check_peer_id(mailbox_peer_id)
+        self.mailbox_peer_id = mailbox_peer_id
+        name = f"mailbox-{mailbox_peer_id[:16]}-{node.peer_id[:16]}.cbor"
+        self._guard = ReplayGuard(None if directory is None else Path(directory, name))
+        self._session, self._numbers = os.urandom(8), itertools.count()
+        self._recipients: dict[str, tuple[bytes, float]] = {}  # public key, and the mailbox's TTL
+        self._counts = Counter(dict.fromkeys(("sent", "received", "replayed", "invalid", "unhandled"), 0))
+        self.claim(delivery_type(mailbox_peer_id), self._on_delivery)
+
+    async def send(self, peer_id: str, message_type: str, payload: Any = None, *, ttl: float | None = None) -> None:
+        """Seal a message for a peer, and return when it is on the mailbox's disk. They arrive in the order of the calls.
+
+        Parameters
+        ----------
+        payload
+            Whatever `peercore.cbor` encodes, below 10 MiB.
+        ttl
+            Seconds after which it is deleted undelivered; at most, and by default, the mailbox's.
+
+        Raises
+        ------
+        NotAllowed, UnknownRecipient, MailboxFull, MessageTooLarge, TypeError, ValueError
+            Nothing was stored.
+        MailboxError, LinkLost, TimeoutError
+            The mailbox has failed, and may have stored it.
+        """
+        check_text(peer_id=peer_id, message_type=message_type)
+        _core.Node.check_peer_id(peer_id)
+        wanted_ttl = float("inf") if ttl is None else check_seconds("ttl", ttl)
+        encoded = cbor.encode(payload)
+        if not self.running:
+            raise NodeClosed("the client is not running: use `async with MailboxClient(…)` on a started node")
+        async with self._sending[peer_id]:  # a link keeps no order between small and large messages
+            key, max_ttl = self._recipients.get(peer_id) or await self._look_up(peer_id)
+            ttl = min(wanted_ttl, max_ttl)
+            header = self.mailbox_peer_id, peer_id, self._session, next(self._numbers), time.time() + ttl
+            sealed = seal_letter(self.node.identity, key, Letter(*header, message_type, encoded))
+            if len(sealed) > MAX_SEALED_BYTES:
+                raise MessageTooLarge(f"the message takes {len(sealed)} bytes; a mailbox takes {MAX_SEALED_BYTES}")
+            await self._request("put", peer_id, sealed, ttl)
+        self._counts["sent"] += 1
+
+    def get_stats(self) -> dict[str, int]:
+        """Return how many messages were `sent` and `received`, and refused as `replayed`, `invalid` or `unhandled`."""
+        return dict(self._counts)
+
+    async def __aenter__(self: _Self) -> _Self:
+        self.attach()
+        try:
+            await self._register()
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    def on_start(self) -> None:
+        """Stay registered."""
+        self._sending: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._receiving, self._link_lost = asyncio.Lock(), asyncio.Event()
+        self._registering = self.spawn(self._keep_registering())
+
+    def on_stop(self) -> None:
+        """Tell the mailbox to keep what comes from now on."""
+        self._registering.cancel()
+        if self.mailbox_peer_id in self.node.links:
+            with contextlib.suppress(NodeError, RuntimeError):  # the node's loop may be closed
+                self.send_nowait(self.mailbox_peer_id, REQUEST_TYPE, ["leave"])
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Register again when the link to the mailbox is lost."""
+        if peer_id == self.mailbox_peer_id and not up:
+            self._link_lost.set()
+
+    # -- requests
+
+    async def _request(self, *request: Any) -> list[Any]:
+        try:
+            response = await self.node.request(self.mailbox_peer_id, REQUEST_TYPE, request)
+        except RequestFailed as error:
+            raise MailboxError(f"the peer {self.mailbox_peer_id} runs no working Mailbox: {error}") from error
+        match response:
+            case ["ok", *results]:
+                return results
+            case [str(reason), str(text)] if reason in REFUSALS:
+                raise REFUSALS[reason](text[:1000])
+        raise MailboxError(f"the peer {self.mailbox_peer_id} does not respond as a Mailbox does")
+
+    async def _register(self) -> None:
+        await self._request("register", self.node.identity.public_key)
+
+    async def _keep_registering(self) -> None:
+        failures = 0
+        while True:
+            delay = backoff_delay(failures - 1, 0.2, _REGISTER_S) if failures else _REGISTER_S
+            with contextlib.suppress(asyncio.TimeoutError):
+                await wait_for(self._link_lost.wait(), delay)
+            self._link_lost.clear()
+            try:
+                await self._register()
+                failures = 0
+            except (NodeError, OSError, asyncio.TimeoutError) as error:
+                if not failures:
+                    logger.warning("Cannot register at the mailbox %s; trying on: %r", self.mailbox_peer_id, error)
+                failures += 1
+
+    async def _look_up(self, peer_id: str) -> tuple[bytes, float]:
+        match await self._request("key", peer_id):
+            # A peer id is the hash of its key, so the mailbox cannot give out another.
+            case [bytes(key), float(ttl)] if len(key) == PUBLIC_KEY_BYTES and peer_id_of(key) == peer_id and ttl > 0:
+                self._recipients[peer_id] = key, ttl
+                return key, ttl
+        raise MailboxError(f"the mailbox {self.mailbox_peer_id} gave a key that is not that of {peer_id}")
+
+    # -- deliveries
+
+    async def _on_delivery(self, delivery: Any) -> list[str]:
+        if delivery.sender != self.mailbox_peer_id:
+            return ["refused", "not this node's mailbox"]
+        try:
+            sender, letter = open_letter(self.node.identity, self.mailbox_peer_id, delivery.payload)
+            if not time.time() <= letter.expires + CLOCK_SKEW_S:
+                raise ValueError("it has expired, or a clock is wrong")
+            message_id = f"mailbox-{letter.session.hex()}-{letter.number}"
+            message = MailMessage(sender, letter.type, cbor.decode(letter.payload), message_id)
+        except ValueError as error:
+            self._counts["invalid"] += 1
+            logger.warning("A message from the mailbox %s is refused: %s", self.mailbox_peer_id, error)
+            return ["refused", str(error)]
+        async with self._receiving:
+            if self._guard.has_seen(sender, letter):
+                self._counts["replayed"] += 1
+                logger.warning("The mailbox delivered %.300r again or out of order; it is dropped", message)
+                return ["ok"]
+            if not await self._handle(message):
+                self._counts["unhandled"] += 1
+                return ["refused", "its handler failed or is missing"]
+            self._counts["received"] += 1
+            self._guard.add(sender, letter, time.time())
+            if self._guard.is_persistent:
+                await asyncio.to_thread(self._guard.save)
+        return ["ok"]
+
+    async def _handle(self, message: MailMessage) -> bool:
+        """Call the handler until it succeeds, or has failed too often."""
+        outcomes: asyncio.Queue[bool] = asyncio.Queue()
+        for delay in (*_RETRY_DELAYS_S, 0.0):
+            if not self.running:  # the mailbox keeps it
+                raise NodeClosed("the mailbox's client has stopped")
+            self.deliver(message, lambda _: outcomes.put_nowait(True), lambda _: outcomes.put_nowait(False))
+            if await outcomes.get():
+                return True
+            await asyncio.sleep(delay)
+        return False

@@ -1,0 +1,267 @@
+"""Brings every batch to every node, once and in its stream's order, after Plumtree.
+
+Each stream has a tree of its own. Its first batch is flooded, and duplicates prune all but one way to each node. Other
+neighbours only hear how far a node has got; one that stays behind grafts itself onto them and is served from their log.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable
+from typing import Any
+
+from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
+from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
+from peercore.topics.wire import Batch, InvalidFrame, check_fields, check_stream
+
+LOG_S = 120.0
+_ENTRY_BYTES = 500
+_MAX_STREAMS = 50_000
+_STREAM_IDLE_S = 600.0  # far longer than any log keeps what could come again
+_MAX_OFFERS = 1000  # in a frame
+_STALL_S = 0.5
+_PAUSE_S, _PAUSE_RENEWAL_S = 0.2, 0.04
+_START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
+
+
+class _Stream:
+    """One run of one publisher, as this node sees it."""
+
+    def __init__(self, stream_id: bytes, position: int, now: float) -> None:
+        self.id = stream_id
+        self.publisher = peer_id_of(stream_id[:PUBLIC_KEY_BYTES])
+        self.position = position  # the number of the next message; hearsay until `has_begun`
+        self.has_begun = False
+        self.log: deque[Entry] = deque()
+        self.parent: str | None = None
+        self.children: set[str] = set()
+        self.offers: dict[str, tuple[int, int]] = {}  # what other neighbours can send
+        self.grafts = 0  # since the last batch
+        self.active = now
+        self.pause_sent = -math.inf
+
+
+class Broadcast:
+    """The streams that one node knows.
+
+    Parameters
+    ----------
+    deliver
+        Gets each new entry and its publisher's id.
+    on_gap
+        Gets the neighbour that could not send all of a stream.
+    """
+
+    def __init__(
+        self,
+        own_stream: bytes,
+        channels: dict[str, Channel],
+        deliver: Callable[[Entry, str], None],
+        on_gap: Callable[[str, float], None],
+        counts: Counter[str],
+    ) -> None:
+        self.confirmed = 0  # how many of this node's messages have reached another
+        self.paused_until = -math.inf
+        self._own_stream, self._channels = own_stream, channels
+        self._deliver, self._on_gap, self._counts = deliver, on_gap, counts
+        self._streams: OrderedDict[bytes, _Stream] = OrderedDict()  # the least recently active first
+        self._log: deque[_Stream] = deque()  # once for each entry of theirs, oldest first
+        self._log_bytes = 0
+        self._unannounced: dict[_Stream, None] = {}
+        self._behind: dict[_Stream, float] = {}  # -> since when it has not moved
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `tick` has something to do soon."""
+        return bool(self._unannounced or self._behind)
+
+    def publish(self, batch: Batch, now: float) -> None:
+        """Send a batch that starts here, unless it is known. It must be authentic."""
+        stream = self._stream(batch.stream, batch.first, now)
+        if not stream.has_begun or batch.first >= stream.position:
+            self._accept(stream, batch, now, now, None)
+
+    def pause(self, stream_id: bytes, now: float) -> None:
+        """Ask a stream's publisher to wait a moment."""
+        if stream_id == self._own_stream:
+            self.paused_until = now + _PAUSE_S
+        elif (stream := self._streams.get(stream_id)) and stream.parent and now >= stream.pause_sent + _PAUSE_RENEWAL_S:
+            stream.pause_sent = now
+            self._channels[stream.parent].send(["pause", stream_id])
+
+    def tick(self, now: float) -> None:
+        """Announce progress, repair streams that have stalled, and forget what is old."""
+        if self._unannounced:
+            streams, self._unannounced = self._unannounced, {}
+            for peer_id in self._channels:
+                self._offer(peer_id, [each for each in streams if peer_id not in each.children])
+        for stream in list(self._behind):
+            self._repair(stream, now)
+        while self._log and self._log[0].log[0].arrived + LOG_S <= now:
+            self._evict()
+        while self._streams and next(iter(self._streams.values())).active + _STREAM_IDLE_S <= now:
+            self._forget_oldest()
+
+    def neighbour_up(self, peer_id: str) -> None:
+        """Tell a new neighbour what there is."""
+        self._offer(peer_id, [each for each in self._streams.values() if each.has_begun])
+
+    def neighbour_down(self, peer_id: str, now: float) -> None:
+        """Mend the trees that led through a neighbour."""
+        for stream in self._streams.values():
+            stream.children.discard(peer_id)
+            stream.offers.pop(peer_id, None)
+            if stream.parent == peer_id:
+                stream.parent = None
+                self._repair(stream, now)
+
+    # -- frames of neighbours; these raise InvalidFrame
+
+    def on_batch(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """The neighbour pushes a batch."""
+        check_fields(fields, float, list)
+        batch = Batch.read(fields[1])
+        stream = self._streams.get(batch.stream)
+        if stream and stream.has_begun and batch.first < stream.position:
+            self._counts["duplicates"] += 1
+        elif batch.stream == self._own_stream or not _is_from_publisher(batch, peer_id):
+            raise InvalidFrame("a batch is not signed by its publisher")
+        else:
+            stream = stream or self._stream(batch.stream, batch.first, now)
+            stream.parent = stream.parent or peer_id
+            if batch.first <= stream.position or self._gives_up_on_gap(stream, peer_id, batch.first, now):
+                self._accept(stream, batch, now - fields[0], now, peer_id)
+        if stream.parent != peer_id:
+            self._channels[peer_id].send(["prune", stream.id])
+
+    def on_have(self, peer_id: str, offers: list[Any], now: float) -> None:
+        """The neighbour tells what it can send."""
+        for offer in offers[:_MAX_OFFERS]:
+            check_fields(offer, bytes, int, int)
+            stream_id, first, end = offer
+            check_stream(stream_id)
+            if stream_id == self._own_stream:
+                self._confirm(end)
+                continue
+            stream = self._stream(stream_id, first, now)
+            stream.offers[peer_id] = first, end
+            if not stream.has_begun:
+                stream.position = min(stream.position, first)
+            if not stream.has_begun and stream.parent is None:
+                self._graft(stream, peer_id, now)
+            else:
+                self._repair(stream, now)
+
+    def on_graft(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """The neighbour wants a stream from a position on."""
+        check_fields(fields, bytes, int)
+        if stream := self._streams.get(fields[0]):
+            channel = self._channels[peer_id]
+            channel.withdraw(stream.id)
+            stream.children.add(peer_id)
+            for entry in stream.log:
+                if entry.batch.first >= fields[1]:
+                    self._counts["dropped"] += channel.push(entry, now)
+            if stream.id == self._own_stream:
+                self._confirm(fields[1])
+
+    def on_prune(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """The neighbour gets a stream from another."""
+        check_fields(fields, bytes)
+        if (stream := self._streams.get(fields[0])) and peer_id in stream.children:
+            stream.children.remove(peer_id)
+            self._channels[peer_id].withdraw(stream.id)
+            self._unannounced[stream] = None
+
+    def on_pause(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """The neighbour, or a node behind it, is busy with a stream."""
+        check_fields(fields, bytes)
+        self.pause(fields[0], now)
+
+    def on_ack(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """The neighbour has the frames up to a number."""
+        check_fields(fields, int)
+        self._confirm(self._channels[peer_id].on_acknowledged(fields[0], now).get(self._own_stream, 0))
+
+    # -- streams
+
+    def _accept(self, stream: _Stream, batch: Batch, published: float, now: float, sender: str | None) -> None:
+        if not stream.has_begun:
+            stream.children |= self._channels.keys() - stream.offers.keys() - {stream.parent, stream.publisher}
+        stream.has_begun, stream.position, stream.grafts, stream.active = True, batch.end, 0, now
+        self._streams.move_to_end(stream.id)
+        self._unannounced[stream] = None
+        if stream in self._behind:
+            self._behind[stream] = now
+        entry = Entry(batch, len(batch.body) + _ENTRY_BYTES, published, now)
+        stream.log.append(entry)
+        self._log.append(stream)
+        self._log_bytes += entry.size
+        while self._log_bytes > MAX_QUEUE_BYTES:
+            self._evict()
+        for child in sorted(stream.children - {sender}):
+            self._counts["dropped"] += self._channels[child].push(entry, now)
+        self._deliver(entry, stream.publisher)
+
+    def _gives_up_on_gap(self, stream: _Stream, peer_id: str, first: int, now: float) -> bool:
+        """Whether to go on at `first`, since the parent has nothing earlier and no other neighbour has offered it."""
+        if stream.parent != peer_id:
+            return False
+        for other, (start, end) in stream.offers.items():
+            if other != peer_id and start <= stream.position < end:
+                self._graft(stream, other, now)
+                return False
+        self._counts["lost"] += first - stream.position
+        self._on_gap(peer_id, now)
+        return True
+
+    def _repair(self, stream: _Stream, now: float) -> None:
+        ahead = [peer_id for peer_id, (_, end) in stream.offers.items() if end > stream.position]
+        if not ahead:
+            self._behind.pop(stream, None)
+        elif stream.parent is None or now >= self._behind.setdefault(stream, now) + _STALL_S * 2**stream.grafts:
+            stream.grafts = min(stream.grafts + (stream.parent is not None), 4)  # the link may just be slow
+            self._graft(stream, max(ahead, key=lambda each: stream.offers[each][1]), now)
+
+    def _graft(self, stream: _Stream, parent: str, now: float) -> None:
+        if stream.parent is not None and stream.parent != parent:
+            self._channels[stream.parent].send(["prune", stream.id])
+        del stream.offers[parent]  # each is tried once
+        stream.parent, self._behind[stream] = parent, now
+        self._channels[parent].send(["graft", stream.id, stream.position])
+
+    def _offer(self, peer_id: str, streams: list[_Stream]) -> None:
+        channel, offers = self._channels[peer_id], []
+        for stream in streams:
+            # It has no use for what was published before it started.
+            index = bisect_left(stream.log, channel.started - _START_SLACK_S, key=lambda entry: entry.published)
+            first = stream.log[index].batch.first if index < len(stream.log) else stream.position
+            offers.append([stream.id, first, stream.position])
+        for start in range(0, len(offers), _MAX_OFFERS):
+            channel.send(["have", *offers[start : start + _MAX_OFFERS]])
+
+    def _confirm(self, position: int) -> None:
+        if stream := self._streams.get(self._own_stream):
+            self.confirmed = max(self.confirmed, min(position, stream.position))
+
+    def _stream(self, stream_id: bytes, position: int, now: float) -> _Stream:
+        if (stream := self._streams.get(stream_id)) is None:
+            if len(self._streams) >= _MAX_STREAMS:
+                self._forget_oldest()
+            stream = self._streams[stream_id] = _Stream(stream_id, position, now)
+        return stream
+
+    def _forget_oldest(self) -> None:
+        _, stream = self._streams.popitem(last=False)
+        self._behind.pop(stream, None)
+        self._unannounced.pop(stream, None)
+
+    def _evict(self) -> None:
+        self._log_bytes -= self._log.popleft().log.popleft().size
+
+
+def _is_from_publisher(batch: Batch, peer_id: str) -> bool:
+    """The link proves what comes straight from its publisher."""
+    return peer_id_of(batch.stream[:PUBLIC_KEY_BYTES]) == peer_id or batch.is_authentic()

@@ -1,0 +1,91 @@
+"""What is on its way to one neighbour: a bounded queue behind a window."""
+
+from __future__ import annotations
+
+import itertools
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from peercore.topics.backlog import STUCK_S, Backlog
+from peercore.topics.wire import Batch, Frame
+
+MAX_QUEUE_BYTES = 32 << 20
+_WINDOW_BYTES = 1 << 20
+_numbers = itertools.count(1)  # shared, so that a late acknowledgement cannot count for a later channel
+
+
+class Entry(NamedTuple):
+    """A batch as a node keeps it."""
+
+    batch: Batch
+    size: int  # with an allowance for the objects around it
+    published: float  # never too early: the time that it spent on links is not known
+    arrived: float
+
+
+class Channel:
+    """Numbers the frames that the neighbour is to acknowledge. started: since when the neighbour has run."""
+
+    def __init__(self, send: Callable[[Frame], None], started: float) -> None:
+        self.send, self.started = send, started
+        self.backlog = Backlog()
+        self.queue: deque[Entry] = deque()
+        self.topics: OrderedDict[str, None] = OrderedDict()  # whose retained messages it is to get
+        self.to_acknowledge = 0
+        self.is_established = False  # it has acknowledged something, so it has acted on our first frames
+        self._in_flight: deque[tuple[int, int, tuple[bytes, int] | None]] = deque()
+        self._in_flight_bytes = 0
+        self._waiting_since = 0.0
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the window is open."""
+        return self._in_flight_bytes < _WINDOW_BYTES
+
+    def is_stuck(self, now: float) -> bool:
+        """Whether an acknowledgement is overdue."""
+        return bool(self._in_flight) and now > self._waiting_since + STUCK_S
+
+    def push(self, entry: Entry, now: float) -> int:
+        """Queue a batch, and return the number of older messages that were dropped for it."""
+        self.queue.append(entry)
+        self.backlog.add(entry.size, entry.batch.stream, now)
+        dropped = 0
+        while self.backlog.size > MAX_QUEUE_BYTES:
+            oldest = self.queue.popleft()
+            self.backlog.discarded(oldest.size)
+            dropped += oldest.batch.end - oldest.batch.first
+        return dropped
+
+    def withdraw(self, stream: bytes) -> None:
+        """Take a stream's batches out of the queue."""
+        self.backlog.discarded(sum(each.size for each in self.queue if each.batch.stream == stream))
+        self.queue = deque(each for each in self.queue if each.batch.stream != stream)
+
+    def send_batches(self, now: float, *, ignore_window: bool = False) -> None:
+        """Send what the window allows."""
+        while self.queue and (ignore_window or self.has_room):
+            batch, size, published, _ = self.queue.popleft()
+            self.backlog.consumed(size, now)
+            self.send_numbered("batch", [max(now - published, 0.0), list(batch)], size, now, (batch.stream, batch.end))
+
+    def send_numbered(
+        self, kind: str, fields: list[Any], size: int, now: float, position: tuple[bytes, int] | None = None
+    ) -> None:
+        """Send a frame that takes up `size` bytes of the window until it is acknowledged."""
+        if not self._in_flight:
+            self._waiting_since = now
+        self._in_flight.append((number := next(_numbers), size, position))
+        self._in_flight_bytes += size
+        self.send([kind, number, *fields])
+
+    def on_acknowledged(self, number: int, now: float) -> dict[bytes, int]:
+        """Open the window, and return how far the neighbour has each stream now."""
+        positions = []
+        while self._in_flight and self._in_flight[0][0] <= number:
+            _, size, position = self._in_flight.popleft()
+            self._in_flight_bytes -= size
+            self._waiting_since, self.is_established = now, True
+            positions.append(position)
+        return dict(filter(None, positions))

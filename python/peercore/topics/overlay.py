@@ -1,0 +1,253 @@
+"""One node's part in the overlay, without sockets or clocks: frames and the time go in, frames and messages come out."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable
+from functools import partial
+from random import Random
+from typing import Any, NamedTuple
+
+from peercore import cbor
+from peercore.identity import PUBLIC_KEY_BYTES, Identity, peer_id_of
+from peercore.topics.backlog import Backlog
+from peercore.topics.broadcast import LOG_S, Broadcast
+from peercore.topics.channel import Channel, Entry
+from peercore.topics.membership import Membership
+from peercore.topics.retained import Record, Retained
+from peercore.topics.wire import SESSION_BYTES, Batch, Frame, InvalidFrame, check_fields
+
+TICK_S, BUSY_TICK_S = 1.0, 0.05
+MAX_WAIT_S = 5.0
+"""For a join, an acknowledgement, or room for one batch: no peer can hold up a call for ever."""
+_RECORD_BYTES = 1000  # of the window for each, which bounds the time that checking their signatures takes at once
+
+
+class Delivery(NamedTuple):
+    """Messages of one publisher, for the subscriptions that began within a span of time."""
+
+    messages: list[Any]  # each [topic, payload]
+    sender: str
+    stream: bytes
+    size: int
+    published: float
+    retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
+
+
+class Overlay:
+    """Joins membership, broadcast and retained messages.
+
+    After any event the caller calls `flush`, and empties `dials`, `frames` and `deliveries`. It calls `tick` every
+    `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are seconds of a monotonic clock.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        addresses: Callable[[], list[str]],
+        will: bytes | None,
+        retained: Retained,
+        counts: Counter[str],
+        random: Random,
+        now: float,
+    ) -> None:
+        self.dials: list[tuple[str, list[str]]] = []
+        self.frames: list[tuple[str, Frame]] = []
+        self.deliveries: list[Delivery] = []
+        self.position = 0  # how many messages this node has published
+        self.channels: dict[str, Channel] = {}
+        self._identity, self._retained, self._counts = identity, retained, counts
+        self._session = random.randbytes(SESSION_BYTES)
+        self._stream = identity.public_key + self._session
+        # A will is the only batch of a stream, so nodes take it once however many neighbours publish it.
+        self._will_session = random.randbytes(SESSION_BYTES) if will else None
+        signed = Batch.sign(identity, self._will_session, 0, [will]) if will and self._will_session else None
+        self.membership = Membership(self, identity.peer_id, self._session, addresses, signed, random, now)
+        self.broadcast = broadcast = Broadcast(self._stream, self.channels, self._unpack, self._send_digest, counts)
+        self._tick_due, self._joining_since = now, math.inf
+        self._is_congested = self._is_blocked = False
+        self._handlers: dict[str, Callable[[str, list[Any], float], None]] = {
+            "batch": broadcast.on_batch,
+            "digest": self._on_digest,
+            "retained": self._on_retained,
+            "have": broadcast.on_have,
+            "graft": broadcast.on_graft,
+            "prune": broadcast.on_prune,
+            "pause": broadcast.on_pause,
+            "ack": broadcast.on_ack,
+        }
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `tick` is needed soon."""
+        return self._is_congested or self.broadcast.is_busy
+
+    def is_joining(self, now: float) -> bool:
+        """Whether it has no neighbour yet, but may be about to. Never for longer than `MAX_WAIT_S` on end."""
+        channels = self.channels.values()
+        if any(each.is_established for each in channels) or not (
+            self.membership.expects_response(now) or any(not each.is_stuck(now) for each in channels)
+        ):
+            self._joining_since = math.inf
+            return False
+        self._joining_since = min(self._joining_since, now)
+        return now < self._joining_since + MAX_WAIT_S
+
+    def can_confirm(self, now: float) -> bool:
+        """Whether any neighbour can be expected to acknowledge a message."""
+        return any(not each.is_stuck(now) for each in self.channels.values()) or self.is_joining(now)
+
+    def has_backpressure(self, now: float) -> bool:
+        """Whether this node should not publish now."""
+        return self._is_blocked or now < self.broadcast.paused_until or self.is_joining(now)
+
+    def publish(self, messages: list[bytes], now: float) -> None:
+        """Sign encoded messages as one batch, and send it."""
+        batch = Batch.sign(self._identity, self._session, self.position, messages)
+        self.position = batch.end
+        self.broadcast.publish(batch, now)
+
+    def on_frame(self, peer_id: str, frame: Any, now: float) -> None:
+        """Act on what a peer has sent. Unknown kinds are ignored. Raises ValueError for an invalid frame."""
+        if type(frame) is not list or not frame or type(frame[0]) is not str:
+            raise InvalidFrame("a frame is a list that begins with its kind")
+        kind, *fields = frame
+        if self.membership.on_frame(peer_id, kind, fields, now) or peer_id not in self.channels:
+            return
+        if kind in ("batch", "digest", "retained"):
+            check_fields(fields[:1], int)
+            self.channels[peer_id].to_acknowledge = fields.pop(0)
+        if handler := self._handlers.get(kind):
+            handler(peer_id, fields, now)
+
+    def tick(self, now: float) -> None:
+        """Do what is due."""
+        if now >= self._tick_due:
+            self._tick_due = now + TICK_S - BUSY_TICK_S
+            self.membership.tick(now)
+        self.broadcast.tick(now)
+
+    def flush(self, now: float, backlogs: Iterable[Backlog] = ()) -> None:
+        """Send what the windows allow, and apply backpressure, also for the `backlogs` of local subscriptions."""
+        congested: set[bytes] = set()
+        for channel in self.channels.values():
+            channel.send_batches(now)
+            while channel.topics and channel.has_room:
+                self._send_record(channel, channel.topics.popitem(last=False)[0], now)
+            if channel.to_acknowledge:
+                channel.send(["ack", channel.to_acknowledge])
+                channel.to_acknowledge = 0
+            if channel.queue:
+                congested |= channel.backlog.streams_to_pause(now)
+        for backlog in backlogs:
+            congested |= backlog.streams_to_pause(now)
+        self._is_congested, self._is_blocked = bool(congested), self._stream in congested
+        for stream in congested - {self._stream}:
+            self.broadcast.pause(stream, now)
+
+    def leave(self, now: float) -> None:
+        """Hand over what is queued, and say goodbye."""
+        if self._will_session:  # takes the will's place, also at holders that miss the goodbye
+            self.broadcast.publish(Batch.sign(self._identity, self._will_session, 0, []), now)
+        for channel in self.channels.values():
+            channel.send_batches(now, ignore_window=not channel.is_stuck(now))
+        self.membership.leave()
+
+    # -- for membership
+
+    def send(self, peer_id: str, frame: Frame) -> None:
+        """Queue a frame for the caller."""
+        self.frames.append((peer_id, frame))
+
+    def dial(self, peer_id: str, addresses: list[str]) -> None:
+        """Queue a dial for the caller."""
+        self.dials.append((peer_id, addresses))
+
+    def neighbour_up(self, peer_id: str, started: float, now: float) -> None:
+        """Compare streams and retained messages with a new neighbour."""
+        self.channels[peer_id] = Channel(partial(self.send, peer_id), started)
+        self.broadcast.neighbour_up(peer_id)
+        self._send_digest(peer_id, now)
+
+    def neighbour_down(self, peer_id: str, now: float) -> None:
+        """Forget what was queued for a neighbour."""
+        del self.channels[peer_id]
+        self.broadcast.neighbour_down(peer_id, now)
+
+    def publish_will(self, will: Batch, now: float) -> None:
+        """Publish the will of a lost neighbour."""
+        if will.is_authentic():
+            self.broadcast.publish(will, now)
+
+    # -- messages
+
+    def _unpack(self, entry: Entry, sender: str) -> None:
+        """Make deliveries of a batch, and store its retained messages."""
+        stream = entry.batch.stream
+        try:
+            messages = cbor.decode(entry.batch.body)
+            if type(messages) is not list or set(map(type, messages)) - {list}:
+                raise InvalidFrame("a batch is a list of lists")
+            if set(map(len, messages)) == {2}:
+                self.deliveries.append(Delivery(messages, sender, stream, entry.size, entry.published))
+                return
+            for message in messages:
+                published, size = entry.published, len(cbor.encode(message))
+                if len(message) != 2:
+                    check_fields(message, str, bytes, int, bytes)
+                    record = _record(message, stream[:PUBLIC_KEY_BYTES], published)
+                    message = [record.topic, cbor.decode(record.payload)]
+                    self._merge(record)
+                    stored = self._retained.records.get(record.topic)
+                    if stored and stored.signature == record.signature:
+                        published = stored.published  # a subscription gets it either as retained or live
+                self.deliveries.append(Delivery([message], sender, stream, size, published))
+        except ValueError:
+            self._counts["invalid"] += 1
+
+    def _merge(self, record: Record) -> bool:
+        delivery = retained_delivery(record)
+        if (stored := self._retained.merge(record)) and not record.is_deletion:
+            self.deliveries.append(delivery)
+        return stored
+
+    def _send_digest(self, peer_id: str, now: float) -> None:
+        self.channels[peer_id].send_numbered("digest", [list(self._retained.digest)], 0, now)
+
+    def _on_digest(self, peer_id: str, fields: list[Any], now: float) -> None:
+        check_fields(fields, list)
+        self.channels[peer_id].topics.update(dict.fromkeys(self._retained.differing(fields[0])))
+
+    def _send_record(self, channel: Channel, topic: str, now: float) -> None:
+        if record := self._retained.records.get(topic):
+            age = min(now - record.published, LOG_S)
+            fields = [age, record.public_key, topic, record.payload, record.stamp, record.signature]
+            channel.send_numbered("retained", fields, record.size + _RECORD_BYTES, now)
+
+    def _on_retained(self, peer_id: str, fields: list[Any], now: float) -> None:
+        check_fields(fields, float, bytes, str, bytes, int, bytes)
+        age, public_key = fields[:2]
+        # When no log has its batch any more, even the oldest subscription can only get it as retained.
+        record = _record(fields[2:], public_key, now - age if age < LOG_S else -math.inf)
+        if not self._retained.is_newer(record):
+            return
+        if peer_id_of(public_key) != peer_id and not record.is_authentic():
+            raise InvalidFrame("a retained message is not signed by its publisher")
+        if self._merge(record):
+            for other, channel in self.channels.items():
+                if other != peer_id:
+                    channel.topics[record.topic] = None
+
+
+def retained_delivery(record: Record) -> Delivery:
+    """Return a record for the subscriptions that began after it was published. Raises CborError."""
+    message = [record.topic, cbor.decode(record.payload)]
+    return Delivery([message], peer_id_of(record.public_key), b"", record.size, record.published, retained=True)
+
+
+def _record(fields: list[Any], public_key: bytes, published: float) -> Record:
+    topic, payload, stamp, signature = fields
+    if len(signature) != 64:
+        raise InvalidFrame("a retained message has no signature")
+    return Record(topic, payload, stamp, signature, public_key, published)

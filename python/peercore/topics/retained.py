@@ -1,0 +1,126 @@
+"""Retained messages: for each topic the last one wins, and every node keeps them all."""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from peercore import cbor
+from peercore.identity import Identity
+from peercore.node.errors import NodeError
+
+MAX_TOPICS = 100_000
+MAX_BYTES = 32 << 20
+_BUCKETS = 64
+_MAX_SKEW_US = 86_400 * 10**6  # without a limit, the largest stamp could never be replaced
+_EMPTY = cbor.encode(b"")
+
+
+class RetainedFull(NodeError):
+    """There is no room for another retained message. Nothing was published."""
+
+
+@dataclass(slots=True)
+class Record:
+    """A retained message or its deletion. It has a signature of its own, since it outlives its batch."""
+
+    topic: str
+    payload: bytes = field(repr=False)  # encoded
+    stamp: int  # microseconds since 1970
+    signature: bytes
+    public_key: bytes
+    published: float  # by this node's monotonic clock
+
+    @property
+    def is_deletion(self) -> bool:
+        """Whether it is the tombstone that an empty payload leaves."""
+        return self.payload == _EMPTY
+
+    @property
+    def size(self) -> int:
+        """What counts against `MAX_BYTES`."""
+        return len(self.topic.encode()) + len(self.payload)
+
+    def is_authentic(self) -> bool:
+        """Whether its publisher has signed it."""
+        return Identity.verify(self.public_key, _signed(self.topic, self.payload, self.stamp), self.signature)
+
+
+class Retained:
+    """The records by topic, with a digest by which two nodes find where they differ. Tombstones stay until room is needed."""
+
+    def __init__(self, wall_clock: Callable[[], float], counts: Counter[str]) -> None:
+        self.records: dict[str, Record] = {}
+        self.digest = [0] * _BUCKETS
+        self._tombstones: OrderedDict[str, None] = OrderedDict()
+        self._bytes = 0
+        self._wall_clock, self._counts = wall_clock, counts
+
+    def __len__(self) -> int:
+        return len(self.records) - len(self._tombstones)
+
+    def create(self, identity: Identity, topic: str, payload: bytes, now: float) -> Record:
+        """Store and return a record that replaces the topic's last. Raises RetainedFull."""
+        last = self.records.get(topic)
+        stamp = max(int(self._wall_clock() * 1e6), last.stamp + 1 if last else 0)
+        record = Record(topic, payload, stamp, identity.sign(_signed(topic, payload, stamp)), identity.public_key, now)
+        if not self._store(record):
+            raise RetainedFull(
+                f"no room to retain a message for {topic[:200]!r}: the limits are {MAX_TOPICS} topics and {MAX_BYTES} "
+                'bytes; delete others by publishing b"" with retain=True'
+            )
+        return record
+
+    def is_newer(self, record: Record) -> bool:
+        """Whether it would replace what its topic has."""
+        last = self.records.get(record.topic)
+        return last is None or (record.stamp, record.signature) > (last.stamp, last.signature)
+
+    def merge(self, record: Record) -> bool:
+        """Store another node's record if it is newer and there is room; return whether it was stored."""
+        if not self.is_newer(record):
+            return False
+        stored = record.stamp <= self._wall_clock() * 1e6 + _MAX_SKEW_US and self._store(record)
+        self._counts["retained_refused"] += not stored
+        return stored
+
+    def differing(self, digest: list[int]) -> list[str]:
+        """Return the topics that a node with this digest may lack."""
+        buckets = {number for number, (own, other) in enumerate(zip(self.digest, digest, strict=True)) if own != other}
+        return [topic for topic in self.records if _bucket(topic) in buckets] if buckets else []
+
+    def _store(self, record: Record) -> bool:
+        while True:
+            last = self.records.get(record.topic)
+            size = self._bytes + record.size - (last.size if last else 0)
+            if size <= MAX_BYTES and len(self.records) + (last is None) <= MAX_TOPICS:
+                break
+            if not self._tombstones:
+                return record.is_deletion  # of nothing
+            self._remove(self.records[next(iter(self._tombstones))])
+        if last is not None:
+            self._remove(last)
+        self.records[record.topic] = record
+        self._account(record, 1)
+        if record.is_deletion:
+            self._tombstones[record.topic] = None
+        return True
+
+    def _remove(self, record: Record) -> None:
+        del self.records[record.topic]
+        self._tombstones.pop(record.topic, None)
+        self._account(record, -1)
+
+    def _account(self, record: Record, sign: int) -> None:
+        self._bytes += sign * record.size
+        self.digest[_bucket(record.topic)] ^= int.from_bytes(record.signature[:7], "big")
+
+
+def _bucket(topic: str) -> int:
+    return zlib.crc32(topic.encode()) % _BUCKETS
+
+
+def _signed(topic: str, payload: bytes, stamp: int) -> bytes:
+    return b"peercore topics retained 1" + cbor.encode((topic, payload, stamp))

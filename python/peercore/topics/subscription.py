@@ -1,0 +1,181 @@
+"""Subscriptions: which of them a topic matches, and the queue in front of each handler."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.outbox.sender import ends_task
+from peercore.topics.backlog import Backlog
+from peercore.topics.names import check_name, matches
+from peercore.topics.overlay import Delivery
+
+logger = get_logger("peercore.topics")
+
+_MAX_QUEUE_BYTES = 64 << 20
+_MESSAGE_BYTES = 200  # what the objects of a queued message take
+_MAX_CACHED_TOPICS, _MAX_CACHED_LENGTH = 10_000, 500
+_TIME_SLICE_S = 0.01
+
+
+@dataclass(slots=True)
+class TopicMessage:
+    """What a subscription's handler is given. `retained`: it was published before the subscription began."""
+
+    topic: str
+    payload: Any = field(repr=False)  # keep it out of logs
+    sender: str
+    retained: bool
+
+
+class Subscription:
+    """What `Topics.subscribe` returns. Its handler gets one message at a time. `dropped` counts those it missed."""
+
+    def __init__(self, owner: Subscriptions, filter: str, handler: Callable[[TopicMessage], object]) -> None:
+        self.filter = filter
+        self.dropped = 0
+        self._owner, self._handler = owner, handler
+        self._levels = filter.split("/")
+        self._began = monotonic()
+        self._queue: deque[tuple[list[TopicMessage], int]] = deque()
+        self._backlog = Backlog()
+        self._is_cancelled = False
+
+    async def cancel(self) -> None:
+        """Call the handler no more; a call that has begun goes on. Does nothing the second time."""
+        if not self._is_cancelled:
+            self._is_cancelled = True
+            self._owner.remove(self)
+            self._discard_queue()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.filter!r}{' cancelled' if self._is_cancelled else ''}>"
+
+    def _push(self, messages: list[TopicMessage], delivery: Delivery, now: float) -> None:
+        if delivery.retained != (delivery.published < self._began):
+            return
+        size = len(messages) * (delivery.size // len(delivery.messages) + _MESSAGE_BYTES)
+        self._queue.append((messages, size))
+        self._backlog.add(size, delivery.stream, now)
+        while self._backlog.size > _MAX_QUEUE_BYTES and len(self._queue) > 1:
+            oldest, size = self._queue.popleft()
+            self._backlog.discarded(size)
+            self.dropped += len(oldest)
+            self._owner.counts["dropped"] += len(oldest)
+        if self not in self._owner.running:
+            self._owner.start(self)
+
+    def _discard_queue(self) -> None:
+        self._queue.clear()
+        self._backlog = Backlog()
+
+    async def _run(self) -> None:
+        handler, counts, pause_at = self._handler, self._owner.counts, monotonic() + _TIME_SLICE_S
+        while self._queue:
+            messages, size = self._queue.popleft()
+            self._backlog.consumed(size, monotonic())
+            counts["delivered"] += len(messages)
+            for message in messages:
+                if self._is_cancelled:
+                    return
+                try:
+                    if (result := handler(message)) is not None and inspect.isawaitable(result):
+                        await result
+                except BaseException as error:
+                    if ends_task(error):
+                        raise
+                    self._owner.on_failure(message, error)
+                if monotonic() > pause_at:  # a slow handler must not keep the node from forwarding
+                    await asyncio.sleep(0)
+                    pause_at = monotonic() + _TIME_SLICE_S
+
+
+class Subscriptions:
+    """All of one node. `spawn` runs a task."""
+
+    def __init__(self, spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]], counts: Counter[str]) -> None:
+        self.counts = counts
+        self.running: dict[Subscription, asyncio.Task[None]] = {}  # those that have messages
+        self._spawn = spawn
+        self._exact: dict[str, list[Subscription]] = {}
+        self._wildcards: list[Subscription] = []
+        self._cache: dict[str, list[Subscription]] = {}
+        self._throttle = LogThrottle(10, 60.0)
+
+    def __len__(self) -> int:
+        return len(self._wildcards) + sum(map(len, list(self._exact.values())))
+
+    def add(self, filter: str, handler: Callable[[TopicMessage], object]) -> Subscription:
+        """Return a new subscription."""
+        subscription = Subscription(self, filter, handler)
+        (self._wildcards if "+" in filter or "#" in filter else self._exact.setdefault(filter, [])).append(subscription)
+        self._cache.clear()
+        return subscription
+
+    def remove(self, subscription: Subscription) -> None:
+        """Undo `add`."""
+        self._exact.get(subscription.filter, self._wildcards).remove(subscription)
+        if not self._exact.get(subscription.filter):
+            self._exact.pop(subscription.filter, None)
+        self._cache.clear()
+
+    def backlogs(self) -> list[Backlog]:
+        """Return those of the subscriptions that have messages."""
+        return [each._backlog for each in self.running]
+
+    def dispatch(self, delivery: Delivery, now: float, only: Subscription | None = None) -> None:
+        """Queue messages for the subscriptions that match, or for `only` one of them."""
+        sender, retained = delivery.sender, delivery.retained
+        found: dict[Subscription, list[TopicMessage]] = {}
+        last: Any = self  # equal to no topic
+        lists: list[list[TopicMessage]] = []
+        for topic, payload in delivery.messages:
+            if topic != last:
+                last = topic
+                lists = [found.setdefault(each, []) for each in self._matching(topic) if only in (None, each)]
+            for messages in lists:
+                messages.append(TopicMessage(topic, payload, sender, retained))
+        for subscription, messages in found.items():
+            subscription._push(messages, delivery, now)
+
+    def start(self, subscription: Subscription) -> None:
+        """Run a subscription's handler until its queue is empty."""
+
+        def on_done(task: asyncio.Task[None]) -> None:
+            del self.running[subscription]
+            if task.cancelled() or task.exception():
+                subscription._discard_queue()
+            elif subscription._queue:  # more came between its end and this call
+                self.start(subscription)
+
+        self.running[subscription] = task = self._spawn(subscription._run())
+        task.add_done_callback(on_done)
+
+    def on_failure(self, message: TopicMessage, error: BaseException) -> None:
+        """Count and log what a handler has raised."""
+        self.counts["handlers_failed"] += 1
+        if self._throttle.admit() is not None:
+            logger.error("The handler of %.300r failed", message, exc_info=error, extra={"peer_id": message.sender})
+
+    def _matching(self, topic: Any) -> list[Subscription]:
+        if type(topic) is str and (cached := self._cache.get(topic)) is not None:
+            return cached
+        try:
+            check_name(topic)
+        except (TypeError, ValueError):
+            self.counts["invalid"] += 1
+            return []
+        levels = topic.split("/")
+        found = self._exact.get(topic, []) + [each for each in self._wildcards if matches(each._levels, levels)]
+        if len(self._cache) >= _MAX_CACHED_TOPICS:
+            self._cache.clear()
+        if len(topic) <= _MAX_CACHED_LENGTH:
+            self._cache[topic] = found
+        return found

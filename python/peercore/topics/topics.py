@@ -1,0 +1,398 @@
+"""Topics: the overlay on a node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import time
+from collections import Counter, deque
+from collections.abc import Callable
+from functools import partial
+from random import SystemRandom
+from time import monotonic
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peercore import cbor
+from peercore.base.log_throttle import LogThrottle
+from peercore.node.arguments import check_handler, read_flag
+from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
+from peercore.node.protocol import Protocol, Timer
+from peercore.topics import wire
+from peercore.topics.names import check_filter, check_name, matches
+from peercore.topics.overlay import BUSY_TICK_S, MAX_WAIT_S, TICK_S, Overlay, retained_delivery
+from peercore.topics.retained import Retained
+from peercore.topics.subscription import Subscription, Subscriptions, TopicMessage, logger
+from peercore.topics.wire import BATCH_BYTES, encode_message
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+_Self = TypeVar("_Self", bound="Topics")
+
+_HANDLER_GRACE_S = 1.0
+_MAX_NEW_SEEDS = 256  # at a time
+_MAX_UNSENT = 5000  # link messages; far more than a window, so only a peer that asks without reading gets there
+_COUNTERS = "published delivered dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
+
+
+class Topics(Protocol):
+    """Publish and subscribe among all nodes that are linked, directly or through others. Use ``async with``.
+
+    It joins through the peers that the node knows or is linked to, now or later. Every node carries every message.
+
+    Parameters
+    ----------
+    will
+        ``(topic, payload)``, at most 64 KiB: what this node's neighbours publish in its name when they lose it.
+
+    Raises
+    ------
+    TypeError, ValueError
+        For a bad will.
+    """
+
+    def __init__(self, node: Node, will: tuple[str, Any] | None = None) -> None:
+        super().__init__(node)
+        self._will = None if will is None else _encode_will(will)
+        self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
+        self._retained = Retained(time.time, self._counts)
+        self._subscriptions = Subscriptions(self.spawn, self._counts)
+        self._overlay: Overlay | None = None
+        self._checked_topic = "checked"
+        self._batch: list[bytes] = []
+        self._room = -1  # in the batch; negative while publishers have to wait
+        self._waiting: deque[tuple[bytes, asyncio.Future[int]]] = deque()
+        self._waiting_until = math.inf
+        self._unconfirmed: deque[tuple[int, float, asyncio.Future[None]]] = deque()  # position, timeout
+        self._joins: list[asyncio.Future[None]] = []
+        self._seen: set[str] = set()  # peers of the node
+        self._reassemblers: dict[str, wire.Reassembler] = {}
+        self._unsent: dict[str, list[Any]] = {}
+        self._step_is_scheduled = False
+        self._busy_tick: Timer | None = None
+        self._throttle = LogThrottle(10, 60.0)
+        self.claim(wire.MESSAGE_TYPE, self._on_messages, together=True)
+
+    async def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> None:
+        """Send a message to every matching subscription, this node's too, in the order of the calls.
+
+        It waits while subscribers are busy, but not for those that are stuck. A cancelled call may still publish.
+
+        Parameters
+        ----------
+        payload
+            Whatever `peercore.cbor` encodes, up to 16 MiB.
+        qos
+            0 returns when the message is queued. 1 returns when another node has it, or none responds.
+        retain
+            Keep it for later subscriptions, in place of the topic's last retained message. ``b""`` deletes that.
+
+        Raises
+        ------
+        TypeError, ValueError
+            For a bad topic or `qos`, or a payload that cannot be encoded.
+        MessageTooLarge, RetainedFull, NodeClosed
+        """
+        if topic != self._checked_topic:
+            check_name(topic)
+            self._checked_topic = topic
+        if qos != 0:
+            _check_qos(qos)
+        message = self._encode_retained(topic, payload, retain) if retain else encode_message(topic, payload)
+        if len(message) <= self._room:
+            self._room -= len(message)
+            self._batch.append(message)
+            if not self._step_is_scheduled:
+                self._schedule_step()
+            if qos:
+                await self._confirmation(self._running().position + len(self._batch))
+            return
+        _check_size(len(message), wire.MAX_MESSAGE_BYTES)
+        self._running()
+        self._room = -1
+        self._waiting.append((message, admitted := self._loop.create_future()))
+        self._schedule_step()
+        position = await admitted
+        if qos:
+            await self._confirmation(position)
+
+    async def subscribe(self, filter: str, handler: Callable[[TopicMessage], object], qos: int = 0) -> Subscription:
+        """Call `handler` for the retained messages that match, and for all that are published from now on.
+
+        Parameters
+        ----------
+        filter
+            A topic, in which ``+`` stands for one level and a final ``#`` for any number.
+        handler
+            Plain or async. It gets one `TopicMessage` at a time; what it raises is logged.
+        qos
+            0 or 1. Both get each message once, and what a lost link has missed.
+
+        Raises
+        ------
+        TypeError, ValueError, NodeClosed
+        """
+        check_filter(filter)
+        check_handler(handler)
+        _check_qos(qos)
+        await self._join()
+        self._running()
+        self._step()  # what was published here before is not for this subscription
+        subscription, levels, records = self._subscriptions.add(filter, handler), filter.split("/"), self._retained.records
+        for topic in records if "+" in filter or "#" in filter else records.keys() & {filter}:
+            if matches(levels, topic.split("/")) and not records[topic].is_deletion:
+                self._subscriptions.dispatch(retained_delivery(records[topic]), monotonic(), only=subscription)
+        return subscription
+
+    @property
+    def neighbours(self) -> list[str]:
+        """The peers with which this node exchanges messages now."""
+        return list(self._overlay.channels) if self._overlay else []
+
+    def get_stats(self) -> dict[str, int]:
+        """Return counters, and the numbers of `neighbours`, `subscriptions` and `retained` messages.
+
+        `dropped`: messages that a stuck neighbour or handler had no room for. `lost`: those that never reached this
+        node. `unconfirmed`: waits for another node to have a message that ended without it.
+        """
+        gauges = {"subscriptions": len(self._subscriptions), "retained": len(self._retained)}
+        return {**self._counts, **gauges, "neighbours": len(self.neighbours)}
+
+    # -- lifecycle
+
+    async def __aenter__(self: _Self) -> _Self:
+        self.attach()
+        if self._will is not None and self.running:  # it is of no use until a neighbour has it
+            try:
+                await self._join()
+            except BaseException:
+                self.detach()
+                raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            if overlay := self._overlay:
+                self._step()
+                if (position := overlay.position + len(self._batch) + len(self._waiting)) > overlay.broadcast.confirmed:
+                    await self._confirmation(position)
+            if handlers := set(self._subscriptions.running.values()) - {asyncio.current_task()}:
+                await asyncio.wait(handlers, timeout=_HANDLER_GRACE_S)
+        finally:
+            await super().__aexit__(*exception)
+
+    def on_start(self) -> None:
+        """Begin a new stream, and greet the node's peers."""
+        self._loop = asyncio.get_running_loop()
+        identity, addresses, now = self.node.identity, self.advertised_addresses, monotonic()
+        self._overlay = Overlay(identity, addresses, self._will, self._retained, self._counts, SystemRandom(), now)
+        self._step_is_scheduled, self._busy_tick = False, None
+        self.every(TICK_S, self._tick)
+        self._schedule_step()
+
+    def on_stop(self) -> None:
+        """Hand what was published to the links, and take leave."""
+        overlay, self._overlay, self._room = self._running(), None, -1
+        self._publish_batch(overlay, monotonic())
+        overlay.leave(monotonic())
+        self._send(overlay)
+        if not self._loop.is_closed():
+            for _, admitted in self._waiting:
+                if not admitted.done():
+                    admitted.set_exception(NodeClosed("topics were stopped before the message was published"))
+            for future in [*self._joins, *(each[2] for each in self._unconfirmed)]:
+                _resolve(future, None)
+        for state in (self._waiting, self._unconfirmed, self._joins, self._seen, self._reassemblers, self._unsent):
+            state.clear()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Greet a new peer, or replace a lost neighbour."""
+        if not up:
+            self._reassemblers.pop(peer_id, None)
+            self._unsent.pop(peer_id, None)
+        self._running().membership.on_link(peer_id, up, monotonic())
+        self._schedule_step()
+
+    def _running(self) -> Overlay:
+        if self._overlay is None:
+            raise NodeClosed("topics are not running: use `async with Topics(node)` on a started node")
+        return self._overlay
+
+    # -- publishing
+
+    def _encode_retained(self, topic: str, payload: Any, retain: bool) -> bytes:
+        read_flag("retain", retain)
+        self._running()
+        encoded = cbor.encode(payload)
+        _check_size(len(topic.encode()) + len(encoded) + 100, wire.MAX_MESSAGE_BYTES)  # with stamp and signature
+        record = self._retained.create(self.node.identity, topic, encoded, monotonic())
+        return encode_message(topic, encoded, record.stamp, record.signature)
+
+    def _publish_batch(self, overlay: Overlay, now: float) -> None:
+        if self._batch:
+            batch, self._batch = self._batch, []
+            self._counts["published"] += len(batch)
+            overlay.publish(batch, now)
+
+    def _admit(self, overlay: Overlay, now: float) -> None:
+        """Begin the next batch with waiting messages, unless there is backpressure."""
+        if overlay.has_backpressure(now):
+            self._room = -1
+            self._waiting_until = min(self._waiting_until, now + MAX_WAIT_S) if self._waiting else math.inf
+            if now < self._waiting_until:
+                return
+        room, self._waiting_until = BATCH_BYTES, math.inf
+        while self._waiting and (not self._batch or len(self._waiting[0][0]) <= room):
+            message, admitted = self._waiting.popleft()
+            room -= len(message)
+            self._batch.append(message)
+            _resolve(admitted, overlay.position + len(self._batch))
+        self._room = -1 if self._waiting else room
+        if self._batch:
+            self._schedule_step()
+
+    def _confirmation(self, position: int) -> asyncio.Future[None]:
+        """Return a future that is done when another node has the messages up to `position`, or none will."""
+        future = self._loop.create_future()
+        if self._overlay is None:
+            future.set_result(None)
+        else:
+            self._unconfirmed.append((position, monotonic() + MAX_WAIT_S, future))
+            self._schedule_step()
+        return future
+
+    def _confirm(self, overlay: Overlay, now: float) -> None:
+        confirmed, can_confirm = overlay.broadcast.confirmed, overlay.can_confirm(now)
+        while self._unconfirmed:
+            position, timeout, future = self._unconfirmed[0]
+            if position > confirmed:
+                if position > overlay.position or (can_confirm and now < timeout):
+                    return
+                self._counts["unconfirmed"] += 1
+            self._unconfirmed.popleft()
+            _resolve(future, None)
+
+    async def _join(self) -> None:
+        """Wait for a first neighbour, if there may be one."""
+        overlay = self._running()
+        self._step()
+        if overlay.is_joining(monotonic()):
+            self._joins.append(joined := self._loop.create_future())
+            await joined
+
+    # -- driving the overlay
+
+    def _on_messages(self, messages: list[Any]) -> None:
+        if (overlay := self._overlay) is None:
+            return
+        now = monotonic()
+        for message in messages:
+            peer_id = message.sender
+            reassembler = self._reassemblers.setdefault(peer_id, wire.Reassembler())
+            try:
+                if (frame := reassembler.add(message.payload, from_neighbour=peer_id in overlay.channels)) is not None:
+                    overlay.on_frame(peer_id, frame, now)
+            except ValueError as error:
+                self._counts["invalid"] += 1
+                if self._throttle.admit() is not None:
+                    logger.warning("Invalid frame from %s: %s", peer_id, error, extra={"peer_id": peer_id})
+        self._schedule_step()
+
+    def _on_unreachable(self, peer_id: str) -> None:
+        if self._overlay is not None:
+            self._overlay.membership.on_unreachable(peer_id, monotonic())
+            self._schedule_step()
+
+    def _tick(self) -> None:
+        overlay = self._running()
+        self._find_seeds(overlay)
+        overlay.tick(monotonic())
+        self._step()
+
+    def _on_busy_tick(self) -> None:
+        self._busy_tick = None
+        self._running().tick(monotonic())
+        self._step()
+
+    def _find_seeds(self, overlay: Overlay) -> None:
+        peers = self.node.peers
+        self._seen &= (known := set(peers))
+        if new := list(itertools.islice(known - self._seen, _MAX_NEW_SEEDS)):
+            self._seen.update(new)
+            overlay.membership.add_seeds([each for each in new if self.node.speaks_links(each) and peers[each]], monotonic())
+
+    def _schedule_step(self) -> None:
+        def step() -> None:
+            self._step_is_scheduled = False
+            self._step()
+
+        if not self._step_is_scheduled:
+            self._step_is_scheduled = True
+            self._loop.call_soon(step)
+
+    def _step(self) -> None:
+        """Publish the batch, carry out what the overlay has decided, and wake those who wait."""
+        if (overlay := self._overlay) is None:
+            return
+        if not overlay.channels:
+            self._find_seeds(overlay)
+        now = monotonic()
+        self._publish_batch(overlay, now)
+        deliveries, overlay.deliveries = overlay.deliveries, []
+        for delivery in deliveries:
+            self._subscriptions.dispatch(delivery, now)
+        overlay.flush(now, self._subscriptions.backlogs())
+        self._send(overlay)
+        self._admit(overlay, now)
+        if self._unconfirmed:
+            self._confirm(overlay, now)
+        while self._joins and not overlay.is_joining(now):
+            _resolve(self._joins.pop(0), None)
+        if self._busy_tick is None and (overlay.is_busy or self._waiting or self._unconfirmed or self._unsent):
+            self._busy_tick = self.call_later(BUSY_TICK_S, self._on_busy_tick)
+
+    def _send(self, overlay: Overlay) -> None:
+        dials, frames, overlay.dials, overlay.frames = overlay.dials, overlay.frames, [], []
+        for peer_id, addresses in dials:
+            if addresses:  # the node will list it, but it is no seed
+                self._seen.add(peer_id)
+                self.learn_addresses(peer_id, addresses)
+            with contextlib.suppress(NodeError):  # sending fails too
+                self.if_unreachable(peer_id, partial(self._on_unreachable, peer_id))
+        for peer_id, frame in frames:
+            if len(unsent := self._unsent.setdefault(peer_id, [])) < _MAX_UNSENT:
+                unsent += wire.split(frame)
+        for peer_id, unsent in list(self._unsent.items()):
+            try:
+                del unsent[: self.send_nowait(peer_id, wire.MESSAGE_TYPE, *unsent)]
+            except NodeError:
+                unsent.clear()
+                self._on_unreachable(peer_id)
+            if not unsent:
+                del self._unsent[peer_id]
+
+
+def _resolve(future: asyncio.Future[Any], result: object) -> None:
+    if not future.done():  # its caller may have been cancelled
+        future.set_result(result)
+
+
+def _check_qos(qos: object) -> None:
+    if qos not in (0, 1):
+        raise ValueError(f"qos must be 0 or 1, not {qos!r}")
+
+
+def _check_size(size: int, limit: int) -> None:
+    if size > limit:
+        raise MessageTooLarge(f"topic and payload take {size} bytes, and the limit is {limit}: send less at a time")
+
+
+def _encode_will(will: tuple[str, Any]) -> bytes:
+    if not isinstance(will, (tuple, list)) or len(will) != 2:
+        raise TypeError(f"will must be a pair (topic, payload), not this {type(will).__name__}")
+    check_name(will[0])
+    message = encode_message(*will)
+    _check_size(len(message), wire.MAX_WILL_BYTES)
+    return message

@@ -1,0 +1,109 @@
+"""What nodes exchange about topics: frames, signed batches, and the pieces in which frames cross a link."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from typing import Any, NamedTuple
+
+from peercore import cbor
+from peercore.identity import PUBLIC_KEY_BYTES, Identity
+
+MESSAGE_TYPE = "peercore.topics.1"
+MAX_MESSAGE_BYTES = 17 << 20
+"""Of topic and payload, encoded: a payload of 16 MiB fits."""
+MAX_WILL_BYTES = 1 << 16
+BATCH_BYTES = 60_000
+SESSION_BYTES = 8
+_PIECE_BYTES = 64_000  # a link keeps the order only among messages of up to 64 KiB
+
+Frame = list[Any]
+"""Its kind, then its fields."""
+
+
+class InvalidFrame(ValueError):
+    """A peer sent what the format does not allow."""
+
+
+def check_fields(fields: Any, *types: type) -> None:
+    """Raise InvalidFrame unless `fields` is a list of values of these types, with numbers from 0 to 2**63."""
+    if type(fields) is not list or tuple(map(type, fields)) != types:
+        raise InvalidFrame(f"expected {', '.join(each.__name__ for each in types)}")
+    if not all(0 <= value < 1 << 63 for value in fields if type(value) in (int, float)):
+        raise InvalidFrame("a number is out of range")
+
+
+def encode_message(*fields: Any) -> bytes:
+    """Return a message as it stands in a batch. Raises TypeError or ValueError if it has no CBOR form."""
+    return cbor.encode((fields,))[1:]  # as deeply nested as it will be when it is read
+
+
+class Batch(NamedTuple):
+    """Consecutive messages of one stream, under one signature."""
+
+    stream: bytes  # the publisher's public key, and a session that is new whenever it starts
+    first: int  # the number of its first message
+    end: int  # and that of the next batch's
+    body: bytes
+    signature: bytes
+
+    @classmethod
+    def sign(cls, identity: Identity, session: bytes, first: int, messages: list[bytes]) -> Batch:
+        """Return the batch of encoded messages. One without any takes up a number too."""
+        body = b"".join([struct.pack(">BI", 0x9A, len(messages)), *messages])  # a CBOR array
+        unsigned = cls(identity.public_key + session, first, first + max(len(messages), 1), body, b"")
+        return cls(*unsigned[:4], identity.sign(unsigned._signed()))
+
+    @classmethod
+    def read(cls, fields: Any) -> Batch:
+        """Return the batch in a frame's field. Raises InvalidFrame."""
+        check_fields(fields, bytes, int, int, bytes, bytes)
+        batch = cls(*fields)
+        check_stream(batch.stream)
+        if batch.end <= batch.first or len(batch.signature) != 64:
+            raise InvalidFrame("a batch has no messages or no signature")
+        return batch
+
+    def is_authentic(self) -> bool:
+        """Whether the stream's publisher has signed it."""
+        return Identity.verify(self.stream[:PUBLIC_KEY_BYTES], self._signed(), self.signature)
+
+    def _signed(self) -> bytes:
+        numbers = struct.pack(">QQ", self.first, self.end)
+        return b"peercore topics batch 1" + self.stream + numbers + hashlib.sha256(self.body).digest()
+
+
+def check_stream(stream: bytes) -> None:
+    """Raise InvalidFrame unless it is the id of a stream."""
+    if len(stream) != PUBLIC_KEY_BYTES + SESSION_BYTES:
+        raise InvalidFrame(f"a stream id of {len(stream)} bytes")
+
+
+def split(frame: Frame) -> list[list[Any]]:
+    """Return the payloads of the link messages that carry a frame."""
+    data = memoryview(cbor.encode(frame))
+    return [[start, len(data), data[start : start + _PIECE_BYTES]] for start in range(0, len(data), _PIECE_BYTES)]
+
+
+class Reassembler:
+    """Undoes `split` for one peer."""
+
+    def __init__(self) -> None:
+        self._data = bytearray()
+
+    def add(self, piece: Any, *, from_neighbour: bool) -> Any:
+        """Return the frame that this piece completes, or None. Raises ValueError."""
+        check_fields(piece, int, int, bytes)
+        start, size, data = piece
+        if start == 0:
+            self._data.clear()
+            if len(data) == size:
+                return cbor.decode(data)
+        limit = MAX_MESSAGE_BYTES + BATCH_BYTES if from_neighbour else 2 * MAX_WILL_BYTES
+        if start != len(self._data) or not start + len(data) <= size <= limit:
+            raise InvalidFrame(f"unexpected bytes {start} to {start + len(data)} of a frame of {size}")
+        self._data += data
+        if len(self._data) < size:
+            return None
+        whole, self._data = self._data, bytearray()
+        return cbor.decode(whole)

@@ -1,0 +1,223 @@
+"""Topics on real nodes."""
+
+import asyncio
+import contextlib
+import signal
+
+import pytest
+from topic_nodes import collect, member, member_process
+from waiting import until
+
+from peercore import Identity, Node
+from peercore.node.errors import MessageTooLarge, NodeClosed
+from peercore.topics import RetainedFull, Topics, backlog, membership, retained, wire
+
+
+def payloads(messages):
+    return [each.payload for each in messages]
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_a_message_reaches_every_subscription_with_its_sender(qos):
+    async with member() as seed, member(seed, listen=None) as subscriber:
+        there = await collect(subscriber, "a/+")
+        async with member(seed) as publisher:
+            here = await collect(publisher, "a/b")
+            await publisher.publish("other", 0, qos)
+            await publisher.publish("a/b", {"n": 1}, qos)
+            await until(lambda: here and there)
+        expected = [("a/b", {"n": 1}, publisher.node.peer_id, False)]
+        assert [[(m.topic, m.payload, m.sender, m.retained) for m in each] for each in (here, there)] == [expected] * 2
+
+
+async def test_a_publisher_may_start_publish_and_leave_at_once_again_and_again():
+    identity = Identity.create()
+    async with member() as seed, member(seed) as subscriber:
+        got = await collect(subscriber)
+        for number in range(5):
+            async with member(seed, identity=identity, listen=None) as publisher:
+                await publisher.publish("t", number)
+            await until(lambda: len(got) > number)  # noqa: B023
+        assert payloads(got) == list(range(5))
+
+
+async def test_a_subscription_gets_nothing_from_before_it_or_after_its_end():
+    async with member() as publisher:
+        await publisher.publish("t", "before", qos=1)
+        async with member(publisher) as subscriber:
+            got = []
+            subscription = await subscriber.subscribe("t", got.append)
+            witness = await collect(subscriber)
+            await publisher.publish("t", "during")
+            await until(lambda: got)
+            await subscription.cancel()
+            await subscription.cancel()
+            await publisher.publish("t", "after")
+            await until(lambda: len(witness) == 2)
+            assert payloads(got) == ["during"]
+
+
+async def test_a_peer_that_is_dialled_later_or_starts_topics_later_is_joined():
+    async with member() as early, Node(Identity.create()) as node:
+        got = await collect(early)
+        await early.node.dial(node.addresses[0])
+        async with Topics(node) as late:
+            await late.publish("t", 1)
+        async with Topics(node) as again:
+            await again.publish("t", 2)
+        await until(lambda: payloads(got) == [1, 2])
+
+
+async def test_messages_of_all_sizes_and_concurrent_calls_keep_their_order():
+    sizes = [10, 5 << 20, 10, 70_000, 0, 16 << 20, 59_990, 10]
+    async with member() as subscriber, member(subscriber) as publisher:
+        got = await collect(subscriber)
+        await asyncio.gather(*(publisher.publish("t", bytes(size), qos=size % 20 // 10) for size in sizes))
+        await until(lambda: len(got) == len(sizes))
+        assert [len(each) for each in payloads(got)] == sizes
+
+
+async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_forwarder():
+    count, got = 30_000, []
+
+    async def busy(message):
+        got.append(message.payload[0])
+        await asyncio.sleep(0)
+
+    async with member() as forwarder, member(forwarder, listen=None) as subscriber:
+        await subscriber.subscribe("t", busy)
+        async with member(forwarder, listen=None) as publisher:
+            for number in range(count):
+                await publisher.publish("t", [number, bytes(4000)])
+        await until(lambda: len(got) + subscriber.get_stats()["dropped"] == count)
+        assert got == list(range(count))
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
+    count, healthy = 1000, []
+    async with member() as publisher, member(publisher) as subscriber, member_process(publisher) as (frozen, _):
+        await subscriber.subscribe("t", lambda message: healthy.append(message.payload[0]))
+        stuck = await subscriber.subscribe("t", lambda _: asyncio.Event().wait())
+        frozen.send_signal(signal.SIGSTOP)
+        for number in range(count):
+            await publisher.publish("t", [number, bytes(100_000)], qos)
+        await until(lambda: len(healthy) == count)
+        assert healthy == list(range(count))
+        assert stuck.dropped > 0
+        assert publisher.get_stats()["dropped"] > 0
+        await stuck.cancel()
+
+
+async def test_a_failing_handler_is_logged_and_gets_the_next_message(caplog):
+    got = []
+
+    async def handler(message):
+        got.append(message.payload)
+        raise (KeyError, asyncio.CancelledError)[message.payload % 2]
+
+    async with member() as topics:
+        await topics.subscribe("t", handler)
+        for number in range(3):
+            await topics.publish("t", number)
+        await until(lambda: topics.get_stats()["handlers_failed"] == 3)
+    assert got == [0, 1, 2]
+    assert "The handler of TopicMessage(topic='t'" in caplog.text
+
+
+async def test_retained_messages_outlive_their_publisher_and_reach_newcomers():
+    async with member() as seed:
+        async with member(seed) as publisher:
+            for number in range(1500):
+                await publisher.publish(f"state/{number % 1000}", number, retain=True)
+            await publisher.publish("state/0", b"", retain=True)
+        async with member(seed) as newcomer:
+            got = await collect(newcomer, "state/#")
+            await until(lambda: len(got) == 999)
+            assert sorted(payloads(got)) == [number for number in range(500, 1500) if number != 1000]
+            assert {(each.sender, each.retained) for each in got} == {(publisher.node.peer_id, True)}
+
+
+async def test_a_full_store_refuses_new_topics_until_one_is_deleted(monkeypatch):
+    monkeypatch.setattr(retained, "MAX_TOPICS", 2)
+    async with member() as topics:
+        for topic in "aba":
+            await topics.publish(topic, 1, retain=True)
+        with pytest.raises(RetainedFull, match="'c'"):
+            await topics.publish("c", 1, retain=True)
+        await topics.publish("a", b"", retain=True)
+        await topics.publish("c", 1, retain=True)
+        got = await collect(topics)
+        await until(lambda: [each.topic for each in got] == ["b", "c"])
+
+
+async def test_a_will_is_published_for_a_killed_node_and_not_for_one_that_stops(monkeypatch):
+    monkeypatch.setattr(membership, "_WILL_GRACE_S", 0.0)
+    async with member() as watcher:
+        got = await collect(watcher, "gone")
+        async with member(watcher, will=("gone", "wrongly")):
+            pass
+        async with member(watcher, will=("gone", "wrongly")) as topics:
+            await topics.node.stop()
+        async with member_process(watcher) as (_, peer_id):
+            pass
+        await until(lambda: got)
+        assert [(each.sender, each.payload) for each in got] == [(peer_id, "for good")]
+
+
+async def test_peers_without_topics_or_out_of_reach_delay_nothing():
+    async with contextlib.AsyncExitStack() as stack:
+        subscriber = await stack.enter_async_context(member())
+        plain, echoing, node = [await stack.enter_async_context(Node(Identity.create())) for _ in range(3)]
+        echoing.on("*", lambda message: message.payload)
+        got = await collect(subscriber)
+        for peer in (plain, echoing, subscriber.node):
+            node.add_peer(peer.peer_id, peer.addresses[0])
+        node.add_peer("archive", "http://127.0.0.1:9/")
+        node.add_peer(Identity.create().peer_id, "unix:///nonexistent/socket")
+        async with Topics(node) as topics:
+            await topics.publish("t", 1, qos=1)
+            assert topics.neighbours == [subscriber.node.peer_id]
+        await until(lambda: got)
+
+
+async def test_invalid_pieces_are_counted_and_change_nothing():
+    async with member() as topics, Node(Identity.create()) as stranger:
+        await stranger.dial(topics.node.addresses[0])
+        pieces = [None, [0, 1 << 40, b"x"], [5, 9, b"x"], [0, 1, b"\xff"], *wire.split(["hello", 1])]
+        await stranger.send_many(topics.node.peer_id, wire.MESSAGE_TYPE, pieces)
+        await until(lambda: topics.get_stats()["invalid"] == len(pieces))
+        assert topics.neighbours == []
+
+
+async def test_bad_arguments_are_refused_by_the_call():
+    async with member() as topics:
+        with pytest.raises(ValueError, match="qos must be 0 or 1, not 2"):
+            await topics.publish("t", 1, qos=2)
+        with pytest.raises(ValueError, match="qos"):
+            await topics.subscribe("t", print, qos="1")
+        with pytest.raises(TypeError, match="topic must be a str"):
+            await topics.publish(b"t", 1)
+        with pytest.raises(TypeError):
+            await topics.publish("t", object())
+        with pytest.raises(MessageTooLarge):
+            await topics.publish("t", bytes(wire.MAX_MESSAGE_BYTES))
+        with pytest.raises(ValueError, match="wildcard"):
+            Topics(topics.node, will=("a/#", 1))
+    with pytest.raises(NodeClosed):
+        await topics.publish("t", 1)
+
+
+def test_only_a_consumer_that_keeps_pace_applies_backpressure():
+    waiting = backlog.Backlog()
+    waiting.add(10 << 20, b"stream", 0.0)
+    assert waiting.streams_to_pause(1.0) == {b"stream"}
+    waiting.consumed(1 << 20, 1.5)
+    assert waiting.streams_to_pause(3.0)
+    assert not waiting.streams_to_pause(4.0)
+    waiting.consumed(1 << 20, 5.0)  # slowly
+    assert not waiting.streams_to_pause(5.0)
+    waiting.consumed(1 << 20, 5.1)
+    assert waiting.streams_to_pause(5.1)
+    waiting.consumed(5 << 20, 5.2)
+    assert not waiting.streams_to_pause(5.2)

@@ -1,0 +1,189 @@
+"""The overlay in virtual time."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from benchmarks.topics.simulation import Network, survivors_of_a_failure
+from peercore import cbor
+from peercore.topics import broadcast, wire
+from peercore.topics.membership import MAX_NEIGHBOURS
+
+SAMPLE = Path(__file__).parents[2] / "data/topics/frames_v1.cbor"
+
+
+def overlay_of(size, seed=0, **options):
+    network = Network(seed)
+    members = [network.add()]
+    members += [network.add(members[0], **options) for _ in range(size - 1)]
+    network.run(5)
+    return network, members
+
+
+def payloads(member):
+    return [payload for _, _, payload in member.received]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "seed"), [(20, 1), (20, 2), (100, 3), pytest.param(1000, 4, marks=pytest.mark.slow)]
+)
+def test_survivors_get_every_message_once_and_in_order_while_a_fifth_die(nodes, seed):
+    survivors, published = survivors_of_a_failure(nodes, 30, seed)
+    for member in survivors:
+        assert sorted(member.received, key=lambda each: each[0]) == sorted(published)
+        assert max(member.copies.values(), default=0) <= MAX_NEIGHBOURS
+
+
+def test_a_tree_sends_each_node_one_copy():
+    network, members = overlay_of(30)
+    for number in range(2):
+        network.publish(members[7], "t", number)
+        network.run(1)
+    assert sum(count for each in members for (_, first), count in each.copies.items() if first == 1) == 29
+
+
+def test_a_single_listener_serves_more_than_its_degree_rather_than_leave_nodes_out():
+    network, members = overlay_of(40, listens=False)
+    network.publish(members[-1], "t", 1)
+    network.run(1)
+    assert all(payloads(each) == [1] for each in members)
+
+
+def test_two_overlays_become_one_through_a_single_peer():
+    network, left = overlay_of(20)
+    right = [network.add()]
+    right += [network.add(right[0]) for _ in range(19)]
+    network.run(5)
+    right[3].overlay.membership.add_seeds([left[0].id], network.now)
+    network.run(3)
+    network.publish(left[9], "t", 1)
+    network.run(2)
+    assert all(payloads(each) == [1] for each in left + right)
+
+
+def test_a_partition_heals_and_both_sides_catch_up():
+    network, members = overlay_of(24)
+    for member in members[12:]:
+        member.side = 1
+        for other in set(member.links) & set(members[:12]):
+            network.cut(member, other)
+    network.run(10)
+    network.publish(members[1], "t", "left")
+    network.publish(members[-1], "t", "right")
+    members[1].retained.create(members[1].identity, "state", cbor.encode(1), network.now)
+    network.run(20)
+    assert payloads(members[2]) == ["left"]
+    for member in members:
+        member.side = 0
+    network.run(60)
+    assert all(sorted(payloads(each)) == ["left", "right"] and len(each.retained) == 1 for each in members)
+
+
+def test_what_no_log_has_any_more_is_counted_as_lost():
+    network, (publisher, subscriber) = overlay_of(2)
+    network.publish(publisher, "t", 0)
+    network.run(1)
+    subscriber.side = 1
+    network.cut(publisher, subscriber)
+    network.publish(publisher, "t", 1)
+    network.run(broadcast.LOG_S + 5)
+    subscriber.side = 0
+    network.publish(publisher, "t", 2)
+    network.run(90)
+    assert (payloads(subscriber), subscriber.counts["lost"]) == ([0, 2], 1)
+
+
+@pytest.mark.parametrize("silently", [False, True])
+def test_a_will_reaches_everybody_once_within_45_seconds(silently):
+    network, members = overlay_of(15)
+    mortal = network.add(members[0], will=("gone", 1))
+    network.run(5)
+    network.kill(mortal, silently=silently)
+    network.run(45)
+    assert all(each.received == [(mortal.id, "gone", 1)] for each in members)
+    network.run(900)
+    assert all(len(each.received) == 1 for each in members)
+
+
+@pytest.mark.parametrize("listens", [False, True])
+def test_lost_links_and_changing_neighbours_publish_no_will(listens):
+    network, members = overlay_of(15, will=("gone", 1))
+    mortal = network.add(members[0], will=("gone", 1), listens=listens)
+    for _ in range(5):
+        network.run(20)
+        for other in list(mortal.links):
+            network.cut(mortal, other)
+    network.run(60)
+    assert not any(each.received for each in members)
+
+
+def test_a_forwarder_can_change_neither_a_batch_nor_a_retained_message():
+    def tamper(member, frame):
+        data = cbor.encode(frame)
+        return cbor.decode(data.replace(b"honest", b"forged")) if member is forwarder else frame
+
+    network = Network(0)
+    forwarder, network.tamper = network.add(), tamper
+    publisher, subscriber = (network.add(forwarder, listens=False) for _ in range(2))
+    publisher.retained.create(publisher.identity, "t", cbor.encode("honest"), 0.0)
+    network.run(1)
+    network.publish(publisher, "t", "honest")
+    network.run(5)
+    assert (payloads(forwarder), len(forwarder.retained)) == (["honest"], 1)
+    assert (payloads(subscriber), len(subscriber.retained)) == ([], 0)
+    assert subscriber.counts["invalid"] >= 2
+
+
+def replay(frames):
+    """Give a new member the frames of the sample's peer; return it, and how many were invalid."""
+    network = Network(0)
+    member, invalid = network.add(), 0
+    network.now = 2e9  # its wall clock
+    for frame in frames:
+        try:
+            member.overlay.on_frame("ab" * 32, frame, 0.0)
+        except ValueError:
+            invalid += 1
+        member.overlay.flush(0.0)
+    member.overlay.tick(30.0)
+    member.overlay.tick(60.0)
+    return member, invalid
+
+
+def test_the_kept_frames_of_version_1_are_understood():
+    member, invalid = replay(cbor.decode(SAMPLE.read_bytes()))
+    delivered = Counter((*message, each.retained) for each in member.overlay.deliveries for message in each.messages)
+    assert invalid == 0
+    assert set(delivered) == {("a/b", "live", False), ("state", "kept", True), ("gone", "will", False)}
+
+
+_VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=3) | st.binary(max_size=64),
+    lambda inner: st.lists(inner, max_size=5),
+    max_leaves=6,
+)
+
+
+@settings(max_examples=300, deadline=None)
+@given(st.data())
+def test_a_damaged_frame_is_refused_or_harmless(data):
+    frames = target = cbor.decode(SAMPLE.read_bytes())
+    index = data.draw(st.integers(0, len(target) - 1))
+    while isinstance(target[index], list) and target[index] and data.draw(st.integers(0, 4)):
+        target = target[index]
+        index = data.draw(st.integers(0, len(target) - 1))
+    target[index] = data.draw(_VALUES)
+    member, _ = replay(frames)
+    assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
+
+
+@settings(max_examples=200, deadline=None)
+@given(_VALUES)
+def test_whatever_a_publisher_signs_is_delivered_or_counted(message):
+    publisher = Network(1).add().identity
+    batch = wire.Batch.sign(publisher, bytes(8), 0, [cbor.encode(message)])
+    member, invalid = replay([cbor.decode(SAMPLE.read_bytes())[0], ["batch", 1, 0.0, list(batch)]])
+    assert (invalid, len(member.overlay.deliveries) + member.counts["invalid"]) == (0, 2)  # with the will
