@@ -17,7 +17,7 @@ from peercore.topics.wire import Frame, encode_message
 
 
 class Member:
-    """A simulated node. `received`: (sender, topic, payload) of each message. `copies`: how often it sent each batch."""
+    """A simulated node. `received`: each (sender, topic, payload). `copies`: how often it sent each batch."""
 
     def __init__(self, network: Network, listens: bool, will: tuple[str, Any] | None) -> None:
         self.identity = Identity.from_seed(network.random.randbytes(32))
@@ -33,7 +33,7 @@ class Member:
             Random(network.random.random()),
             network.now,
         )
-        self.received: list[tuple[str, str, Any]] = []
+        self.received: list[tuple[Any, ...]] = []
         self.copies: Counter[tuple[bytes, int]] = Counter()
         self.links: dict[Member, float] = {}  # -> latency
         self.alive, self.side, self.has_busy_tick = True, 0, False
@@ -131,7 +131,9 @@ class Network:
             self._at(0, near, partial(near.overlay.membership.on_link, far.id, True))
 
 
-def survivors_of_a_failure(nodes: int, messages: int, seed: int, settle_s: float = 2.0) -> tuple[list[Member], list[tuple[str, str, int]]]:
+def survivors_of_a_failure(
+    nodes: int, messages: int, seed: int, settle_s: float = 2.0
+) -> tuple[list[Member], list[tuple[str, str, int]]]:
     """Publish while a fifth of the nodes die, all seeds among them and half of them silently.
 
     All start at once, and every tenth does not listen. Returns those that are left, and what each should have got.

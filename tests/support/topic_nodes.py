@@ -36,7 +36,8 @@ async def collect(topics: Topics, filter: str = "#") -> list[TopicMessage]:
 @contextlib.asynccontextmanager
 async def member_process(seed: Topics) -> AsyncIterator[tuple[subprocess.Popen[str], str]]:
     """Such a process, and its peer id."""
-    with subprocess.Popen([sys.executable, __file__, seed.node.addresses[0]], stdout=subprocess.PIPE, text=True) as child:
+    command = [sys.executable, __file__, seed.node.addresses[0]]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:  # noqa: ASYNC220
         try:
             yield child, (await asyncio.to_thread(child.stdout.readline)).strip()
         finally:

@@ -31,7 +31,8 @@ app.callback(invoke_without_command=True)(require_command)
 @app.command(epilog=_EPILOG)
 def serve(
     allow: Annotated[
-        list[str], typer.Option(help="Peer id that may send and receive; may be given several times.", show_default=False)
+        list[str],
+        typer.Option(help="Peer id that may send and receive; may be given several times.", show_default=False),
     ],
     queue: Annotated[str, typer.Argument(help="The queue's file, or its postgresql:// URL.")] = "data/mailbox.db",
     listen: Annotated[
@@ -55,10 +56,7 @@ def serve(
 
 
 async def _serve(node: Node, location: str, **options: Any) -> None:
-    end, queue = termination(), PersistentOfflineQueue(location)
-    try:
-        async with node, Mailbox(node, queue, **options):
-            print_json({"peer_id": node.peer_id, "addresses": node.addresses})
-            await end.wait()
-    finally:
-        await queue.close()
+    end = termination()
+    async with node, PersistentOfflineQueue(location) as queue, Mailbox(node, queue, **options):
+        print_json({"peer_id": node.peer_id, "addresses": node.addresses})
+        await end.wait()

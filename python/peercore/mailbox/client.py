@@ -74,7 +74,7 @@ class MailboxClient(Protocol):
         self.claim(delivery_type(mailbox_peer_id), self._on_delivery)
 
     async def send(self, peer_id: str, message_type: str, payload: Any = None, *, ttl: float | None = None) -> None:
-        """Seal a message for a peer, and return when it is on the mailbox's disk. They arrive in the order of the calls.
+        """Seal a message for a peer, and return when it is on the mailbox's disk. Calls keep their order.
 
         Parameters
         ----------

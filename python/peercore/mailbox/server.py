@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import math
 import time
 import uuid
 from collections import Counter
@@ -34,7 +35,7 @@ _Self = TypeVar("_Self", bound="Mailbox")
 DEFAULT_TTL_S = 72 * 3600.0
 DEFAULT_MAX_MESSAGES = 10_000
 DEFAULT_MAX_BYTES = 256 << 20
-_KEYS = "peercore.mailbox.keys"  # the recipient of the rows that hold public keys
+_KEYS = "mailbox-keys"  # the recipient of the rows that hold public keys
 _NEVER = "9999-01-01 00:00:00"
 _MAX_TTL_S = 100 * 365 * 86_400.0
 _PURGE_DELAY_S, _RECOUNT_S, _CLEANUP_S = 0.05, 1.0, 10.0
@@ -118,7 +119,9 @@ class Mailbox(Protocol):
         self._boxes = {peer_id: _Box() for peer_id in self._boxes}
         async for page in pages(self._queue, recipient_id=_KEYS):
             for record in page:
-                if (box := self._boxes.get(record["sender_id"])) and (row := await self._queue.find(record["message_id"])):
+                if (box := self._boxes.get(record["sender_id"])) and (
+                    row := await self._queue.find(record["message_id"])
+                ):
                     box.key = bytes.fromhex(row.payload["key"])
                     self._to_purge.add(row.sender_id)  # a crash may have come between a delivery and its deletion
         await self._purge()
@@ -198,6 +201,7 @@ class Mailbox(Protocol):
         box, text, message_id = self._boxes[recipient], base64.b64encode(sealed).decode(), str(uuid.uuid4())
         if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._max_bytes)):
             raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox takes {limit}")
+        options: dict[str, Any] = {"ttl_hours": ttl / 3600, "max_retries": math.inf, "message_id": message_id}
 
         def fits() -> bool:
             return len(box.sizes) < self._max_messages and box.bytes + len(sealed) <= self._max_bytes
@@ -211,9 +215,7 @@ class Mailbox(Protocol):
                     f"{self._max_messages} of {self._max_bytes}: send again when it has collected some"
                 )
             try:
-                await self._queue.enqueue(
-                    sender, recipient, REQUEST_TYPE, {"sealed": text}, 5, ttl / 3600, float("inf"), message_id=message_id
-                )
+                await self._queue.enqueue(sender, recipient, REQUEST_TYPE, {"sealed": text}, **options)
             except (QueueFull, PayloadTooLarge) as error:
                 kind = MailboxFull if isinstance(error, QueueFull) else MessageTooLarge
                 raise kind(f"the mailbox cannot store the message: {error}") from error
@@ -224,7 +226,7 @@ class Mailbox(Protocol):
     async def _recount(self, recipient: str) -> None:
         """Read from the queue what waits, since nothing reports an expiry or an operator's purge."""
         await self._queue.cleanup_expired()
-        box, sizes = self._boxes[recipient], {}
+        box, sizes = self._boxes[recipient], dict[str, int]()
         for status in ("pending", "failed"):
             async for page in pages(self._queue, status=status, recipient_id=recipient):
                 sizes |= {record["message_id"]: len(record["payload"]) * 3 // 4 for record in page}
@@ -241,7 +243,9 @@ class Mailbox(Protocol):
         except (KeyError, TypeError, ValueError):
             raise Undeliverable("it is not a message of a mailbox") from None
         try:
-            response = await self.node.request(message.recipient_id, delivery_type(self.node.peer_id), sealed, timeout=None)
+            response = await self.node.request(
+                message.recipient_id, delivery_type(self.node.peer_id), sealed, timeout=None
+            )
         except (NodeError, OSError):
             response = None
         match response:

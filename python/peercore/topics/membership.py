@@ -22,8 +22,9 @@ HELLO_TIMEOUT_S = 3.0
 _MIN_DEGREE, _MIN_DEGREE_UNLISTENING, _MAX_DEGREE = 4, 2, 7
 _MAX_STRANDED = 500  # neighbours, with those that found no room anywhere
 _MAX_REFUSALS = 30  # after which a node without neighbours counts as stranded
+_MAX_PLEAS = 3  # greetings of a stranded node between two ticks
 _MAX_HINTS, _SAMPLE, _MAX_ADDRESSES, _MAX_ADDRESS_LENGTH = 64, 8, 4, 300
-_MAX_FAILURES = 12
+_WANTED_FAILURES, _MAX_FAILURES = 5, 12  # the first span a will's grace period
 _MAX_FIRST_GREETINGS = 64  # at a time, while there is no neighbour: most of a node's peers may have no topics
 _MAX_WILLS = 1000
 _PING_S, _SILENCE_S, _WILL_GRACE_S, _REFUSED_S, _SHUFFLE_S, _MAX_RETRY_S = 4.0, 20.0, 10.0, 5.0, 15.0, 60.0
@@ -87,10 +88,11 @@ class Membership:
         self._candidates: dict[str, _Candidate] = {}
         self._hints: dict[str, None] = {}  # the candidates that others told of, oldest first
         self._greeted: dict[str, float] = {}  # -> when its response is overdue
-        self._linked: set[str] = set()
+        self.linked: set[str] = set()
         self._wills: dict[tuple[str, bytes], tuple[float, Batch]] = {}  # of lost neighbours, with when they are due
         self._refusals = self._announced_degree = self._shuffles = 0
         self._ping_due = self._shuffle_due = now
+        self._pleas_left = _MAX_PLEAS
 
     def expects_response(self, now: float) -> bool:
         """Whether a greeting is likely to be answered. Who dials a running node and has topics greets by itself."""
@@ -109,11 +111,11 @@ class Membership:
     def on_link(self, peer_id: str, up: bool, now: float) -> None:
         """A link has opened or closed."""
         if up:
-            self._linked.add(peer_id)
+            self.linked.add(peer_id)
             candidate = self._candidates.setdefault(peer_id, _Candidate())
             candidate.wanted, candidate.failures, candidate.due = True, 0, now
         else:
-            self._linked.discard(peer_id)
+            self.linked.discard(peer_id)
             if peer_id in self.neighbours:
                 self._lose(peer_id, now)
                 self._shuffles, self._shuffle_due = 0, now  # it may have been the only way to some
@@ -128,27 +130,32 @@ class Membership:
         """A greeting has failed."""
         if self._greeted.pop(peer_id, None) is None or (candidate := self._candidates.get(peer_id)) is None:
             return
-        delay = backoff_delay(candidate.failures, 1.0, _MAX_RETRY_S, jitter=0.2, random=self._random.random)
+        max_delay = _MAX_RETRY_S if self.neighbours or not candidate.is_seed else _REFUSED_S
+        delay = backoff_delay(candidate.failures, 0.5, max_delay, jitter=0.2, random=self._random.random)
         # A linked peer that does not respond has no topics. It will greet us when that changes.
-        candidate.due = math.inf if peer_id in self._linked else now + delay
-        candidate.wanted = candidate.refused = False
+        candidate.due = math.inf if peer_id in self.linked else now + delay
         candidate.failures += 1
+        candidate.wanted, candidate.refused = candidate.wanted and candidate.failures < _WANTED_FAILURES, False
         if candidate.failures > _MAX_FAILURES:
             self._hints.pop(peer_id, None)
         self._forget_if_unused(peer_id)
         self._seek(now)
 
-    def on_frame(self, peer_id: str, kind: Any, fields: list[Any], now: float) -> bool:
-        """Note that the peer lives, and act on its frame; False if that is of another kind. Raises InvalidFrame."""
+    def on_heard(self, peer_id: str, now: float) -> None:
+        """The peer has sent something, if only a piece of a frame."""
         if neighbour := self.neighbours.get(peer_id):
             neighbour.heard = now
+
+    def on_frame(self, peer_id: str, kind: Any, fields: list[Any], now: float) -> bool:
+        """Act on a frame; False if it is of another kind. Raises InvalidFrame."""
+        self.on_heard(peer_id, now)
         if kind in ("hello", "welcome"):
             self._on_greeting(peer_id, kind == "hello", fields, now)
         elif kind == "bye":
             self._on_bye(peer_id, fields, now)
         elif kind == "ping":
             check_fields(fields, int, list)
-            if neighbour:
+            if neighbour := self.neighbours.get(peer_id):
                 neighbour.degree = fields[0]
                 self._learn(fields[1])
             elif peer_id not in self._greeted:
@@ -160,6 +167,7 @@ class Membership:
 
     def tick(self, now: float) -> None:
         """Do what is due; about once a second."""
+        self._pleas_left = _MAX_PLEAS
         for peer_id in [each for each, due in self._greeted.items() if due <= now]:
             self.on_unreachable(peer_id, now)
         for peer_id in [each for each, neighbour in self.neighbours.items() if neighbour.heard + _SILENCE_S <= now]:
@@ -183,7 +191,7 @@ class Membership:
 
     def leave(self) -> None:
         """Tell all who may take this node for a neighbour."""
-        for peer_id in [*self.neighbours, *(each for each in self._greeted if each in self._linked)]:
+        for peer_id in [*self.neighbours, *(each for each in self._greeted if each in self.linked)]:
             self._say_bye(peer_id, leaving=True)
 
     # -- becoming and ceasing to be neighbours
@@ -227,7 +235,7 @@ class Membership:
             for referral in referrals[:1]:
                 self._candidates.get(referral, candidate).wanted = True
         candidate.wanted, candidate.failures = False, 0
-        candidate.refused = was_greeted and not is_leaving and not candidate.refused
+        candidate.refused = not is_leaving
         candidate.due = math.inf if is_leaving else now + _REFUSED_S
 
     def _lose(self, peer_id: str, now: float) -> None:
@@ -264,13 +272,15 @@ class Membership:
         if (lacking := min_degree - self._degree() - len(self._greeted) - len(chosen)) > 0:
             others = [each for each in due if not self._candidates[each].wanted]
             chosen += self._choose(others, lacking)
-        is_stranded = not self.neighbours and not self._greeted and (not chosen or self._refusals > _MAX_REFUSALS)
-        if is_stranded and (full := [peer_id for peer_id, each in self._candidates.items() if each.refused]):
-            chosen = [self._random.choice(full)]
+        is_stranded = False
+        if not self.neighbours and not self._greeted and (not chosen or self._refusals > _MAX_REFUSALS):
+            full = [peer_id for peer_id, each in self._candidates.items() if each.refused]
+            if full and self._pleas_left:
+                chosen, is_stranded, self._pleas_left = self._choose(full, 1), True, self._pleas_left - 1
         for peer_id in self._choose(chosen, room):
             self._greeted[peer_id] = now + HELLO_TIMEOUT_S
             self._observer.dial(peer_id, self._candidates[peer_id].addresses)
-            self._observer.send(peer_id, self._greeting("hello", is_stranded and self._candidates[peer_id].refused, now))
+            self._observer.send(peer_id, self._greeting("hello", is_stranded, now))
 
     def _greeting(self, kind: str, is_stranded: bool, now: float) -> Frame:
         about = [self._session, now - self._started, self._degree(), is_stranded, self._addresses()[:_MAX_ADDRESSES]]
@@ -317,7 +327,7 @@ class Membership:
 
     def _forget_if_unused(self, peer_id: str) -> None:
         candidate = self._candidates.get(peer_id)
-        if candidate and not (candidate.is_seed or peer_id in self._hints or peer_id in self._linked):
+        if candidate and not (candidate.is_seed or peer_id in self._hints or peer_id in self.linked):
             del self._candidates[peer_id]
 
 

@@ -1,4 +1,4 @@
-"""One node's part in the overlay, without sockets or clocks: frames and the time go in, frames and messages come out."""
+"""One node's part in the overlay, without sockets or clocks: frames and time in, frames and messages out."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ class Record:
 
 
 class Retained:
-    """The records by topic, with a digest by which two nodes find where they differ. Tombstones stay until room is needed."""
+    """The records by topic, with a digest for comparing them. Tombstones stay until room is needed."""
 
     def __init__(self, wall_clock: Callable[[], float], counts: Counter[str]) -> None:
         self.records: dict[str, Record] = {}

@@ -140,7 +140,11 @@ class Topics(Protocol):
         await self._join()
         self._running()
         self._step()  # what was published here before is not for this subscription
-        subscription, levels, records = self._subscriptions.add(filter, handler), filter.split("/"), self._retained.records
+        subscription, levels, records = (
+            self._subscriptions.add(filter, handler),
+            filter.split("/"),
+            self._retained.records,
+        )
         for topic in records if "+" in filter or "#" in filter else records.keys() & {filter}:
             if matches(levels, topic.split("/")) and not records[topic].is_deletion:
                 self._subscriptions.dispatch(retained_delivery(records[topic]), monotonic(), only=subscription)
@@ -294,6 +298,8 @@ class Topics(Protocol):
             try:
                 if (frame := reassembler.add(message.payload, from_neighbour=peer_id in overlay.channels)) is not None:
                     overlay.on_frame(peer_id, frame, now)
+                else:
+                    overlay.membership.on_heard(peer_id, now)
             except ValueError as error:
                 self._counts["invalid"] += 1
                 if self._throttle.admit() is not None:
@@ -301,7 +307,8 @@ class Topics(Protocol):
         self._schedule_step()
 
     def _on_unreachable(self, peer_id: str) -> None:
-        if self._overlay is not None:
+        if self._overlay is not None and peer_id not in self._overlay.membership.linked:
+            self._unsent.pop(peer_id, None)
             self._overlay.membership.on_unreachable(peer_id, monotonic())
             self._schedule_step()
 
@@ -321,7 +328,9 @@ class Topics(Protocol):
         self._seen &= (known := set(peers))
         if new := list(itertools.islice(known - self._seen, _MAX_NEW_SEEDS)):
             self._seen.update(new)
-            overlay.membership.add_seeds([each for each in new if self.node.speaks_links(each) and peers[each]], monotonic())
+            overlay.membership.add_seeds(
+                [each for each in new if self.node.speaks_links(each) and peers[each]], monotonic()
+            )
 
     def _schedule_step(self) -> None:
         def step() -> None:
@@ -355,23 +364,27 @@ class Topics(Protocol):
 
     def _send(self, overlay: Overlay) -> None:
         dials, frames, overlay.dials, overlay.frames = overlay.dials, overlay.frames, [], []
+        linked, full = (
+            overlay.membership.linked,
+            {each for each in self._unsent if len(self._unsent[each]) > _MAX_UNSENT},
+        )
+        for peer_id, frame in frames:
+            if peer_id not in full and (peer_id in linked or frame[0] == "hello"):
+                self._unsent.setdefault(peer_id, []).extend(wire.split(frame))
         for peer_id, addresses in dials:
             if addresses:  # the node will list it, but it is no seed
                 self._seen.add(peer_id)
                 self.learn_addresses(peer_id, addresses)
-            with contextlib.suppress(NodeError):  # sending fails too
-                self.if_unreachable(peer_id, partial(self._on_unreachable, peer_id))
-        for peer_id, frame in frames:
-            if len(unsent := self._unsent.setdefault(peer_id, [])) < _MAX_UNSENT:
-                unsent += wire.split(frame)
-        for peer_id, unsent in list(self._unsent.items()):
             try:
-                del unsent[: self.send_nowait(peer_id, wire.MESSAGE_TYPE, *unsent)]
+                self.if_unreachable(peer_id, partial(self._on_unreachable, peer_id))
             except NodeError:
-                unsent.clear()
                 self._on_unreachable(peer_id)
-            if not unsent:
-                del self._unsent[peer_id]
+        # A greeting waits here for its link: in the node's queue it would have a dead peer redialled, and reported.
+        for peer_id in linked & self._unsent.keys():
+            unsent = self._unsent.pop(peer_id)
+            with contextlib.suppress(NodeError):
+                if rest := unsent[self.send_nowait(peer_id, wire.MESSAGE_TYPE, *unsent) :]:
+                    self._unsent[peer_id] = rest
 
 
 def _resolve(future: asyncio.Future[Any], result: object) -> None:

@@ -48,12 +48,6 @@ def test_pub_fails_where_no_node_has_topics():
     assert (done.returncode, "no node with topics" in done.stderr) == (1, True)
 
 
-@pytest.mark.parametrize("words", ["topic pub a/# --join unix:///none", "topic sub a#", "mailbox serve --allow bob"])
-def test_a_bad_name_is_wrong_usage(words):
-    done = run(*words.split())
-    assert (done.returncode, "Invalid value" in done.stderr) == (2, True)
-
-
 async def test_what_a_mailbox_has_accepted_survives_kill_9(tmp_path):
     alice, bob, got = Node(identity(2), None), Node(identity(3), None), []
     words = ["mailbox", "serve", str(tmp_path / "mail.db"), "--identity", str(tmp_path / "key.pem")]

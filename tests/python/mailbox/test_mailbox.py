@@ -22,6 +22,7 @@ from peercore.sealing import seal
 
 MAILBOX, ALICE, BOB, CAROL, STRANGER = map(identity, range(1, 6))
 SAMPLES = Path(__file__).parents[2] / "data/mailbox"
+GUARD = next(SAMPLES.glob("*.cbor"))
 
 
 class Post:
@@ -132,7 +133,7 @@ async def test_each_refusal_has_its_name(post):
             await alice.send(ALICE.peer_id, "note", bytes(1000))
         for request in (None, ["register", BOB.public_key], ["put", ALICE.peer_id, b"", float("nan")]):
             assert (await alice.node.request(MAILBOX.peer_id, REQUEST_TYPE, request))[0] == "invalid"
-        assert mailbox.get_stats()["refused_not_allowed"] == 2
+        assert mailbox.get_stats()["refused_unknown_recipient"] == 1
 
 
 @pytest.mark.parametrize("quota", [{"max_messages": 2}, {"max_bytes": 3000}])
@@ -201,12 +202,13 @@ async def test_a_mailbox_can_neither_forge_nor_replay(post, tmp_path):
 
 async def test_the_kept_files_of_version_1_open(post, tmp_path):
     shutil.copy(SAMPLES / "queue_v1.db", post.location)
-    state = shutil.copy(next(SAMPLES.glob("*.cbor")), tmp_path)
+    state = tmp_path / GUARD.name
+    shutil.copy(GUARD, state)
     async with post.mailbox(), post.client(ALICE) as alice:
         await alice.send(BOB.peer_id, "note", "new")
         async with post.client(BOB, directory=tmp_path):
             await post.until_empty()
-        Path(state).write_bytes(b"\x82\x02\xa0")
+        state.write_bytes(b"\x82\x02\xa0")
         with pytest.raises(ValueError, match="version 2"):
             MailboxClient(Node(BOB), MAILBOX.peer_id, directory=tmp_path)
     assert post.payloads == ["waiting", "new"]

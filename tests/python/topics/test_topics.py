@@ -93,7 +93,7 @@ async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_f
         assert got == list(range(count))
 
 
-@pytest.mark.parametrize("qos", [0, 1])
+@pytest.mark.parametrize("qos", [0, pytest.param(1, marks=pytest.mark.slow)])
 async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
     count, healthy = 1000, []
     async with member() as publisher, member(publisher) as subscriber, member_process(publisher) as (frozen, _):

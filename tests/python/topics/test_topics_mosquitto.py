@@ -18,7 +18,7 @@ def paths(*levels):
     return [path for depth in (1, 2, 3) for each in itertools.product(levels, repeat=depth) if (path := "/".join(each))]
 
 
-NAMES = paths("a", "", "$app") + ["A", "a b", "é/日本"]
+NAMES = [*paths("a", "", "$app"), "A", "a b", "é/日本"]
 FILTERS = [each for each in paths("a", "", "$app", "+", "#") if "#" not in each[:-1]] + ["é/+"]
 
 
@@ -59,7 +59,7 @@ async def test_the_same_names_and_filters_are_refused(port, check):
         if await mosquitto_accepts(port, check, text):
             check(text)
         else:
-            with pytest.raises(ValueError, match="topic|filter"):
+            with pytest.raises(ValueError, match=r"topic|filter"):
                 check(text)
 
 
@@ -87,7 +87,7 @@ async def test_subscriptions_get_the_same_live_and_retained_messages(port, qos):
             await mqtt.publish(name, retain=True)
         await publish_some()
         ends = await collect(subscriber, "$end")
-        for number, filter in enumerate(chance.sample(FILTERS, 25) + ["#", "+/+", "$app/#"]):
+        for number, filter in enumerate([*chance.sample(FILTERS, 25), "#", "+/+", "$app/#"]):
             async with aiomqtt.Client("127.0.0.1", port) as client:
                 await client.subscribe([(filter, qos), ("$end", qos)])
                 got = []
