@@ -138,6 +138,17 @@ def redis(*options: str) -> Iterator[Server]:
 
 
 @contextmanager
+def mosquitto(host: str = "127.0.0.1") -> Iterator[Server]:
+    """Run mosquitto for anonymous clients, without Nagle's delay and without a limit at which it drops messages."""
+    port = free_port()
+    settings = [f"listener {port} {host}", "allow_anonymous true", "set_tcp_nodelay true", "max_queued_messages 0"]
+    with temporary_folder() as folder:
+        (folder / "mosquitto.conf").write_text("\n".join([*settings, "max_inflight_messages 100", ""]))
+        with Server([program("mosquitto"), "-c", "mosquitto.conf"], folder, port, f"mqtt://{host}:{port}") as server:
+            yield server
+
+
+@contextmanager
 def nats(*options: str) -> Iterator[Server]:
     """Run nats-server. `options` are its own."""
     port = free_port()

@@ -100,6 +100,8 @@ _PARTS = {
     "registry": "Show the agents in a registry's file or a node's export.",
     "node": "Run a node, ping another one, or send it something.",
     "onion": "Be an onion relay, or send a message over relays.",
+    "topic": "Publish to a topic, or subscribe to some.",
+    "mailbox": "Keep sealed messages for agents that sleep.",
     "status": "Show how a running service is.",
 }
 

@@ -37,6 +37,9 @@ _SHOWN = {
         "peers_given_up_total",
     ),
     "onion": ("packets_sent_total", "packets_lost_total", "refused_total"),
+    "topics": ("neighbours", "published_total", "delivered_total", "dropped_total", "lost_total", "refused_total"),
+    "mailbox": ("online_clients", "stored_total", "delivered_total", "refused_total"),
+    "mailbox_client": ("messages_total", "refused_total"),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
 """Component -> its metrics that are worth a look every day."""

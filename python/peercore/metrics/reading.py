@@ -157,6 +157,18 @@ def onion_router(router: Any) -> Figures:
     return _grouped(router.get_stats(), "refused")
 
 
+def protocol(protocol: Any) -> Figures:
+    """Of a protocol on a node that has `get_stats`."""
+    if not protocol.running:
+        raise Closed(f"this {type(protocol).__name__} is not running")
+    return dict(protocol.get_stats())
+
+
+def mailbox(mailbox: Any) -> Figures:
+    """Of a Mailbox."""
+    return _grouped(protocol(mailbox), "refused")
+
+
 def _grouped(figures: Mapping[str, Any], what: str) -> Figures:
     """Put the figures `<what>_<reason>` together, by reason."""
     start = f"{what}_"

@@ -108,6 +108,25 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["peer", "note", DEEP, "--join", NOWHERE], 2, "nested too deeply"),
         (["peer", "note", "--join", NOWHERE], 1, "refused"),
     ],
+    "topic": [([], 2, ""), (["nonsense"], 2, "nonsense")],
+    "topic pub": [
+        (["t", "1"], 2, "--join"),
+        (["a/#", "--join", NOWHERE], 2, "wildcard"),
+        (["t", "{", "--join", NOWHERE], 2, "not JSON"),
+        (["t", "1", "--join", NOWHERE], 1, "refused"),
+    ],
+    "topic sub": [
+        (["a#"], 2, "whole level"),
+        (["t", "--qos", "2"], 2, "--qos"),
+        (["t", "--join", NOWHERE], 1, "refused"),
+    ],
+    "mailbox": [([], 2, ""), (["nonsense"], 2, "nonsense")],
+    "mailbox serve": [
+        ([], 2, "--allow"),
+        (["--allow", "bob"], 2, "bob"),
+        (["rubbish", "--allow", "0" * 64], 1, "not a database"),
+        (["--allow", "0" * 64, "--listen", "nonsense"], 1, "nonsense"),
+    ],
     "queue": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "queue export": each(NO_QUEUE, "FILE"),
     "queue import": [
@@ -158,6 +177,11 @@ PRINTING = {
     "node relay": [f"{'0' * 64}={NOWHERE}"],
     "onion": [],
     "onion send": ["--help"],
+    "topic": ["--help"],
+    "topic pub": ["--help"],
+    "topic sub": ["#"],
+    "mailbox": ["--help"],
+    "mailbox serve": ["--help"],
     "queue": ["--help"],
     "queue export": ["queue.db"],
     "queue import": ["queue.db", "lines"],
@@ -173,7 +197,7 @@ PRINTING = {
     "status": ["--help"],
 }
 
-ENDLESS = ("node", "node relay", "onion", "registry watch")
+ENDLESS = ("node", "node relay", "onion", "registry watch", "topic sub")
 
 
 def commands() -> set[str]:

@@ -10,6 +10,7 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
@@ -19,6 +20,7 @@ from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 from peercore.services.rate_limiter import EndpointRateLimiter
 from peercore.services.registry import ServiceRegistry
+from peercore.topics import Topics
 
 
 @asynccontextmanager
@@ -36,6 +38,9 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         assert node.onion.card
         await cluster.start()
         await hops.start()
+        post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
+        for protocol in post.values():
+            protocol.attach()
         with Relay() as relay:
             yield {
                 "limiter": EndpointRateLimiter(),
@@ -50,6 +55,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "router": MessageRouter(node),
                 "hops": hops,
                 "node": node,
+                **post,
                 "relay": relay,
             }
         await hops.stop()
