@@ -207,6 +207,7 @@ class Pipeline:
         if attempt is not self._attempt:
             return
         self._attempt = None
+        self._cancel_timer()
         if isinstance(outcome, Exception):
             self._fail(outcome)
         else:
@@ -218,7 +219,8 @@ class Pipeline:
         if self._connection is connection:
             self._heard_at = time.monotonic()
             self._loop.add_reader(connection._sock.fileno(), self._read)
-            self._set_timer(self._connections.timeout)
+            if self._timer is None:  # else that of an earlier command is due sooner, and sets the next
+                self._set_timer(self._connections.timeout)
 
     def _write(self) -> None:
         socket = self._connection._sock
@@ -264,11 +266,16 @@ class Pipeline:
             on_response(response)
 
     def _set_timer(self, delay: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._cancel_timer()
         self._timer = self._loop.call_later(delay, self._on_timer)
 
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None
+
     def _on_timer(self) -> None:
+        self._timer = None
         if self._connection is not None:
             self._read()
         if not self._waiting:
@@ -281,8 +288,6 @@ class Pipeline:
 
     def _release(self) -> Any:
         connection, self._connection, self._attempt, self._received = self._connection, None, None, b""
-        if self._timer is not None:
-            self._timer.cancel()
         if connection is not None:
             self._loop.remove_reader(connection._sock.fileno())
             if self._write_blocked:
@@ -292,6 +297,7 @@ class Pipeline:
 
     def _fail(self, error: Exception) -> None:
         # Nothing is sent again: the server may have done it.
+        self._cancel_timer()
         if (connection := self._release()) is not None:
             connection.disconnect()
         waiting, self._waiting, self._unsent = self._waiting, deque(), bytearray()
