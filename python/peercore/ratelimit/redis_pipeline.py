@@ -12,6 +12,7 @@ import re
 import ssl
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -102,6 +103,8 @@ class Connections:
         except BaseException:
             connection.disconnect()
             raise
+        # In a cycle the collector may reach the socket before the connection, and warn that it is unclosed.
+        weakref.finalize(connection, connection._sock.close).atexit = False
         return connection
 
     def take_idle(self, address: Address) -> Any:

@@ -1,6 +1,7 @@
 """What only the Redis store has: its keys, connections, outages and clusters."""
 
 import asyncio
+import gc
 import logging
 import random
 import struct
@@ -89,6 +90,11 @@ async def test_an_acquire_that_is_cancelled_on_its_way_gives_its_tokens_back(ser
     await asyncio.sleep(0)
     task.cancel()
     await limiter.acquire("a", 10)
+
+
+def test_a_limiter_that_is_dropped_closes_its_connection_without_a_warning(server):
+    assert asyncio.run(limiter_on(server.url).allow("a"))
+    wait_for(lambda: gc.collect() >= 0 and command(server, "CLIENT", "LIST").count(b"\n") == 1)
 
 
 def test_the_methods_without_await_say_why_they_cannot_work(server):
