@@ -144,3 +144,24 @@ def nats(*options: str) -> Iterator[Server]:
     command = [program("nats-server"), "--addr", "127.0.0.1", "--port", str(port), *options]
     with temporary_folder() as folder, Server(command, folder, port, f"nats://127.0.0.1:{port}") as server:
         yield server
+
+
+@contextmanager
+def postgres(*options: str, password: str = "") -> Iterator[Server]:
+    """Run PostgreSQL with an empty database. `options` are its own, such as ``--synchronous_commit=off``."""
+    folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
+    user, port = "postgres" if os.geteuid() == 0 else None, free_port()  # it refuses to run as root
+    with temporary_folder(user) as folder:
+        (folder / "password").write_text(password or "unused")
+        create = [program("initdb", *folders), "--pgdata=data", "--username=postgres", "--pwfile=password", "--no-sync"]
+        create += ["--encoding=UTF8", "--locale=C", f"--auth={'scram-sha-256' if password else 'trust'}"]
+        subprocess.run(create, cwd=folder, env=without_preload(), user=user, check=True, stdout=subprocess.DEVNULL)
+        command = [program("postgres", *folders), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", "", *options]
+        probe = [program("pg_isready", *folders), "--quiet", "--host=127.0.0.1", f"--port={port}", "--user=postgres"]
+
+        def is_ready() -> bool:
+            return subprocess.run(probe, env=without_preload(), check=False).returncode == 0
+
+        url = f"postgresql://postgres{password and ':'}{password}@127.0.0.1:{port}/postgres"
+        with Server(command, folder, port, url, user=user, is_ready=is_ready) as server:
+            yield server

@@ -10,6 +10,7 @@ from benchmarks.google_benchmark import core_rows
 from benchmarks.persistent_offline_queue.commits import commit_rows
 from benchmarks.persistent_offline_queue.group_commit import GROUP_COMMIT, group_commit
 from benchmarks.persistent_offline_queue.load import lag_row, large_rows
+from benchmarks.persistent_offline_queue.postgres import postgres_rows
 from benchmarks.persistent_offline_queue.rivals import (
     LITEQUEUE,
     PERSIST_QUEUE,
@@ -85,5 +86,6 @@ PARTS: Parts = {
     "curves": curves,
     "the loop under full load": lambda bench: [lag_row(bench)],
     "a large file": large_rows,
+    "PostgreSQL": postgres_rows,
     "C++ core": lambda bench: core_rows("queue_bench", CORE, bench.disk.folder),
 }

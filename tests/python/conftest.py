@@ -49,3 +49,20 @@ def delays(monkeypatch):
     made = Delays()
     monkeypatch.setattr(attempts, "asyncio", made)
     return made
+
+
+@pytest.fixture(scope="session")
+def postgres_server():
+    """PostgreSQL for the tests that leave it running."""
+    from benchmarks.servers import postgres
+
+    with postgres("--fsync=off") as server:
+        yield server
+
+
+@pytest.fixture
+def queue_url(postgres_server):
+    """Where a queue is to be on PostgreSQL: in a schema of its own."""
+    from queue_servers import new_schema
+
+    return new_schema(postgres_server)

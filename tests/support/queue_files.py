@@ -71,6 +71,8 @@ def execute(path, sql, *parameters):
 
 def create_file(path):
     """Make an empty v1.2 queue file."""
+    if is_url(path):
+        return path
     path.parent.mkdir(parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as connection, connection:
         for statement in (*TABLES, *INDICES):
@@ -80,24 +82,37 @@ def create_file(path):
 
 def insert_rows(path, rows):
     """Insert messages as v1.2 could have left them, in order; each a dict of columns, the rest filled in. Their ids."""
-    with contextlib.closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as connection, connection:
-        ids = []
-        for row in rows:
-            columns = {
-                "message_id": str(uuid.uuid4()),
-                "sender_id": "alice",
-                "recipient_id": "bob",
-                "message_type": "note",
-                "payload": '{"n": 1}',
-                "created_at": created_text_of(NOW),
-                "expires_at": text_of(NOW + 72 * HOUR),
-                **row,
-            }
-            names = ", ".join(columns)
-            marks = ", ".join("?" * len(columns))
-            connection.execute(f"INSERT INTO messages ({names}) VALUES ({marks})", tuple(columns.values()))
-            ids.append(columns["message_id"])
-    return ids
+    plain = {"sender_id": "alice", "recipient_id": "bob", "message_type": "note", "payload": '{"n": 1}'}
+    plain |= {"created_at": created_text_of(NOW), "expires_at": text_of(NOW + 72 * HOUR)}
+    rows = [{"message_id": str(uuid.uuid4()), **plain, **row} for row in rows]
+    if is_url(path):
+        from queue_servers import store_records
+
+        store_records(path, rows)
+    else:
+        with contextlib.closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as connection, connection:
+            _insert(connection, rows)
+    return [row["message_id"] for row in rows]
+
+
+def _insert(connection, rows):
+    for row in rows:
+        marks = ", ".join("?" * len(row))
+        connection.execute(f"INSERT INTO messages ({', '.join(row)}) VALUES ({marks})", tuple(row.values()))
+
+
+def is_url(path):
+    """Whether the queue is on a server. `create_file`, `insert_rows` and `rows_of` take those too."""
+    return str(path).startswith("postgresql://")
+
+
+def _copy_in_memory(url):
+    from queue_servers import records_of
+
+    connection = sqlite3.connect(":memory:")
+    connection.execute(f"CREATE TABLE messages ({', '.join(COLUMNS)}, failed_at)")
+    _insert(connection, [{name: each[name] for name in (*COLUMNS, "failed_at")} for each in records_of(url)])
+    return connection
 
 
 def insert_row(path, **columns):
@@ -107,7 +122,8 @@ def insert_row(path, **columns):
 
 def rows_of(path, where="1", *parameters):
     """The messages in the file as dicts, in the order in which they were put in."""
-    with contextlib.closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as connection:
+    connection = _copy_in_memory(path) if is_url(path) else sqlite3.connect(path, timeout=TIMEOUT_S)
+    with contextlib.closing(connection):
         connection.row_factory = sqlite3.Row
         found = connection.execute(f"SELECT * FROM messages WHERE {where} ORDER BY id", parameters).fetchall()
     return [dict(row) for row in found]

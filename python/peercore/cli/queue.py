@@ -17,20 +17,24 @@ import typer
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM, queue_lines
 from peercore.cli import queue_view as view
-from peercore.cli.commands import new_app, require_command, split_file
+from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain, reported
 from peercore.cli.queue_file import (
-    DEFAULT_FILE,
     Filter,
+    Location,
+    located,
+    split_location,
     QueueFileError,
     moment_before,
     opened,
     resolved,
     stream,
 )
+from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE
 
 _EPILOG = f"""\b
-FILE is a queue file; where it may be left out, {DEFAULT_FILE}.
+FILE is a queue file or a postgresql:// URL; where it is left out,
+${URL_VARIABLE} or else {DEFAULT_PATH}.
 Exit codes: 0 done, 1 not possible with this file, 2 wrong usage, 130 interrupted.
 
 \b
@@ -43,10 +47,11 @@ Examples:
 
 app = new_app("List, inspect, count, replay, purge, export and import the messages of a queue file.", _EPILOG)
 
-_EXPECTED = (QueueFileError, sqlite3.Error, UnicodeEncodeError)  # the last: an argument that is not UTF-8
+_EXPECTED = (QueueFileError, sqlite3.Error, ModuleNotFoundError, UnicodeEncodeError)  # an argument that is not UTF-8
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-File = Annotated[Path, typer.Argument(metavar="FILE", help="Queue file.", show_default=False)]
+_FILE = typer.Argument(metavar="FILE", help="Queue file or URL.", show_default=False)
+File = Annotated[Optional[str], _FILE]  # noqa: UP045
 Status = Annotated[Optional[str], typer.Option(help="Only this status: pending, delivered, failed.")]  # noqa: UP045
 Recipient = Annotated[Optional[str], typer.Option(help="Only messages for this recipient.")]  # noqa: UP045
 _AGE = typer.Option(metavar="AGE", help="Only what was created longer ago: 90s, 30m, 12h, 7d, 2w.")
@@ -66,7 +71,7 @@ def queue(context: typer.Context) -> None:
 
 @app.command()
 def ls(
-    file: File = DEFAULT_FILE,
+    where: File = None,
     status: Status = None,
     recipient: Recipient = None,
     older_than: OlderThan = None,
@@ -77,7 +82,7 @@ def ls(
 
     The table cuts what is long; with --json a line has every column, as the file stores it.
     """
-    wanted = Filter(status, recipient, moment_before(older_than), limit)
+    file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue ls", *_EXPECTED):
         out = view.console()
         show = _print_json if as_json else view.Listing(out).add
@@ -86,7 +91,7 @@ def ls(
 
 @app.command()
 def export(
-    file: File = DEFAULT_FILE,
+    where: File = None,
     status: Status = None,
     recipient: Recipient = None,
     older_than: OlderThan = None,
@@ -98,7 +103,7 @@ def export(
     Every column as the file stores it, to standard output. Messages put in while it runs may be left out.
     A damaged row gets "verbatim": true, so that import copies it instead of refusing it.
     """
-    wanted = Filter(status, recipient, moment_before(older_than), limit)
+    file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue export", *_EXPECTED):
         asyncio.run(_each(file, wanted, lambda record: _print_json(queue_lines.exported(record))))
 
@@ -107,7 +112,7 @@ def _print_json(record: dict[str, Any]) -> None:
     sys.stdout.write(view.json_text(record) + "\n")
 
 
-async def _each(file: Path, wanted: Filter, show: Any) -> None:
+async def _each(file: Location, wanted: Filter, show: Any) -> None:
     async with opened(file, read_only=True) as source:
         async for record in stream(source, wanted):
             show(record)
@@ -122,7 +127,7 @@ def inspect(
 
     Every column, the payload laid out, who is delivering it and how it failed before.
     """
-    file, message_id = split_file(words, "ID", DEFAULT_FILE)
+    file, message_id = split_location(words, "ID")
     with reported("queue inspect", *_EXPECTED):
         record, attempts = asyncio.run(_message(file, message_id))
         if as_json:
@@ -131,7 +136,7 @@ def inspect(
             view.show_message(record, attempts, view.console())
 
 
-async def _message(file: Path, message_id: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+async def _message(file: Location, message_id: str) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     async with opened(file, read_only=True) as source:
         records = await source.records(message_ids=[message_id])
         if not records:
@@ -140,23 +145,25 @@ async def _message(file: Path, message_id: str) -> tuple[dict[str, Any], list[di
 
 
 @app.command()
-def stats(file: File = DEFAULT_FILE, as_json: AsJson = False) -> None:
+def stats(where: File = None, as_json: AsJson = False) -> None:
     """Count messages by status and, those that wait, by recipient."""
     with reported("queue stats", *_EXPECTED):
-        counts = asyncio.run(_counts(file))
-        counts = {"file": str(file), "bytes": file.stat().st_size, **counts}
+        counts = asyncio.run(_counts(located(where)))
         if as_json:
             sys.stdout.write(view.json_text(counts, indent=2) + "\n")
         else:
             view.show_stats(counts, view.console())
 
 
-async def _counts(file: Path) -> dict[str, Any]:
+async def _counts(file: Location) -> dict[str, Any]:
     async with opened(file, read_only=True) as source:
         found = await source.get_stats()
         oldest = [record async for record in stream(source, Filter("pending", limit=1))]
+        size = file.stat().st_size if isinstance(file, Path) else await source._read("size")
     known = found.pending + found.delivered + found.failed
     return {
+        "file": str(file),
+        "bytes": size,
         "total_messages": found.total_messages,
         "pending": found.pending,
         "delivered": found.delivered,
@@ -169,7 +176,7 @@ async def _counts(file: Path) -> dict[str, Any]:
 
 @app.command()
 def replay(
-    file: File = DEFAULT_FILE,
+    where: File = None,
     ids: Ids = None,
     recipient: Recipient = None,
     everything: Annotated[bool, typer.Option("--all", help="Every failed message.")] = False,
@@ -181,6 +188,7 @@ def replay(
     They are due at once, with all their attempts before them and time to live.
     """
     _need_choice(everything, bool(ids) or recipient is not None, "--id, --recipient")
+    file = located(where)
     with reported("queue replay", *_EXPECTED):
         count = asyncio.run(_replay(file, ids or None, recipient, dry_run))
         if as_json:
@@ -190,7 +198,7 @@ def replay(
             typer.echo(f"{_messages(count)} {verb} pending again.")
 
 
-async def _replay(file: Path, ids: list[str] | None, recipient: str | None, dry_run: bool) -> int:
+async def _replay(file: Location, ids: list[str] | None, recipient: str | None, dry_run: bool) -> int:
     async with opened(file, read_only=dry_run) as target:
         for message_id in ids or ():
             records = await target.records(message_ids=[message_id])
@@ -203,7 +211,7 @@ async def _replay(file: Path, ids: list[str] | None, recipient: str | None, dry_
 
 @app.command()
 def purge(
-    file: File = DEFAULT_FILE,
+    where: File = None,
     status: Status = None,
     recipient: Recipient = None,
     older_than: OlderThan = None,
@@ -217,7 +225,7 @@ def purge(
 
     --compact writes the whole file anew; others that write to it have to wait meanwhile.
     """
-    wanted = Filter(status, recipient, moment_before(older_than))
+    file, wanted = located(where), Filter(status, recipient, moment_before(older_than))
     _need_choice(everything, wanted.narrows, "--status, --recipient, --older-than")
     with reported("queue purge", *_EXPECTED):
         if not (dry_run or yes) and sys.stdin.isatty():
@@ -230,7 +238,7 @@ def purge(
             typer.echo(f"{_by_status(counts)} {'would be ' if dry_run else ''}deleted.")
 
 
-async def _purge(file: Path, wanted: Filter, dry_run: bool, compact: bool = False) -> dict[str, int]:
+async def _purge(file: Location, wanted: Filter, dry_run: bool, compact: bool = False) -> dict[str, int]:
     async with opened(file, read_only=dry_run) as target:
         wanted = await resolved(target, wanted)
         counts: dict[str, int] = await target.purge(
@@ -241,7 +249,7 @@ async def _purge(file: Path, wanted: Filter, dry_run: bool, compact: bool = Fals
         return counts
 
 
-def _confirm(counts: dict[str, int], file: Path) -> None:
+def _confirm(counts: dict[str, int], file: Location) -> None:
     question = f"Delete {_by_status(counts)} from {printable(str(file))}?"
     if not typer.confirm(question, err=True):
         raise QueueFileError("nothing deleted")
@@ -259,7 +267,7 @@ def import_(
     Messages that are already there are left as they are; the same id with other
     content is an error. A queue file that does not exist is made.
     """
-    file, lines = split_file(words, "LINES", DEFAULT_FILE)
+    file, lines = split_location(words, "LINES")
     with reported("queue import", *_EXPECTED):
         added, known = queue_lines.import_lines(file, lines, dry_run)
         if as_json:

@@ -1,19 +1,23 @@
-"""A queue file as the command line uses it: opened with care, read in pages."""
+"""A queue file or URL as the command line uses it: opened with care, read in pages."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import NamedTuple
 
 import typer
 
+from peercore.base.url import without_credentials
+from peercore.queue.errors import NoQueue
+from peercore.queue.location import DEFAULT_PATH, ServerUrl, server_url
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import STATUSES, Record, pages
 
-DEFAULT_FILE = Path("data/offline_queue.db")
+Location = Path | ServerUrl
 
 _AGE_PART = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]+)\s*", re.ASCII)
 _UNITS = {
@@ -48,15 +52,70 @@ class Filter(NamedTuple):
         return created < self.before.isoformat(" ") if isinstance(created, str) else isinstance(created, (int, float))
 
 
-def opened(path: Path, *, read_only: bool = False) -> PersistentOfflineQueue:
-    """Return the queue of an existing file, for ``async with``; raises QueueFileError if there is no such file."""
+def located(word: str | None) -> Location:
+    """Return the file or URL that an argument names; without one, the default. Raises typer.BadParameter."""
+    if word == DEFAULT_PATH:  # it was asked for, whatever the environment says
+        return Path(word)
+    word = DEFAULT_PATH if word is None else word
+    try:
+        return server_url(word) or Path(word)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+
+
+def split_location(words: list[str], what: str) -> tuple[Location, str]:
+    """Split ``[FILE] WHAT``. Raises typer.BadParameter for more words, or a URL in the place of WHAT."""
+    if len(words) > 2:
+        raise typer.BadParameter(f"{without_credentials(words[2])!r} is one word too many: [FILE] {what}")
+    if words[-1].lower().startswith(("postgresql://", "postgres://")):
+        raise typer.BadParameter(f"{what} has to follow the URL")
+    return located(words[0] if len(words) == 2 else None), words[-1]
+
+
+def queue_at(location: Location, *, read_only: bool = False) -> PersistentOfflineQueue:
+    """Return the queue there, which is made if there is none."""
+    if isinstance(location, ServerUrl):
+        return PersistentOfflineQueue(location.secret, read_only=read_only)
+    is_default = str(location) == DEFAULT_PATH  # which the environment would replace
+    return PersistentOfflineQueue(f"./{location}" if is_default else str(location), read_only=read_only)
+
+
+async def exists(location: Location) -> bool:
+    """Whether there is a queue, or something else in its place."""
+    if isinstance(location, Path):
+        return location.exists() and location.stat().st_size > 0
+    reader = queue_at(location, read_only=True)
+    try:
+        await reader.initialize()
+    except NoQueue:
+        return False
+    finally:
+        await reader.close()
+    return True
+
+
+@asynccontextmanager
+async def opened(location: Location, *, read_only: bool = False) -> AsyncIterator[PersistentOfflineQueue]:
+    """Give the queue that is there; raises QueueFileError if there is none."""
+    if isinstance(location, Path):
+        _check_file(location)
+    elif not await exists(location):
+        raise QueueFileError(f"there is no queue in {location}")
+    queue = queue_at(location, read_only=read_only)
+    try:
+        await queue.initialize()
+        yield queue
+    finally:
+        await queue.close()
+
+
+def _check_file(path: Path) -> None:
     if path.is_dir():
         raise QueueFileError(f"a folder, not a queue file: {path}")
     if not path.exists():
         raise QueueFileError(f"no such file: {path}")
     if path.is_file() and not path.stat().st_size:
         raise QueueFileError(f"an empty file, not a queue file: {path}")  # a change would make it one
-    return PersistentOfflineQueue(str(path), read_only=read_only)
 
 
 async def resolved(queue: PersistentOfflineQueue, wanted: Filter) -> Filter:

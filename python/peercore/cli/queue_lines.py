@@ -14,7 +14,7 @@ from typing import IO, Any
 from peercore import _core
 from peercore.base.json_stream import JsonStream
 from peercore.cli.failures import complain
-from peercore.cli.queue_file import QueueFileError
+from peercore.cli.queue_file import Location, QueueFileError, exists, queue_at
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import VERBATIM, Record, normalized, pages
 
@@ -36,7 +36,7 @@ def exported(record: Record) -> Record:
     return record
 
 
-def import_lines(file: Path, lines: str, dry_run: bool) -> tuple[int, int]:
+def import_lines(file: Location, lines: str, dry_run: bool) -> tuple[int, int]:
     """Put the records of `lines` (a file, ``-`` for standard input) into `file`; return numbers of new and known ones.
 
     Every record is checked before the first is stored. Raises QueueFileError that names the line of a wrong one.
@@ -45,20 +45,20 @@ def import_lines(file: Path, lines: str, dry_run: bool) -> tuple[int, int]:
         return asyncio.run(_import(file, source, "standard input" if lines == "-" else lines, dry_run))
 
 
-async def _import(file: Path, source: IO[bytes], name: str, dry_run: bool) -> tuple[int, int]:
+async def _import(file: Location, source: IO[bytes], name: str, dry_run: bool) -> tuple[int, int]:
     async with contextlib.AsyncExitStack() as stack:
         # Checked records wait in a queue file of their own, which also finds ids that occur twice.
         folder = stack.enter_context(tempfile.TemporaryDirectory())
         staged = await stack.enter_async_context(PersistentOfflineQueue(f"{folder}/staged.db"))
         target = None
-        if file.exists() and file.stat().st_size:  # noqa: ASYNC240  # the loop has nothing else to do
-            target = await stack.enter_async_context(PersistentOfflineQueue(str(file), read_only=dry_run))
+        if await exists(file):
+            target = await stack.enter_async_context(queue_at(file, read_only=dry_run))
         total = new = 0
         for batch in _batches(source, name):
             total += len(batch)
             new += await _stage(batch, staged, target, name)
         if new and not dry_run:
-            new = await _copy(staged, target or await stack.enter_async_context(PersistentOfflineQueue(str(file))))
+            new = await _copy(staged, target or await stack.enter_async_context(queue_at(file)))
         return new, total - new
 
 

@@ -6,8 +6,6 @@ import threading
 import time
 from typing import Any
 
-from peercore.queue.blocking_call import BlockingCall
-
 _TIMEOUT_S = 0.5
 """For a large file to be counted, and as long for other processes to release their locks."""
 _SLOW_S = 0.1
@@ -24,7 +22,7 @@ class FileCounts:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._call: BlockingCall | None = None
+        self._call: Any = None
         self._started_at = self._next_count_at = 0.0
         self._last: dict[str, int] = {}
 
@@ -42,7 +40,7 @@ class FileCounts:
             if time.monotonic() < self._next_count_at:
                 return self._last
             self._started_at = time.monotonic()
-            self._call = BlockingCall(queue._engine, "stats", queue._factory)
+            self._call = queue._start_blocking("stats", queue._factory)
         try:
             found = self._call.result(_TIMEOUT_S)
         except TimeoutError:
@@ -57,11 +55,23 @@ class FileCounts:
         return self._last
 
 
+def server_bytes(queue: Any) -> int:
+    """Return the size of an open queue's tables on its server; 0 while that is slow to respond."""
+    if queue._engine is None:
+        return 0
+    call = queue._start_blocking("size")
+    try:
+        return int(call.result(_TIMEOUT_S))
+    except TimeoutError:
+        call.cancel()
+        return 0
+
+
 def write_error(queue: Any) -> str:
     """Say why an open queue cannot store anything now, "" if it can: its writer is given an empty transaction."""
     if queue._engine is None or queue._options.read_only:
         return ""
-    call = BlockingCall(queue._engine, "open")
+    call = queue._start_blocking("open")
     try:
         call.result(_TIMEOUT_S)
     except Exception as error:  # sqlite3's, or a timeout

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from peercore.metrics.queue_file import FileCounts, write_error
+from peercore.metrics.queue_file import FileCounts, server_bytes, write_error
 from peercore.pool.pool_metrics import SupportsSnapshot
 
 Figures = dict[str, Any]
@@ -47,13 +47,13 @@ def rate_limiter(limiter: Any) -> Figures:
 def offline_queue(queue: Any) -> Figures:
     """Of a PersistentOfflineQueue. `messages`: those in the file by status, while it is open."""
     if queue._engine is None and queue._closed:
-        raise Closed(f"the queue was closed: {queue.db_path}")
-    if queue._initialized and not queue.db_path.exists():  # the next message would be the first of a new one
+        raise Closed(f"the queue was closed: {queue._name}")
+    if queue._initialized and not (queue._url or queue.db_path.exists()):  # the next message would begin a new one
         raise FileNotFoundError(f"the file is gone: {queue.db_path}")
     return {
         **queue.counters,
         "messages": _file_counts.setdefault(queue, FileCounts()).of(queue) if queue._engine is not None else {},
-        "file_bytes": _bytes_of(queue.db_path),
+        "file_bytes": server_bytes(queue) if queue._url else _bytes_of(queue.db_path),
         "max_messages": queue._options.max_messages,
     }
 

@@ -44,7 +44,7 @@ class DeliveryWorker:
     Parameters
     ----------
     queue
-        Several workers, in any number of processes, may serve one file.
+        Several workers, in any number of processes, may serve one file; on any number of hosts, one server.
     send
         `send(message) -> bool`, async or plain. A truthy result means delivered; a falsy one or an exception is a
         failed attempt. A plain function runs in the loop's default executor.
@@ -57,8 +57,9 @@ class DeliveryWorker:
         later ones until it is delivered or dead. An urgent message does not overtake those that are claimed already.
         "none": up to `per_recipient` sends at once to a recipient, and a failed message holds nothing back.
     poll_interval
-        Seconds between scans for what other queue objects and processes have stored. Changes through `queue` wake the
-        worker at once. Retries are sent when due, or up to a second later where thousands of recipients wait.
+        Seconds between scans for what other queue objects and processes have stored. Changes through `queue`, and on
+        PostgreSQL all new messages, wake the worker at once. Retries are sent when due, or up to a second later where
+        thousands of recipients wait.
     send_timeout, drain_timeout
         Seconds until a send is cancelled: as a failed attempt, or as untried during `stop`. None: no limit.
     on_delivered, on_failed, on_dead

@@ -6,17 +6,21 @@ import atexit
 import os
 import threading
 import weakref
+from typing import TYPE_CHECKING
 
 from peercore import _core
 
+if TYPE_CHECKING:
+    from peercore.queue.postgres.engine import PostgresEngine
+
 lock = threading.RLock()
 """Held while an engine is opened, and while the process forks: so no child finds a queue that is half open."""
-_live: weakref.WeakSet[_core.QueueEngine] = weakref.WeakSet()
+_live: weakref.WeakSet[_core.QueueEngine | PostgresEngine] = weakref.WeakSet()
 _paused: list[_core.QueueEngine] = []
 _prepared = False
 
 
-def register(engine: _core.QueueEngine) -> None:
+def register(engine: _core.QueueEngine | PostgresEngine) -> None:
     """Have `engine` finish its work at the interpreter's exit, and pause while the process forks.
 
     The caller holds `lock`.
@@ -37,8 +41,9 @@ def _pause() -> None:
     """No file may be open while the process forks: the child would inherit SQLite's lock state, but not the locks."""
     lock.acquire()
     for engine in list(_live):
-        engine.pause()
-        _paused.append(engine)
+        if isinstance(engine, _core.QueueEngine):
+            engine.pause()
+            _paused.append(engine)
 
 
 def _resume() -> None:

@@ -19,3 +19,7 @@ class PayloadTooLarge(ValueError):
 
 class SchemaVersionError(sqlite3.DatabaseError):
     """The file's tables are not those of an offline queue, or of a later version. The file was not touched."""
+
+
+class NoQueue(sqlite3.OperationalError):
+    """The server's database has no queue, and a read-only one makes none."""

@@ -1,51 +1,61 @@
-"""Opening, calling and closing the offline queue's native engine."""
+"""Opening, calling and closing the offline queue's engine: the native one for a file, or that for PostgreSQL."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import os
 import sqlite3
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import _core
 from peercore.base import loop_io
 from peercore.base.logs import get_logger
 from peercore.queue import codec, engines
+from peercore.queue.blocking_call import BlockingCall
+from peercore.queue.location import DEFAULT_PATH, server_url
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions, keyword_parameters
+
+if TYPE_CHECKING:
+    from peercore.queue.postgres.engine import Call, PostgresEngine
+
+    _Engine = _core.QueueEngine | PostgresEngine
 
 logger = get_logger("services.persistent_offline_queue")
 
 _SLICE = 2000
 """Rows deleted or scanned in one transaction: a few milliseconds of the writer's time."""
 _Self = TypeVar("_Self", bound="QueueHandle")
-_Call = tuple[Any, int]
+_Call = tuple[Any, Any]
 """The future of a call to the engine, and the ticket with which the call is withdrawn."""
 Watcher = Callable[[str | None, bool], None]
 
 
 class QueueHandle:
-    """One queue file's engine, opened by the first call and again by the first one after a close.
+    """One queue's engine, opened by the first call and again by the first one after a close.
 
     Thread-safe; each call waits on its own event loop.
     """
 
-    def __init__(self, db_path: str = "data/offline_queue.db", **options: Any) -> None:
+    def __init__(self, db_path: str = DEFAULT_PATH, **options: Any) -> None:
         unknown = [name for name in options if name not in QueueOptions.__dataclass_fields__]
         if unknown:
             raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
         self._options = QueueOptions(**options)
         self._engine_options = self._options.for_engine()
-        self.db_path = Path(db_path)
+        self._url = server_url(db_path)
+        self.db_path = Path(db_path if self._url is None else str(self._url))
         self._initialized = False
-        self._engine: _core.QueueEngine | None = None
+        self._engine: _Engine | None = None
         _core.QueueEngine(str(self.db_path), self._engine_options)  # checks the options; opens nothing
-        self._factory = _core.MessageFactory(
+        self._factory: Any = _core.MessageFactory(
             QueuedMessage, MessageStatus, QueueStats, codec.scan, self._options.text_timestamps
         )
         self._undecided: object | None = None  # identifies the last cancelled write that may still be committed
@@ -53,10 +63,14 @@ class QueueHandle:
         self._owner_pid = 0
         self._opening = threading.Lock()
         self._lock = asyncio.Lock()  # v1.2's one lock for everything: kept for callers that take it, unused here
-        self._closing: list[_core.QueueEngine] = []  # those that are not known to be closed yet
+        self._closing: list[_Engine] = []  # those that are not known to be closed yet
         self._past_counters = dict.fromkeys(_core.QUEUE_COUNTERS, 0)
         self._watchers: dict[Watcher, asyncio.AbstractEventLoop] = {}
-        if not self._options.read_only:
+        if self._url is not None:
+            from peercore.queue.postgres.engine import message_factory
+
+            self._factory = message_factory(self._options)
+        elif not self._options.read_only:
             self.db_path.parent.mkdir(parents=True, exist_ok=True)
 
     # -- calling the engine
@@ -71,17 +85,17 @@ class QueueHandle:
         sqlite3.DatabaseError
             If it is not a database.
         sqlite3.OperationalError
-            If it cannot be opened, or stays locked for `busy_timeout`.
+            If it cannot be opened, or stays locked for `busy_timeout`; if the server is away or refuses the login.
         """
         if not self._initialized:
-            await self._wait(self._opened().open(_running_io()))
+            await self._wait(self._start("open"))
             self._initialized = True
 
     async def _write(self, name: str, *args: Any) -> Any:
         """Run the engine's write operation `name` and return its result. Writes run in the order of their calls."""
         if self._initialize_is_overridden():
             await self.initialize()
-        response = await self._wait(getattr(self._opened(), name)(_running_io(), *args))
+        response = await self._wait(self._start(name, *args))
         self._initialized = True
         return response
 
@@ -93,7 +107,7 @@ class QueueHandle:
             deleted += count
             if count < _SLICE:
                 break
-        while await self._write("sweep_orphans", _SLICE):
+        while self._url is None and await self._write("sweep_orphans", _SLICE):  # a server has foreign keys
             pass
         return deleted
 
@@ -101,7 +115,7 @@ class QueueHandle:
         """Run the engine's read operation `name` and return its result."""
         if not self._initialized or self._initialize_is_overridden():
             await self.initialize()
-        return await self._wait(getattr(self._opened(), name)(_running_io(), *args))
+        return await self._wait(self._start(name, *args))
 
     def _initialize_is_overridden(self) -> bool:
         """Whether `initialize` was overridden or patched. Every call then goes through it, as in v1.2.
@@ -111,9 +125,24 @@ class QueueHandle:
         """
         return type(self).initialize is not QueueHandle.initialize or "initialize" in vars(self)
 
+    def _start(self, name: str, *args: Any) -> _Call:
+        engine = self._opened()
+        if not isinstance(engine, _core.QueueEngine):
+            return engine.start(name, *args)
+        call: _Call = getattr(engine, name)(_running_io(), *args)
+        return call
+
+    def _start_blocking(self, name: str, *args: Any) -> BlockingCall | Call:
+        """Start an operation from a thread without an event loop. Raises sqlite3.ProgrammingError unless it is open."""
+        if (engine := self._engine) is None:
+            raise sqlite3.ProgrammingError(f"the queue was closed: {self._name}")
+        if isinstance(engine, _core.QueueEngine):
+            return BlockingCall(engine, name, *args)
+        return engine.start_blocking(name, *args)
+
     def _start_enqueue(self, *fields: Any) -> _Call:
         """Give a message to the engine. `fields` are the arguments of `codec.new_message` after the options."""
-        return self._opened().enqueue(_running_io(), self._now(), *codec.new_message(self._options, *fields))
+        return self._start("enqueue", self._now(), *codec.new_message(self._options, *fields))
 
     async def _wait(self, call: _Call) -> Any:
         """Wait for a response. Work that has not begun when the wait is cancelled never will."""
@@ -124,30 +153,55 @@ class QueueHandle:
             self._try_cancel(ticket)
             raise
 
-    def _try_cancel(self, ticket: int) -> bool:
+    def _try_cancel(self, ticket: int | Call) -> bool:
         """Withdraw a cancelled call; False if it is too late."""
-        withdrawn = _core.withdraw_queue_call(_running_io(), ticket)
+        withdrawn = _core.withdraw_queue_call(_running_io(), ticket) if isinstance(ticket, int) else ticket.cancel()
         if not withdrawn:
             self._undecided = object()
         return withdrawn
 
-    def _opened(self) -> _core.QueueEngine:
+    def _opened(self) -> _Engine:
         engine = self._engine
         if engine is not None:
             return engine
         with engines.lock, self._opening:
             if self._engine is None:
                 if self._closed and self._options.strict_close:
-                    raise sqlite3.ProgrammingError(f"the queue was closed: {self.db_path}")
+                    raise sqlite3.ProgrammingError(f"the queue was closed: {self._name}")
                 if self._owner_pid != os.getpid():
                     self._closing.clear()  # those are the parent's
-                self._engine = _core.QueueEngine(str(self.db_path), self._engine_options)
+                self._engine = self._new_engine()
                 self._owner_pid = os.getpid()
                 engines.register(self._engine)
             return self._engine
 
+    def _new_engine(self) -> _Engine:
+        if self._url is None:
+            return _core.QueueEngine(str(self.db_path), self._engine_options)
+        from peercore.queue.postgres.engine import PostgresEngine
+
+        try:
+            engine = PostgresEngine(self._url, self._options, functools.partial(_call_watchers, self._watchers), self)
+        except OSError as error:  # out of file descriptors
+            raise sqlite3.OperationalError(f"cannot connect to {self._url}: {error}") from error
+        if self._watchers:
+            engine.listen()
+        return engine
+
+    @property
+    def _name(self) -> str:
+        """The file's path, or the URL without its credentials."""
+        return str(self._url or self.db_path)
+
+    def _time(self) -> float:
+        """The queue's time in seconds since the epoch: its `clock`'s, else its server's, else the machine's."""
+        if (now_us := self._now()) is not None:
+            return now_us / 1e6
+        engine = self._engine
+        return time.time() if engine is None or isinstance(engine, _core.QueueEngine) else engine.now()
+
     def _now(self) -> int | None:
-        """The clock's time in microseconds since the epoch; None lets the engine read the machine's clock."""
+        """The clock's time in microseconds since the epoch; None lets the engine read its own."""
         clock = self._options.clock
         return None if clock is None else round(clock() * 1e6)
 
@@ -172,14 +226,14 @@ class QueueHandle:
             return
         loop = asyncio.get_running_loop()
         try:
-            for engine, call in [(engine, engine.close(_running_io())) for engine in closing]:
+            for engine, call in [(engine, _start_closing(engine)) for engine in closing]:
                 await self._wait(call)
                 engine.finish()
                 self._forget(engine)
         finally:
             loop_io.release(loop)
 
-    def _forget(self, engine: _core.QueueEngine) -> None:
+    def _forget(self, engine: _Engine) -> None:
         """Keep only the counters of a closed engine. Concurrent calls of `close` may each get here."""
         with self._opening:
             if engine in self._closing:
@@ -210,7 +264,7 @@ class QueueHandle:
         for message_id in engine.take_unreadable() if engine is not None else ():
             logger.warning(
                 "%s: message %r cannot be read and is left out",
-                self.db_path,
+                self._name,
                 message_id,
                 extra={"message_id": message_id},
             )
@@ -221,23 +275,33 @@ class QueueHandle:
         recipient_id: None after messages for any number of recipients.
         """
         self._watchers[callback] = asyncio.get_running_loop()
+        if self._engine is not None and not isinstance(self._engine, _core.QueueEngine):
+            self._engine.listen()
 
     def _unwatch(self, callback: Watcher) -> None:
         self._watchers.pop(callback, None)
 
     def _notify(self, recipient_id: Any, online: bool) -> None:
-        here = asyncio.get_running_loop()
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
-        for callback, loop in list(self._watchers.items()):
-            if loop is here:
-                callback(name, online)
-            else:
-                with contextlib.suppress(RuntimeError):  # that loop was closed
-                    loop.call_soon_threadsafe(callback, name, online)
+        _call_watchers(self._watchers, name, online)
 
     def __repr__(self) -> str:
         state = "open" if self._engine is not None else "closed" if self._closed else "not opened"
-        return f"<{type(self).__name__} {str(self.db_path)!r} {state}>"
+        return f"<{type(self).__name__} {self._name!r} {state}>"
+
+
+def _call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str | None, online: bool = False) -> None:
+    here = asyncio.get_running_loop()
+    for callback, loop in list(watchers.items()):
+        if loop is here:
+            callback(name, online)
+        else:
+            with contextlib.suppress(RuntimeError):  # that loop was closed
+                loop.call_soon_threadsafe(callback, name, online)
+
+
+def _start_closing(engine: _Engine) -> _Call:
+    return engine.close(_running_io()) if isinstance(engine, _core.QueueEngine) else engine.close()
 
 
 def _running_io() -> _core.LoopIo:
@@ -256,7 +320,7 @@ def _sum(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:
 
 
 def _signature() -> inspect.Signature:
-    path = inspect.Parameter("db_path", inspect.Parameter.POSITIONAL_OR_KEYWORD, default="data/offline_queue.db")
+    path = inspect.Parameter("db_path", inspect.Parameter.POSITIONAL_OR_KEYWORD, default=DEFAULT_PATH)
     return inspect.Signature([path, *keyword_parameters()])
 
 

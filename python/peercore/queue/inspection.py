@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import datetime, timezone
 from typing import Any
 
 from peercore import _core
 from peercore.queue.codec import US_PER_HOUR, text
-from peercore.queue.handle import QueueHandle
+from peercore.queue.handle import QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.records import IMPORTED, Record, normalized
 
@@ -90,9 +89,10 @@ class QueueInspection(QueueHandle):
         if dry_run:
             counts: dict[str, int] = await self._read("count", filter_)
             return sum(counts.values())
-        now = self._now()
-        expires = (time.time_ns() // 1000 if now is None else now) + _REPLAY_US
-        replayed: int = await self._write("replay", filter_, expires, now)
+        if not self._initialized:
+            await self.initialize()  # to know the server's time
+        expires = round(self._time() * 1e6) + _REPLAY_US
+        replayed: int = await self._write("replay", filter_, expires, self._now())
         if replayed:
             self._notify(recipient_id, False)
         return replayed
@@ -119,11 +119,16 @@ class QueueInspection(QueueHandle):
         """Add rows as `records()` gives them, under new row ids: (added, already there). All or nothing.
 
         Times in any ISO 8601 form or as Unix time, statuses in any case, numbers as text and payloads as objects are
-        converted; columns that are left out get the table's defaults. A record with `"verbatim": True` keeps values
-        that would be refused. Raises MessageIdConflict when an id is there with other content, ValueError for a column
-        that is unknown, missing or unreadable.
+        converted; columns that are left out get the table's defaults. A payload that is no JSON, a foreign status and
+        a negative `retry_count` are kept, with a warning in the log; `"verbatim": True` keeps any value without one.
+        Raises MessageIdConflict when an id is there with other content, ValueError for a column that is unknown,
+        missing or unreadable.
         """
-        return await self._insert([normalized(record) for record in records])
+        damage: list[str] = []
+        counts = await self._insert([normalized(record, damage) for record in records])
+        if damage:
+            logger.warning("%s: %d damaged values were imported as they are; %s", self._name, len(damage), damage[0])
+        return counts
 
     async def _insert(self, rows: list[Record]) -> tuple[int, int]:
         """Store normalized records in one transaction."""
@@ -138,7 +143,8 @@ class QueueInspection(QueueHandle):
     async def compact(self) -> None:
         """Give the space of deleted rows back to the file system (VACUUM).
 
-        Needs free space of the file's size beside it, and as much in SQLite's temporary folder (`SQLITE_TMPDIR`).
+        Needs free space of the file's size beside it, and as much in SQLite's temporary folder (`SQLITE_TMPDIR`). On
+        PostgreSQL it is VACUUM FULL, which locks the tables meanwhile.
         """
         await self._write("compact")
 

@@ -1,4 +1,4 @@
-"""PersistentOfflineQueue: v1.2's queue on the native engine."""
+"""PersistentOfflineQueue: v1.2's queue, in a file or on PostgreSQL."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from typing import Any
 
 from peercore.queue import codec
 from peercore.queue.inspection import QueueInspection
+from peercore.queue.location import DEFAULT_PATH
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.options import RETRY_LIMIT, new_owner
-from peercore.queue.store import SqliteStore
+from peercore.queue.store import QueueStore
 
 
 class PersistentOfflineQueue(QueueInspection):
-    """Messages for agents that are not there, in an SQLite file that v1.2 processes can use at the same time.
+    """Messages for agents that are not there, in an SQLite file that v1.2 processes can share, or on PostgreSQL.
 
     When `enqueue` returns, the message is on disk. Delivery is at least once; a receiver recognises a duplicate by its
     `message_id`. May be used from several event loops and threads. Calls raise sqlite3's exceptions, as in v1.2, and
@@ -23,7 +24,8 @@ class PersistentOfflineQueue(QueueInspection):
     Parameters
     ----------
     db_path
-        The file. Its folder is created at once, the file by the first call.
+        The file. Its folder is created at once, the file by the first call. Or a ``postgresql://`` URL, which
+        `PEERCORE_QUEUE_URL` also gives in place of the default.
     max_payload_bytes, max_messages, max_bytes, max_messages_per_recipient, max_bytes_per_recipient
         Limits on pending messages; None: no limit.
     on_full
@@ -50,10 +52,12 @@ class PersistentOfflineQueue(QueueInspection):
     Raises
     ------
     TypeError, ValueError
-        For an option of the wrong type or out of range.
+        For an option of the wrong type or out of range, or a URL of another scheme.
+    ModuleNotFoundError
+        For a URL, without the extra `postgres`.
     """
 
-    def __init__(self, db_path: str = "data/offline_queue.db", **options: Any) -> None:
+    def __init__(self, db_path: str = DEFAULT_PATH, **options: Any) -> None:
         super().__init__(db_path, **options)
         self._lease_s = float(self._options.lease_seconds or 0.0)
         self._lease_owner = new_owner() if self._options.lease_seconds is not None else ""
@@ -93,7 +97,8 @@ class PersistentOfflineQueue(QueueInspection):
         PayloadTooLarge, QueueFull, MessageIdConflict
             See `peercore.queue.errors`.
         sqlite3.IntegrityError, sqlite3.OperationalError
-            For None where text is required; if the file cannot be written. Nothing was stored.
+            For None where text is required; if the file cannot be written. Nothing was stored, unless a server went
+            away during the commit: repeat the call with its `message_id`.
         """
         if self._initialize_is_overridden():
             await self.initialize()
@@ -175,9 +180,9 @@ class PersistentOfflineQueue(QueueInspection):
         stats: QueueStats = await self._read("stats", self._factory)
         return stats
 
-    def _outbox_store(self) -> SqliteStore:
+    def _outbox_store(self) -> QueueStore:
         """Return what a DeliveryWorker delivers from."""
-        return SqliteStore(self)
+        return QueueStore(self)
 
     async def _get_pending_messages_for_test(self, recipient_id: str, limit: int) -> list[QueuedMessage]:
         """Return what `mark_peer_online` would, without marking the peer."""
@@ -188,7 +193,7 @@ class PersistentOfflineQueue(QueueInspection):
         return messages
 
 
-async def create_offline_queue(db_path: str = "data/offline_queue.db") -> PersistentOfflineQueue:
+async def create_offline_queue(db_path: str = DEFAULT_PATH) -> PersistentOfflineQueue:
     """Make a queue and open its file."""
     queue = PersistentOfflineQueue(db_path)
     await queue.initialize()

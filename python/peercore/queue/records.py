@@ -46,8 +46,10 @@ async def pages(queue: Any, max_rows: int = _PAGE_ROWS, **filters: Any) -> Async
         after_id, limit = page[-1]["id"], min(4 * limit, max_rows, 1 + _PAGE_BYTES // (1 + largest))
 
 
-def normalized(record: Mapping[str, Any]) -> Record:
+def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Record:
     """Return a record with every column of `IMPORTED`, in the form that the file needs.
+
+    damage: if given, the values that a `records()` of a damaged file may have are kept, and described in it.
 
     Raises
     ------
@@ -69,9 +71,19 @@ def normalized(record: Mapping[str, Any]) -> Record:
             result[name] = None if value is None and name != "status" else read(value)
         except (TypeError, ValueError, OverflowError) as error:
             if not (verbatim and (value is None or isinstance(value, (str, bytes, float)) or _is_int64(value))):
-                raise ValueError(f"{name} is {reprlib.repr(value)}: {error}") from None
+                fault = f"{name} is {reprlib.repr(value)}: {error}"
+                if damage is None or not _is_tolerated(name, value):
+                    raise ValueError(fault) from None
+                damage.append(f"in message {result['message_id']!r}, {fault}")
             result[name] = value
     return result
+
+
+def _is_tolerated(name: str, value: Any) -> bool:
+    """Never a time: one that cannot be read could get a live message deleted as expired."""
+    if name in ("payload", "status"):
+        return isinstance(value, str)
+    return name in ("priority", "retry_count", "max_retries") and _is_int64(value)
 
 
 def _is_int64(value: Any) -> bool:

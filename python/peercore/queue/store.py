@@ -1,9 +1,8 @@
-"""The offline queue's SQLite file as the store of an outbox."""
+"""The offline queue, in a file or on a server, as the store of an outbox."""
 
 from __future__ import annotations
 
 import random
-import time
 from typing import TYPE_CHECKING, Any
 
 from peercore.outbox.store import Claim, Message, SendResult, Verdict, Watcher
@@ -13,16 +12,15 @@ if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
 
-class SqliteStore:
-    """Implements `peercore.outbox.store.Store` on the queue's native engine."""
+class QueueStore:
+    """Implements `peercore.outbox.store.Store` on the queue's engine."""
 
     def __init__(self, queue: PersistentOfflineQueue) -> None:
         self._queue = queue
         self._write = queue._write
 
     def now(self) -> float:
-        now_us = self._queue._now()
-        return time.time() if now_us is None else now_us / 1e6
+        return self._queue._time()
 
     def watch(self, watcher: Watcher) -> None:
         self._queue._watch(watcher)

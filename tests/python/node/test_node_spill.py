@@ -43,8 +43,9 @@ async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
     await queue.close()
 
 
-async def test_what_waits_on_disk_outlives_the_node(tmp_path):
-    path = str(tmp_path / "queue.db")
+@pytest.mark.parametrize("where", ["queue_path", "queue_url"])
+async def test_what_waits_on_disk_outlives_the_node(request, where):
+    path = str(request.getfixturevalue(where))
     got = []
     async with Node(identity(2)) as other:
         other.on("note", lambda message: got.append(message.payload))

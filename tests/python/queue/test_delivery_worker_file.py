@@ -13,6 +13,8 @@ import pytest
 from delivery_waiting import TIMEOUT_S, Gate
 from queue_files import HOUR, execute, insert_row, open_files, pending, put, row_of, rows_of, update_row, write_lock
 from stack_process import run_code
+from queue_files import is_url
+from queue_servers import records_of
 from waiting import until
 
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
@@ -25,6 +27,8 @@ async def accept(message):
 
 def live_leases(path):
     """Message ids that the file says are leased."""
+    if is_url(path):
+        return [record["message_id"] for record in records_of(path) if record["lease_owner"]]
     if not execute(path, "SELECT 1 FROM sqlite_master WHERE name = 'peercore_leases'"):
         return []
     sql = "SELECT m.message_id FROM peercore_leases l JOIN messages m ON m.id = l.message ORDER BY m.id"

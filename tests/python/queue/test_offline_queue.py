@@ -343,6 +343,17 @@ async def test_import_of_what_is_no_record(queue, change):
     assert len(await queue.records()) == 1
 
 
+@pytest.mark.parametrize("damage", [{"payload": "{"}, {"status": "parked"}, {"retry_count": -1}], ids=str)
+async def test_import_keeps_a_damaged_row_and_says_so(queue, damage, caplog):
+    await put(queue)
+    (record,) = await queue.records()
+    assert await queue.import_records([{**record, "message_id": "damaged", **damage}]) == (1, 0)
+    assert (await queue.records())[1].items() >= damage.items()
+    assert f"in message 'damaged', {next(iter(damage))} is" in caplog.text
+    with pytest.raises(ValueError, match="expires_at is 'soon'"):
+        await queue.import_records([{**record, "message_id": "untimely", "expires_at": "soon"}])
+
+
 # -- counters, attributes
 
 

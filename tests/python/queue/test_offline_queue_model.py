@@ -9,8 +9,9 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
-from queue_files import WallClock, execute, rows_of
+from queue_files import WallClock, execute, is_url, rows_of
 from queue_model import Model, expiry
+from queue_servers import new_schema
 
 from peercore.services.persistent_offline_queue import MessageIdConflict, PersistentOfflineQueue
 
@@ -27,10 +28,10 @@ class QueueMachine(RuleBasedStateMachine):
 
     journal_mode = "delete"
 
-    def __init__(self):
+    def __init__(self, url=None):
         super().__init__()
         self.folder = Path(tempfile.mkdtemp())
-        self.path = self.folder / "queue.db"
+        self.path = url or self.folder / "queue.db"
         self.loop = asyncio.new_event_loop()
         self.clock = WallClock()
         self.model = Model()
@@ -51,7 +52,7 @@ class QueueMachine(RuleBasedStateMachine):
     def teardown(self):
         for queue in self.queues:
             self.run(queue.close())
-        assert not self.path.exists() or execute(self.path, "PRAGMA integrity_check") == [("ok",)]
+        assert is_url(self.path) or not self.path.exists() or execute(self.path, "PRAGMA integrity_check") == [("ok",)]
         self.loop.close()
         shutil.rmtree(self.folder)
 
@@ -159,7 +160,8 @@ class QueueMachine(RuleBasedStateMachine):
             return
         stats = self.run(self.queues[1].get_stats())
         assert tuple(vars(stats).values()) == self.model.numbers()
-        states = {row["message_id"]: (row["status"], row["retry_count"]) for row in rows_of(self.path)}
+        rows = self.run(self.queues[0].records()) if is_url(self.path) else rows_of(self.path)
+        states = {row["message_id"]: (row["status"], row["retry_count"]) for row in rows}
         assert states == {
             message_id: (message.status, message.retry_count) for message_id, message in self.model.messages.items()
         }
@@ -169,12 +171,18 @@ class WalQueueMachine(QueueMachine):
     journal_mode = "wal"
 
 
-@pytest.mark.parametrize("machine", [QueueMachine, WalQueueMachine])
+@pytest.fixture(params=["delete", "wal", "postgres"])
+def machine(request):
+    if request.param != "postgres":
+        return WalQueueMachine if request.param == "wal" else QueueMachine
+    server = request.getfixturevalue("postgres_server")
+    return lambda: QueueMachine(new_schema(server))
+
+
 def test_queue_agrees_with_the_model(machine):
     run_state_machine_as_test(machine, settings=settings(max_examples=6, stateful_step_count=25, deadline=None))
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("machine", [QueueMachine, WalQueueMachine])
 def test_queue_agrees_with_the_model_for_long(machine):
     run_state_machine_as_test(machine, settings=settings(max_examples=250, stateful_step_count=50, deadline=None))

@@ -1,0 +1,373 @@
+"""Runs a queue's operations on a thread of its own, so that any event loop and any thread may call them."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import functools
+import json
+import sqlite3
+import threading
+import time
+import weakref
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import asyncpg
+
+from peercore import _core
+from peercore.base.fork import reset_after_fork
+from peercore.base.logs import get_logger
+from peercore.queue.location import ServerUrl
+from peercore.queue.options import QueueOptions
+from peercore.queue.postgres import admission, leases, reads, rows, writes
+from peercore.queue.postgres.session import LoginRefused, Session, Unavailable
+
+logger = get_logger("services.persistent_offline_queue")
+
+_MAX_BATCH_CALLS, _MAX_BATCH_BYTES = 1000, 2**23
+_ROOM_POLL_S = 0.1  # while calls wait for room that another process may make
+_RECONNECT_S, _PING_S = 0.5, 5.0  # of the connection that listens
+_MAX_DEADLOCKS = 3
+
+
+def _by_name(*operations: Callable[..., Any]) -> dict[str, Callable[..., Any]]:
+    return {operation.__name__: operation for operation in operations}
+
+
+_BATCHED = _by_name(admission.enqueue, writes.mark_delivered, writes.mark_failed)
+"""These take the arguments of many calls, and return a result or an exception for each."""
+_READS = _by_name(
+    *(reads.pending, reads.pending_rows, reads.fetch, reads.due, reads.find, reads.dead),
+    *(reads.attempts, reads.records, reads.count, reads.stats, reads.size),
+)
+_OPERATIONS = {
+    **_READS,
+    **_by_name(leases.peer_online, leases.take_due, leases.claim, leases.renew, leases.release),
+    **_by_name(writes.set_peer, writes.cleanup, writes.purge, writes.replay, writes.import_records, writes.compact),
+    "open": writes.check,
+}
+_inherited: list[PostgresEngine] = []
+"""In a forked child. Collecting one would take the parent's sockets out of the epoll that the two share."""
+
+
+class Call:
+    """An operation with its arguments, and the future of its result."""
+
+    __slots__ = ("name", "args", "future", "message_id", "size", "started", "cancelled", "blocked_at")
+
+    def __init__(self, name: str, args: tuple[Any, ...], future: Any, message_id: str = "", size: int = 0) -> None:
+        self.name, self.args, self.future, self.message_id, self.size = name, args, future, message_id, size
+        self.started = self.cancelled = False
+        self.blocked_at: float | None = None
+
+    def cancel(self) -> bool:
+        """Withdraw it, and return True if it will never run. The engine sets `started` before it reads `cancelled`."""
+        self.cancelled = True
+        return not self.started
+
+    def result(self, timeout: float) -> Any:
+        """Wait for a call that `start_blocking` made. Raises TimeoutError, and may be retried."""
+        if not concurrent.futures.wait([self.future], timeout).done:
+            raise TimeoutError(f"no response within {timeout:g} s")
+        return self.future.result()
+
+
+class _Lane:
+    """A session and the calls that wait for it."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.calls: deque[Call] = deque()
+        self.blocked: list[Call] = []  # enqueues that wait for room
+        self.wakeup = asyncio.Event()
+
+
+class PostgresEngine:
+    """One connection writes, in the order of the calls; one reads; one listens once there is a worker. Thread-safe.
+
+    on_change: called on the engine's thread with the recipient for which another queue has stored something, or None.
+    owner: the engine closes when this is collected.
+    """
+
+    def __init__(self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object) -> None:
+        self._url, self._options, self._on_change = url, options, on_change
+        self._writer = _Lane(Session(url, options, writes=True))
+        self._reader = _Lane(Session(url, options, writes=False))
+        self._counters = Counter(dict.fromkeys(_core.QUEUE_COUNTERS, 0))
+        self._reported: set[int] = set()  # unreadable rows
+        self._unreported: deque[str] = deque()
+        self._waking: asyncio.AbstractEventLoop | None = None
+        self._listens = asyncio.Event()
+        self._is_closing = self._is_forked = self._is_refused = False
+        self._closed: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self._closed.set_running_or_notify_cancel()
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._run, name="peercore-postgres", daemon=True)
+        self._finalizer = weakref.finalize(owner, self._stop)
+        self._thread.start()
+        reset_after_fork(self, PostgresEngine._forked)
+
+    # -- on the callers' threads
+
+    def start(self, name: str, *args: Any) -> tuple[asyncio.Future[Any], Call]:
+        """Start an operation of the native engine; return its future on the running loop, and its ticket."""
+        loop = asyncio.get_running_loop()
+        if name == "enqueue":
+            at, ttl_us, message_id, *fields = args
+            message_id = message_id or _core.new_message_id()
+            now_s = time.time() if at is None else at / 1e6
+            message = admission.new_message(self._options, now_s, ttl_us, message_id, *fields)
+            call = Call(name, (message, at), loop.create_future(), message_id, len(fields[3]))
+        else:
+            call = Call(name, args, loop.create_future(), args[0] if name in _BATCHED else "")
+        self._submit(call)
+        if self._waking is not loop:  # after this iteration of the loop, so that all its calls share a commit
+            self._waking = loop
+            loop.call_soon(self._wake)
+        return call.future, call
+
+    def start_blocking(self, name: str, *args: Any) -> Call:
+        """Start an operation from a thread that runs no event loop."""
+        self._submit(call := Call(name, args, concurrent.futures.Future()))
+        self._wake()
+        return call
+
+    def _submit(self, call: Call) -> None:
+        if self._is_forked:
+            raise RuntimeError("this queue was opened before the process was forked; make a new one in the child")
+        if self._options.read_only and call.name not in _READS and call.name != "open":
+            raise sqlite3.OperationalError(f"attempt to write a readonly database: {self._url}")
+        (self._reader if call.name in _READS else self._writer).calls.append(call)
+        if self._is_closing and call.cancel():
+            raise self._closed_error()
+
+    def _wake(self) -> None:
+        self._waking = None
+        for lane in (self._writer, self._reader):
+            if lane.calls or self._is_closing:
+                self._on_loop(lane.wakeup.set)
+
+    def _on_loop(self, function: Callable[[], None]) -> None:
+        if not self._is_forked:
+            with contextlib.suppress(RuntimeError):  # it has ended
+                self._loop.call_soon_threadsafe(function)
+
+    def listen(self) -> None:
+        """Call `on_change` from now on."""
+        self._on_loop(self._listens.set)
+
+    def now(self) -> float:
+        """Return the server's time, in seconds since the epoch."""
+        return time.monotonic() + self._writer.session.clock_offset
+
+    def counters(self) -> dict[str, int]:
+        """Return the event counters."""
+        return dict(self._counters)
+
+    def take_unreadable(self) -> Iterable[str]:
+        """Yield the ids of unreadable messages that were not yielded before."""
+        with contextlib.suppress(IndexError):
+            while True:
+                yield self._unreported.popleft()
+
+    def close(self) -> tuple[asyncio.Future[None], Call]:
+        """Have it finish the calls that were made, and disconnect. Returns what `start` does."""
+        self._stop()
+        future = asyncio.wrap_future(self._closed)
+        return future, Call("close", (), future)
+
+    def finish(self) -> None:
+        """Close, and wait for that."""
+        self._stop()
+        self._thread.join()
+
+    def _stop(self) -> None:
+        self._is_closing = True
+        self._wake()
+
+    def _forked(self) -> None:
+        self._is_forked = True
+        _inherited.append(self)
+
+    def _closed_error(self) -> sqlite3.Error:
+        return sqlite3.ProgrammingError(f"the queue was closed: {self._url}")
+
+    # -- on the engine's thread
+
+    def _run(self) -> None:
+        try:
+            self._loop.run_until_complete(self._serve_all())
+        finally:
+            self._finalizer.detach()
+            self._loop.close()
+            self._closed.set_result(None)
+
+    async def _serve_all(self) -> None:
+        listening = asyncio.ensure_future(self._keep_listening())
+        await asyncio.gather(self._serve(self._writer), self._serve(self._reader))
+        listening.cancel()
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
+
+    async def _serve(self, lane: _Lane) -> None:
+        while lane.calls or not self._is_closing:
+            if not lane.calls:
+                timer = self._loop.call_later(_ROOM_POLL_S, lane.wakeup.set) if lane.blocked else None
+                await lane.wakeup.wait()
+                if timer is not None:
+                    timer.cancel()
+            lane.wakeup.clear()
+            waiting, lane.blocked = deque([*lane.blocked, *_drain(lane.calls)]), []
+            try:
+                if waiting and not lane.session.is_open:
+                    await self._open(lane.session)
+                while waiting:
+                    await self._run_next(lane, waiting)
+            except Exception as error:  # the others would only wait as long again for the same error
+                _resolve((call, type(error)(*error.args)) for call in (*waiting, *_drain(lane.calls)))
+        _resolve((call, self._closed_error()) for call in lane.blocked)
+        lane.session.abort()
+
+    async def _open(self, session: Session) -> None:
+        try:
+            await session.open()
+        except LoginRefused as error:
+            if session.queue_id and not self._is_refused:  # a worker that logged an outage would not log this
+                self._is_refused = True
+                logger.error("%s", error)
+            raise
+        self._is_refused = False
+
+    async def _run_next(self, lane: _Lane, waiting: deque[Call]) -> None:
+        """Run the first call, with those behind it that concern other messages and can share a statement."""
+        groups: dict[str, list[Call]] = {}
+        ids: set[str] = set()
+        size = 0
+        while waiting and len(ids) < _MAX_BATCH_CALLS and size < _MAX_BATCH_BYTES:
+            call = waiting[0]
+            if groups and (call.name not in _BATCHED or call.message_id in ids):
+                break
+            waiting.popleft().started = True
+            if call.cancelled:
+                self._counters["withdrawn"] += 1
+                continue
+            groups.setdefault(call.name, []).append(call)
+            if call.name not in _BATCHED:
+                break
+            ids.add(call.message_id)
+            size += call.size
+        batches = deque(groups.values())
+        try:
+            while batches:
+                _resolve(await self._run_batch(lane, batches[0]))
+                batches.popleft()
+        finally:
+            waiting.extend(call for batch in batches for call in batch)
+
+    async def _run_batch(self, lane: _Lane, calls: list[Call], deadlocks: int = 0) -> list[tuple[Call, Any]]:
+        """Return the calls that have ended, each with its result or exception. Raises Unavailable."""
+        name, session = calls[0].name, lane.session
+        try:
+            if name in _BATCHED:
+                results = await session.run(_BATCHED[name](session, [_arguments(call) for call in calls]))
+            else:
+                results = [await session.run(_OPERATIONS[name](session, *calls[0].args))]
+        except Unavailable:
+            raise
+        except Exception as error:
+            if isinstance(error.__cause__, asyncpg.DeadlockDetectedError) and deadlocks < _MAX_DEADLOCKS:
+                return await self._run_batch(lane, calls, deadlocks + 1)
+            is_locked = isinstance(error.__cause__, asyncpg.LockNotAvailableError)
+            self._counters["busy_waits"] += is_locked
+            if len(calls) == 1 or is_locked:
+                return [(call, error) for call in calls]
+            half = len(calls) // 2  # so that a message which the server refuses fails alone
+            return await self._run_batch(lane, calls[:half]) + await self._run_batch(lane, calls[half:])
+        self._count(session, len(calls) if name not in _READS and name != "open" else 0)
+        if name != "enqueue":
+            if lane.blocked:
+                lane.wakeup.set()  # it may have made room
+            return list(zip(calls, results, strict=True))
+        ended = []
+        for call, refusal in zip(calls, results, strict=True):
+            if isinstance(refusal, admission.NoRoomYet):
+                self._counters["blocked"] += call.blocked_at is None
+                call.started, call.blocked_at = False, call.blocked_at or time.monotonic()
+                lane.blocked.append(call)
+            else:
+                ended.append((call, refusal or call.message_id))
+        return ended
+
+    def _count(self, session: Session, committed_calls: int) -> None:
+        counters = self._counters
+        counters.update(session.counted)
+        counters["commits"] += committed_calls > 0
+        counters["largest_batch"] = max(counters["largest_batch"], committed_calls)
+        for row_id in session.unreadable.keys() - self._reported:
+            self._reported.add(row_id)
+            self._unreported.append(session.unreadable[row_id])
+            counters["corrupt"] += 1
+        session.unreadable.clear()
+
+    async def _keep_listening(self) -> None:
+        await self._listens.wait()
+        session = Session(self._url, self._options, writes=False)
+        while True:
+            try:
+                await self._open(session)
+                lost = asyncio.Event()
+                session.connection.add_termination_listener(lambda _, lost=lost: lost.set())
+                await session.run(session.connection.add_listener(session.channel, self._notified))
+                self._on_change(None)  # whatever came while nobody listened
+                while not lost.is_set():
+                    timer = self._loop.call_later(_PING_S, lost.set)
+                    await lost.wait()
+                    timer.cancel()
+                    lost.clear()
+                    await session.run(writes.check(session))
+            except sqlite3.Error:  # workers report an outage when they poll
+                await asyncio.sleep(_RECONNECT_S)
+            finally:
+                session.abort()
+
+    def _notified(self, _connection: object, process_id: int, _channel: str, payload: str) -> None:
+        writer = self._writer.session
+        if not (writer.is_open and writer.connection.get_server_pid() == process_id):
+            for recipient in json.loads(payload) if payload else [None]:
+                self._on_change(recipient)
+
+
+def message_factory(options: QueueOptions) -> reads.Factory:
+    """Return what the operations take in place of `_core.MessageFactory`."""
+    return functools.partial(rows.to_message, text_timestamps=options.text_timestamps)
+
+
+def _arguments(call: Call) -> tuple[Any, ...]:
+    if call.blocked_at is None or call.args[1] is None:
+        return call.args
+    return call.args[0], call.args[1] + round((time.monotonic() - call.blocked_at) * 1e6)  # the clock has gone on
+
+
+def _drain(calls: deque[Call]) -> list[Call]:
+    return [calls.popleft() for _ in range(len(calls))]
+
+
+def _resolve(outcomes: Iterable[tuple[Call, Any]]) -> None:
+    """Give calls their results or exceptions, waking each loop once."""
+    by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Any, Any]]] = {}
+    for call, outcome in outcomes:
+        if isinstance(call.future, concurrent.futures.Future):
+            _set([(call.future, outcome)])
+        else:
+            by_loop.setdefault(call.future.get_loop(), []).append((call.future, outcome))
+    for loop, futures in by_loop.items():
+        with contextlib.suppress(RuntimeError):  # that loop was closed
+            loop.call_soon_threadsafe(_set, futures)
+
+
+def _set(futures: list[tuple[Any, Any]]) -> None:
+    for future, outcome in futures:
+        if not future.done():
+            (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)

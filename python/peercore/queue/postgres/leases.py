@@ -1,0 +1,169 @@
+"""Operations that lease messages. Their arguments and results are those of the native engine."""
+
+from __future__ import annotations
+
+import itertools
+from datetime import datetime
+from typing import Any
+
+from peercore import _core
+from peercore.outbox.store import Claim
+from peercore.queue.messages import QueuedMessage
+from peercore.queue.postgres import reads, rows, writes
+from peercore.queue.postgres.reads import AVAILABLE, Factory
+from peercore.queue.postgres.schema import ORDER, STILL_PENDING
+from peercore.queue.postgres.session import Session
+
+_MAX_LOOKED_AT = 1024  # recipients, by one claim
+_MAX_WORKER_DEATHS = 5
+
+# In the statements of a claim $1 and $2 are those of AVAILABLE, $3 is the time, and $4 whether order is kept.
+_IS_DUE = "(next_retry_at IS NULL OR next_retry_at <= $3)"
+_IS_ONLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = name AND status = 'offline')"
+_IS_FREE = "NOT ($4 AND EXISTS (SELECT FROM peercore_messages WHERE recipient_id = name AND lease_until > $2))"
+_WAITING = f"FROM peercore_messages WHERE status = 'pending' AND recipient_id = name AND {AVAILABLE}"
+# A row lock cannot keep a recipient to one worker: another could take a more urgent message that has just come.
+_LOCK = "pg_try_advisory_xact_lock($5, hashtext(name))"
+_SCAN = f"""
+WITH RECURSIVE scan(recipient, looked_at, served) AS (
+    SELECT $6::text COLLATE "C", 0, 0
+    UNION ALL
+    SELECT name, looked_at + 1, served + CASE WHEN {_IS_ONLINE} AND {_IS_FREE}
+        AND (SELECT {_IS_DUE} {_WAITING} AND ($4 OR {_IS_DUE}) ORDER BY {ORDER} LIMIT 1) THEN {_LOCK}::int ELSE 0 END
+    FROM scan, LATERAL (SELECT recipient_id FROM peercore_messages
+        WHERE status = 'pending' AND recipient_id > recipient ORDER BY recipient_id LIMIT 1) next(name)
+    WHERE looked_at < {_MAX_LOOKED_AT} AND served < $7)
+SELECT * FROM scan"""
+# Run once the recipients are locked, so that it sees the leases of whoever had them before. A row that another
+# transaction is changing comes as NULLs: it is not waited for, and not overtaken either.
+_FIRST_MESSAGES = f"""
+SELECT name, at_once, locked.* FROM unnest($5::text[], $6::bool[]) WITH ORDINALITY wanted(name, at_once, place)
+CROSS JOIN LATERAL (SELECT ARRAY(SELECT id {_WAITING} AND ($4 OR at_once OR {_IS_DUE}) ORDER BY {ORDER} LIMIT $7)
+    WHERE (at_once OR {_IS_ONLINE}) AND {_IS_FREE}) first(ids)
+CROSS JOIN unnest(ids) WITH ORDINALITY each(row_id, rank)
+LEFT JOIN LATERAL (SELECT * FROM peercore_messages
+    WHERE id = row_id AND {STILL_PENDING} AND {AVAILABLE} FOR UPDATE SKIP LOCKED) locked ON true
+ORDER BY place, rank"""
+_OWNED = f"message_id = ANY($1) AND lease_owner IN ($2, $2 || '{writes.ALONE}')"
+
+
+async def _lease(db: Session, found: list[Any], owner: str, lease_s: float, now: datetime) -> None:
+    if owner and found:
+        sql = "UPDATE peercore_messages SET lease_owner = $2, lease_until = $3 WHERE id = ANY($1)"
+        await db.connection.execute(sql, [row["id"] for row in found], owner, rows.shifted(now, lease_s))
+
+
+async def peer_online(
+    db: Session, factory: Factory, peer: str, limit: int, owner: str, lease_s: float, at: int | None
+) -> list[QueuedMessage]:
+    async with db.connection.transaction():
+        await writes.set_peer(db, peer, True, at)
+        now = await db.now(at)
+        found = await reads.select_pending(db, peer, limit, now, only_due=db.options.respect_backoff, lock=bool(owner))
+        await _lease(db, found, owner, lease_s, now)
+        await db.announce([rows.key(peer)])
+    return [*map(factory, found)]
+
+
+async def take_due(
+    db: Session, factory: Factory, limit: Any, include_offline: bool, owner: str, lease_s: float, at: int | None
+) -> list[QueuedMessage]:
+    async with db.connection.transaction():
+        now = await db.now(at)
+        found = await reads.select_due(db, limit, include_offline, now, lock=True)
+        await _lease(db, found, owner, lease_s, now)
+    return [*map(factory, found)]
+
+
+async def claim(
+    db: Session,
+    factory: Factory,
+    owner: str,
+    lease_s: float,
+    recipients: int,
+    per_recipient: int,
+    after: str,
+    named: dict[str, bool],
+    in_order: bool,
+    at: int | None,
+) -> Claim:
+    now, cursor = await db.now(at), ""
+    common = (*reads.available(db, now), now, in_order)
+    await db.extend_leases_after_outage()
+    if not named and not after:
+        await _pull_retries(db, now)
+    async with db.connection.transaction():
+        if named:
+            named = {rows.key(name): at_once for name, at_once in named.items()}
+            sql = f"SELECT name FROM unnest($1::text[]) name WHERE {_LOCK.replace('$5', '$2')}"
+            wanted = {name: named[name] for (name,) in await db.connection.fetch(sql, list(named), db.queue_id)}
+        else:
+            steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after, recipients)
+            wanted = {step[0]: False for last, step in itertools.pairwise(steps) if step["served"] > last["served"]}
+            if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
+                cursor = steps[-1]["recipient"]
+        arguments = (*common, list(wanted), list(wanted.values()), per_recipient)
+        found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
+        taken, corrupt, suspects = await _take(db, found, in_order, now)
+        await _lease(db, taken, owner, lease_s, now)
+        sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
+        next_due = await db.connection.fetchval(sql, now)
+    return Claim([*map(factory, taken)], cursor, next_due and next_due.timestamp(), corrupt, suspects)
+
+
+async def _pull_retries(db: Session, now: datetime) -> None:
+    """No retry is that far off. One that seems to be was scheduled before the clock was set back."""
+    sql = "UPDATE peercore_messages SET next_retry_at = $1 WHERE status = 'pending' AND next_retry_at > $2"
+    await db.connection.execute(sql, now, rows.shifted(now, 2 * writes.MAX_DELAY_S))
+
+
+async def _take(
+    db: Session, found: list[Any], in_order: bool, now: datetime
+) -> tuple[list[Any], list[str], list[tuple[str, bool]]]:
+    """Return the rows that may be sent, the ids of those that were unreadable, and the suspects."""
+    taken, corrupt, suspects = [], [], []
+    for _, group in itertools.groupby(found, lambda row: row["name"]):
+        has_suspect = False
+        for row in group:
+            if row["id"] is not None and not db.is_readable(row):
+                await writes.give_up(db, [(row, "unreadable row")], now)
+                corrupt.append(rows.text_of(row, "message_id"))
+                continue
+            if row["id"] is None or not (row["at_once"] or (row["next_retry_at"] or now) <= now):
+                if in_order:
+                    break
+                continue
+            # In order a recipient is sent one message at a time: those behind the first suspect were only waiting.
+            if row["lease_owner"] is not None and not (in_order and has_suspect):
+                has_suspect, give_up = True, False
+                if row["lease_owner"].endswith(writes.ALONE):
+                    row, give_up = await _count_death(db, row, now)
+                suspects.append((rows.text_of(row, "message_id"), give_up))
+            taken.append(row)
+    return taken, corrupt, suspects
+
+
+async def _count_death(db: Session, row: Any, now: datetime) -> tuple[Any, bool]:
+    """A worker died while it sent only this message. Return the row as it is then, and whether to give it up."""
+    sql = "SELECT count(*) + 1 FROM peercore_attempts WHERE message = $1 AND error_message = $2"
+    deaths = await db.connection.fetchval(sql, row["id"], _core.WORKER_DIED.encode())
+    if deaths >= _MAX_WORKER_DEATHS or writes.is_last_attempt(row):
+        return row, True
+    await writes.retry(db, [(row, _core.WORKER_DIED, now)], now)
+    return {**row, "retry_count": row["retry_count"] + 1, "next_retry_at": now}, False
+
+
+async def renew(db: Session, owner: str, ids: list[str], lease_s: float, at: int | None, alone: bool) -> list[str]:
+    sql = f"""UPDATE peercore_messages SET lease_until = $3, lease_owner = coalesce($4, lease_owner)
+        WHERE {_OWNED} RETURNING message_id"""
+    by_key, until = {rows.key(each): each for each in ids}, rows.shifted(await db.now(at), lease_s)
+    kept = await db.connection.fetch(sql, list(by_key), owner, until, owner + writes.ALONE if alone else None)
+    return [by_key[key] for (key,) in kept]
+
+
+async def release(db: Session, owner: str, ids: list[str]) -> int:
+    sql = f"UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL WHERE {_OWNED} RETURNING recipient_id"
+    async with db.connection.transaction():
+        released = await db.connection.fetch(sql, [*map(rows.key, ids)], owner)
+        await db.announce({recipient for (recipient,) in released})
+    return len(released)

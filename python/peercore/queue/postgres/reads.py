@@ -1,0 +1,156 @@
+"""Operations that only read. Their arguments and results are those of the native engine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from peercore.queue.postgres import rows
+from peercore.queue.messages import QueuedMessage, QueueStats
+from peercore.queue.postgres.schema import ORDER, STILL_PENDING
+from peercore.queue.postgres.session import Session
+from peercore.queue.records import Record
+
+Factory = Callable[[rows.Row], QueuedMessage]
+Filter = Mapping[str, Any]
+
+NO_LIMIT = 2**62
+NOT_OFFLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = recipient_id AND status = 'offline')"
+AVAILABLE = "(expires_at IS NULL OR expires_at > $1) AND (lease_until IS NULL OR lease_until <= $2)"
+"""Neither expired nor leased. Its parameters are what `available` returns."""
+
+
+def available(db: Session, now: datetime) -> tuple[datetime, datetime]:
+    """Return the parameters of `AVAILABLE`."""
+    return rows.EARLIEST if db.options.return_expired else now, now
+
+
+def where(filter_: Filter) -> tuple[str, list[Any]]:
+    """Return the condition of a filter, and its parameters."""
+    status, recipient = filter_["status"], filter_["recipient_id"]
+    conditions = {
+        "status = ${}": None if status is None else rows.key(status),
+        "recipient_id = ${}": None if recipient is None else rows.key(recipient),
+        "created_at < ${}": rows.instant(filter_["created_before"]),
+        "message_id = ANY(${})": [*map(rows.key, filter_["message_ids"])] or None,
+    }
+    given = {sql: value for sql, value in conditions.items() if value is not None}
+    return " AND ".join(sql.format(number) for number, sql in enumerate(given, 1)) or "true", [*given.values()]
+
+
+async def _select(db: Session, condition: str, values: Sequence[Any], limit: int, lock: bool = False) -> list[Any]:
+    """Return up to `limit` rows. Those that cannot be read are left out, and do not count."""
+    locking = "FOR UPDATE SKIP LOCKED" if lock else ""
+    sql = f"SELECT * FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} {locking}"
+    asked = min(_count(limit), NO_LIMIT)
+    while True:
+        found = await db.connection.fetch(sql, *values, asked)
+        kept = [row for row in found if db.is_readable(row) or db.options.raise_on_corrupt]
+        if len(kept) >= limit or len(found) < asked:
+            return kept[:limit]
+        asked *= 2
+
+
+def _count(limit: Any) -> int:
+    if not hasattr(limit, "__index__") or limit < 0:
+        raise TypeError(f"limit must be an int, 0 or more, got {limit!r}")
+    return int(limit)
+
+
+async def select_pending(
+    db: Session, recipient: str, limit: int, now: datetime, *, only_due: bool = False, lock: bool = False
+) -> list[Any]:
+    """Return the first rows that wait for a recipient."""
+    condition = f"""status = 'pending' AND recipient_id = $3 AND {AVAILABLE}
+        AND (next_retry_at IS NULL OR next_retry_at <= $4) ORDER BY {ORDER}"""
+    values = (*available(db, now), rows.key(recipient), now if only_due else rows.LATEST)
+    return await _select(db, condition, values, limit, lock)
+
+
+async def select_due(db: Session, limit: Any, include_offline: bool, now: datetime, *, lock: bool = False) -> list[Any]:
+    """Return the first rows whose retry is due."""
+    if limit is not None and not isinstance(limit, int):
+        raise TypeError(f"limit must be an int or None, not {type(limit).__name__}")
+    if limit is not None and limit < 1:
+        raise ValueError(f"limit must be at least 1, got {limit}")
+    condition = f"""status = 'pending' AND next_retry_at <= $3 AND {AVAILABLE}
+        AND ($4 OR {NOT_OFFLINE}) ORDER BY {ORDER}"""
+    return await _select(db, condition, (*available(db, now), now, bool(include_offline)), limit or NO_LIMIT, lock)
+
+
+async def pending(db: Session, factory: Factory, recipient: str, limit: int, at: int | None) -> list[QueuedMessage]:
+    return [*map(factory, await select_pending(db, recipient, limit, await db.now(at)))]
+
+
+async def due(db: Session, factory: Factory, limit: Any, include_offline: bool, at: int | None) -> list[QueuedMessage]:
+    return [*map(factory, await select_due(db, limit, include_offline, await db.now(at)))]
+
+
+async def pending_rows(db: Session, recipient: str, at: int | None) -> list[int]:
+    sql = f"""SELECT ARRAY(SELECT id FROM peercore_messages
+        WHERE status = 'pending' AND recipient_id = $3 AND {AVAILABLE} ORDER BY {ORDER})"""
+    return list(await db.connection.fetchval(sql, *available(db, await db.now(at)), _key(recipient)))
+
+
+async def fetch(db: Session, factory: Factory, ids: list[int], at: int | None) -> list[QueuedMessage]:
+    sql = f"SELECT * FROM peercore_messages WHERE id = ANY($3) AND {STILL_PENDING} AND {AVAILABLE} ORDER BY {ORDER}"
+    found = await db.connection.fetch(sql, *available(db, await db.now(at)), ids)
+    return [factory(row) for row in found if db.is_readable(row)]
+
+
+async def find(db: Session, factory: Factory, message_id: str) -> QueuedMessage | None:
+    return next(map(factory, await _select(db, "message_id = $1", [_key(message_id)], 1)), None)
+
+
+async def dead(db: Session, factory: Factory, recipient: str | None, limit: int) -> list[QueuedMessage]:
+    condition = "status = 'failed' AND ($1::text IS NULL OR recipient_id = $1) ORDER BY id"
+    found = await _select(db, condition, [None if recipient is None else _key(recipient)], limit)
+    return [factory(row) for row in found if rows.is_readable(row)]
+
+
+async def attempts(db: Session, message_id: str) -> list[dict[str, Any]]:
+    sql = """SELECT attempted_at, error_message FROM peercore_attempts
+        WHERE message = (SELECT id FROM peercore_messages WHERE message_id = $1) ORDER BY id"""
+    return [
+        {"attempted_at": time.isoformat(" "), "success": False, "error_message": error.decode()}
+        for time, error in await db.connection.fetch(sql, _key(message_id))
+    ]
+
+
+async def records(db: Session, _columns: object, filter_: Filter, after_id: int, limit: int) -> list[Record]:
+    condition, values = where(filter_)
+    sql = f"SELECT * FROM peercore_messages WHERE {condition} AND id > ${len(values) + 1} ORDER BY id"
+    found = await db.connection.fetch(f"{sql} LIMIT ${len(values) + 2}", *values, after_id, min(_count(limit), NO_LIMIT))
+    return [*map(rows.to_record, found)]
+
+
+async def count(db: Session, filter_: Filter) -> dict[str, int]:
+    condition, values = where(filter_)
+    sql = f"SELECT status, count(*) FROM peercore_messages WHERE {condition} GROUP BY status ORDER BY status"
+    return dict(await db.connection.fetch(sql, *values))
+
+
+async def stats(db: Session, _factory: Factory) -> QueueStats:
+    sql = f"""SELECT status, recipient_id, count(*), min(originals) FILTER (WHERE length(recipient_id) > {rows.MAX_KEY})
+        FROM peercore_messages GROUP BY status, recipient_id ORDER BY recipient_id"""
+    totals = dict.fromkeys(("pending", "delivered", "failed", "other"), 0)
+    by_recipient = {}
+    for status, recipient, number, originals in await db.connection.fetch(sql):
+        totals[status if status in totals else "other"] += number
+        if status == "pending":
+            by_recipient[rows.text_of({"recipient_id": recipient, "originals": originals}, "recipient_id")] = number
+    return QueueStats(sum(totals.values()), totals["pending"], totals["delivered"], totals["failed"], by_recipient)
+
+
+async def size(db: Session) -> int:
+    """Return the bytes of the tables with their indexes."""
+    sql = """SELECT sum(pg_total_relation_size(name))::bigint
+        FROM unnest('{peercore_messages,peercore_attempts,peercore_peers}'::regclass[]) name"""
+    return int(await db.connection.fetchval(sql))
+
+
+def _key(value: Any) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"an id must be a str, not {type(value).__name__}")
+    return rows.key(value)

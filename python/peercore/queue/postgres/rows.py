@@ -1,0 +1,173 @@
+"""Messages and records as rows of `peercore_messages`.
+
+A queue's file holds values that a typed column cannot: NUL in text, a priority "high", a damaged time. The column then
+gets a stand-in that sorts and compares like the value, and the value goes into the column `originals`, as JSON.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from peercore import _core
+from peercore.queue import codec
+from peercore.queue.messages import MessageStatus, QueuedMessage
+from peercore.queue.records import IMPORTED, Record
+
+Row = Mapping[str, Any]
+
+EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EARLIEST = datetime(1, 1, 2, tzinfo=timezone.utc)
+LATEST = datetime(9999, 12, 31, 23, 59, 59, tzinfo=timezone.utc)
+MAX_KEY = 255  # characters; an index entry holds 2,700 bytes
+MAX_EXACT = 2**53  # of the integers in a float8
+
+_MESSAGE_TIMES = ("created_at", "expires_at", "next_retry_at")
+_TIMES = (*_MESSAGE_TIMES, "delivered_at", "failed_at")
+_MUTABLE = {"status", "retry_count", "error_message", *_TIMES}
+
+
+def shifted(time: datetime, seconds: float) -> datetime:
+    """Return a later or earlier time, within the calendar."""
+    try:
+        return max(EARLIEST, min(time + timedelta(seconds=seconds), LATEST))
+    except OverflowError:
+        return LATEST if seconds > 0 else EARLIEST
+
+
+def instant(us: int | None) -> datetime | None:
+    """Return the time of microseconds since the epoch."""
+    return None if us is None else EPOCH + timedelta(microseconds=us)
+
+
+def key(value: Any) -> str:
+    """Return an id as it is indexed. A stand-in is longer than every id that stands for itself."""
+    if isinstance(value, str) and 0 < len(value) <= MAX_KEY and "\0" not in value:
+        return value
+    return _text(value)[:MAX_KEY].ljust(MAX_KEY) + hashlib.sha256(_to_json(value).encode()).hexdigest()
+
+
+def _text(value: Any) -> str:
+    return (value.decode(errors="replace") if isinstance(value, bytes) else str(value)).replace("\0", "\ufffd")
+
+
+def _priority(value: Any) -> float:
+    """As in SQLite, NULL comes before the numbers and text after them. PostgreSQL sorts NaN last."""
+    return float(value) if isinstance(value, (int, float)) else -math.inf if value is None else math.nan
+
+
+def _priority_tie(value: Any) -> bytes:
+    """Return what orders the priorities that are equal as float8."""
+    if isinstance(value, (int, float)):
+        return b"" if abs(value) < MAX_EXACT else (int(max(-(2**63), min(value, 2**63))) + 2**63).to_bytes(9, "big")
+    return b"" if value is None else _text(value)[:MAX_KEY].encode()
+
+
+def _time(value: Any) -> datetime | None:
+    try:
+        return datetime.fromisoformat(IMPORTED["created_at"](value)).replace(tzinfo=timezone.utc)
+    except (TypeError, ValueError, OverflowError):
+        return None
+
+
+COLUMNS: dict[str, tuple[str, Callable[[Any], Any]]] = {
+    **dict.fromkeys(("message_id", "recipient_id", "status"), ("text", key)),
+    **dict.fromkeys(("sender_id", "message_type", "payload"), ("text", _text)),
+    **dict.fromkeys(_TIMES, ("timestamptz", _time)),
+    "priority": ("float8", _priority),
+    "max_retries": ("float8", lambda value: float(value) if isinstance(value, (int, float)) else 5.0),
+    "retry_count": ("bigint", lambda value: int(value) if isinstance(value, int) else 0),
+    "error_message": ("bytea", lambda value: None if value is None else str(value).encode()),
+}
+"""The type of each column of a record, and what makes the stored value."""
+
+
+def to_row(record: Record) -> dict[str, Any]:
+    """Return what is stored for the columns that `record` has, with `priority_tie` and `originals`."""
+    row = {name: COLUMNS[name][1](value) for name, value in record.items()}
+    originals = {name: value for name, value in record.items() if not _is_exact(_read(name, row[name]), value)}
+    row["priority_tie"] = _priority_tie(record["priority"])
+    row["originals"] = _to_json(originals) if originals else None
+    return row
+
+
+def _is_exact(read: Any, value: Any) -> bool:
+    return bool(read == value) and isinstance(read, float) == isinstance(value, float)
+
+
+def to_record(row: Row) -> Record:
+    """Return a row as a queue's file would hold it."""
+    record = {name: _read(name, row[name]) for name in _core.RECORD_COLUMNS}
+    for name, value in originals_in(row["originals"]).items():
+        if name not in _MUTABLE or COLUMNS[name][1](value) == row[name]:  # else it was changed since
+            record[name] = value
+    return record
+
+
+def originals_in(text: str | None) -> Record:
+    """Return the values in a column `originals`."""
+    return {} if text is None else json.loads(text, object_hook=_from_json)
+
+
+def _read(name: str, value: Any) -> Any:
+    kind = type(value)
+    if kind is float:
+        return int(value) if value.is_integer() and abs(value) < MAX_EXACT else value
+    if kind is datetime:
+        text = value.isoformat(" ")
+        return text[:19] if name == "created_at" and not value.microsecond else text
+    return value.decode(errors="replace") if kind is bytes else value
+
+
+def _to_json(value: Any) -> str:
+    return json.dumps(value, default=lambda blob: {"$hex": blob.hex()})
+
+
+def _from_json(members: dict[str, Any]) -> Any:
+    return bytes.fromhex(members["$hex"]) if "$hex" in members else members
+
+
+def is_readable(row: Row) -> bool:
+    """Whether the payload is JSON and the times are times."""
+    if row["originals"] is None:
+        return _core.is_readable_payload(row["payload"])
+    record = to_record(row)
+    has_times = all(record[name] is None or row[name] is not None for name in _MESSAGE_TIMES)
+    return has_times and _core.is_readable_payload(_as_text(record["payload"]))
+
+
+def to_message(row: Row, text_timestamps: bool) -> QueuedMessage:
+    """Return the message of a row. Raises ValueError if it is not readable."""
+    record = to_record(row) if text_timestamps or row["originals"] is not None else row
+    for name in _MESSAGE_TIMES:
+        if row[name] is None and record[name] is not None and not text_timestamps:
+            raise ValueError(f"unreadable time {record[name]!r} in the queue")
+    times = record if text_timestamps else row
+    payload = _as_text(record["payload"])
+    return QueuedMessage(
+        _as_text(record["message_id"]),
+        _as_text(record["sender_id"]),
+        _as_text(record["recipient_id"]),
+        _as_text(record["message_type"]),
+        codec.scan(payload.lstrip(), 0)[0] if _core.is_readable_payload(payload) else json.loads(payload),
+        _read("priority", record["priority"]),
+        times["created_at"],
+        times["expires_at"],
+        MessageStatus(row["status"]),
+        row["retry_count"],
+        5 if record["max_retries"] is None else _read("max_retries", record["max_retries"]),
+        times["next_retry_at"],
+    )
+
+
+def text_of(row: Row, column: str) -> str:
+    """Return the text that a column stands for."""
+    return _as_text(originals_in(row["originals"]).get(column, row[column]))
+
+
+def _as_text(value: Any) -> str:
+    return value if type(value) is str else value.decode(errors="replace") if isinstance(value, bytes) else str(value)

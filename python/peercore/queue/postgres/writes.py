@@ -1,0 +1,159 @@
+"""Operations that record results, mark peers and tidy up. Arguments and results are those of the native engine."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+from peercore.base.backoff import backoff_delay
+from peercore.queue.errors import MessageIdConflict
+from peercore.queue.postgres import reads, rows
+from peercore.queue.postgres.session import Session
+
+ALONE = "/alone"
+"""Ends the owner of a lease while the message is the only one that its worker is sending."""
+MAX_DELAY_S = 300.0
+
+_UNLEASED = "lease_owner = NULL, lease_until = NULL"
+_FAILED = f"""
+WITH noted AS (INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3))
+UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"""
+_RETRY = _FAILED.format("retry_count = retry_count + 1, next_retry_at = $4")
+_GIVE_UP = _FAILED.format("status = 'failed', failed_at = $2, error_message = $3")
+
+
+async def check(db: Session) -> None:
+    """Do nothing but hear from the server."""
+    await db.now(None)
+
+
+async def mark_delivered(db: Session, batch: list[tuple[str, int | None]]) -> list[None]:
+    sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($2, statement_timestamp()),
+        {_UNLEASED} WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
+    ids = [rows.key(message_id) for message_id, _ in batch]
+    db.counted["delivered"] += changed(await db.connection.execute(sql, ids, rows.instant(batch[-1][1]), db.options.v1_2))
+    return [None] * len(batch)
+
+
+async def mark_failed(db: Session, batch: list[tuple[str, str, str, int | None, float, bool, bool]]) -> list[Any]:
+    sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until
+        FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
+    results: list[Any] = []
+    retries, dead = [], []
+    async with db.connection.transaction():
+        found = {row[0]: row for row in await db.connection.fetch(sql, [rows.key(call[0]) for call in batch])}
+        now = await db.now(batch[-1][3])
+        for message_id, error, owner, _, chance, as_verdict, is_final in batch:
+            row = found.get(rows.key(message_id))
+            if row is None or not (row["status"] == "pending" or db.options.v1_2) or not _may_report(row, owner, now):
+                verdict = "lost"
+            elif is_final or is_last_attempt(row):
+                verdict = "dead"
+                dead.append((row, error))
+            else:
+                verdict = "retry"
+                delay_s = backoff_delay(row["retry_count"], 1.0, MAX_DELAY_S) * (1 + db.options.retry_jitter * chance)
+                retries.append((row, error, rows.shifted(now, delay_s)))
+            results.append(verdict if as_verdict else verdict == "retry")
+        await retry(db, retries, now)
+        await give_up(db, dead, now)
+    return results
+
+
+def _may_report(row: rows.Row, owner: str, now: datetime) -> bool:
+    """Without a lease the attempt was recorded before, by a call whose outcome its caller did not learn."""
+    if not owner or row["lease_owner"] is None:
+        return not owner
+    return bool(row["lease_owner"] in (owner, owner + ALONE) or row["lease_until"] <= now)
+
+
+def is_last_attempt(row: rows.Row) -> bool:
+    """Whether the next failure is final."""
+    return bool(row["retry_count"] >= row["max_retries"] - 1)
+
+
+async def retry(db: Session, failures: list[tuple[Any, str, datetime]], now: datetime) -> None:
+    """Count a failed attempt for each (row, error, time of the next attempt), and end its lease."""
+    if failures:
+        await db.connection.executemany(_RETRY, [(row["id"], now, error.encode(), due) for row, error, due in failures])
+        db.counted["retried"] += len(failures)
+
+
+async def give_up(db: Session, failures: list[tuple[Any, str]], now: datetime) -> None:
+    """Make a dead letter of each (row, error)."""
+    if failures:
+        await db.connection.executemany(_GIVE_UP, [(row["id"], now, error.encode()) for row, error in failures])
+        db.counted["dead"] += len(failures)
+
+
+async def set_peer(db: Session, peer: str, online: bool, at: int | None) -> None:
+    sql = """INSERT INTO peercore_peers VALUES ($1, $2, coalesce($3, statement_timestamp()))
+        ON CONFLICT (peer_id) DO UPDATE SET status = excluded.status, last_seen = excluded.last_seen"""
+    await db.connection.execute(sql, rows.key(peer), "online" if online else "offline", rows.instant(at))
+
+
+async def cleanup(db: Session, max_age_us: int, limit: int, at: int | None) -> int:
+    now = await db.now(at)
+    cutoff, is_old = rows.shifted(now, -max_age_us / 1e6), "coalesce(delivered_at, failed_at, created_at) < $1"
+    kinds = [
+        ("cleaned_expired", "status = 'pending' AND expires_at < $1", now),
+        ("cleaned_delivered", f"status IN ('delivered', 'failed') AND delivered_at IS NOT NULL AND {is_old}", cutoff),
+    ]
+    if not db.options.keep_failed:
+        kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", cutoff))
+    async with db.connection.transaction():
+        for counter, condition, time in kinds:
+            db.counted[counter] += await _delete(db, condition, [time], limit - db.counted.total())
+    return db.counted.total()
+
+
+async def purge(db: Session, filter_: reads.Filter, limit: int) -> int:
+    return await _delete(db, *reads.where(filter_), limit)
+
+
+async def _delete(db: Session, condition: str, values: list[Any], limit: int) -> int:
+    sql = f"""DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
+        SELECT id FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE))"""
+    return changed(await db.connection.execute(sql, *values, limit))
+
+
+async def replay(db: Session, filter_: reads.Filter, expires_us: int, at: int | None) -> int:
+    condition, values = reads.where(filter_)
+    now, expiry = f"${len(values) + 1}", f"${len(values) + 2}"
+    sql = f"""UPDATE peercore_messages SET status = 'pending', retry_count = 0, next_retry_at = {now}, failed_at = NULL,
+        delivered_at = NULL, error_message = NULL,
+        expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END
+        WHERE {condition} AND status <> 'pending'"""
+    db.last_free_id = 0
+    async with db.connection.transaction():
+        await db.announce(None)
+        return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
+
+
+async def import_records(db: Session, names: list[str], values: list[list[Any]]) -> tuple[int, int]:
+    new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
+    types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
+    arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))
+    sql = f"INSERT INTO peercore_messages ({', '.join(types)}) SELECT * FROM unnest({arrays}) ON CONFLICT DO NOTHING"
+    async with db.connection.transaction():
+        added = changed(await db.connection.execute(sql, *([row[name] for row in new] for name in types)))
+        if added < len(new):
+            sql = "SELECT * FROM peercore_messages WHERE message_id = ANY($1)"
+            known = {row["message_id"]: row for row in await db.connection.fetch(sql, [r["message_id"] for r in new])}
+            for row in new:
+                there = known.get(row["message_id"], row)
+                for name in ("sender_id", "recipient_id", "message_type", "payload"):
+                    if rows.text_of(row, name) != rows.text_of(there, name):
+                        taken = rows.text_of(row, "message_id")
+                        raise MessageIdConflict(f"message id {taken} is taken by another message")
+        await db.announce(None)
+    return added, len(new) - added
+
+
+async def compact(db: Session) -> None:
+    await db.connection.execute("VACUUM (FULL, ANALYZE) peercore_messages, peercore_attempts")
+
+
+def changed(command_tag: str) -> int:
+    """Return the number of rows in a tag such as "UPDATE 3"."""
+    return int(command_tag.rpartition(" ")[2])
