@@ -22,12 +22,12 @@ from peercore.cli.failures import complain, reported
 from peercore.cli.queue_file import (
     Filter,
     Location,
-    located,
-    split_location,
     QueueFileError,
+    located,
     moment_before,
     opened,
     resolved,
+    split_location,
     stream,
 )
 from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE

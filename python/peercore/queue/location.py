@@ -52,5 +52,5 @@ def server_url(db_path: Any) -> ServerUrl | None:
         raise ValueError("a queue's URL is ambiguous: percent-encode @ / ? # [ ] in user and password (@ is %40)")
     hosts, _, query = rest.rpartition("@")[2].partition("?")
     if not _HOSTS.fullmatch(hosts.partition("/")[0]) or not all("=" in each for each in query.split("&") if each):
-        raise ValueError(f"a queue's URL has a port that is no number, or a parameter without a value; write {_EXAMPLE}")
+        raise ValueError(f"a queue's URL has a bad port or parameter; write {_EXAMPLE}")
     return ServerUrl(f"{scheme.lower()}://{rest}")

@@ -11,10 +11,21 @@ import time
 
 import pytest
 from delivery_waiting import TIMEOUT_S, Gate
-from queue_files import HOUR, execute, insert_row, open_files, pending, put, row_of, rows_of, update_row, write_lock
-from stack_process import run_code
-from queue_files import is_url
+from queue_files import (
+    HOUR,
+    execute,
+    insert_row,
+    is_url,
+    open_files,
+    pending,
+    put,
+    row_of,
+    rows_of,
+    update_row,
+    write_lock,
+)
 from queue_servers import records_of
+from stack_process import run_code
 from waiting import until
 
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue

@@ -85,7 +85,9 @@ async def _insert(db: Session, messages: list[Message], at: int | None, max_id: 
 async def _insert_far_from_limits(db: Session, messages: list[Message], at: int | None) -> set[str]:
     """Insert without a lock while no limit can be reached: each message, from whichever host, uses up a row id."""
     options = db.options
-    in_all, for_one = (min(limit or 2**61, 2**61) for limit in (options.max_messages, options.max_messages_per_recipient))
+    in_all, for_one = (
+        min(limit or 2**61, 2**61) for limit in (options.max_messages, options.max_messages_per_recipient)
+    )
     if options.max_bytes or options.max_bytes_per_recipient or min(in_all, for_one) <= _EXACT_LIMIT:
         return set()
     if db.last_free_id and (stored := await _insert(db, messages, at, db.last_free_id - len(messages))) is not None:
@@ -219,7 +221,9 @@ class _Room:
                 deleted = await self._delete("cleaned_expired", f"expires_at < $1 LIMIT {_MAX_EXPIRED}")
                 self._may_have_expired = deleted == _MAX_EXPIRED
                 continue
-            condition, values = (f"{unleased} AND recipient_id = $2", [recipient]) if full == "recipient" else (unleased, [])
+            condition, values = (
+                (f"{unleased} AND recipient_id = $2", [recipient]) if full == "recipient" else (unleased, [])
+            )
             if self._db.options.on_full != "drop_oldest":
                 break
             if not await self._delete("dropped_oldest", f"{condition} ORDER BY id LIMIT 1", *values):

@@ -92,7 +92,9 @@ class PostgresEngine:
     owner: the engine closes when this is collected.
     """
 
-    def __init__(self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object) -> None:
+    def __init__(
+        self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object
+    ) -> None:
         self._url, self._options, self._on_change = url, options, on_change
         self._writer = _Lane(Session(url, options, writes=True))
         self._reader = _Lane(Session(url, options, writes=False))

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from peercore.queue.postgres import rows
 from peercore.queue.messages import QueuedMessage, QueueStats
+from peercore.queue.postgres import rows
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import Session
 from peercore.queue.records import Record
@@ -121,7 +121,9 @@ async def attempts(db: Session, message_id: str) -> list[dict[str, Any]]:
 async def records(db: Session, _columns: object, filter_: Filter, after_id: int, limit: int) -> list[Record]:
     condition, values = where(filter_)
     sql = f"SELECT * FROM peercore_messages WHERE {condition} AND id > ${len(values) + 1} ORDER BY id"
-    found = await db.connection.fetch(f"{sql} LIMIT ${len(values) + 2}", *values, after_id, min(_count(limit), NO_LIMIT))
+    found = await db.connection.fetch(
+        f"{sql} LIMIT ${len(values) + 2}", *values, after_id, min(_count(limit), NO_LIMIT)
+    )
     return [*map(rows.to_record, found)]
 
 

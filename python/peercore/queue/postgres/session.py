@@ -13,9 +13,9 @@ from typing import Any
 
 import asyncpg
 
-from peercore.queue.postgres import rows, schema
 from peercore.queue.location import ServerUrl
 from peercore.queue.options import QueueOptions
+from peercore.queue.postgres import rows, schema
 
 _CONNECT_TIMEOUT_S = 5.0
 _STALL_S = 1.0

@@ -31,7 +31,9 @@ async def mark_delivered(db: Session, batch: list[tuple[str, int | None]]) -> li
     sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($2, statement_timestamp()),
         {_UNLEASED} WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
     ids = [rows.key(message_id) for message_id, _ in batch]
-    db.counted["delivered"] += changed(await db.connection.execute(sql, ids, rows.instant(batch[-1][1]), db.options.v1_2))
+    db.counted["delivered"] += changed(
+        await db.connection.execute(sql, ids, rows.instant(batch[-1][1]), db.options.v1_2)
+    )
     return [None] * len(batch)
 
 
