@@ -273,7 +273,8 @@ class PostgresEngine:
         name, session = calls[0].name, lane.session
         try:
             if name in _BATCHED:
-                results = await session.run(_BATCHED[name](session, [_arguments(call) for call in calls]))
+                batch = _BATCHED[name](session, [_arguments(call) for call in calls])
+                results = await session.run(batch, sum(call.size for call in calls))
             else:
                 results = [await session.run(_OPERATIONS[name](session, *calls[0].args))]
         except Unavailable:

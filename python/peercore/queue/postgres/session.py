@@ -20,6 +20,8 @@ from peercore.queue.postgres import rows, schema
 _CONNECT_TIMEOUT_S = 5.0
 _STALL_S = 1.0
 """An operation that takes longer makes us ask, on another connection, whether the server is working on it."""
+_IDLE_TIMEOUT_S, _MIN_BYTES_PER_S = 7.0, 100_000
+"""For a request to reach a server that is there. After that only this connection is dead, as behind a firewall."""
 _MAX_NOTIFY_BYTES = 7900
 _MAX_UNREADABLE = 10_000
 
@@ -40,7 +42,7 @@ SET enable_hashjoin = off;
 SET enable_mergejoin = off;
 """
 _IS_WORKING = """SELECT FROM pg_stat_activity WHERE pid = $1
-    AND (state NOT LIKE 'idle%' OR state_change > now() - interval '3 s')"""
+    AND (state NOT LIKE 'idle%' OR state_change > now() - interval '1 s')"""
 _NOTE_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
     WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
 # Workers retry every 5 s at the most.
@@ -125,11 +127,14 @@ class Session:
         if self.connection is not None:
             self.connection.terminate()
 
-    async def run(self, operation: Coroutine[Any, Any, Any]) -> Any:
-        """Return the result of an operation, however long the server works on it. Raises sqlite3's errors."""
+    async def run(self, operation: Coroutine[Any, Any, Any], size: int = 0) -> Any:
+        """Return the result of an operation, however long the server works on it. Raises sqlite3's errors.
+
+        size: the bytes that it sends.
+        """
         self.counted.clear()
         task, process_id = asyncio.ensure_future(operation), self.connection.get_server_pid()
-        watchdog = asyncio.ensure_future(self._until_silent(process_id))
+        watchdog = asyncio.ensure_future(self._until_silent(process_id, _IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
         try:
             await asyncio.wait((task, watchdog), return_when=asyncio.FIRST_COMPLETED)
             if not task.done():
@@ -144,12 +149,15 @@ class Session:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
 
-    async def _until_silent(self, process_id: int) -> None:
+    async def _until_silent(self, process_id: int, idle_timeout_s: float) -> None:
+        last_working = time.monotonic()
         while True:
             await asyncio.sleep(_STALL_S)
             self._note_outage()
             try:
-                if not await asyncio.wait_for(self._is_working(process_id), _CONNECT_TIMEOUT_S):
+                if await asyncio.wait_for(self._is_working(process_id), _CONNECT_TIMEOUT_S):
+                    last_working = time.monotonic()
+                elif time.monotonic() - last_working > idle_timeout_s:
                     return
             except asyncpg.TooManyConnectionsError:
                 pass  # a response, at least
