@@ -7,14 +7,17 @@ is made where there was none.
 from __future__ import annotations
 
 import asyncio
+import re
 import sqlite3
 import sys
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
 import typer
+from typer.core import TyperGroup
 
 from peercore.base.logs import printable
+from peercore.base.url import without_credentials
 from peercore.cli import PROGRAM, queue_lines
 from peercore.cli import queue_view as view
 from peercore.cli.commands import new_app, require_command
@@ -63,7 +66,17 @@ AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only say what would be done.")]
 
 
-@app.callback(invoke_without_command=True)
+class _Commands(TyperGroup):
+    def invoke(self, ctx: Any) -> Any:
+        try:
+            return super().invoke(ctx)
+        except Exception as error:  # a usage error quotes the argument that is out of place, which may be a URL
+            if isinstance(text := vars(error).get("message"), str):
+                vars(error)["message"] = re.sub(r"\w://\S+", lambda url: without_credentials(url[0]), text)
+            raise
+
+
+@app.callback(cls=_Commands, invoke_without_command=True)
 def queue(context: typer.Context) -> None:
     """List, inspect, count, replay, purge, export and import the messages of a queue file."""
     require_command(context)

@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import typer
 
-from peercore.base.url import without_credentials
 from peercore.queue.errors import NoQueue
 from peercore.queue.location import DEFAULT_PATH, ServerUrl, server_url
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -66,7 +65,7 @@ def located(word: str | None) -> Location:
 def split_location(words: list[str], what: str) -> tuple[Location, str]:
     """Split ``[FILE] WHAT``. Raises typer.BadParameter for more words, or a URL in the place of WHAT."""
     if len(words) > 2:
-        raise typer.BadParameter(f"{without_credentials(words[2])!r} is one word too many: [FILE] {what}")
+        raise typer.BadParameter(f"{words[2]!r} is one word too many: [FILE] {what}")
     if words[-1].lower().startswith(("postgresql://", "postgres://")):
         raise typer.BadParameter(f"{what} has to follow the URL")
     return located(words[0] if len(words) == 2 else None), words[-1]

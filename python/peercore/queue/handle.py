@@ -305,9 +305,10 @@ def _start_closing(engine: _Engine) -> _Call:
 
 
 def _running_io() -> _core.LoopIo:
+    loop = asyncio.get_running_loop()
     try:
-        return loop_io.borrow(asyncio.get_running_loop())
-    except OSError as error:  # out of file descriptors: callers of a queue catch sqlite3's errors
+        return loop_io.borrow(loop)
+    except (OSError, RuntimeError) as error:  # out of file descriptors: callers of a queue catch sqlite3's errors
         raise sqlite3.OperationalError(f"unable to open database file: {error}") from error
 
 

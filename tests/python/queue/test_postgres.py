@@ -213,7 +213,8 @@ def test_the_commands_move_a_queue_whole_and_work_on_it(postgres_server, tmp_pat
         queue_command.insert(connection, message_id="odd", priority=None, created_at=None, max_retries=None)
     (lines := tmp_path / "lines").write_text(run("export", file))
     run("stats", url, code=1)
-    run("inspect", url, code=2)
+    for misplaced in (["inspect", url], ["export", file, url], [url, "ls"], ["import", file, "-", url]):
+        run(*misplaced, code=2)
     assert run("import", url, lines, "--dry-run") == "8 messages would be added, 0 already there.\n"
     assert run("import", url, lines) == "8 messages added, 0 already there.\n"
     assert run("import", url, lines) == "0 messages added, 8 already there.\n"

@@ -61,6 +61,9 @@ async def test_the_ledger_balances_though_the_server_is_killed_and_frozen(server
     sql(server.url, "CREATE SCHEMA ledger")
     (ledger := tmp_path / "ledger").touch()
 
+    def start(command):
+        return subprocess.Popen(command, stdin=subprocess.PIPE)
+
     def entries(kind):
         return [line.split()[1:] for line in ledger.read_text().splitlines() if line.startswith(kind)]
 
@@ -70,7 +73,7 @@ async def test_the_ledger_balances_though_the_server_is_killed_and_frozen(server
 
     with contextlib.ExitStack() as stack:
         commands = [[sys.executable, HOST, f"{server.url}?search_path=ledger", name, ledger] for name in "abc"]
-        hosts = [stack.enter_context(subprocess.Popen(each, stdin=subprocess.PIPE)) for each in commands]  # noqa: ASYNC220
+        hosts = [stack.enter_context(start(each)) for each in commands]
         for host in hosts:
             stack.callback(host.kill)
         await until(lambda: len({recipient for recipient, _ in entries("stored")}) == 12)
