@@ -18,18 +18,21 @@ from typing import Any
 from benchmarks.namespaces import FAR, NoNamespaces, pair
 from benchmarks.node.rival_clients import ZENOH, ZenohSender, missing_rivals
 from benchmarks.node.rival_servers import QUERY, TOTAL
+from peercore import Identity, Node
 from peercore.bench.baseline import V1_2, find
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
 from peercore.bench.node import BYTES, HttpSender, NodeBench, NodeSender, Sender, connected
-from peercore.bench.node_server import SINGLE
+from peercore.bench.node_server import ASK, SINGLE
 from peercore.bench.report import Row
 from peercore.bench.rounds import ResultsDiffer, Samples, nothing_logged
 from peercore.bench.scale import Scale
 
 POST = f"post, {BYTES} B, TCP between network namespaces, one call for each message"
 TCP_REQUEST = f"request and response, {BYTES} B, TCP between network namespaces, one in flight, p50"
-_UNITS = {POST: "ns", TCP_REQUEST: "µs"}
+MEMORY_REQUEST = f"request and response, {BYTES} B, memory://, one in flight, p50"
+_UNITS = {POST: "ns", TCP_REQUEST: "µs", MEMORY_REQUEST: "µs"}
+_OUR_TCP = "peercore over TCP between network namespaces"
 
 
 class _NodeOneByOne(NodeSender):
@@ -39,6 +42,20 @@ class _NodeOneByOne(NodeSender):
         post, peer = self._node.post, self._peer
         for payload in payloads:
             post(peer, SINGLE, payload)
+
+
+class _InMemory(NodeSender):
+    """Its peer is a node on the same loop."""
+
+    async def open(self, where: dict[str, Any]) -> None:
+        self._other = Node(Identity.create(), "memory://bench")
+        self._other.on(ASK, lambda message: message.payload)
+        await self._other.start()
+        await super().open({"address": self._other.addresses[0], "peer_id": self._other.peer_id})
+
+    async def close(self) -> None:
+        await super().close()
+        await self._other.stop()
 
 
 class _ZenohOneByOne(ZenohSender):
@@ -57,7 +74,7 @@ class _ZenohOneByOne(ZenohSender):
 
 
 def tcp_rows(bench: NodeBench) -> list[Row]:
-    """Measure `post` and `request` beside v1.2's pool, and beside zenoh's `put` and `get`. Raises ResultsDiffer."""
+    """Measure `post` and `request` beside v1.2's pool, and beside zenoh's `put` and `get`; and memory:// beside TCP."""
     try:
         with pair() as (near, far):
             task = json.dumps([far.namespace, str(bench.services.folder), asdict(bench.scale)])
@@ -69,7 +86,11 @@ def tcp_rows(bench: NodeBench) -> list[Row]:
     samples = json.loads(done.stdout)
     if isinstance(samples, str):
         raise ResultsDiffer(samples)
-    return [row for name, unit in _UNITS.items() for row in bench.rows(name, unit, samples[name], [ZENOH])]
+    return [
+        row
+        for name, unit in _UNITS.items()
+        for row in bench.rows(name, unit, samples[name], [] if name == MEMORY_REQUEST else [ZENOH])
+    ]
 
 
 def _samples(far: str, services: str, scale: dict[str, Any]) -> dict[str, Samples]:
@@ -81,7 +102,11 @@ def _samples(far: str, services: str, scale: dict[str, Any]) -> dict[str, Sample
             clients[ZENOH] = _ZenohOneByOne()
         with connected(loop, clients, namespace=far, host=FAR):
             sides = [bench.one_way_side(name, client) for name, client in clients.items()]
-            return {POST: bench.one_way(sides), TCP_REQUEST: bench.requests(clients)}
+            samples = {POST: bench.one_way(sides), TCP_REQUEST: bench.requests(clients)}
+            loop.run_until_complete((in_memory := _InMemory()).open({}))
+            samples[MEMORY_REQUEST] = bench.requests({PEERCORE: in_memory, _OUR_TCP: clients[PEERCORE]})
+            loop.run_until_complete(in_memory.close())
+            return samples
 
 
 if __name__ == "__main__":
