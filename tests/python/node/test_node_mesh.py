@@ -14,6 +14,7 @@ from peercore.base.url import parse_url
 from peercore.node.errors import HandshakeError, LinkLost
 
 KEY, OTHER_KEY = bytes(range(32)), bytes(32)
+FIRST_MESSAGE = (Path(__file__).parents[2] / "data/noise/network_key.vectors").read_text().split()[-1]
 FRIEND = identity(2).peer_id
 
 
@@ -62,9 +63,10 @@ async def test_nodes_with_different_keys_do_not_link(ours: bytes | None, theirs:
 async def test_nodes_with_the_same_key_link_as_another_implementation_of_noise_does() -> None:
     async with Node(identity(1), network_key=KEY) as left, Node(identity(2), network_key=bytearray(KEY)) as right:
         assert await left.dial(right.addresses[0]) == right.peer_id
-        other = NoisePeer(True, bytes([3]) * 32, bytes([4]) * 32, network_key=KEY)
+        other = NoisePeer(True, bytes([3]) * 32, bytes([4]) * 32, bytes([5]) * 32, network_key=KEY)
         reader, writer = await asyncio.open_connection("127.0.0.1", parse_url(right.addresses[0]).port)
-        writer.write(other.write())
+        writer.write(first := other.write())
+        assert first.hex() == FIRST_MESSAGE
         other.read(await reader.readexactly(2 + 197))
         writer.close()
         assert other.seen == right.peer_id
