@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from peercore.base.options import check_choice
+from peercore.base.url import without_credentials
 from peercore.identity import Identity
 
 NORMAL, URGENT = "normal", "urgent"
@@ -70,7 +71,8 @@ def read_addresses(listen: Any) -> list[str]:
     several = isinstance(listen, Iterable) and not isinstance(listen, str)
     given = list(listen) if several else [listen]
     if not all(isinstance(each, str) for each in given):
-        raise TypeError(f'listen must be an address such as "tcp://127.0.0.1:7400" or a list of them, not {listen!r}')
+        shown = without_credentials(repr(listen))
+        raise TypeError(f'listen must be an address such as "tcp://127.0.0.1:7400" or a list of them, not {shown}')
     return [each.strip() for each in given]
 
 
