@@ -69,7 +69,8 @@ struct Server::Buffers {
         headers[i].msg_hdr.msg_controllen = errors[i].size();
       }
     }
-    return static_cast<std::size_t>(std::max(0, ::recvmmsg(socket, headers.data(), kBatch, flags | MSG_DONTWAIT, nullptr)));
+    return static_cast<std::size_t>(
+        std::max(0, ::recvmmsg(socket, headers.data(), kBatch, flags | MSG_DONTWAIT, nullptr)));
   }
 
   [[nodiscard]] std::string_view datagram(std::size_t i) const { return {received[i].data(), headers[i].msg_len}; }

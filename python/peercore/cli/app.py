@@ -101,6 +101,8 @@ _PARTS = {
     "node": "Run a node, ping another one, or send it something.",
     "onion": "Be an onion relay, or send a message over relays.",
     "dht": "Be a node of a DHT, read and write it, or find nodes.",
+    "topic": "Publish to a topic, or subscribe to some.",
+    "mailbox": "Keep sealed messages for agents that sleep.",
     "status": "Show how a running service is.",
 }
 

@@ -395,7 +395,7 @@ COMPONENTS = {
         "DHT",
         "dht",
         ("Dht", "Discovery"),
-        reading.dht,
+        reading.protocol,
         (
             Metric("contacts", "Nodes in the routing table.", "contacts"),
             Metric("values", "Values and signed entries held.", "values"),
@@ -419,7 +419,7 @@ COMPONENTS = {
         "Discovery",
         "discovery",
         ("Discovery",),
-        reading.dht,
+        reading.protocol,
         (
             Metric("searches_total", "Searches by capability.", "searches"),
             Metric(
@@ -429,6 +429,58 @@ COMPONENTS = {
                 "outcome",
             ),
             Metric("publications_total", "Times the node's record was published.", "publications"),
+        ),
+    ),
+    "topics": Component(
+        "Topics",
+        "topics",
+        ("Topics",),
+        reading.protocol,
+        (
+            Metric("neighbours", "Neighbours in the overlay.", "neighbours"),
+            Metric("subscriptions", "Subscriptions of this node.", "subscriptions"),
+            Metric("retained_messages", "Retained messages kept.", "retained"),
+            Metric("published_total", "Messages published.", "published"),
+            Metric("delivered_total", "Messages given to handlers.", "delivered"),
+            Metric("dropped_total", "Messages that a stuck neighbour or handler had no room for.", "dropped"),
+            Metric("lost_total", "Messages that never reached this node.", "lost"),
+            Metric("unconfirmed_total", "Waits for an acknowledgement that ended without one.", "unconfirmed"),
+            Metric("duplicates_total", "Batches that came again.", "duplicates"),
+            Metric(
+                "refused_total",
+                "Frames and retained messages that were refused.",
+                {"invalid": "invalid", "retained_refused": "not_retained"},
+                "reason",
+            ),
+            Metric("handlers_failed_total", "Exceptions raised by handlers.", "handlers_failed"),
+        ),
+    ),
+    "mailbox": Component(
+        "Mailbox",
+        "mailbox",
+        ("Mailbox",),
+        reading.mailbox,
+        (
+            Metric("online_clients", "Clients that are registered now.", "online"),
+            Metric("stored_total", "Messages stored.", "stored"),
+            Metric("delivered_total", "Messages collected.", "delivered"),
+            Metric("dead_total", "Messages that their recipient refused.", "dead"),
+            Metric("refused_total", "Requests refused.", "refused", "reason"),
+        ),
+    ),
+    "mailbox_client": Component(
+        "Mailbox client",
+        "client",
+        ("MailboxClient",),
+        reading.protocol,
+        (
+            Metric("messages_total", "Messages stored or handled.", {"sent": "out", "received": "in"}, "direction"),
+            Metric(
+                "refused_total",
+                "Deliveries that were not handled.",
+                {reason: reason for reason in ("replayed", "invalid", "unhandled")},
+                "reason",
+            ),
         ),
     ),
     "relay": Component(
