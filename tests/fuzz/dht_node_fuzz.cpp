@@ -37,7 +37,8 @@ class Run {
     const std::string& value = values()[in_.byte() % values().size()];
     const auto parsed = SignedValue::parse(value);
     const Id key = parsed && in_.below(4) > 0 ? parsed->key : Id{in_.below(16)};
-    const std::string request = write_request({{}, static_cast<Method>(in_.below(5)), peer.id, key, value});
+    const std::string request = write_request(
+        {in_.below(2) == 0 ? Token{} : as_hand_over({}), static_cast<Method>(in_.below(5)), peer.id, key, value});
     switch (in_.below(12)) {
       case 0:
         pending_.insert(++tickets_);

@@ -290,6 +290,12 @@ std::optional<Scalar> decode_value(std::string_view value) {
   return scalar;
 }
 
+Token as_hand_over(Token token) noexcept {
+  constexpr std::string_view kMark = "PCHAND";
+  std::copy(kMark.begin(), kMark.end(), token.end() - kMark.size());
+  return token;
+}
+
 bool Response::answers(Method method) const noexcept {
   switch (kind) {
     case Kind::id:

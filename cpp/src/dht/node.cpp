@@ -19,7 +19,7 @@ constexpr std::size_t kMaxHeld = 128;
 constexpr Seconds kChallengeInterval{0.4};  // below the time after which a request is repeated
 constexpr Seconds kCookiePeriod{10};
 
-constexpr std::size_t kMaxOperations = 128, kMaxRepublishing = 4, kMaxHandOvers = 32;
+constexpr std::size_t kMaxOperations = 128, kMaxRepublishing = 4, kMaxHandOvers = 256;
 constexpr std::size_t kRepublishedPerMaintenance = 8192;
 
 }  // namespace
@@ -78,23 +78,25 @@ void Node::on_refused(std::string_view quoted, Time now) {
   const std::string opened = seal_ ? seal_->open(quoted).value_or("") : "";
   const auto token = request_token(seal_ ? opened : quoted);
   if (const Call* found = token ? calls_.find(*token) : nullptr) {
-    Call call = calls_.take(*found);
-    for (const Call::Stage stage : {Call::Stage::late, Call::Stage::failed}) {
-      if (std::exchange(call.stage, stage) < stage) {
-        on_overdue(call);
-      }
-    }
+    fail(calls_.take(*found));
     flush();
+  }
+}
+
+void Node::fail(Call call) {
+  for (const Call::Stage stage : {Call::Stage::late, Call::Stage::failed}) {
+    if (std::exchange(call.stage, stage) < stage) {
+      on_overdue(call);
+    }
   }
 }
 
 void Node::on_request(const Endpoint& from, const Request& request, std::size_t bytes) {
   if (const Call* own = request.sender == id_ ? calls_.find(request.token) : nullptr) {
     // This node is its own seed, or others remember an earlier node at its endpoint.
-    Call call = calls_.take(*own);
-    call.stage = Call::Stage::failed;
-    std::erase_if(seeds_, [&](const Seed& seed) { return seed.endpoint == call.to.endpoint; });
-    on_progress(call, nullptr);
+    const Endpoint self = own->to.endpoint;
+    fail(calls_.take(*own));
+    std::erase_if(seeds_, [&](const Seed& seed) { return seed.endpoint == self; });
     return;
   }
   const bool has_sender = request.method != Method::stun;
@@ -125,7 +127,8 @@ std::string Node::respond(const Endpoint& from, const Request& request) {
     case Method::stun:
       return write_endpoint(request.token, from);
     case Method::store: {
-      const bool stored = values_.put(request.key, request.value, from, now_);
+      const bool stored =
+          is_hand_over(request.token) ? take_over(from, request) : values_.put(request.key, request.value, from, now_);
       counters_.stores_refused += stored ? 0 : 1;
       return write_stored(request.token, stored);
     }
@@ -317,8 +320,8 @@ void Node::maintain() {
   to_republish_.insert(to_republish_.end(), due.begin(), due.end());
 }
 
-void Node::ask(Call call) {
-  call.token = tokens_.next();
+void Node::ask(Call call, bool hands_over) {
+  call.token = hands_over ? as_hand_over(tokens_.next()) : tokens_.next();
   calls_.add(std::move(call));
 }
 

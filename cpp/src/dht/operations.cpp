@@ -13,6 +13,9 @@ constexpr Seconds kMaxLookupTime{30};
 // So many of a key's closest nodes hand it over: the very closest may be gone.
 constexpr std::size_t kHandOverRank = 3;
 constexpr std::size_t kHandOverWindow = 8;
+// In place of an operation's number: a single value that is passed on.
+constexpr std::uint64_t kPassingOn = ~std::uint64_t{0};
+constexpr std::size_t kMaxWaitingToPassOn = 16384;
 
 bool merges(Action action) { return action == Action::collect || action == Action::publish; }
 
@@ -190,6 +193,19 @@ void Node::refresh() {
   }
 }
 
+// Whether few of the key's closest nodes are closer than this one, apart from those that still wait for their values.
+bool Node::is_responsible(const Id& key) const {
+  std::size_t ahead = 0;
+  for (const Contact& contact : table_.closest(key, kReplicas)) {
+    const auto is_for_it = [&](const auto& transfer) { return transfer.second.to == contact; };
+    if (closer(contact.id, id_, key) && std::none_of(hand_overs_.begin(), hand_overs_.end(), is_for_it) &&
+        ++ahead == kHandOverRank) {
+      return false;
+    }
+  }
+  return true;
+}
+
 // It asks before it stores: a contact that is new to this node may be old in the network, and have a newer value.
 void Node::hand_over(std::uint64_t number) {
   HandOver& transfer = hand_overs_.at(number);
@@ -197,8 +213,7 @@ void Node::hand_over(std::uint64_t number) {
     transfer.last_key = values_.next_key(transfer.last_key);
     const std::optional<Id>& key = transfer.last_key;
     transfer.exhausted = !key;
-    if (key && table_.is_among_closest(id_, *key, kHandOverRank) &&
-        table_.is_among_closest(transfer.to.id, *key, kReplicas)) {
+    if (key && table_.is_among_closest(transfer.to.id, *key, kReplicas) && is_responsible(*key)) {
       ++transfer.calls;
       ask({transfer.to, Method::find_value, *key, {}, number});
     }
@@ -208,21 +223,39 @@ void Node::hand_over(std::uint64_t number) {
   }
 }
 
+// When many nodes join at once, this one may know closer ones that the sender does not. So the value moves on until it
+// reaches the closest, which give it to the rest.
+bool Node::take_over(const Endpoint& from, const Request& request) {
+  const Id& key = request.key;
+  if (!values_.get(key, now_.monotonic).empty()) {
+    return true;
+  }
+  if (!values_.put(key, request.value, from, now_)) {
+    return false;
+  }
+  if (verified_.find(from) != nullptr && calls_.waiting() < kMaxWaitingToPassOn) {
+    const bool is_near = table_.is_among_closest(id_, key, kHandOverRank);
+    for (const Contact& contact : table_.closest(key, is_near ? kReplicas : kHandOverRank)) {
+      ask({contact, Method::find_value, key, {}, kPassingOn});
+    }
+  }
+  return true;
+}
+
 void Node::on_hand_over(const Call& call, const Response* response) {
-  const auto found = hand_overs_.find(call.operation);
-  if (found == hand_overs_.end() || (response == nullptr && call.stage == Call::Stage::slow)) {
+  const auto transfer = hand_overs_.find(call.operation);
+  const bool is_transfer = transfer != hand_overs_.end();
+  if (!is_transfer && call.operation != kPassingOn) {
     return;
   }
-  if (response == nullptr) {
-    hand_overs_.erase(found);
-    return;
-  }
-  std::string value = response->kind == Response::Kind::contacts ? values_.get(call.key, now_.monotonic) : "";
-  if (value.empty()) {
-    --found->second.calls;
+  const bool lacks_it = response != nullptr && response->kind == Response::Kind::contacts;
+  if (std::string value = lacks_it ? values_.get(call.key, now_.monotonic) : ""; !value.empty()) {
+    ask({call.to, Method::store, call.key, std::move(value), call.operation}, true);
+  } else if (is_transfer && response != nullptr) {
+    --transfer->second.calls;
     hand_over(call.operation);
-  } else {
-    ask({call.to, Method::store, call.key, std::move(value), call.operation});
+  } else if (is_transfer && call.stage != Call::Stage::slow) {
+    hand_overs_.erase(transfer);
   }
 }
 

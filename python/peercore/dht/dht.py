@@ -74,6 +74,11 @@ class Dht:
         return str(self._address)
 
     @property
+    def running(self) -> bool:
+        """Whether it is started."""
+        return self._core is not None
+
+    @property
     def joins(self) -> int:
         """How often the node has joined through a seed that had not answered before."""
         return self._joins
@@ -180,18 +185,18 @@ class Dht:
 
     def get_stats(self) -> dict[str, int]:
         """Return the numbers of contacts and values, and counters. Raises RuntimeError unless it is running."""
-        return self._running().stats()
+        return self._started().stats()
 
     def __repr__(self) -> str:
         return f"<Dht {self.address}{'' if self._core else ', stopped'}>"
 
-    def _running(self) -> _core.Dht:
+    def _started(self) -> _core.Dht:
         if self._core is None:
             raise RuntimeError("this Dht is not running: use it inside `async with`")
         return self._core
 
     async def _call(self, method: Callable[..., None], *arguments: object) -> _Outcome:
-        core, loop, ticket = self._running(), asyncio.get_running_loop(), next(self._tickets)
+        core, loop, ticket = self._started(), asyncio.get_running_loop(), next(self._tickets)
         if loop is not self._loop:
             raise RuntimeError("this Dht belongs to the event loop, and the process, that started it")
         method(core, ticket, *arguments)
@@ -221,7 +226,7 @@ class Dht:
         while attempts:
             timeout = None if numeric in attempts else _NAME_WAIT_S
             done, attempts = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            self._running()
+            self._started()
             if not done or any(attempt.result() for attempt in done):
                 return bool(done)
         return False

@@ -137,8 +137,8 @@ class Discovery(Protocol):
         return addresses
 
     def get_stats(self) -> dict[str, int]:
-        """Return its counters and its DHT node's. Raises RuntimeError outside ``async with``."""
-        return self.dht.get_stats() | self._counters
+        """Return its counters. Those of its DHT node are in ``dht.get_stats()``."""
+        return dict(self._counters)
 
     def _registered(self, peer_id: str) -> list[str]:
         entry = self._registry.get_entry(peer_id) if self._registry is not None else None
@@ -146,11 +146,12 @@ class Discovery(Protocol):
 
     def _add_service(self, name: str, url: str) -> None:
         """Make a v1.2 service a peer, unless the application has. Never a node: HTTP would not prove its id."""
-        if scheme_of(url) in HTTP_SCHEMES and not re.fullmatch("[0-9a-f]{64}", name):
-            if self.node.peers.get(name) in (None, self._services.get(name)) and self._services.get(name) != url:
-                with suppress(ValueError):
-                    self.node.add_peer(name, url)
-                    self._services[name] = self.node.peers[name]
+        is_service = scheme_of(url) in HTTP_SCHEMES and not re.fullmatch("[0-9a-f]{64}", name)
+        added = self._services.get(name)
+        if is_service and added != url and self.node.peers.get(name) in (None, added):
+            with suppress(ValueError):
+                self.node.add_peer(name, url)
+                self._services[name] = self.node.peers[name]
 
     def _state(self) -> tuple[list[str], list[str], int]:
         """Return the addresses and capabilities to publish, and what else calls for publishing when it changes."""

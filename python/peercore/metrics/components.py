@@ -395,7 +395,7 @@ COMPONENTS = {
         "DHT",
         "dht",
         ("Dht", "Discovery"),
-        reading.protocol,
+        reading.dht,
         (
             Metric("contacts", "Nodes in the routing table.", "contacts"),
             Metric("values", "Values and signed entries held.", "values"),
@@ -419,7 +419,7 @@ COMPONENTS = {
         "Discovery",
         "discovery",
         ("Discovery",),
-        reading.protocol,
+        dict,
         (
             Metric("searches_total", "Searches by capability.", "searches"),
             Metric(
@@ -430,6 +430,7 @@ COMPONENTS = {
             ),
             Metric("publications_total", "Times the node's record was published.", "publications"),
         ),
+        part="_counters",
     ),
     "topics": Component(
         "Topics",

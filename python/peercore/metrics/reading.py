@@ -157,6 +157,11 @@ def onion_router(router: Any) -> Figures:
     return _grouped(router.get_stats(), "refused")
 
 
+def dht(owner: Any) -> Figures:
+    """Of a Dht, or of a Discovery's."""
+    return protocol(getattr(owner, "dht", owner))
+
+
 def protocol(protocol: Any) -> Figures:
     """Of a protocol on a node that has `get_stats`."""
     if not protocol.running:

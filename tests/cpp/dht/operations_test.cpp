@@ -29,6 +29,18 @@ TEST(Operations, ValuesAreHandedOverToJoiners) {
   EXPECT_EQ(Sample{20}.fetch(network).size(), 20U);
 }
 
+TEST(Operations, ValuesReachTheClosestOfManyThatJoinAtOnce) {
+  Network network(1);
+  network.start({});
+  Sample{100}.store(network);
+  for (int i = 0; i < 100; ++i) {
+    network.start({Network::endpoint(0)});
+  }
+  network.run(Seconds(5));
+  network.kill(0);
+  EXPECT_EQ(Sample{100}.fetch(network).size(), 100U);
+}
+
 TEST(Operations, RepublishingRestoresTheCopies) {
   Network network(1);
   network.grow_to(36);

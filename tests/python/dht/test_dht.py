@@ -42,9 +42,11 @@ async def test_every_node_of_a_mixed_network_reads_what_any_wrote() -> None:
     async with network() as net:
         nodes = [await (net.plain() if index % 3 == 1 else net.ours()) for index in range(36)]
         assert all([await node.set(index, index) for index, node in enumerate(nodes[:6])])
-        await nodes[0].stop()
-        for node in nodes[1:]:
+        for node in nodes:
             assert await node.get(5) == 5
+        await nodes[0].stop()
+        assert await nodes[2].set("without the seed", 1)
+        assert await nodes[3].get("without the seed") == 1
 
 
 def test_one_socket_serves_ipv4_and_ipv6(namespaces: None) -> None:

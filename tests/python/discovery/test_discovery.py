@@ -154,7 +154,7 @@ async def test_a_private_mesh_answers_no_stranger_and_tells_a_public_dht_nothing
 
         stranger = net.socket(private.address)
         stranger.ask("ping", stranger.id)
-        await until(lambda: private.get_stats()["malformed"] == 1)
+        await until(lambda: private.dht.get_stats()["malformed"] == 1)
         assert not select.select([stranger.raw], [], [], 0)[0]
         assert (list(public.storage), public.bootstrappable_neighbors()) == ([], [])
 

@@ -40,6 +40,7 @@ class Calls {
 
   /// Its token must be random.
   void add(Call call) { waiting_.push_back(std::move(call)); }
+  [[nodiscard]] std::size_t waiting() const noexcept { return waiting_.size(); }
   /// The next one to send now, or null. Pointers are valid until the call is taken or has failed.
   [[nodiscard]] const Call* next_to_send(Seconds now);
   [[nodiscard]] const Call* find(const Token& token) const;

@@ -35,6 +35,10 @@ using Scalar = std::variant<bool, std::int64_t, std::uint64_t, double, Text, Byt
 
 /// The random bytes that a response echoes.
 using Token = std::array<std::uint8_t, 20>;
+/// The token of a store says whether it hands a copy over, which plain nodes need not know.
+[[nodiscard]] Token as_hand_over(Token token) noexcept;
+[[nodiscard]] inline bool is_hand_over(const Token& token) noexcept { return as_hand_over(token) == token; }
+
 enum class Method : std::uint8_t { ping, store, find_node, find_value, stun };
 
 struct Request {

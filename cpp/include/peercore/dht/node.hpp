@@ -152,10 +152,11 @@ class Node {
   void on_answered(const Contact& contact, bool id_is_certain);
   void admit(const Contact& contact);
   void on_overdue(const Call& call);
+  void fail(Call call);
   void add_seed(const Endpoint& endpoint, Seconds until);
   void on_seed(const Endpoint& endpoint, bool alive);
   void maintain();
-  void ask(Call call);
+  void ask(Call call, bool hands_over = false);
   void send(const Call& call);
   void send(const Endpoint& to, std::string datagram);
   void flush();
@@ -169,7 +170,9 @@ class Node {
   void store(Operation& operation);
   void finish(Operation& operation, Outcome outcome);
   void refresh();
+  [[nodiscard]] bool is_responsible(const Id& key) const;
   void hand_over(std::uint64_t number);
+  [[nodiscard]] bool take_over(const Endpoint& from, const Request& request);
   void on_hand_over(const Call& call, const Response* response);
 
   Config config_;
