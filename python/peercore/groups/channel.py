@@ -1,0 +1,111 @@
+"""Requests to a member: over a link, or through another member when neither of the two can dial the other."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any
+
+from peercore import cbor
+from peercore.base.waiting import wait_for
+from peercore.groups import records
+from peercore.node import Protocol
+from peercore.node.errors import LinkLost, NodeError, UnknownPeer
+
+_SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded"))
+_TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
+_DIAL_TIMEOUT_S = 15.0
+_FORWARDERS_TRIED = 3
+
+
+class Channel:
+    """Carries requests, and proves their sender to `respond(sender, payload)`.
+
+    may_forward(group, sender, target): whether this node passes on requests between the two.
+    """
+
+    def __init__(
+        self,
+        protocol: Protocol,
+        respond: Callable[[str, Any], Awaitable[Any]],
+        may_forward: Callable[[bytes, str, str], bool],
+    ) -> None:
+        self.linked: set[str] = set()
+        self._protocol, self._node = protocol, protocol.node
+        self._respond, self._may_forward = respond, may_forward
+        self._dials: dict[str, list[asyncio.Event]] = {}
+        self._forwarders: dict[tuple[bytes, str], str] = {}  # the one that worked last
+        protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
+        protocol.claim(_FORWARD, self._on_forward)
+        protocol.claim(_FORWARDED, self._on_forwarded)
+
+    def on_link(self, peer: str, up: bool) -> None:
+        """Note that a link has opened or closed."""
+        (self.linked.add if up else self.linked.discard)(peer)
+        for ended in self._dials.get(peer, ()):
+            ended.set()
+
+    async def request(self, group: bytes, peer: str, payload: Any, members: Collection[str]) -> Any:
+        """Return the peer's response. Raises NodeError, TimeoutError or ValueError."""
+        known = self._forwarders.pop((group, peer), None)
+        if peer in self.linked or (known not in self.linked and await self._dial(peer)):
+            return await self._node.request(peer, _SYNC, payload, timeout=_TIMEOUT_S)
+        others = [member for member in members if member in self.linked]
+        for forwarder in [known] if known in others else random.sample(others, min(len(others), _FORWARDERS_TRIED)):
+            assert forwarder is not None
+            try:
+                response = await self._request_through(forwarder, group, peer, payload)
+            except (NodeError, ValueError):
+                continue
+            self._forwarders[group, peer] = forwarder
+            return response
+        raise LinkLost(f"the member {peer} cannot be reached")
+
+    async def _dial(self, peer: str) -> bool:
+        """Make one attempt: a request would wait, while the node redials, until it gives up."""
+        ended = asyncio.Event()
+        self._dials.setdefault(peer, []).append(ended)
+        try:
+            self._protocol.if_unreachable(peer, ended.set)
+            await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
+        except (UnknownPeer, asyncio.TimeoutError):
+            pass
+        finally:
+            self._dials[peer].remove(ended)
+            if not self._dials[peer]:
+                del self._dials[peer]
+        return peer in self.linked
+
+    async def _request_through(self, forwarder: str, group: bytes, peer: str, payload: Any) -> Any:
+        data = cbor.encode(payload)
+        proof = records.sign(self._node.identity, "request", peer, records.digest(data), os.urandom(16))
+        response = await self._node.request(forwarder, _FORWARD, [group, peer, proof, data], timeout=_TIMEOUT_S)
+        if response is None:
+            raise LinkLost(f"{forwarder} has no link to {peer}")
+        response_proof, data = records.fields(response, bytes, bytes)
+        expected = peer, [records.id_of(proof), records.digest(data)]
+        if records.verify(response_proof, "response", bytes, bytes) != expected:
+            raise ValueError("the response is not the member's")
+        return cbor.decode(data)
+
+    async def _on_forward(self, message: Any) -> Any:
+        try:
+            group, target, *forwarded = records.fields(message.payload, bytes, str, bytes, bytes)
+            if target in self.linked and self._may_forward(group, message.sender, target):
+                return await self._node.request(target, _FORWARDED, forwarded, timeout=_TIMEOUT_S)
+        except (NodeError, ValueError, asyncio.TimeoutError):
+            pass  # the sender tries another way
+        return None
+
+    async def _on_forwarded(self, message: Any) -> Any:
+        try:
+            proof, data = records.fields(message.payload, bytes, bytes)
+            sender, (target, digest, _) = records.verify(proof, "request", str, bytes, bytes)
+            if (target, digest) != (self._node.peer_id, records.digest(data)):
+                return None
+            data = cbor.encode(await self._respond(sender, cbor.decode(data)))
+        except ValueError:
+            return None
+        return [records.sign(self._node.identity, "response", records.id_of(proof), records.digest(data)), data]

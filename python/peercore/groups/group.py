@@ -1,0 +1,119 @@
+"""What a program sees of one group."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field
+from typing import Any
+
+from peercore import cbor
+from peercore.base.options import check_choice, check_seconds
+from peercore.groups.history import check_peer_id
+from peercore.groups.invitation import write_token
+from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
+from peercore.groups.session import Session
+from peercore.node import Protocol
+from peercore.node.errors import MessageTooLarge
+from peercore.roles import MEMBER, ROLES
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMessage:
+    """What the handler gets. `sender` is the peer id of the member that signed it."""
+
+    group_id: str
+    sender: str
+    payload: Any = field(repr=False)  # keep it out of logs
+
+
+class Group:
+    """A group of which this node is, or was, a member. `Groups.create`, `join` and `get` return it.
+
+    A change returns when it is on disk and the members that can be reached have it, or after two seconds. The methods
+    raise NotAMember once this node has left or was removed, and NodeClosed when `Groups` is not running.
+    """
+
+    def __init__(self, protocol: Protocol, session: Session) -> None:
+        self._protocol, self._session, self._replica = protocol, session, session.replica
+
+    @property
+    def id(self) -> str:
+        """64 hexadecimal digits, the same for every member."""
+        return self._replica.history.id.hex()
+
+    @property
+    def name(self) -> str:
+        """What its creator called it. Names need not be unique."""
+        return self._replica.history.name
+
+    @property
+    def members(self) -> dict[str, str]:
+        """A new dict of peer id -> "owner", "admin", "member" or "viewer", this node included."""
+        return dict(self._replica.roles)
+
+    async def add(self, peer_id: str, role: str = MEMBER) -> None:
+        """Add a peer, which may be away, or change a member's role.
+
+        Raises
+        ------
+        NotPermitted
+            Only owners and admins may, only owners give or take "owner", and the last owner keeps it.
+        ValueError
+            A bad peer id or role.
+        """
+        check_peer_id(peer_id)
+        await self._session.change([(peer_id, _role_of(role))])
+
+    async def remove(self, peer_id: str) -> None:
+        """Remove a member and change the keys. Its pending messages fail. Raises as `add`, and NotAMember."""
+        check_peer_id(peer_id)
+        await self._session.change([(peer_id, None)])
+
+    async def leave(self) -> None:
+        """Leave; what was sent before is still delivered. Raises NotPermitted for the last owner, if others remain."""
+        await self.remove(self._replica.me)
+
+    def invite(self, *, role: str = MEMBER, ttl: float = 86_400.0) -> str:
+        """Return a token with which any number of nodes can `Groups.join`, while this node runs. Keep it secret.
+
+        Parameters
+        ----------
+        ttl
+            Seconds until it expires. It also ends when somebody who joined with it is removed.
+
+        Raises
+        ------
+        NotPermitted
+            This node may not add members with that role.
+        """
+        role, expires = _role_of(role), time.time() + check_seconds("ttl", ttl)
+        self._session.check_member()
+        history = self._replica.history
+        history.view.check(self._replica.me, "that joins", role)
+        return write_token(self._replica.identity, history, role, expires, self._protocol.advertised_addresses())
+
+    async def send(self, payload: Any) -> Receipt:
+        """Send to all other members. With a directory it returns when the message is on disk, else at once.
+
+        A cancelled call may still send. Without a directory, wait for the receipt before the program ends.
+
+        Raises
+        ------
+        NotPermitted
+            This node is a viewer.
+        BacklogFull
+            No room has come free for ten seconds.
+        MessageTooLarge, TypeError, ValueError
+            The payload has more than 256 MiB, or `peercore.cbor` cannot encode it.
+        """
+        message = cbor.encode(payload)
+        if len(message) > MAX_MESSAGE_BYTES:
+            raise MessageTooLarge(f"a group message may have {MAX_MESSAGE_BYTES} bytes, not {len(message)}: split it")
+        return await self._session.send(message)
+
+    def __repr__(self) -> str:
+        return f"<Group {self.name!r} {self.id[:16]}… with {len(self._replica.roles)} members>"
+
+
+def _role_of(role: Any) -> str:
+    return check_choice("role", str(getattr(role, "value", role)), ROLES)  # the service's GroupRole works too

@@ -1,0 +1,363 @@
+"""Groups: the protocol on a node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peercore import cbor
+from peercore.base.logs import get_logger
+from peercore.base.options import check_int, check_seconds
+from peercore.groups import records
+from peercore.groups.channel import Channel
+from peercore.groups.delivery import Delivery
+from peercore.groups.errors import GroupError, InvalidToken
+from peercore.groups.group import Group, GroupMessage
+from peercore.groups.history import MAX_MEMBERS, History, check_peer_id
+from peercore.groups.invitation import read_token
+from peercore.groups.records import Request
+from peercore.groups.replica import Replica, history_for, unknown_group
+from peercore.groups.sending import SendLog
+from peercore.groups.session import SETTLE_S, Session
+from peercore.groups.store import Saved, Store
+from peercore.node import Protocol
+from peercore.node.arguments import check_handler
+from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
+from peercore.outbox.sender import call_hook
+from peercore.roles import MEMBER
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+logger = get_logger("peercore.groups")
+
+_Handler = TypeVar("_Handler", bound=Callable[[GroupMessage], object])
+
+_JOIN = "peercore.groups.1.join"
+_LOG_COUNTERS = ("sent", "delivered", "failed")
+_TICK_S = 5.0
+_GRACE_PERIOD_S = 5.0  # after the start, what was missed waits so long for a handler
+_MAX_PARTS_BYTES = 1 << 30  # of all large messages that are arriving
+
+
+class Groups(Protocol):
+    """The groups of one node. Use ``async with``.
+
+    A message is encrypted once, and reaches each other member once, in its sender's order.
+
+    Parameters
+    ----------
+    directory
+        Keeps keys, members and undelivered messages for this node's identity. None keeps nothing.
+    max_backlog_bytes
+        Of this node's undelivered messages in each group; on disk with a directory, else in memory.
+    max_groups
+        Any peer with a link can add this node to a group. Beyond this number it is refused.
+
+    Raises
+    ------
+    GroupError
+        On entering: the directory is in use, damaged, or another identity's.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        directory: str | os.PathLike[str] | None = None,
+        *,
+        max_backlog_bytes: int = 1 << 30,
+        max_groups: int = 1000,
+    ) -> None:
+        super().__init__(node)
+        self.directory = None if directory is None else Path(directory).absolute()
+        self.max_backlog_bytes = check_int("max_backlog_bytes", max_backlog_bytes)
+        self.max_groups = check_int("max_groups", max_groups)
+        self._groups: dict[bytes, Group] = {}  # also those that this node is no longer in
+        self._store: Store | None = None
+        self._channel = Channel(self, self._respond, self._may_forward)
+        self._delivery: Delivery
+        self._handler: Callable[[GroupMessage], object] | None = None
+        self._grace_period_over = asyncio.Event()
+        self._is_open = self._is_accepting = False
+        self._counts: Counter[str] = Counter()
+        self.claim(_JOIN, self._on_join)
+
+    # -- for programs
+
+    def on_message(self, handler: _Handler) -> _Handler:
+        """Set the plain or async handler of every group's messages. Works as a decorator.
+
+        A sender's next message in a group waits until the handler has returned. Its exceptions are logged.
+        """
+        check_handler(handler)
+        self._handler = handler
+        self._grace_period_over.set()
+        return handler
+
+    async def create(self, name: str, members: Iterable[str] = ()) -> Group:
+        """Return a new group with this node as its owner, and these peer ids as members.
+
+        Raises
+        ------
+        TypeError, ValueError
+            A bad name or peer id.
+        GroupError
+            Too many members or groups.
+        """
+        if not isinstance(name, str) or isinstance(members, str):
+            raise TypeError('expected a name and a list of peer ids, as in create("team", members=[bob.peer_id])')
+        peers = list(members)
+        for peer in peers:
+            check_peer_id(peer)
+        if (count := len({*peers, self.node.peer_id})) > MAX_MEMBERS:
+            raise GroupError(f"a group may have {MAX_MEMBERS} members, not {count}")
+        self._check_running()
+        group = self._adopt(History.create(self.node.identity, name))
+        await group._session.change((peer, MEMBER) for peer in peers if peer != self.node.peer_id)
+        return group
+
+    async def join(self, token: str, *, timeout: float = 30.0) -> Group:
+        """Ask the node that made a token to add this one, and return the group. A member keeps its role.
+
+        Raises
+        ------
+        InvalidToken
+            It is damaged or has expired, or the inviter refuses it. The text says why.
+        LinkLost, TimeoutError
+            The inviter cannot be reached within `timeout` seconds.
+        """
+        invitation, end = read_token(token), time.monotonic() + check_seconds("timeout", timeout)
+        self._check_running()
+        if invitation.inviter == self.node.peer_id:
+            refusal = None if self.get(invitation.group.hex()) else "the token is this node's own"
+        else:
+            self.learn_addresses(invitation.inviter, invitation.addresses)
+            try:
+                refusal = await self.node.request(invitation.inviter, _JOIN, token, timeout=timeout)
+            except UnknownPeer:
+                raise LinkLost("the inviter does not listen: link to it first, or ask another admin") from None
+            except RequestFailed as error:
+                refusal = f"the inviter does not run Groups ({error})"
+        if refusal is not None:
+            raise InvalidToken(f"{refusal!s:.300}")
+        await self._delivery.until(lambda: self.get(invitation.group.hex()) is not None, end - time.monotonic())
+        if (group := self.get(invitation.group.hex())) is None:
+            raise asyncio.TimeoutError(f"the inviter has not sent the group within {timeout:g} s")
+        return group
+
+    def get(self, group_id: str) -> Group | None:
+        """Return a group of which this node is a member, or None."""
+        try:
+            group = self._groups.get(bytes.fromhex(group_id))
+        except ValueError:
+            return None
+        return group if group is not None and group._session.is_member else None
+
+    def all(self) -> list[Group]:
+        """Return the groups of which this node is a member."""
+        return [group for group in list(self._groups.values()) if group._session.is_member]
+
+    def get_stats(self) -> dict[str, int]:
+        """Return gauges and counters. `delivered` and `failed` count a message once for each recipient."""
+        self._check_running()
+        logs = [session.log for session in self._sessions()]
+        return {
+            "groups": len(self.all()),
+            "backlog_bytes": sum(log.size for log in logs),
+            **{name: self._counts[name] + sum(getattr(log, name) for log in logs) for name in _LOG_COUNTERS},
+            **{name: self._counts[name] for name in ("received", "refused", "unhandled", "handlers_failed")},
+        }
+
+    # -- life cycle
+
+    def attach(self) -> None:
+        """Open the directory, and start now or when the node does."""
+        if self.directory is not None and self._store is None:
+            self._store = Store(self.directory, self.node.peer_id)
+            try:
+                self._groups = {saved.id: self._restore(self._store, saved) for saved in self._store.load()}
+            except BaseException:
+                self.detach()
+                raise
+        super().attach()
+
+    def detach(self) -> None:
+        """Stop at once, and close the directory."""
+        super().detach()
+        if self._store is not None:
+            self._store.close()
+            self._store = None
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            if self._is_open:
+                await self._drain()
+        finally:
+            was_open = self._is_open
+            await super().__aexit__(*exception)
+            if was_open:
+                await self._delivery.outbox.wait()
+
+    def on_start(self) -> None:
+        self._delivery = Delivery()
+        self._channel.linked.clear()
+        self._is_open = self._is_accepting = True
+        if self._handler is None:
+            self._grace_period_over = asyncio.Event()
+            self.call_later(_GRACE_PERIOD_S, self._grace_period_over.set)
+        for session in self._sessions():
+            session.start()
+        self.every(_TICK_S, self._tick)
+
+    def on_stop(self) -> None:
+        self._is_open = self._is_accepting = False
+        self._delivery.outbox.abort()
+        self._delivery.notify()
+        for session in self._sessions():
+            session.stop()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        self._channel.on_link(peer_id, up)
+        for session in self._sessions() if up else ():
+            if (contact := session.contacts.get(peer_id)) is not None:
+                self._delivery.hurry(contact)
+
+    async def find_addresses(self, peer_id: str) -> list[str]:
+        cards = [card for each in self._sessions() if (card := each.replica.cards.by_peer.get(peer_id))]
+        return max(cards).addresses if cards else []
+
+    async def _drain(self) -> None:
+        """Give the last messages, in both directions, a moment."""
+        sessions = self._sessions()
+        for session in sessions:
+            session.release()
+
+        def is_drained() -> bool:
+            return not any(each.retry and not each.absent for s in sessions for each in s.contacts.values())
+
+        await self._delivery.until(is_drained, SETTLE_S)
+        self._is_accepting = False
+        if handlers := {task for each in sessions for task in each.handling.values()} - {asyncio.current_task()}:
+            await asyncio.wait(handlers, timeout=SETTLE_S)
+        for session in sessions:
+            with contextlib.suppress(GroupError, NodeClosed):  # only cursors, which the recipients know too
+                await session.save()
+
+    def _tick(self) -> None:
+        for session in self._sessions():
+            session.tick()
+
+    def _check_running(self, session: Session | None = None) -> None:
+        if not self._is_open:
+            raise NodeClosed("Groups is not running: use `async with Groups(node)` on a started node")
+        if session is not None and session.is_member and self._groups[session.replica.history.id]._session != session:
+            raise NodeClosed("this Group is from before Groups was closed: get it again with groups.get(id)")
+
+    # -- the set of groups
+
+    def _sessions(self) -> list[Session]:
+        return [group._session for group in list(self._groups.values())]
+
+    def _new_log(self, group: bytes, last: int = 0) -> SendLog:
+        # Numbers start at the time, so that a directory that was restored from a copy does not use one twice.
+        stream = os.urandom(16) if self._store is None else self._store.stream
+        return SendLog(self.node.identity, group, stream, max(last, time.time_ns() // 1000))
+
+    def _restore(self, store: Store, saved: Saved) -> Group:
+        try:
+            history = History.of([record for _, record in saved.changes])
+            log = self._new_log(saved.id, saved.last)
+            log.restore(saved.batches, saved.cursors)
+            replica = Replica(self.node.identity, history, log)
+            replica.cards.merge(saved.cards or (), replica.roles)
+        except (ValueError, GroupError) as error:
+            raise GroupError(f"a group in {self.directory} is damaged ({error}): restore it from a copy") from error
+        for sender, position in store.positions[saved.id].items():
+            replica.inbox_of(sender).handled(*position)
+        return Group(self, Session(self, replica, saved=True))
+
+    def _adopt(self, history: History) -> Group:
+        if len(self._groups) >= self.max_groups:
+            self._forget_one()
+        replica = Replica(self.node.identity, history, self._new_log(history.id))
+        group = self._groups[history.id] = Group(self, Session(self, replica, saved=False))
+        group._session.update_card()
+        self._delivery.notify()
+        return group
+
+    def _forget_one(self) -> None:
+        ended = next((each for each in self._sessions() if not each.is_member and not each.contacts), None)
+        if ended is None:
+            raise GroupError(f"{self.node.peer_id} is in {len(self._groups)} groups: leave one, or raise max_groups")
+        del self._groups[ended.replica.history.id]
+        self._counts.update({name: getattr(ended.log, name) for name in _LOG_COUNTERS})
+        if self._store is not None:
+            self.spawn(self._store.delete(ended.replica.history.id))
+
+    # -- what peers ask for. A refusal is a response: an exception would let them fill the log
+
+    async def _respond(self, peer: str, payload: Any) -> Any:
+        try:
+            self._check_running()
+            request = Request.read(payload)
+            if (group := self._groups.get(request.group)) is None:
+                if (history := history_for(self.node.identity, request.group, request.changes)) is None:
+                    return unknown_group(self.node.identity)
+                group = self._adopt(history)
+            return await group._session.respond(peer, request)
+        except (ValueError, GroupError, NodeClosed) as error:
+            self._counts["refused"] += 1
+            return str(error)
+
+    async def _on_join(self, message: Any) -> str | None:
+        try:
+            invitation, joiner = read_token(*records.fields([message.payload], str)), message.sender
+            if invitation.inviter != self.node.peer_id or (group := self.get(invitation.group.hex())) is None:
+                raise InvalidToken("the inviter is no longer in the group: ask another admin")
+            session = group._session
+            invitation.check(session.replica.history, joiner, time.time())
+            session.check_member()
+            if joiner in session.replica.roles:  # it may have lost its state
+                session.contact(joiner, retry=True, news=True)
+            else:
+                await session.change([(joiner, invitation.role)], [invitation.id])
+        except (ValueError, GroupError, NodeClosed) as error:
+            self._counts["refused"] += 1
+            return str(error)
+        return None
+
+    def _may_forward(self, group_id: bytes, sender: str, target: str) -> bool:
+        if (group := self.get(group_id.hex())) is None:
+            return False
+        latest = group._replica.history.view.latest
+        if target not in latest or sender not in latest:
+            return False
+        return latest[sender].role is not None or latest[sender].author == sender  # one that left may still owe some
+
+    def _has_room_for_parts(self) -> bool:
+        inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
+        return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
+
+    async def _wait_for_handler(self) -> None:
+        await self._grace_period_over.wait()
+
+    async def _call_handler(self, group: bytes, sender: str, data: bytes) -> None:
+        try:
+            message = GroupMessage(group.hex(), sender, cbor.decode(data))
+        except ValueError:
+            self._counts["refused"] += 1
+            return
+        self._counts["received"] += 1
+        if self._handler is None:
+            self._counts["unhandled"] += 1
+            if self._counts["unhandled"] == 1:
+                logger.warning("Group messages are dropped, because there is no handler: call on_message() first")
+        elif (error := await call_hook(self._handler, message)) is not None:
+            self._counts["handlers_failed"] += 1
+            logger.error("The handler of %s failed", message, exc_info=error, extra={"peer_id": sender})

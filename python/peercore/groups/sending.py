@@ -1,0 +1,201 @@
+"""One member's messages to a group: encrypted and signed once, in batches, and kept until all have them.
+
+Messages are numbered, and each recipient has a cursor: the number up to which nothing more is owed to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import bisect
+import contextlib
+import itertools
+import math
+import os
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+
+from peercore import _core, cbor
+from peercore.base.options import check_seconds
+from peercore.base.waiting import wait_for
+from peercore.groups import records
+from peercore.identity import Identity
+
+PIECE_BYTES = 1 << 20
+MAX_MESSAGE_BYTES = 256 << 20
+BATCH_OVERHEAD = 1000
+"""What a batch counts for beside its messages: its header and its place in memory."""
+
+
+@dataclass(eq=False, slots=True)
+class Batch:
+    """Messages `first` to `last`, all of one epoch. `header` is empty while more can join."""
+
+    first: int
+    last: int
+    key: bytes = field(repr=False)
+    size: int = BATCH_OVERHEAD
+    header: bytes = b""
+    piece_count: int = 0
+    pieces: list[bytes] | None = field(default=None, repr=False)  # None: they are only on disk
+    waiting: int = 0  # recipients that are owed some of it
+    failed: dict[str, int] = field(default_factory=dict)  # recipient -> the first message that it does not get
+    done: asyncio.Event | None = None
+
+
+class SendLog:
+    """The undelivered batches of one sender in one group.
+
+    A batch is open, then closed, then `stored`, then `released` to the recipients; those two are message numbers.
+    """
+
+    def __init__(self, identity: Identity, group: bytes, stream: bytes, last: int) -> None:
+        self.stream = stream
+        self.last = self.stored = self.released = last
+        self.batches: list[Batch] = []
+        self.cursors: dict[str, int] = {}
+        self.recipients: tuple[str, ...] = ()
+        self.size = 0
+        self.sent = 0
+        self.delivered = self.failed = 0  # messages times recipients
+        self.on_wait: Callable[[], object] = lambda: None  # somebody waits for a receipt
+        self._identity = identity
+        self._group = group
+        self._epoch = self._key = b""
+        self._open: list[bytes] = []
+
+    def begin_epoch(self, epoch: bytes, recipients: Iterable[str]) -> None:
+        """Use a new key from now on. New recipients get only what is later, and former ones nothing more."""
+        self.close_batch()
+        self._epoch, self._key, self.recipients = epoch, os.urandom(32), tuple(recipients)
+        for peer in self.cursors.keys() - self.recipients:
+            self.drop(peer)
+        for peer in self.recipients:
+            self.cursors.setdefault(peer, self.last)
+
+    def drop(self, peer: str) -> None:
+        """Give up what a recipient is owed, and forget it."""
+        self.advance(peer, self.last, failed=True)
+        del self.cursors[peer]
+
+    def restore(self, batches: list[Batch], cursors: dict[str, int]) -> None:
+        """Go on with what an earlier run has left."""
+        self.batches, self.cursors = batches, cursors
+        ordered = sorted(cursors.values())
+        for batch in batches:
+            batch.waiting = bisect.bisect_left(ordered, batch.last)
+            self.size += batch.size
+        self._prune()
+
+    def append(self, message: bytes) -> Receipt:
+        """Add an encoded payload to the open batch."""
+        if len(message) > PIECE_BYTES // 2:
+            self.close_batch()
+        self.last += 1
+        self.sent += 1
+        if not self._open:
+            self.batches.append(Batch(self.last, self.last, self._key, waiting=len(self.recipients)))
+            self.size += BATCH_OVERHEAD
+        self._open.append(message)
+        batch = self.batches[-1]
+        batch.last = self.last
+        batch.size += len(message)
+        self.size += len(message)
+        if batch.size > PIECE_BYTES // 2:
+            self.close_batch()
+        return Receipt(self, batch)
+
+    def close_batch(self) -> None:
+        """Encrypt and sign the open batch, if any."""
+        if not self._open:
+            return
+        batch, messages, self._open = self.batches[-1], self._open, []
+        context = [self._group, self._epoch, self.stream, batch.first, batch.last, records.digest(batch.key)]
+        data = _core.aead_encrypt(batch.key, cbor.encode([self._identity.peer_id, *context]), cbor.encode(messages))
+        batch.header = records.sign(self._identity, "batch", *context, len(data), records.digest(data))
+        batch.pieces = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
+        batch.piece_count = len(batch.pieces)
+        self._prune()
+
+    def after(self, number: int) -> Iterator[Batch]:
+        """Yield the batches with messages after this one. The log must not change meanwhile."""
+        start = bisect.bisect_right(self.batches, number, key=lambda batch: batch.last)
+        return map(self.batches.__getitem__, range(start, len(self.batches)))
+
+    def due(self, peer: str) -> Iterator[Batch]:
+        """Yield the released batches that a peer is owed, in order."""
+        return itertools.takewhile(lambda batch: batch.last <= self.released, self.after(self.cursor_of(peer)))
+
+    def cursor_of(self, peer: str) -> int:
+        """Return a peer's cursor; nothing is owed to one that has none."""
+        return self.cursors.get(peer, self.last)
+
+    def advance(self, peer: str, number: int, *, failed: bool = False) -> None:
+        """Record that a recipient has the messages up to `number`, or will never get them."""
+        if number <= (cursor := self.cursor_of(peer)):
+            return
+        for batch in itertools.takewhile(lambda batch: batch.first <= number, self.after(cursor)):
+            count = min(batch.last, number) - max(batch.first - 1, cursor)
+            if failed:
+                batch.failed[peer] = cursor + 1
+                self.failed += count
+            else:
+                self.delivered += count
+            batch.waiting -= batch.last <= number
+            if not batch.waiting and batch.done is not None:
+                batch.done.set()
+        self.cursors[peer] = number
+        self._prune()
+
+    def discard(self, first: int, last: int) -> None:
+        """Take back batches that could not be stored."""
+        kept = [batch for batch in self.batches if not first <= batch.first <= last]
+        self.batches, self.size = kept, sum(batch.size for batch in kept)
+
+    def end_waits(self) -> None:
+        """Wake all who wait for a receipt."""
+        for batch in self.batches:
+            if batch.done is not None:
+                batch.done.set()
+                batch.done = None
+
+    def _prune(self) -> None:
+        ended = list(itertools.takewhile(lambda batch: batch.header and not batch.waiting, self.batches))
+        del self.batches[: len(ended)]
+        for batch in ended:
+            self.size -= batch.size
+            batch.pieces = None  # a receipt may keep the batch for long
+
+
+class Receipt:
+    """What has become of one message."""
+
+    __slots__ = ("_batch", "_log", "_number", "_recipients")
+
+    def __init__(self, log: SendLog, batch: Batch) -> None:
+        self._log, self._batch, self._number, self._recipients = log, batch, log.last, log.recipients
+
+    @property
+    def status(self) -> dict[str, str]:
+        """Each other member at the time of sending -> "delivered", "pending" or "failed".
+
+        "delivered": its handler has run. "failed": it left or was removed first, or refused the message.
+        """
+        number, batch = self._number, self._batch
+        status = dict.fromkeys(self._recipients, "delivered")
+        if batch.waiting:
+            status |= {peer: "pending" for peer in status if self._log.cursor_of(peer) < number}
+        return status | {peer: "failed" for peer, first in batch.failed.items() if first <= number}
+
+    async def wait(self, timeout: float | None = None) -> dict[str, str]:
+        """Return `status` when nothing is pending, or after `timeout` seconds, or when the protocol has stopped."""
+        if timeout is not None:
+            check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
+        if (batch := self._batch).waiting:
+            done = batch.done = batch.done or asyncio.Event()
+            self._log.on_wait()
+            with contextlib.suppress(asyncio.TimeoutError):
+                await wait_for(done.wait(), None if timeout == math.inf else timeout)
+        return self.status
+
+    def __repr__(self) -> str:
+        return f"<Receipt for {len(self._recipients)} members, {self._batch.waiting} pending>"

@@ -1,0 +1,388 @@
+"""v1.2's `services.group_messaging`: groups within one process, with a callback that delivers.
+
+Nothing here is encrypted, whatever `is_encrypted` says: a v1.2 receiver could not read it. `peercore.groups` has
+encrypted groups across nodes, with the same roles and rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+import uuid
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from enum import Enum
+from typing import Any
+
+from peercore.base.logs import get_logger
+from peercore.base.options import check_int
+from peercore.compat import check_compat
+from peercore.roles import RANK, leaves_no_owner, needed_role
+
+__all__ = [
+    "Group",
+    "GroupManager",
+    "GroupMember",
+    "GroupMessage",
+    "GroupMessagingService",
+    "GroupRole",
+    "MessageDeliveryStatus",
+    "MulticastRouter",
+    "create_group_messaging_service",
+    "logger",
+]
+
+logger = get_logger("services.group_messaging")
+
+SendCallback = Callable[[str, dict[str, Any]], Any]
+
+
+class GroupRole(Enum):
+    """Owners and admins change the members, and only owners the owners. Viewers receive but do not send."""
+
+    OWNER = "owner"
+    ADMIN = "admin"
+    MEMBER = "member"
+    VIEWER = "viewer"
+
+
+class MessageDeliveryStatus(Enum):
+    """What has become of a message for one member. It only rises: pending, failed, delivered, read."""
+
+    PENDING = "pending"
+    DELIVERED = "delivered"
+    READ = "read"
+    FAILED = "failed"
+
+
+_PROGRESS = [MessageDeliveryStatus[name] for name in ("PENDING", "FAILED", "DELIVERED", "READ")]
+
+
+@dataclass
+class GroupMember:
+    """One entity in a group."""
+
+    entity_id: str
+    role: GroupRole
+    joined_at: datetime
+    last_seen: datetime | None = None
+    metadata: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass
+class Group:
+    """A group. What a caller changes in `members` counts from then on."""
+
+    group_id: str
+    name: str
+    description: str
+    created_by: str
+    created_at: datetime
+    members: dict[str, GroupMember] = field(default_factory=dict)
+    settings: dict[str, Any] = field(default_factory=dict)
+    is_encrypted: bool = False
+    encryption_key_id: str | None = None
+
+
+@dataclass
+class GroupMessage:
+    """A message, with its status for each member that it was addressed to."""
+
+    message_id: str
+    group_id: str
+    sender_id: str
+    content: Any
+    timestamp: datetime
+    message_type: str = "text"
+    reply_to: str | None = None
+    delivery_status: dict[str, MessageDeliveryStatus] = field(default_factory=dict)
+
+
+_services: weakref.WeakSet[GroupMessagingService] = weakref.WeakSet()
+"""They hold the messages that go with a group. Managers do not refer to them, and so can be copied and pickled."""
+
+
+class GroupManager:
+    """Groups and their members. An unknown group or a refusal gives False or None, never an exception."""
+
+    def __init__(self) -> None:
+        self._groups: dict[str, Group] = {}
+        self._lock = asyncio.Lock()
+
+    async def create_group(
+        self,
+        name: str,
+        description: str,
+        created_by: str,
+        initial_members: Iterable[str] | None = None,
+        is_encrypted: bool = False,
+    ) -> str:
+        """Create a group with `created_by` as its owner, and return its id."""
+        now = datetime.now(timezone.utc)
+        members = {created_by: GroupMember(created_by, GroupRole.OWNER, now)}
+        for member_id in initial_members or ():
+            members.setdefault(member_id, GroupMember(member_id, GroupRole.MEMBER, now))
+        group = Group(str(uuid.uuid4()), name, description, created_by, now, members, is_encrypted=is_encrypted)
+        async with self._lock:
+            self._groups[group.group_id] = group
+        return group.group_id
+
+    async def delete_group(self, group_id: str, deleted_by: str) -> bool:
+        """Delete a group and its messages, if `deleted_by` is an owner. Returns whether it did."""
+        async with self._lock:
+            group = self._groups.get(group_id)
+            if group is None or _role_in(group, deleted_by) != GroupRole.OWNER.value:
+                return False
+            self._end(group_id)
+            return True
+
+    async def add_member(
+        self, group_id: str, member_id: str, role: GroupRole | str = GroupRole.MEMBER, added_by: str | None = None
+    ) -> bool:
+        """Add a member, or change the role of one. Returns whether that was allowed.
+
+        Parameters
+        ----------
+        added_by
+            An owner or admin. None is the trusted local call: never derive it from what came over a network.
+
+        Raises
+        ------
+        ValueError
+            `role` is neither a GroupRole nor the value of one.
+        """
+        role = GroupRole(role)
+        async with self._lock:
+            group = self._groups.get(group_id)
+            if group is None or _takes_last_owner(group, member_id, role.value):
+                return False
+            if added_by is not None and not _may_change(group, added_by, member_id, role.value):
+                return False
+            group.members.setdefault(member_id, GroupMember(member_id, role, datetime.now(timezone.utc))).role = role
+            return True
+
+    async def remove_member(self, group_id: str, member_id: str, removed_by: str) -> bool:
+        """Remove a member; the group ends with its last. Returns False for the last owner while others remain."""
+        async with self._lock:
+            group = self._groups.get(group_id)
+            if group is None or member_id not in group.members:
+                return False
+            if not _may_change(group, removed_by, member_id, None) or _takes_last_owner(group, member_id, None):
+                return False
+            del group.members[member_id]
+            if not group.members:
+                self._end(group_id)
+            return True
+
+    async def get_group(self, group_id: str) -> Group | None:
+        """Return the live group, or None."""
+        return self._groups.get(group_id)
+
+    async def get_member_groups(self, entity_id: str) -> list[str]:
+        """Return the ids of an entity's groups, in the order of their creation."""
+        return [group_id for group_id, group in self._groups.items() if entity_id in group.members]
+
+    async def list_groups(self) -> list[Group]:
+        """Return all groups, in the order of their creation."""
+        return list(self._groups.values())
+
+    def _end(self, group_id: str) -> None:
+        del self._groups[group_id]
+        for service in list(_services):
+            if service._group_manager is self:
+                service._forget(group_id)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} with {len(self._groups)} groups>"
+
+
+def _role_in(group: Group, entity_id: str) -> str | None:
+    member = group.members.get(entity_id)
+    return None if member is None else GroupRole(member.role).value  # a caller may have assigned the text
+
+
+def _may_change(group: Group, author: str, target: str, role: str | None) -> bool:
+    return RANK[_role_in(group, author)] >= RANK[needed_role(_role_in(group, target), role, own=author == target)]
+
+
+def _takes_last_owner(group: Group, target: str, role: str | None) -> bool:
+    if _role_in(group, target) != GroupRole.OWNER.value:  # spares the walk over all members
+        return False
+    return leaves_no_owner({each: GroupRole(member.role).value for each, member in group.members.items()}, target, role)
+
+
+class GroupMessagingService:
+    """Sends messages to the groups of a manager, and keeps them with their delivery status.
+
+    Parameters
+    ----------
+    max_history
+        Messages kept for each group; the oldest go first.
+    compat
+        "v1.2" lets viewers send, and sends nothing to them.
+    """
+
+    def __init__(self, group_manager: GroupManager, *, max_history: int = 10_000, compat: str | None = None) -> None:
+        self._group_manager = group_manager
+        self._messages: dict[str, GroupMessage] = {}
+        self._group_messages: dict[str, list[str]] = {}
+        self._lock = asyncio.Lock()
+        self._max_history = check_int("max_history", max_history)
+        self._viewers_send = check_compat(compat)
+        _services.add(self)
+
+    async def send_message(
+        self,
+        group_id: str,
+        sender_id: str,
+        content: Any,
+        message_type: str = "text",
+        reply_to: str | None = None,
+        send_callback: SendCallback | None = None,
+    ) -> str | None:
+        """Store a message and return its id; None for an unknown group, or a sender that is no member or a viewer.
+
+        Parameters
+        ----------
+        send_callback
+            Plain or async ``(member_id, payload)``, called for all other members at once. An exception or False means
+            failed, anything else delivered. This returns when all calls have ended.
+        """
+        group = await self._group_manager.get_group(group_id)
+        if group is None:
+            self._forget(group_id)
+            return None
+        role = _role_in(group, sender_id)
+        if role is None or (role == GroupRole.VIEWER.value and not self._viewers_send):
+            return None
+        status = {member_id: MessageDeliveryStatus.PENDING for member_id in group.members if member_id != sender_id}
+        now = datetime.now(timezone.utc)
+        message = GroupMessage(str(uuid.uuid4()), group_id, sender_id, content, now, message_type, reply_to, status)
+        async with self._lock:
+            self._messages[message.message_id] = message
+            history = self._group_messages.setdefault(group_id, [])
+            history.append(message.message_id)
+            if len(history) > self._max_history:
+                self._messages.pop(history.pop(0), None)
+        if send_callback is not None:
+            await self._fan_out_message(message, group, send_callback)
+        return message.message_id
+
+    async def _fan_out_message(self, message: GroupMessage, group: Group, send_callback: SendCallback) -> None:
+        recipients = list(message.delivery_status)
+        if self._viewers_send:
+            recipients = [each for each in recipients if _role_in(group, each) != GroupRole.VIEWER.value]
+
+        async def deliver(member_id: str) -> None:
+            status = MessageDeliveryStatus.FAILED
+            try:
+                if await self._deliver_to_member(member_id, message, send_callback) is not False:
+                    status = MessageDeliveryStatus.DELIVERED
+            except Exception as error:
+                text = "Group message %s did not reach %s: %s"
+                logger.warning(text, message.message_id, member_id, error, extra={"message_id": message.message_id})
+            finally:
+                _raise_status(message, member_id, status)
+
+        await asyncio.gather(*map(deliver, recipients), return_exceptions=True)
+
+    async def _deliver_to_member(self, member_id: str, message: GroupMessage, send_callback: SendCallback) -> Any:
+        payload = {
+            "type": "group_message",
+            "message_id": message.message_id,
+            "group_id": message.group_id,
+            "sender_id": message.sender_id,
+            "content": message.content,
+            "timestamp": message.timestamp.isoformat(),
+            "message_type": message.message_type,
+        }
+        if message.reply_to is not None:
+            payload["reply_to"] = message.reply_to
+        result = send_callback(member_id, payload)
+        return await result if inspect.isawaitable(result) else result
+
+    async def mark_delivered(self, message_id: str, member_id: str) -> None:
+        """Record that a recipient has a message. Unknown messages and recipients are ignored."""
+        _raise_status(self._messages.get(message_id), member_id, MessageDeliveryStatus.DELIVERED)
+
+    async def mark_read(self, message_id: str, member_id: str) -> None:
+        """Record that a recipient has read a message. Unknown messages and recipients are ignored."""
+        _raise_status(self._messages.get(message_id), member_id, MessageDeliveryStatus.READ)
+
+    async def get_message(self, message_id: str) -> GroupMessage | None:
+        """Return the live message, or None."""
+        return self._messages.get(message_id)
+
+    async def get_group_messages(
+        self, group_id: str, limit: int = 50, before: datetime | None = None
+    ) -> list[GroupMessage]:
+        """Return up to `limit` messages, newest first; only those earlier than `before`, which is UTC if naive."""
+        if before is not None and before.utcoffset() is None:
+            before = before.replace(tzinfo=timezone.utc)
+        found: list[GroupMessage] = []
+        for message_id in reversed(self._group_messages.get(group_id, ())):
+            if len(found) >= limit:
+                break
+            message = self._messages.get(message_id)
+            if message is not None and (before is None or message.timestamp < before):
+                found.append(message)
+        return found
+
+    async def get_delivery_status(self, message_id: str) -> dict[str, str] | None:
+        """Return recipient -> "pending", "failed", "delivered" or "read"; None for an unknown message."""
+        if (message := self._messages.get(message_id)) is None:
+            return None
+        return {member_id: status.value for member_id, status in message.delivery_status.items()}
+
+    def _forget(self, group_id: str) -> None:
+        for message_id in self._group_messages.pop(group_id, ()):
+            self._messages.pop(message_id, None)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} with {len(self._messages)} messages>"
+
+
+def _raise_status(message: GroupMessage | None, member_id: str, status: MessageDeliveryStatus) -> None:
+    if message is not None and member_id in message.delivery_status:
+        message.delivery_status[member_id] = max(message.delivery_status[member_id], status, key=_PROGRESS.index)
+
+
+class MulticastRouter:
+    """An index of who is in which group. It sends nothing and knows no manager."""
+
+    def __init__(self) -> None:
+        self._entity_groups: dict[str, set[str]] = {}
+        self._group_entities: dict[str, set[str]] = {}
+
+    def add_membership(self, entity_id: str, group_id: str) -> None:
+        """Record that an entity is in a group."""
+        self._entity_groups.setdefault(entity_id, set()).add(group_id)
+        self._group_entities.setdefault(group_id, set()).add(entity_id)
+
+    def remove_membership(self, entity_id: str, group_id: str) -> None:
+        """Forget that an entity is in a group, if it is."""
+        for index, key, value in (self._entity_groups, entity_id, group_id), (self._group_entities, group_id, entity_id):
+            index.get(key, set()).discard(value)
+            if not index.get(key):
+                index.pop(key, None)
+
+    def get_common_groups(self, entity1: str, entity2: str) -> set[str]:
+        """Return a new set of the groups that both are in."""
+        return self._entity_groups.get(entity1, set()) & self._entity_groups.get(entity2, set())
+
+    def get_group_members(self, group_id: str) -> set[str]:
+        """Return a new set of a group's entities."""
+        return set(self._group_entities.get(group_id, ()))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} with {len(self._group_entities)} groups>"
+
+
+async def create_group_messaging_service() -> tuple[GroupManager, GroupMessagingService]:
+    """Return a new manager, and a service for it."""
+    manager = GroupManager()
+    return manager, GroupMessagingService(manager)
