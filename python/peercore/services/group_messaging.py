@@ -102,7 +102,7 @@ class GroupMessage:
     delivery_status: dict[str, MessageDeliveryStatus] = field(default_factory=dict)
 
 
-_services: weakref.WeakSet[GroupMessagingService] = weakref.WeakSet()
+_services: weakref.WeakValueDictionary[int, GroupMessagingService] = weakref.WeakValueDictionary()
 """They hold the messages that go with a group. Managers do not refer to them, and so can be copied and pickled."""
 
 
@@ -192,8 +192,8 @@ class GroupManager:
 
     def _end(self, group_id: str) -> None:
         del self._groups[group_id]
-        for service in list(_services):
-            if service._group_manager is self:
+        for reference in _services.valuerefs():  # a copy, since other threads may add to it
+            if (service := reference()) is not None and service._group_manager is self:
                 service._forget(group_id)
 
     def __repr__(self) -> str:
@@ -233,7 +233,7 @@ class GroupMessagingService:
         self._lock = asyncio.Lock()
         self._max_history = check_int("max_history", max_history)
         self._viewers_send = check_compat(compat)
-        _services.add(self)
+        _services[id(self)] = self
 
     async def send_message(
         self,
