@@ -95,7 +95,7 @@ class History:
         author, (parents, target, role, notes) = _read(first)
         if parents or target != author or role != OWNER or not notes:
             raise ValueError("the first change of a group must name it, and make its author the owner")
-        self.name = notes[0].decode()
+        self.name: str = notes[0].decode()
         self.changes = {self.id: Change(self.id, first, author, author, OWNER, notes, None, OWNER, None, 0, 1, 1)}
         self.heads = [self.id]
         self._bytes = len(first)
@@ -168,7 +168,7 @@ class History:
         return past
 
     def missing(self, peer: str, heads: Iterable[bytes]) -> list[bytes]:
-        """Return the records that a peer with these heads lacks and may see: a former member's end with its removal."""
+        """Return the records that a peer with these heads lacks; for a former member, none after its removal."""
         wanted = ~self.past_of(heads) & ((1 << len(self.changes)) - 1)
         if not wanted:
             return []
@@ -176,7 +176,7 @@ class History:
             if all(change.target != peer for change in self.changes.values()):
                 return []
         elif latest.role is None:
-            wanted &= latest.past
+            wanted &= sum(each.bit for each in self.changes.values() if each is latest or not each.past & latest.bit)
         return [change.record for change in self.changes.values() if change.bit & wanted]
 
     def records_from(self, start: int) -> list[tuple[int, bytes]]:

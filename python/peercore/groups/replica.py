@@ -67,7 +67,9 @@ class Replica:
         if sender in self.roles:
             return RANK[self.roles[sender]] >= RANK[MEMBER]
         last = self.history.view.latest.get(sender)
-        return last is not None and last.author == sender and RANK[last.old_role] >= RANK[MEMBER] and batch in last.notes
+        return (
+            last is not None and last.author == sender and RANK[last.old_role] >= RANK[MEMBER] and batch in last.notes
+        )
 
     def _merge(self, peer: str, changes: Iterable[bytes], cards: Sequence[bytes]) -> None:
         vouched = peer in self.roles or self.me not in self.roles  # a former member's list is out of date

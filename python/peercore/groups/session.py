@@ -243,7 +243,7 @@ class Session:
 
     def _check_sender(self) -> None:
         if self.check_member() == VIEWER:
-            raise NotPermitted(f"a viewer of the group {self.replica.history.name!r} may not send: ask for another role")
+            raise NotPermitted(f"a viewer may not send to {self.replica.history.name!r}: ask for the role member")
 
     def _has_room(self, size: int) -> bool:
         return not self.log.size or self.log.size + size <= self._host.max_backlog_bytes

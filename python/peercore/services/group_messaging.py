@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import itertools
 import uuid
 import weakref
-from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
@@ -365,7 +363,10 @@ class MulticastRouter:
 
     def remove_membership(self, entity_id: str, group_id: str) -> None:
         """Forget that an entity is in a group, if it is."""
-        for index, key, value in (self._entity_groups, entity_id, group_id), (self._group_entities, group_id, entity_id):
+        for index, key, value in (
+            (self._entity_groups, entity_id, group_id),
+            (self._group_entities, group_id, entity_id),
+        ):
             index.get(key, set()).discard(value)
             if not index.get(key):
                 index.pop(key, None)

@@ -31,7 +31,8 @@ def merged(left: History, right: History) -> dict:
 
 @pytest.fixture
 def team() -> History:
-    return fork(History.create(OWNER, "team"), (OWNER, ANN, "admin"), (OWNER, BEN, "admin"), (OWNER, CAT, "member"))
+    first = records.sign(OWNER, "change", [], OWNER.peer_id, "owner", [b"no nonce: seeds repeat"])
+    return fork(History(first), (OWNER, ANN, "admin"), (OWNER, BEN, "admin"), (OWNER, CAT, "member"))
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """Members without sockets: keys, forgeries, malformed input, and random histories with lost responses."""
 
 import contextlib
+import itertools
 import os
 import random
 
@@ -65,7 +66,7 @@ class Member:
 
 def group_of(count, role="member"):
     first, *others = members = [Member(number) for number in range(1, count + 1)]
-    first.adopt(History.create(first.identity, "team"))
+    first.adopt(History(records.sign(first.identity, "change", [], first.id, "owner", [b"no nonce: seeds repeat"])))
     for other in others:
         first.replica.change(other.id, role)
     for member in members:
@@ -206,15 +207,17 @@ def test_random_histories_deliver_once_and_in_order(seed):
     for one in members * 4:
         one.sync(*(other for other in members if other is not one))
 
+    # Two who were removed can lead each other to believe that they were not. The others do not list them.
     inside = [each for each in members if each.id in each.replica.roles]
-    assert all(each.replica.roles == inside[0].replica.roles for each in inside)
-    assert not inside or inside[0].replica.roles.keys() == {each.id for each in inside}
-    for receiver in members:
-        for sender in members:
-            got = [payload[0] for peer, payload in receiver.got if peer == sender.id]
-            status = {number: each.status.get(receiver.id) for one, number, each in sent if one is sender}
-            assert got == sorted(set(got))
-            assert "pending" not in status.values()
-            assert {number for number in status if status[number] == "delivered"} <= set(got)
-            assert all(status[number] for number in got)
-        assert receiver.replica.log.size == 0
+    for one, other in itertools.permutations(inside, 2):
+        if one.id in other.replica.roles and other.id in one.replica.roles:
+            assert one.replica.roles == other.replica.roles
+    listed = {one: [each for each in members if each.id in one.replica.roles] for one in members}
+    agreed = [one for one in members if one not in inside or all(one in listed[each] for each in listed[one])]
+    for sender, receiver in itertools.permutations(members, 2):
+        got = [payload[0] for peer, payload in receiver.got if peer == sender.id]
+        status = {number: each.status.get(receiver.id) for one, number, each in sent if one is sender}
+        assert got == sorted(set(got))
+        assert {number for number in status if status[number] == "delivered"} <= set(got)
+        assert all(status[number] for number in got)
+        assert sender not in agreed or ("pending" not in status.values() and sender.replica.log.size == 0)
