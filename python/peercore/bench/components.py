@@ -26,7 +26,7 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-COMPONENTS = (*SERVICES, "node", "cbor", "onion")
+COMPONENTS = (*SERVICES, "node", "cbor", "onion", "groups")
 Announce = Callable[[str], object]
 
 
@@ -81,7 +81,7 @@ def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
     # A checkout's parts include the package's. Onion routing has nothing to be compared with but a checkout's code.
-    in_checkout = name == "onion" or baseline.checkout()
+    in_checkout = name in ("onion", "groups") or baseline.checkout()
     module = (
         baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
     )

@@ -391,6 +391,26 @@ COMPONENTS = {
         ),
         part="_onion",
     ),
+    "groups": Component(
+        "Groups",
+        "groups",
+        ("Groups",),
+        reading.groups,
+        (
+            Metric("joined", "Groups of which the node is a member.", "groups"),
+            Metric("backlog_bytes", "Size of the messages that a member has yet to get.", "backlog_bytes"),
+            Metric("messages_total", "Group messages.", {"sent": "sent", "received": "received"}, "direction"),
+            Metric(
+                "deliveries_total",
+                "Sent messages, counted once for each recipient.",
+                {"delivered": "delivered", "failed": "failed"},
+                "outcome",
+            ),
+            Metric("refused_total", "Requests and messages of peers that were refused.", "refused"),
+            Metric("unhandled_total", "Messages that were dropped for want of a handler.", "unhandled"),
+            Metric("handlers_failed_total", "Handler calls that raised.", "handlers_failed"),
+        ),
+    ),
     "relay": Component(
         "Relay",
         "relay",

@@ -37,6 +37,7 @@ _SHOWN = {
         "peers_given_up_total",
     ),
     "onion": ("packets_sent_total", "packets_lost_total", "refused_total"),
+    "groups": ("messages_total", "backlog_bytes", "deliveries_total"),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
 """Component -> its metrics that are worth a look every day."""

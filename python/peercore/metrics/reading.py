@@ -164,6 +164,12 @@ def _grouped(figures: Mapping[str, Any], what: str) -> Figures:
     return {**rest, what: {name[len(start) :]: n for name, n in figures.items() if name.startswith(start)}}
 
 
+def groups(groups: Any) -> Figures:
+    """Of a Groups."""
+    figures: Figures = groups.get_stats()
+    return figures
+
+
 def relay(relay: Any) -> Figures:
     """Of a Relay."""
     figures: Figures = relay.get_stats()

@@ -10,6 +10,7 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.groups import Groups
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
@@ -34,6 +35,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         await pool.get("b", "/")
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
+        (groups := Groups(node)).attach()
         await cluster.start()
         await hops.start()
         with Relay() as relay:
@@ -50,6 +52,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "router": MessageRouter(node),
                 "hops": hops,
                 "node": node,
+                "groups": groups,
                 "relay": relay,
             }
         await hops.stop()

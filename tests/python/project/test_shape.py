@@ -121,7 +121,7 @@ def test_lines_stay_readable() -> None:
 # Lowest first. A package imports only from the layers before its own.
 LAYERS = [
     {"_core", "base"},
-    {"asgi", "cbor", "compat", "identity", "originals"},
+    {"asgi", "cbor", "compat", "identity", "originals", "roles"},
     {"dht", "outbox", "ratelimit", "sealing", "wire"},
     {"pool", "queue"},
     {"transports"},
