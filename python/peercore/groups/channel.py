@@ -11,12 +11,14 @@ from typing import Any
 from peercore import cbor
 from peercore.base.waiting import wait_for
 from peercore.groups import records
+from peercore.groups.sending import PIECE_BYTES
 from peercore.node import Protocol
 from peercore.node.errors import LinkLost, NodeError, UnknownPeer
 
 _SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded"))
 _TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
 _DIAL_TIMEOUT_S = 15.0
+_FORWARD_TIMEOUT_S = 5.0
 _FORWARDERS_TRIED = 3
 
 
@@ -49,15 +51,14 @@ class Channel:
 
     async def request(self, group: bytes, peer: str, payload: Any, members: Collection[str]) -> Any:
         """Return the peer's response. Raises NodeError, TimeoutError or ValueError."""
-        known = self._forwarders.pop((group, peer), None)
+        known = self._forwarders.pop((group, peer), "")
         if peer in self.linked or (known not in self.linked and await self._dial(peer)):
             return await self._node.request(peer, _SYNC, payload, timeout=_TIMEOUT_S)
         others = [member for member in members if member in self.linked]
         for forwarder in [known] if known in others else random.sample(others, min(len(others), _FORWARDERS_TRIED)):
-            assert forwarder is not None
             try:
                 response = await self._request_through(forwarder, group, peer, payload)
-            except (NodeError, ValueError):
+            except (NodeError, ValueError, asyncio.TimeoutError):
                 continue
             self._forwarders[group, peer] = forwarder
             return response
@@ -81,7 +82,8 @@ class Channel:
     async def _request_through(self, forwarder: str, group: bytes, peer: str, payload: Any) -> Any:
         data = cbor.encode(payload)
         proof = records.sign(self._node.identity, "request", peer, records.digest(data), os.urandom(16))
-        response = await self._node.request(forwarder, _FORWARD, [group, peer, proof, data], timeout=_TIMEOUT_S)
+        timeout = _FORWARD_TIMEOUT_S + _TIMEOUT_S * len(data) / PIECE_BYTES  # a silent forwarder must not hold it up
+        response = await self._node.request(forwarder, _FORWARD, [group, peer, proof, data], timeout=timeout)
         if response is None:
             raise LinkLost(f"{forwarder} has no link to {peer}")
         response_proof, data = records.fields(response, bytes, bytes)

@@ -253,16 +253,17 @@ class Groups(Protocol):
         for session in self._sessions():
             session.tick()
 
-    def _check_running(self, session: Session | None = None) -> None:
+    def _check_running(self) -> None:
         if not self._is_open:
             raise NodeClosed("Groups is not running: use `async with Groups(node)` on a started node")
-        if session is not None and session.is_member and self._groups[session.replica.history.id]._session != session:
-            raise NodeClosed("this Group is from before Groups was closed: get it again with groups.get(id)")
 
     # -- the set of groups
 
     def _sessions(self) -> list[Session]:
         return [group._session for group in list(self._groups.values())]
+
+    def _session_of(self, group_id: bytes) -> Session | None:
+        return self._groups[group_id]._session if group_id in self._groups else None
 
     def _new_log(self, group: bytes, last: int = 0) -> SendLog:
         # Numbers start at the time, so that a directory that was restored from a copy does not use one twice.
@@ -343,9 +344,6 @@ class Groups(Protocol):
     def _has_room_for_parts(self) -> bool:
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
-
-    async def _wait_for_handler(self) -> None:
-        await self._grace_period_over.wait()
 
     async def _call_handler(self, group: bytes, sender: str, data: bytes) -> None:
         try:

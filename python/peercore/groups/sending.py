@@ -188,8 +188,8 @@ class Receipt:
 
     async def wait(self, timeout: float | None = None) -> dict[str, str]:
         """Return `status` when nothing is pending, or after `timeout` seconds, or when the protocol has stopped."""
-        if timeout is not None:
-            check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
+        if timeout is not None:  # what is left until a deadline may be negative
+            timeout = check_seconds("timeout", max(timeout, 0), allow_zero=True, allow_infinite=True)
         if (batch := self._batch).waiting:
             done = batch.done = batch.done or asyncio.Event()
             self._log.on_wait()

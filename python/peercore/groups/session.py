@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from peercore.base.wait_queue import WaitQueue
 from peercore.groups.delivery import Contact
@@ -18,6 +18,7 @@ from peercore.groups.records import Request, Response
 from peercore.groups.replica import Replica
 from peercore.groups.sending import Batch, Receipt
 from peercore.groups.store import Saved
+from peercore.node.errors import NodeClosed
 from peercore.roles import VIEWER
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ class Session:
     """One group of a `Groups`. saved: the replica was read from the store."""
 
     def __init__(self, host: Groups, replica: Replica, *, saved: bool) -> None:
-        self.replica, self.log, self.is_restored = replica, replica.log, saved
+        self.replica, self.log, self._is_restored = replica, replica.log, saved
         self.contacts: dict[str, Contact] = {}
         self.handling: dict[str, asyncio.Task[None]] = {}  # by sender
         self._host = host
@@ -63,7 +64,9 @@ class Session:
 
     def check_member(self) -> str:
         """Return this node's role. Raises NodeClosed or NotAMember."""
-        self._host._check_running(self)
+        self._host._check_running()
+        if self.is_member and self._host._session_of(self._id) is not self:
+            raise NodeClosed("this Group is from before Groups was closed: get it again with groups.get(id)")
         if (role := self.replica.roles.get(self.replica.me)) is None:
             raise NotAMember(f"this node has left the group {self.replica.history.name!r}, or was removed from it")
         return role
@@ -76,6 +79,7 @@ class Session:
         self._learn_addresses(self.replica.cards.by_peer)
         self.update_card()
         self.announce()
+        self.release()
 
     def stop(self) -> None:
         """End the timer and the waits for receipts."""
@@ -282,6 +286,7 @@ class Session:
             messages, refusal = replica.receive(peer, request)
             if messages:
                 self.handling[peer] = self._host.spawn(self._handle(peer, request.stream, messages))
+                self.handling[peer].add_done_callback(lambda _: self.handling.pop(peer))
             if (inbox := replica.inbox_of(peer)).parts:
                 self._last_piece_at[peer] = time.monotonic()
                 if len(inbox.parts) == 1 and not self._host._has_room_for_parts():
@@ -293,27 +298,24 @@ class Session:
 
     async def _handle(self, sender: str, stream: bytes, messages: list[Incoming]) -> None:
         host, inbox = self._host, self.replica.inbox_of(sender)
-        try:
-            if self.is_restored:
-                await host._wait_for_handler()
-            for message in messages:
-                if not (host._is_accepting and self.replica.may_speak(sender, message.batch)):
-                    break
-                await host._call_handler(self._id, sender, message.data)
-                inbox.handled(stream, message.number)
-                if host._store is not None:
-                    host._store.write_position(self._id, sender, stream, message.number)
-        finally:
-            del self.handling[sender]
+        if self._is_restored:
+            await host._grace_period_over.wait()
+        for message in messages:
+            if not (host._is_accepting and self.replica.may_speak(sender, message.batch)):
+                break
+            await host._call_handler(self._id, sender, message.data)
+            inbox.handled(stream, message.number)
+            if host._store is not None:
+                host._store.write_position(self._id, sender, stream, message.number)
 
     # -- saving
 
     async def save(self) -> None:
         """Return when all that has happened so far is on disk. Raises GroupError."""
-        if self._host._store is not None and (error := await asyncio.shield(self._save_soon())):
+        if (saving := self._save_soon()) is not None and (error := await asyncio.shield(saving)):
             raise GroupError(*error.args)
 
-    def _save_soon(self) -> Any:
+    def _save_soon(self) -> asyncio.Future[GroupError | None] | None:
         if self._next_save is None and self._host._store is not None:
             if self._saver is None:
                 self._saver = self._host.spawn(self._keep_saving())
