@@ -15,7 +15,7 @@ from waiting import until
 
 from benchmarks import servers
 from peercore.metrics import Monitor
-from peercore.ratelimit.redis_pipeline import pack, parse
+from peercore.ratelimit.redis_pipeline import Connections, pack, parse
 from peercore.services.rate_limiter import RateLimitConfig
 
 
@@ -92,8 +92,13 @@ async def test_an_acquire_that_is_cancelled_on_its_way_gives_its_tokens_back(ser
     await limiter.acquire("a", 10)
 
 
-def test_a_limiter_that_is_dropped_closes_its_connection_without_a_warning(server):
-    assert asyncio.run(limiter_on(server.url).allow("a"))
+def test_a_connection_in_a_garbage_cycle_is_closed_without_a_warning(server):
+    connections = Connections(server.url, 30)
+    cycle = [connections.connect(connections.first)]
+    cycle.append(cycle)
+    socket = cycle[0]._sock
+    gc.collect()  # puts the socket before its connection in the collector's list
+    del cycle, socket
     wait_for(lambda: gc.collect() >= 0 and command(server, "CLIENT", "LIST").count(b"\n") == 1)
 
 
