@@ -11,6 +11,7 @@ from node_pairs import identity
 
 from peercore import Node, Relay
 from peercore.groups import Groups
+from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
@@ -20,6 +21,7 @@ from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 from peercore.services.rate_limiter import EndpointRateLimiter
 from peercore.services.registry import ServiceRegistry
+from peercore.topics import Topics
 
 
 @asynccontextmanager
@@ -38,6 +40,9 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         (groups := Groups(node)).attach()
         await cluster.start()
         await hops.start()
+        post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
+        for protocol in post.values():
+            protocol.attach()
         with Relay() as relay:
             yield {
                 "limiter": EndpointRateLimiter(),
@@ -53,6 +58,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "hops": hops,
                 "node": node,
                 "groups": groups,
+                **post,
                 "relay": relay,
             }
         await hops.stop()
