@@ -273,8 +273,8 @@ class Groups(Protocol):
     def _restore(self, store: Store, saved: Saved) -> Group:
         try:
             history = History.of([record for _, record in saved.changes])
-            log = self._new_log(saved.id, saved.last)
-            log.restore(saved.batches, saved.cursors)
+            log = self._new_log(saved.id, max([saved.last, *(batch.last for batch in saved.batches)]))
+            log.restore(saved.batches, saved.cursors or {})
             replica = Replica(self.node.identity, history, log)
             replica.cards.merge(saved.cards or (), replica.roles)
         except (ValueError, GroupError) as error:

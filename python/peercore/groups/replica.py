@@ -111,9 +111,9 @@ class Replica:
 
     def request(self, peer: str, pieces: Iterable[tuple[Batch, int, bytes]]) -> Request:
         """Return the request for a peer. pieces: `next_pieces`, each with its data."""
-        state, sent = self._peers[peer], []
+        state, cursor, sent = self._peers[peer], self.log.cursor_of(peer), []
         for batch, number, data in pieces:
-            if batch.last > self.log.cursor_of(peer):  # it may have been removed while they were read
+            if batch.last > cursor:  # it may have been removed while they were read
                 if batch.key != state.key:
                     state.key, state.sealed_key = batch.key, seal(state.public_key, batch.key)
                 sent.append(Piece(batch.header, state.sealed_key, number, data))

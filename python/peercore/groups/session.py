@@ -28,7 +28,7 @@ SETTLE_S = 2.0
 """How long a change, or the end, waits for members that neither respond nor fail."""
 _POLL_S = 1.0  # a response waits so long for the handler; a removal can then reach a member whose handler is stuck
 _ROOM_TIMEOUT_S = 10.0
-_LINGER_S = 0.0005  # for each recipient, between two rounds of requests: more messages share one
+_LINGER_S = 0.001  # for each recipient, between two rounds of requests: more messages share one
 _MAX_LINGER_S = 0.05
 _GOSSIP_FANOUT = 3
 _CACHED_BYTES = 16 << 20  # of the newest stored batches
@@ -46,6 +46,7 @@ class Session:
         self._id = replica.history.id
         self._saved_changes = len(replica.history.changes) if saved else 0
         self._saved_cards = replica.cards.digest if saved else None
+        self._saved_cursors: dict[str, int] | None = None
         self._is_dirty = False
         self._next_save: asyncio.Future[GroupError | None] | None = None
         self._saver: asyncio.Task[None] | None = None
@@ -352,12 +353,14 @@ class Session:
         cards = None if cards_digest == self._saved_cards else replica.cards.records()
         changes = history.records_from(self._saved_changes)
         batches = list(log.after(log.stored))
+        cursors = dict(log.cursors)
+        new_cursors = None if cursors == self._saved_cursors else cursors
         try:
-            await store.write(Saved(self._id, last, dict(log.cursors), cards, changes, batches))
+            await store.write(Saved(self._id, last, new_cursors, cards, changes, batches))
         except GroupError:
             log.discard(log.stored + 1, last)
             raise
-        self._saved_changes, self._saved_cards, log.stored = count, cards_digest, last
+        self._saved_changes, self._saved_cards, self._saved_cursors, log.stored = count, cards_digest, cursors, last
         self._cached += batches
         self._cached_bytes += sum(batch.size for batch in batches)
         while self._cached_bytes > _CACHED_BYTES:

@@ -35,8 +35,8 @@ class Saved(NamedTuple):
 
     id: bytes
     last: int
-    cursors: dict[str, int]
-    cards: list[bytes] | None  # None: unchanged
+    cursors: dict[str, int] | None  # None, here and for the cards: unchanged
+    cards: list[bytes] | None
     changes: list[tuple[int, bytes]]
     batches: list[Batch]
 
@@ -84,13 +84,15 @@ class Store:
 
         def write() -> None:
             with self._db as db:
-                db.execute("REPLACE INTO groups VALUES (?, ?, ?)", (saved.id, saved.last, cbor.encode(saved.cursors)))
+                if saved.cursors is not None:
+                    row = saved.id, saved.last, cbor.encode(saved.cursors)
+                    db.execute("REPLACE INTO groups VALUES (?, ?, ?)", row)
+                    ended = min(saved.cursors.values(), default=saved.last)
+                    for table in ("batches", "pieces"):
+                        db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (saved.id, ended))
                 if saved.cards is not None:
                     db.execute("REPLACE INTO cards VALUES (?, ?)", (saved.id, cbor.encode(saved.cards)))
                 db.executemany("REPLACE INTO changes VALUES (?, ?, ?)", [(saved.id, *each) for each in saved.changes])
-                ended = min(saved.cursors.values(), default=saved.last)
-                for table in ("batches", "pieces"):
-                    db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (saved.id, ended))
                 db.executemany("REPLACE INTO batches VALUES (?, ?, ?, ?, ?, ?, ?)", batches)
                 db.executemany("REPLACE INTO pieces VALUES (?, ?, ?, ?)", pieces)
 

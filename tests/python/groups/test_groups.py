@@ -14,7 +14,7 @@ from node_pairs import identity
 from waiting import SAFETY_S, until
 
 from peercore import Node
-from peercore.groups import BacklogFull, GroupError, Groups, InvalidToken, NotAMember, NotPermitted, session
+from peercore.groups import BacklogFull, GroupError, Groups, InvalidToken, NotAMember, NotPermitted, records, session
 from peercore.node.errors import NodeClosed
 
 SAMPLE = Path(__file__).parents[2] / "data" / "groups" / "version_1"
@@ -311,3 +311,53 @@ async def test_a_receiver_that_is_killed_gets_only_the_last_message_again(start,
             await until(lambda: len(numbers) > enough or 19_999 in [*got[-1:], *numbers[-1:]])  # noqa: B023
         got += numbers[1:] if got[-1:] == numbers[:1] else numbers
     assert got == list(range(len(receipts)))
+
+
+@pytest.mark.parametrize("changes", ["request", "response"])
+async def test_a_forwarder_can_neither_read_nor_change_nor_confirm(start, monkeypatch, changes):
+    ann, ben, cat = await start(1), await start(2, listen=None), await start(3, listen=None)
+    token, carried, request = (await ann.create()).invite(), [], ann.node.request
+    for member in (ben, cat):
+        await member.groups.join(token)
+    await until(lambda: len(ben.team.members) == 3)
+    await delivered(await ben.team.send("first"))
+
+    async def forward(peer, kind, payload, **options):
+        if not kind.endswith("forwarded") or peer != cat.id:
+            return await request(peer, kind, payload, **options)
+        carried.append(payload[1])
+        if changes == "request":
+            return await request(peer, kind, [payload[0], payload[1][:-1] + bytes([payload[1][-1] ^ 1])], **options)
+        return [records.sign(ann.node.identity, "response", records.id_of(payload[0]), records.digest(b"\0")), b"\0"]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ann.node, "request", forward)
+        receipt = await ben.team.send("a secret")
+        await until(lambda: len(carried) > 1)
+        assert (receipt.status[cat.id], cat.got) == ("pending", ["first"])
+    assert b"a secret" not in b"".join(carried)
+    assert await delivered(receipt) == {ann.id, cat.id}
+
+
+async def test_messages_wait_for_a_node_that_does_not_run_groups_yet(start):
+    ann, got = await start(1), []
+    async with Node(identity(2)) as node:
+        node.on("*", got.append)
+        ann.node.add_peer(node.peer_id, node.addresses[0])
+        receipt = await (await ann.groups.create("team", [node.peer_id])).send("later")
+        await until(lambda: got)
+        assert await receipt.wait(-1) == {node.peer_id: "pending"}
+        async with Groups(node) as groups:
+            groups.on_message(got.append)
+            assert await delivered(receipt) == {node.peer_id}
+    assert got[-1].payload == "later"
+
+
+async def test_groups_go_on_after_a_restart_of_their_node(start):
+    ann, ben = await start(1), await start(2)
+    team = await ann.create(ben)
+    receipt = await team.send("before")
+    await ann.node.stop()
+    assert await receipt.wait() == {ben.id: "pending"}
+    await ann.node.start()
+    await until(lambda: ben.got == ["before"])
