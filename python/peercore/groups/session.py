@@ -8,6 +8,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from peercore.base.wait_queue import WaitQueue
@@ -259,10 +260,10 @@ class Session:
         try:
             await waiter.wait()
             while not self._has_room(size):
-                before = log.size
                 self._check_sender()
                 self.release()
-                if not await self._host._delivery.until(lambda: log.size < before, end - time.monotonic()):  # noqa: B023
+                has_shrunk = partial(lambda before: log.size < before, log.size)
+                if not await self._host._delivery.until(has_shrunk, end - time.monotonic()):
                     slowest = min(log.cursors, key=log.cursor_of, default="the disk")
                     raise BacklogFull(
                         f"{log.size} bytes wait for {slowest}, and max_backlog_bytes is "

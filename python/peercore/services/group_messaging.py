@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import uuid
 import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -124,7 +123,7 @@ class GroupManager:
         members = {created_by: GroupMember(created_by, GroupRole.OWNER, now)}
         for member_id in initial_members or ():
             members.setdefault(member_id, GroupMember(member_id, GroupRole.MEMBER, now))
-        group = Group(str(uuid.uuid4()), name, description, created_by, now, members, is_encrypted=is_encrypted)
+        group = Group(_new_id(), name, description, created_by, now, members, is_encrypted=is_encrypted)
         async with self._lock:
             self._groups[group.group_id] = group
         return group.group_id
@@ -198,6 +197,12 @@ class GroupManager:
         return f"<{type(self).__name__} with {len(self._groups)} groups>"
 
 
+def _new_id() -> str:
+    import uuid  # slow to import
+
+    return str(uuid.uuid4())
+
+
 def _role_in(group: Group, entity_id: str) -> str | None:
     member = group.members.get(entity_id)
     return None if member is None else GroupRole(member.role).value  # a caller may have assigned the text
@@ -259,7 +264,7 @@ class GroupMessagingService:
             return None
         status = {member_id: MessageDeliveryStatus.PENDING for member_id in group.members if member_id != sender_id}
         now = datetime.now(timezone.utc)
-        message = GroupMessage(str(uuid.uuid4()), group_id, sender_id, content, now, message_type, reply_to, status)
+        message = GroupMessage(_new_id(), group_id, sender_id, content, now, message_type, reply_to, status)
         async with self._lock:
             self._messages[message.message_id] = message
             history = self._group_messages.setdefault(group_id, [])
