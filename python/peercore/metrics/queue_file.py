@@ -36,6 +36,7 @@ class FileCounts:
             self._lock.release()
 
     def _count(self, queue: Any) -> dict[str, int]:
+        is_from_before = self._call is not None
         if self._call is None:
             if time.monotonic() < self._next_count_at:
                 return self._last
@@ -45,8 +46,10 @@ class FileCounts:
             found = self._call.result(_TIMEOUT_S)
         except TimeoutError:
             return self._last
-        except BaseException:
+        except BaseException as error:
             self._call = None
+            if is_from_before and isinstance(error, Exception):  # that outage may be over
+                return self._count(queue)
             raise
         self._call = None
         took = time.monotonic() - self._started_at

@@ -12,6 +12,7 @@ import time
 import traceback
 from pathlib import Path
 
+import asyncpg
 import pytest
 import queue_command
 from queue_files import TIMEOUT_S, pending, put
@@ -168,6 +169,17 @@ async def test_workers_on_several_hosts_are_woken_and_keep_each_recipients_order
     await asyncio.gather(*(worker.stop() for worker in workers))
     assert sent == {name: list(range(30)) for name in sent}
     assert sum(worker.stats()["retried"] for worker in workers) == 0
+
+
+async def test_a_recipient_that_another_claim_had_locked_is_looked_at_again(queue, queue_url):
+    await put(queue)
+    other = await asyncpg.connect(queue_url)
+    await other.execute("SELECT pg_advisory_lock('peercore_queue'::regclass::int, hashtext('bob'))")
+    async with DeliveryWorker(queue, lambda _: True, poll_interval=3600) as worker:
+        await until(lambda: queue.counters["commits"] > 4)
+        assert worker.stats()["claimed"] == 0
+        await other.close()
+        await until(lambda: worker.stats()["delivered"] == 1)
 
 
 async def test_a_forked_child_leaves_the_parents_connections_alone(queue, queue_url):

@@ -57,6 +57,21 @@ async def test_queue_worker_and_health_go_on_after_a_kill(server, open_queue, ca
 
 
 @pytest.mark.slow
+async def test_health_does_not_report_a_freeze_that_is_over(server, open_queue):
+    queue, monitor = open_queue(server.url), Monitor()
+    monitor.add(queue=queue)
+    await queue.get_stats()
+    server.freeze()
+    try:
+        assert monitor.health()["status"] == "unhealthy"
+        with pytest.raises(sqlite3.OperationalError, match="does not respond"):
+            await queue.get_stats()
+    finally:
+        server.thaw()
+    assert monitor.health()["status"] != "unhealthy"
+
+
+@pytest.mark.slow
 async def test_the_ledger_balances_though_the_server_is_killed_and_frozen(server, tmp_path):
     sql(server.url, "CREATE SCHEMA ledger")
     (ledger := tmp_path / "ledger").touch()

@@ -16,6 +16,7 @@ from peercore.queue.postgres.session import Session
 
 _MAX_LOOKED_AT = 1024  # recipients, by one claim
 _MAX_WORKER_DEATHS = 5
+_CONTENDED_S = 0.05  # until a claim that had to skip something looks again
 
 # In the statements of a claim $1 and $2 are those of AVAILABLE, $3 is the time, and $4 whether order is kept.
 _IS_DUE = "(next_retry_at IS NULL OR next_retry_at <= $3)"
@@ -23,15 +24,20 @@ _IS_ONLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = name AND st
 _IS_FREE = "NOT ($4 AND EXISTS (SELECT FROM peercore_messages WHERE recipient_id = name AND lease_until > $2))"
 _WAITING = f"FROM peercore_messages WHERE status = 'pending' AND recipient_id = name AND {AVAILABLE}"
 # A row lock cannot keep a recipient to one worker: another could take a more urgent message that has just come.
-_LOCK = "pg_try_advisory_xact_lock($5, hashtext(name))"
+# One that has just come online is waited for, since no other worker would disregard its back-off.
+_LOCK_NAMED = """SELECT name, CASE WHEN at_once THEN pg_advisory_xact_lock($3, hashtext(name)) IS NOT NULL
+    ELSE pg_try_advisory_xact_lock($3, hashtext(name)) END AS is_locked
+    FROM unnest($1::text[], $2::bool[]) each(name, at_once) ORDER BY NOT at_once, hashtext(name)"""
 _SCAN = f"""
-WITH RECURSIVE scan(recipient, looked_at, served) AS (
-    SELECT $6::text COLLATE "C", 0, 0
+WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
+    SELECT $6::text COLLATE "C", 0, 0, NULL::bool
     UNION ALL
-    SELECT name, looked_at + 1, served + CASE WHEN {_IS_ONLINE} AND {_IS_FREE}
-        AND (SELECT {_IS_DUE} {_WAITING} AND ($4 OR {_IS_DUE}) ORDER BY {ORDER} LIMIT 1) THEN {_LOCK}::int ELSE 0 END
+    SELECT name, looked_at + 1, served + (got IS TRUE)::int, got
     FROM scan, LATERAL (SELECT recipient_id FROM peercore_messages
-        WHERE status = 'pending' AND recipient_id > recipient ORDER BY recipient_id LIMIT 1) next(name)
+        WHERE status = 'pending' AND recipient_id > recipient ORDER BY recipient_id LIMIT 1) next(name),
+    LATERAL (SELECT CASE WHEN {_IS_ONLINE} AND {_IS_FREE}
+        AND (SELECT {_IS_DUE} {_WAITING} AND ($4 OR {_IS_DUE}) ORDER BY {ORDER} LIMIT 1)
+        THEN pg_try_advisory_xact_lock($5, hashtext(name)) END) tried(got)
     WHERE looked_at < {_MAX_LOOKED_AT} AND served < $7)
 SELECT * FROM scan"""
 # Run once the recipients are locked, so that it sees the leases of whoever had them before. A row that another
@@ -95,19 +101,21 @@ async def claim(
     async with db.connection.transaction():
         if named:
             named = {rows.key(name): at_once for name, at_once in named.items()}
-            sql = f"SELECT name FROM unnest($1::text[]) name WHERE {_LOCK.replace('$5', '$2')}"
-            wanted = {name: named[name] for (name,) in await db.connection.fetch(sql, list(named), db.queue_id)}
+            steps = await db.connection.fetch(_LOCK_NAMED, list(named), list(named.values()), db.queue_id)
         else:
             steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after, recipients)
-            wanted = {step[0]: False for last, step in itertools.pairwise(steps) if step["served"] > last["served"]}
             if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
                 cursor = steps[-1]["recipient"]
+        wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
         arguments = (*common, list(wanted), list(wanted.values()), per_recipient)
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
         taken, corrupt, suspects = await _take(db, found, in_order, now)
         await _lease(db, taken, owner, lease_s, now)
         sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
         next_due = await db.connection.fetchval(sql, now)
+    # Whoever was in the way may take nothing, and then no notification follows.
+    if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
+        next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
     return Claim([*map(factory, taken)], cursor, next_due and next_due.timestamp(), corrupt, suspects)
 
 
