@@ -11,6 +11,7 @@ from node_pairs import identity
 
 from peercore import Node, Relay
 from peercore.discovery import Discovery
+from peercore.groups import Groups
 from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
@@ -38,6 +39,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
         discovery = await Discovery(node, "udp://127.0.0.1:0", []).__aenter__()
+        (groups := Groups(node)).attach()
         await cluster.start()
         await hops.start()
         post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
@@ -57,6 +59,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "router": MessageRouter(node),
                 "hops": hops,
                 "node": node,
+                "groups": groups,
                 **post,
                 "relay": relay,
                 "discovery": discovery,
