@@ -23,9 +23,9 @@ class Backlog:
 
     def add(self, size: int, stream: bytes, now: float) -> None:
         """Count bytes that a stream has brought."""
-        self.size += size
-        if not self._streams and self.size > _HIGH_BYTES:
+        if not self.size:
             self._step_left, self._step_due, self._too_slow = _STEP_BYTES, now + STUCK_S, False
+        self.size += size
         if self._streams or self.size > _HIGH_BYTES:
             self._streams.add(stream)
 

@@ -22,7 +22,7 @@ _MAX_STREAMS = 50_000
 _STREAM_IDLE_S = 600.0  # far longer than any log keeps what could come again
 _MAX_OFFERS = 1000  # in a frame
 _STALL_S = 0.5
-_PAUSE_S, _PAUSE_RENEWAL_S = 0.2, 0.04
+_PAUSE_S, _PAUSE_RENEWAL_S = 0.5, 0.04
 _START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
 
 
@@ -40,6 +40,7 @@ class _Stream:
         self.offers: dict[str, tuple[int, int]] = {}  # what other neighbours can send
         self.grafts = 0  # since the last batch
         self.active = now
+        self.pauses: dict[str, float] = {}  # who has asked for one, and until when
         self.pause_sent = -math.inf
 
 
@@ -83,13 +84,17 @@ class Broadcast:
         if not stream.has_begun or batch.first >= stream.position:
             self._accept(stream, batch, now, now, None)
 
-    def pause(self, stream_id: bytes, now: float) -> None:
-        """Ask a stream's publisher to wait a moment."""
+    def pause(self, stream_id: bytes, paused: bool, now: float, asker: str = "") -> None:
+        """Ask a stream's publisher to wait a moment, or to go on unless others have asked too."""
+        if (stream := self._streams.get(stream_id)) is None:
+            return
+        stream.pauses[asker] = now + _PAUSE_S * paused
+        stream.pauses = {each: until for each, until in stream.pauses.items() if until > now}
         if stream_id == self._own_stream:
-            self.paused_until = now + _PAUSE_S
-        elif (stream := self._streams.get(stream_id)) and stream.parent and now >= stream.pause_sent + _PAUSE_RENEWAL_S:
-            stream.pause_sent = now
-            self._channels[stream.parent].send(["pause", stream_id])
+            self.paused_until = max(stream.pauses.values(), default=now)
+        elif stream.parent and not (stream.pauses and now < stream.pause_sent + _PAUSE_RENEWAL_S):
+            stream.pause_sent = now if stream.pauses else -math.inf
+            self._channels[stream.parent].send(["pause", stream_id, bool(stream.pauses)])
 
     def tick(self, now: float) -> None:
         """Announce progress, repair streams that have stalled, and forget what is old."""
@@ -176,9 +181,9 @@ class Broadcast:
             self._unannounced[stream] = None
 
     def on_pause(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour, or a node behind it, is busy with a stream."""
-        check_fields(fields, bytes)
-        self.pause(fields[0], now)
+        """The neighbour, or a node behind it, is busy with a stream, or no longer."""
+        check_fields(fields, bytes, bool)
+        self.pause(fields[0], fields[1], now, peer_id)
 
     def on_ack(self, peer_id: str, fields: list[Any], now: float) -> None:
         """The neighbour has the frames up to a number."""

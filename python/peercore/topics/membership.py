@@ -10,6 +10,7 @@ import math
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import IntEnum
 from random import Random
 from typing import Any, Protocol
 
@@ -17,6 +18,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.topics.wire import SESSION_BYTES, Batch, Frame, InvalidFrame, check_fields
 
 MAX_NEIGHBOURS = 12
+_USUAL_NEIGHBOURS = 10  # the rest is kept for bridges
 HELLO_TIMEOUT_S = 3.0
 # A node's degree counts only neighbours that listen: the others cannot hold the overlay together.
 _MIN_DEGREE, _MIN_DEGREE_UNLISTENING, _MAX_DEGREE = 4, 2, 7
@@ -28,6 +30,7 @@ _WANTED_FAILURES, _MAX_FAILURES = 5, 12  # the first span a will's grace period
 _MAX_FIRST_GREETINGS = 64  # at a time, while there is no neighbour: most of a node's peers may have no topics
 _MAX_WILLS = 1000
 _PING_S, _SILENCE_S, _WILL_GRACE_S, _REFUSED_S, _SHUFFLE_S, _MAX_RETRY_S = 4.0, 20.0, 10.0, 5.0, 15.0, 60.0
+_BRIDGE_S = 5.0  # until both parts have found other ways to each other
 _PEER_ID = re.compile("[0-9a-f]{64}")
 
 
@@ -57,16 +60,28 @@ class _Neighbour:
     degree: int
     will: Batch | None
     heard: float
+    bridge_until: float = -math.inf
+
+
+class _Want(IntEnum):
+    """When a candidate is greeted."""
+
+    IF_LACKING = 0
+    IF_ROOM = 1
+    BRIDGE = 2  # a seed, or a node that one referred us to: it may be the only way to another part of the overlay
 
 
 @dataclass(slots=True)
 class _Candidate:
     addresses: list[str] = field(default_factory=list)
     is_seed: bool = False  # the application knows its address
-    wanted: bool = False  # greeted whatever the degree: it may be the only way to another part of the overlay
+    want: _Want = _Want.IF_LACKING
     refused: bool = False
     failures: int = 0
     due: float = -math.inf
+
+    def greet_soon(self, now: float) -> None:
+        self.want, self.due = max(self.want, _Want.IF_ROOM), now
 
 
 class Membership:
@@ -105,15 +120,18 @@ class Membership:
     def add_seeds(self, peer_ids: list[str], now: float) -> None:
         """Take peers whose addresses the application has given to the node."""
         for peer_id in peer_ids:
-            self._candidates.setdefault(peer_id, _Candidate(wanted=True)).is_seed = True
+            candidate = self._candidates.setdefault(peer_id, _Candidate())
+            candidate.is_seed = True
+            if peer_id not in self.neighbours:
+                candidate.want = _Want.BRIDGE
         self._seek(now)
 
     def on_link(self, peer_id: str, up: bool, now: float) -> None:
         """A link has opened or closed."""
         if up:
             self.linked.add(peer_id)
-            candidate = self._candidates.setdefault(peer_id, _Candidate())
-            candidate.wanted, candidate.failures, candidate.due = True, 0, now
+            self._candidates.setdefault(peer_id, _Candidate()).greet_soon(now)
+            self._candidates[peer_id].failures = 0
         else:
             self.linked.discard(peer_id)
             if peer_id in self.neighbours:
@@ -121,8 +139,10 @@ class Membership:
                 self._shuffles, self._shuffle_due = 0, now  # it may have been the only way to some
             elif peer_id in self._greeted:
                 self.on_unreachable(peer_id, now)
-            elif peer_id in self._candidates:
-                self._candidates[peer_id].due = now + _MAX_RETRY_S
+            elif candidate := self._candidates.get(peer_id):
+                candidate.due = now + (_REFUSED_S if candidate.is_seed else _MAX_RETRY_S)
+                if candidate.is_seed and not candidate.failures:  # it may come back knowing nobody
+                    candidate.greet_soon(now)
             self._forget_if_unused(peer_id)
         self._seek(now)
 
@@ -130,12 +150,14 @@ class Membership:
         """A greeting has failed."""
         if self._greeted.pop(peer_id, None) is None or (candidate := self._candidates.get(peer_id)) is None:
             return
-        max_delay = _MAX_RETRY_S if self.neighbours or not candidate.is_seed else _REFUSED_S
+        max_delay = _MAX_RETRY_S if not candidate.is_seed else _SHUFFLE_S if self.neighbours else _REFUSED_S
         delay = backoff_delay(candidate.failures, 0.5, max_delay, jitter=0.2, random=self._random.random)
         # A linked peer that does not respond has no topics. It will greet us when that changes.
         candidate.due = math.inf if peer_id in self.linked else now + delay
         candidate.failures += 1
-        candidate.wanted, candidate.refused = candidate.wanted and candidate.failures < _WANTED_FAILURES, False
+        candidate.refused = False
+        if peer_id in self.linked or (candidate.failures >= _WANTED_FAILURES and not candidate.is_seed):
+            candidate.want = _Want.IF_LACKING
         if candidate.failures > _MAX_FAILURES:
             self._hints.pop(peer_id, None)
         self._forget_if_unused(peer_id)
@@ -186,7 +208,7 @@ class Membership:
             self._shuffle_due = now + backoff_delay(self._shuffles, 0.5, _SHUFFLE_S)
             self._shuffles += 1
             if self._addresses() and (due := self._due(now)):
-                self._candidates[self._random.choice(due)].wanted = True
+                self._candidates[self._random.choice(due)].greet_soon(now)
         self._seek(now)
 
     def leave(self) -> None:
@@ -209,13 +231,19 @@ class Membership:
         self._wills.pop((peer_id, session), None)
         self._greeted.pop(peer_id, None)
         candidate = self._candidates.setdefault(peer_id, _Candidate())
-        candidate.wanted, candidate.refused, candidate.failures, candidate.due = False, False, 0, now + _REFUSED_S
+        is_bridge = candidate.want is _Want.BRIDGE
+        candidate.want, candidate.refused, candidate.failures = _Want.IF_LACKING, False, 0
+        candidate.due = now + _REFUSED_S
         is_needed = is_stranded or (neighbour.addresses and self._degree() < _MIN_DEGREE)
-        if len(self.neighbours) >= (_MAX_STRANDED if is_needed else MAX_NEIGHBOURS):
+        if len(self.neighbours) >= (_MAX_STRANDED if is_needed else MAX_NEIGHBOURS if is_bridge else _USUAL_NEIGHBOURS):
+            if is_bridge:
+                candidate.want, candidate.due = _Want.BRIDGE, now + 1.0
             self._say_bye(peer_id)
             return
         if is_hello:
             self._observer.send(peer_id, self._greeting("welcome", False, now))
+        if is_bridge:
+            neighbour.bridge_until = now + _BRIDGE_S
         self.neighbours[peer_id], self._refusals = neighbour, 0
         self._observer.neighbour_up(peer_id, now - uptime, now)
 
@@ -223,18 +251,20 @@ class Membership:
         check_fields(fields, bytes, bool, list)
         session, is_leaving, sample = fields
         referrals = self._learn(sample)
+        if is_leaving:  # it waits for this, after which nothing more comes
+            self._say_bye(peer_id)
+        candidate = self._candidates.get(peer_id, _Candidate())
         if peer_id in self.neighbours:
             self._lose(peer_id, now)
+        is_bridge = candidate.want is _Want.BRIDGE
         self._wills.pop((peer_id, session), None)
-        was_greeted = self._greeted.pop(peer_id, None) is not None
-        if (candidate := self._candidates.get(peer_id)) is None:
-            return
-        self._refusals += was_greeted
+        self._refusals += self._greeted.pop(peer_id, None) is not None
         # Its part of the overlay may be apart from ours, so we go on to one of its neighbours.
-        if ((was_greeted and candidate.wanted) or is_leaving) and self.neighbours.keys().isdisjoint(referrals):
-            for referral in referrals[:1]:
-                self._candidates.get(referral, candidate).wanted = True
-        candidate.wanted, candidate.failures = False, 0
+        if (is_bridge or is_leaving) and self.neighbours.keys().isdisjoint(referrals):
+            bridges = sum(each.want is _Want.BRIDGE and not each.is_seed for each in self._candidates.values())
+            if referrals and referrals[0] in self._candidates and bridges < _MAX_HINTS:
+                self._candidates[referrals[0]].want = _Want.BRIDGE
+        candidate.want, candidate.failures = _Want.IF_LACKING, 0
         candidate.refused = not is_leaving
         candidate.due = math.inf if is_leaving else now + _REFUSED_S
 
@@ -242,7 +272,9 @@ class Membership:
         """Drop a neighbour, try it again, and publish its will unless it responds."""
         neighbour = self._drop(peer_id, now)
         if candidate := self._candidates.get(peer_id):
-            candidate.wanted, candidate.due = True, now
+            candidate.greet_soon(now)
+            if neighbour.bridge_until > now:
+                candidate.want = _Want.BRIDGE
         if neighbour.will is not None and len(self._wills) < _MAX_WILLS:
             self._wills[peer_id, neighbour.session] = now + _WILL_GRACE_S, neighbour.will
 
@@ -254,30 +286,31 @@ class Membership:
 
     def _trim(self, now: float) -> None:
         """Make room for newcomers: let the oldest neighbour go that has enough others."""
-        too_many_listen, too_many = self._degree() > _MAX_DEGREE, len(self.neighbours) > MAX_NEIGHBOURS
+        too_many_listen, too_many = self._degree() > _MAX_DEGREE, len(self.neighbours) > _USUAL_NEIGHBOURS
         for peer_id, each in self.neighbours.items():
-            if too_many_listen and each.degree > _MIN_DEGREE if each.addresses else too_many and each.degree > 1:
+            is_spare = too_many_listen and each.degree > _MIN_DEGREE if each.addresses else too_many and each.degree > 1
+            if is_spare and each.bridge_until <= now:
                 self._drop(peer_id, now)
                 self._say_bye(peer_id)
                 return
 
     def _seek(self, now: float) -> None:
         """Greet candidates while neighbours are lacking."""
-        room = MAX_NEIGHBOURS - len(self.neighbours) if self.neighbours else _MAX_FIRST_GREETINGS
-        if (room := room - len(self._greeted)) <= 0:
-            return
-        due = self._due(now)
-        chosen = [each for each in due if self._candidates[each].wanted]
-        min_degree = _MIN_DEGREE if self._addresses() else _MIN_DEGREE_UNLISTENING
-        if (lacking := min_degree - self._degree() - len(self._greeted) - len(chosen)) > 0:
-            others = [each for each in due if not self._candidates[each].wanted]
-            chosen += self._choose(others, lacking)
+        lacking = (_MIN_DEGREE if self._addresses() else _MIN_DEGREE_UNLISTENING) - self._degree() - len(self._greeted)
+        taken = len(self.neighbours) + len(self._greeted)
+        room = max(lacking, (_USUAL_NEIGHBOURS if self.neighbours else _MAX_FIRST_GREETINGS) - taken, 0)
+        due: dict[_Want, list[str]] = {want: [] for want in _Want}
+        for peer_id in self._due(now):
+            due[self._candidates[peer_id].want].append(peer_id)
+        chosen = self._choose(due[_Want.BRIDGE], max(room, MAX_NEIGHBOURS - taken))
+        chosen += self._choose(due[_Want.IF_ROOM], room - len(chosen))
+        chosen += self._choose(due[_Want.IF_LACKING], lacking - len(chosen))
         is_stranded = False
         if not self.neighbours and not self._greeted and (not chosen or self._refusals > _MAX_REFUSALS):
             full = [peer_id for peer_id, each in self._candidates.items() if each.refused]
             if full and self._pleas_left:
                 chosen, is_stranded, self._pleas_left = self._choose(full, 1), True, self._pleas_left - 1
-        for peer_id in self._choose(chosen, room):
+        for peer_id in chosen:
             self._greeted[peer_id] = now + HELLO_TIMEOUT_S
             self._observer.dial(peer_id, self._candidates[peer_id].addresses)
             self._observer.send(peer_id, self._greeting("hello", is_stranded, now))
@@ -305,7 +338,7 @@ class Membership:
         return self._choose(near, neighbours) + self._choose(far, hints)
 
     def _choose(self, among: list[Any], count: int) -> list[Any]:
-        return self._random.sample(among, min(count, len(among)))
+        return self._random.sample(among, max(min(count, len(among)), 0))
 
     def _learn(self, sample: list[Any]) -> list[str]:
         """Take another node's sample as candidates, and return their ids."""
@@ -326,8 +359,8 @@ class Membership:
             self._forget_if_unused(oldest)
 
     def _forget_if_unused(self, peer_id: str) -> None:
-        candidate = self._candidates.get(peer_id)
-        if candidate and not (candidate.is_seed or peer_id in self._hints or peer_id in self.linked):
+        candidate, is_listed = self._candidates.get(peer_id), peer_id in self._hints or peer_id in self.linked
+        if candidate and not (is_listed or candidate.is_seed or candidate.want is _Want.BRIDGE):
             del self._candidates[peer_id]
 
 

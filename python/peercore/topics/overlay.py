@@ -66,7 +66,7 @@ class Overlay:
         self.membership = Membership(self, identity.peer_id, self._session, addresses, signed, random, now)
         self.broadcast = broadcast = Broadcast(self._stream, self.channels, self._unpack, self._send_digest, counts)
         self._tick_due, self._joining_since = now, math.inf
-        self._is_congested = self._is_blocked = False
+        self._congested: set[bytes] = set()  # streams
         self._handlers: dict[str, Callable[[str, list[Any], float], None]] = {
             "batch": broadcast.on_batch,
             "digest": self._on_digest,
@@ -81,7 +81,7 @@ class Overlay:
     @property
     def is_busy(self) -> bool:
         """Whether `tick` is needed soon."""
-        return self._is_congested or self.broadcast.is_busy
+        return bool(self._congested) or self.broadcast.is_busy
 
     def is_joining(self, now: float) -> bool:
         """Whether it has no neighbour yet, but may be about to. Never for longer than `MAX_WAIT_S` on end."""
@@ -100,7 +100,7 @@ class Overlay:
 
     def has_backpressure(self, now: float) -> bool:
         """Whether this node should not publish now."""
-        return self._is_blocked or now < self.broadcast.paused_until or self.is_joining(now)
+        return now < self.broadcast.paused_until or self.is_joining(now)
 
     def publish(self, messages: list[bytes], now: float) -> None:
         """Sign encoded messages as one batch, and send it."""
@@ -142,17 +142,18 @@ class Overlay:
                 congested |= channel.backlog.streams_to_pause(now)
         for backlog in backlogs:
             congested |= backlog.streams_to_pause(now)
-        self._is_congested, self._is_blocked = bool(congested), self._stream in congested
-        for stream in congested - {self._stream}:
-            self.broadcast.pause(stream, now)
+        for stream in congested | self._congested:
+            self.broadcast.pause(stream, stream in congested, now)
+        self._congested = congested
 
-    def leave(self, now: float) -> None:
-        """Hand over what is queued, and say goodbye."""
+    def leave(self, now: float) -> set[str]:
+        """Hand over what is queued, and say goodbye. Returns the neighbours that can be expected to respond."""
         if self._will_session:  # takes the will's place, also at holders that miss the goodbye
             self.broadcast.publish(Batch.sign(self._identity, self._will_session, 0, []), now)
         for channel in self.channels.values():
             channel.send_batches(now, ignore_window=not channel.is_stuck(now))
         self.membership.leave()
+        return {peer_id for peer_id, channel in self.channels.items() if not channel.is_stuck(now)}
 
     # -- for membership
 

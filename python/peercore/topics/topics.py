@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _Self = TypeVar("_Self", bound="Topics")
 
-_HANDLER_GRACE_S = 1.0
+_GRACE_S = 1.0  # at the end: for handlers, and for the neighbours' goodbyes
 _MAX_NEW_SEEDS = 256  # at a time
 _MAX_UNSENT = 5000  # link messages; far more than a window, so only a peer that asks without reading gets there
 _COUNTERS = "published delivered dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
@@ -70,6 +70,8 @@ class Topics(Protocol):
         self._seen: set[str] = set()  # peers of the node
         self._reassemblers: dict[str, wire.Reassembler] = {}
         self._unsent: dict[str, list[Any]] = {}
+        self._farewells: set[str] = set()  # neighbours that have yet to say goodbye
+        self._all_gone: asyncio.Future[None] | None = None
         self._step_is_scheduled = False
         self._busy_tick: Timer | None = None
         self._throttle = LogThrottle(10, 60.0)
@@ -183,7 +185,11 @@ class Topics(Protocol):
                 if (position := overlay.position + len(self._batch) + len(self._waiting)) > overlay.broadcast.confirmed:
                     await self._confirmation(position)
             if handlers := set(self._subscriptions.running.values()) - {asyncio.current_task()}:
-                await asyncio.wait(handlers, timeout=_HANDLER_GRACE_S)
+                await asyncio.wait(handlers, timeout=_GRACE_S)
+            self.on_stop()
+            if self._farewells:  # until then frames may come, which the node would report as unhandled
+                self._all_gone = self._loop.create_future()
+                await asyncio.wait([self._all_gone], timeout=_GRACE_S)
         finally:
             await super().__aexit__(*exception)
 
@@ -198,9 +204,11 @@ class Topics(Protocol):
 
     def on_stop(self) -> None:
         """Hand what was published to the links, and take leave."""
-        overlay, self._overlay, self._room = self._running(), None, -1
+        if (overlay := self._overlay) is None:
+            return
+        self._overlay, self._room = None, -1
         self._publish_batch(overlay, monotonic())
-        overlay.leave(monotonic())
+        self._farewells = overlay.leave(monotonic())
         self._send(overlay)
         if not self._loop.is_closed():
             for _, admitted in self._waiting:
@@ -216,8 +224,15 @@ class Topics(Protocol):
         if not up:
             self._reassemblers.pop(peer_id, None)
             self._unsent.pop(peer_id, None)
-        self._running().membership.on_link(peer_id, up, monotonic())
-        self._schedule_step()
+            self._on_gone(peer_id)
+        if self._overlay is not None:
+            self._overlay.membership.on_link(peer_id, up, monotonic())
+            self._schedule_step()
+
+    def _on_gone(self, peer_id: str) -> None:
+        self._farewells.discard(peer_id)
+        if self._all_gone is not None and not self._farewells:
+            _resolve(self._all_gone, None)
 
     def _running(self) -> Overlay:
         if self._overlay is None:
@@ -290,6 +305,11 @@ class Topics(Protocol):
 
     def _on_messages(self, messages: list[Any]) -> None:
         if (overlay := self._overlay) is None:
+            for message in messages:
+                with contextlib.suppress(ValueError):
+                    match wire.Reassembler().add(message.payload, from_neighbour=False):
+                        case ["bye", *_]:
+                            self._on_gone(message.sender)
             return
         now = monotonic()
         for message in messages:
@@ -313,15 +333,16 @@ class Topics(Protocol):
             self._schedule_step()
 
     def _tick(self) -> None:
-        overlay = self._running()
-        self._find_seeds(overlay)
-        overlay.tick(monotonic())
-        self._step()
+        if self._overlay is not None:
+            self._find_seeds(self._overlay)
+            self._overlay.tick(monotonic())
+            self._step()
 
     def _on_busy_tick(self) -> None:
         self._busy_tick = None
-        self._running().tick(monotonic())
-        self._step()
+        if self._overlay is not None:
+            self._overlay.tick(monotonic())
+            self._step()
 
     def _find_seeds(self, overlay: Overlay) -> None:
         peers = self.node.peers

@@ -11,6 +11,7 @@ import pytest
 from node_pairs import identity
 from waiting import until
 
+from benchmarks import servers
 from peercore import Node, cbor
 from peercore.mailbox import Mailbox, MailboxClient, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.mailbox import client as client_module
@@ -65,7 +66,16 @@ def post(tmp_path_factory):
     return Post(tmp_path_factory.mktemp("m"))
 
 
-async def test_messages_wait_sealed_over_a_restart_arrive_in_order_and_are_deleted(post):
+@pytest.fixture(params=["file", "postgresql"])
+def any_post(request, post):
+    with contextlib.ExitStack() as stack:
+        if request.param == "postgresql":
+            post.location = stack.enter_context(servers.postgres()).url
+        yield post
+
+
+async def test_messages_wait_sealed_over_a_restart_arrive_in_order_and_are_deleted(any_post):
+    post = any_post
     payloads = ["secret", bytes(5 << 20), *range(30), {1: b"\0"}]
     async with post.mailbox():
         await post.register(BOB)

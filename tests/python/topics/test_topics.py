@@ -30,7 +30,7 @@ async def test_a_message_reaches_every_subscription_with_its_sender(qos):
         assert [[(m.topic, m.payload, m.sender, m.retained) for m in each] for each in (here, there)] == [expected] * 2
 
 
-async def test_a_publisher_may_start_publish_and_leave_at_once_again_and_again():
+async def test_a_publisher_may_start_publish_and_leave_at_once_again_and_again(caplog):
     identity = Identity.create()
     async with member() as seed, member(seed) as subscriber:
         got = await collect(subscriber)
@@ -39,6 +39,19 @@ async def test_a_publisher_may_start_publish_and_leave_at_once_again_and_again()
                 await publisher.publish("t", number)
             await until(lambda: len(got) > number)  # noqa: B023
         assert payloads(got) == list(range(5))
+    assert caplog.text == ""
+
+
+async def test_a_seed_that_restarts_is_joined_again(tmp_path_factory):
+    identity, address = Identity.create(), f"unix://{tmp_path_factory.mktemp('t')}/socket"
+    async with member() as subscriber:
+        got = await collect(subscriber)
+        subscriber.node.add_peer(identity.peer_id, address)
+        for number in range(2):
+            async with member(identity=identity, listen=address) as publisher:
+                await publisher.publish("t", number)
+                await until(lambda: len(got) > number)  # noqa: B023
+        assert payloads(got) == [0, 1]
 
 
 async def test_a_subscription_gets_nothing_from_before_it_or_after_its_end():

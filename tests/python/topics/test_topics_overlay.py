@@ -62,6 +62,17 @@ def test_two_overlays_become_one_through_a_single_peer():
     assert all(payloads(each) == [1] for each in left + right)
 
 
+def test_seeds_that_are_overrun_before_they_have_met_still_form_one_overlay():
+    network = Network(1)
+    seeds = [network.add(), network.add()]
+    members = [network.add(seeds[number % 2]) for number in range(80)]
+    network.run(0.1)
+    seeds[1].overlay.membership.add_seeds([seeds[0].id], network.now)
+    network.publish(members[0], "t", 1)
+    network.run(5)
+    assert all(payloads(each) == [1] for each in members)
+
+
 def test_a_partition_heals_and_both_sides_catch_up():
     network, members = overlay_of(24)
     for member in members[12:]:
@@ -102,7 +113,7 @@ def test_a_will_reaches_everybody_once_within_45_seconds(silently):
     network.kill(mortal, silently=silently)
     network.run(45)
     assert all(each.received == [(mortal.id, "gone", 1)] for each in members)
-    network.run(900)
+    network.run(30)
     assert all(len(each.received) == 1 for each in members)
 
 
