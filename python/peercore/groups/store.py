@@ -9,7 +9,7 @@ import struct
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -55,7 +55,8 @@ class Store:
                 if not self._path.exists():
                     self._path.touch(0o600)
                 self._path.chmod(0o600)  # SQLite's log gets the same mode
-                self._db = stack.enter_context(closing(sqlite3.connect(self._path, 0, check_same_thread=False)))
+                self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
+                stack.callback(self._db.close)
                 self.stream = self._prepare(peer_id)
                 self._positions = os.open(directory / "positions", os.O_RDWR | os.O_CREAT, 0o600)
                 stack.callback(os.close, self._positions)
