@@ -37,6 +37,7 @@ _SHOWN = {
         "peers_given_up_total",
     ),
     "onion": ("packets_sent_total", "packets_lost_total", "refused_total"),
+    "groups": ("messages_total", "backlog_bytes", "deliveries_total"),
     "topics": ("neighbours", "published_total", "delivered_total", "dropped_total", "lost_total", "refused_total"),
     "mailbox": ("online_clients", "stored_total", "delivered_total", "refused_total"),
     "mailbox_client": ("messages_total", "refused_total"),

@@ -10,6 +10,7 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.groups import Groups
 from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
@@ -36,6 +37,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         await pool.get("b", "/")
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
+        (groups := Groups(node)).attach()
         await cluster.start()
         await hops.start()
         post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
@@ -55,6 +57,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "router": MessageRouter(node),
                 "hops": hops,
                 "node": node,
+                "groups": groups,
                 **post,
                 "relay": relay,
             }
