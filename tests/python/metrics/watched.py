@@ -10,6 +10,9 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.discovery import Discovery
+from peercore.groups import Groups
+from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
@@ -19,6 +22,7 @@ from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 from peercore.services.rate_limiter import EndpointRateLimiter
 from peercore.services.registry import ServiceRegistry
+from peercore.topics import Topics
 
 
 @asynccontextmanager
@@ -34,8 +38,13 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         await pool.get("b", "/")
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
+        discovery = await Discovery(node, "udp://127.0.0.1:0", []).__aenter__()
+        (groups := Groups(node)).attach()
         await cluster.start()
         await hops.start()
+        post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
+        for protocol in post.values():
+            protocol.attach()
         with Relay() as relay:
             yield {
                 "limiter": EndpointRateLimiter(),
@@ -50,8 +59,12 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "router": MessageRouter(node),
                 "hops": hops,
                 "node": node,
+                "groups": groups,
+                **post,
                 "relay": relay,
+                "discovery": discovery,
             }
+        await discovery.__aexit__()
         await hops.stop()
         await cluster.stop()
         await pool.stop()
