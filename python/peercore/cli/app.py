@@ -125,6 +125,13 @@ def _run_part(context: typer.Context) -> None:
 for _name, _summary in _PARTS.items():
     app.command(_name, help=_summary, context_settings=_PASS_ON, add_help_option=False)(_run_part)
 
+app.command(
+    "agent",
+    help="Put a stdio MCP server on the mesh, and reach it from anywhere.",
+    context_settings={**_PASS_ON, "allow_interspersed_args": False},  # keeps the "--" before a server's command
+    add_help_option=False,
+)(_run_part)
+
 
 @app.command(epilog=f"Example: {PROGRAM} dashboard > peercore.json")
 def dashboard() -> None:
