@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import dataclasses
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote
 from peercore.agents import rpc
 from peercore.agents.access import caller
 from peercore.agents.agent import Agent
-from peercore.agents.rpc import Refused, RpcError
+from peercore.agents.rpc import RpcError
 from peercore.agents.session import Session
 from peercore.agents.stream import StreamClosed
 from peercore.base.extras import needs_extra
@@ -31,7 +31,7 @@ with needs_extra("a2a", "A2A"):
     from a2a.utils.constants import PROTOCOL_VERSION_CURRENT
     from a2a.utils.errors import A2AError, TaskNotFoundError
     from a2a.utils.proto_utils import parse_lenient, to_stream_response
-    from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
+    from google.protobuf.json_format import MessageToDict, ParseDict, ParseError  # type: ignore[import-untyped]
 
 if TYPE_CHECKING:
     from peercore.agents.node import P2PNode
@@ -144,7 +144,9 @@ class A2aAgent(Agent):
     def _card_json(self, original: types.AgentCard) -> Any:
         card = copy.deepcopy(original)
         del card.supported_interfaces[:]
-        card.supported_interfaces.add(url=self._url, protocol_binding=BINDING, protocol_version=PROTOCOL_VERSION_CURRENT)
+        card.supported_interfaces.add(
+            url=self._url, protocol_binding=BINDING, protocol_version=PROTOCOL_VERSION_CURRENT
+        )
         card.supported_interfaces.extend(each for each in original.supported_interfaces if each.url != self._url)
         del card.signatures[:]  # they do not cover the new interface; the link proves where the card is from
         return MessageToDict(card)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import socket
 import struct
@@ -11,7 +10,6 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
 from peercore.base.logs import get_logger
-from peercore.base.url import parse_url, scheme_of
 from peercore.identity import Identity, peer_id_of
 
 logger = get_logger("peercore.agents")
@@ -37,16 +35,6 @@ def permits(allow: Callable[[str], bool] | None, peer_id: str) -> bool:
     except Exception:
         logger.exception("`allow` failed, so the peer %s is refused", peer_id, extra={"peer_id": peer_id})
         return False
-
-
-def is_local(address: str) -> bool:
-    """Return whether only this host can reach a listener at the address."""
-    scheme = scheme_of(address)
-    if scheme in ("tcp", "tls", "ws", "wss"):
-        with suppress(ValueError):
-            host = parse_url(address).host
-            return host == "localhost" or ipaddress.ip_address(host).is_loopback
-    return scheme in ("memory", "pipe", "unix")
 
 
 @contextmanager

@@ -58,7 +58,9 @@ class Agent:
     async def _respond(self, session: Session, request_id: Any, method: str, params: Any) -> None:
         with suppress(StreamClosed):
             try:
-                await session.send(self.encode(rpc.result_response(request_id, await self.call(method, params))), request_id)
+                await session.send(
+                    self.encode(rpc.result_response(request_id, await self.call(method, params))), request_id
+                )
             except StreamClosed:
                 raise
             except Exception as error:

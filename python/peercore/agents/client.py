@@ -14,10 +14,10 @@ from peercore.agents import rpc
 from peercore.agents.access import proving_user
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
+from peercore.node.errors import NodeError, RequestFailed, SendQueueFull, UnknownPeer
 from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
-from peercore.node.errors import NodeError, RequestFailed, SendQueueFull, UnknownPeer
 
 _FRESH_S = 0.2
 """A node that was silent for longer gets a hello first: a call sent to a dead node cannot be told from one that ran."""

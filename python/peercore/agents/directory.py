@@ -11,10 +11,10 @@ from typing import Any
 from peercore.agents.access import logger
 from peercore.agents.records import LIFETIME_S, MAX_RECORD_BYTES, Peer, Record, Records, sign
 from peercore.base.backoff import backoff_delay
+from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
-from peercore.node.errors import NodeError
 from peercore.transports.addresses import public_form
 
 JOIN, RECORDS = "agents.join", "agents.records"
@@ -104,7 +104,7 @@ class Directory(Protocol):
         first: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.remove_seed(node_id or address)
         task = self._seeds[node_id or address] = self.spawn(self._keep_seed(address, node_id, first))
-        task.add_done_callback(lambda _: first.done() or first.set_result(False))
+        task.add_done_callback(lambda _: None if first.done() else first.set_result(False))
         return first
 
     def remove_seed(self, key: str) -> None:

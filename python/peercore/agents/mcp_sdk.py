@@ -60,7 +60,9 @@ class McpAgent(Agent):
         """Run a request in the last protocol with a handshake, unless it has the envelope of a later one."""
         await self._wait_until_started()
         if not isinstance(params, dict):
-            raise Refused(rpc.INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}")
+            raise Refused(
+                rpc.INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}"
+            )
         meta = params["_meta"] if isinstance(params.get("_meta"), dict) else {}
         version = meta.get(types.PROTOCOL_VERSION_META_KEY)
         connection = Connection.from_envelope(

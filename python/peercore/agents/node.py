@@ -15,7 +15,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore.agents import rpc
-from peercore.agents.access import caller, is_local, permits
+from peercore.agents.access import caller, permits
+from peercore.agents.addresses import is_local, public_address, with_host
 from peercore.agents.agent import Agent, FunctionAgent
 from peercore.agents.client import Client
 from peercore.agents.directory import Directory
@@ -24,10 +25,9 @@ from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
 from peercore.agents.stream import Stream
-from peercore.base.url import parse_url, scheme_of
 from peercore.identity import Identity
-from peercore.node.node import Node
 from peercore.node.arguments import read_addresses, read_flag, read_interval
+from peercore.node.node import Node
 from peercore.node.ways import Allow, _read_allow
 from peercore.transports.addresses import advertised, public_form
 
@@ -133,7 +133,7 @@ class P2PNode:
             raise RuntimeError("this node has been started already")
         listen = list(self._addresses)
         if host is not None or port is not None:
-            listen[:1] = [_with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
+            listen[:1] = [with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
         exposed = [public_form(address) for address in listen if not is_local(address)] + ["a relay"] * self._has_relays
         if exposed and not self._is_guarded:
             raise ValueError(
@@ -144,7 +144,7 @@ class P2PNode:
         await self.node.start()
         try:
             if self._addresses and listen[0] != self._addresses[0]:
-                self._public = _public_address(self._addresses[0], listen[0], self.node.addresses[0])
+                self._public = public_address(self._addresses[0], listen[0], self.node.addresses[0])
             self._server.is_open = True
             for agent in self._agents.values():
                 self._run(agent)
@@ -351,7 +351,9 @@ class P2PNode:
         if ":" in target or target == _NODE:
             method = rest
         elif (target := next(iter(self.list_agents()), "")) == "":
-            return rpc.error_response(request_id, Refused(rpc.METHOD_NOT_FOUND, f"this node has no agent for {method!r}"))
+            return rpc.error_response(
+                request_id, Refused(rpc.METHOD_NOT_FOUND, f"this node has no agent for {method!r}")
+            )
         return await self.call_agent(target, method, fields.get("params")) | {"id": request_id}
 
     def _split(self, target: object) -> tuple[str, str]:
@@ -434,12 +436,11 @@ def _make_agent(name: str, agent: Any, node_id: str) -> Agent:
         if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
             raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
         return StdioAgent(name, [os.fspath(word) for word in agent])
-    # An object of an SDK means that the SDK is imported.
-    if isinstance(agent, getattr(sys.modules.get("mcp.server"), "MCPServer", ())):
+    if _is_instance(agent, "mcp.server", "MCPServer"):
         from peercore.agents.mcp_sdk import McpAgent
 
         return McpAgent(name, agent)
-    if isinstance(agent, getattr(sys.modules.get("a2a.server.request_handlers"), "RequestHandler", ())):
+    if _is_instance(agent, "a2a.server.request_handlers", "RequestHandler"):
         from peercore.agents.a2a_sdk import A2aAgent
 
         return A2aAgent(name, agent, node_id)
@@ -449,6 +450,11 @@ def _make_agent(name: str, agent: Any, node_id: str) -> Agent:
         "an agent is an MCPServer, a command as a list, an A2A DefaultRequestHandler "
         f"or an async function of (method, params), not {type(agent).__name__}"
     )
+
+
+def _is_instance(value: object, module: str, class_name: str) -> bool:
+    """As `isinstance`, without an import: whoever has an object of an SDK has imported it."""
+    return isinstance(value, getattr(sys.modules.get(module), class_name, ()))
 
 
 def _body(method: object, params: object) -> bytes:
@@ -461,20 +467,3 @@ def _body(method: object, params: object) -> bytes:
         return b"{}" if params is None else rpc.encode(params)
     except ValueError as error:
         raise Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {error}") from None
-
-
-def _with_host(address: str, host: str | None, port: int | None) -> str:
-    """Return an address with another host or port."""
-    if scheme_of(address) not in ("tcp", "tls", "ws", "wss"):
-        raise ValueError(f"{public_form(address)} has no host and port to bind: call start() without them")
-    url = parse_url(address)
-    host = url.host if host is None else host.strip("[]") or "0.0.0.0"
-    return f"{url.scheme}://{f'[{host}]' if ':' in host else host}:{url.port if port is None else port}{url.rest}"
-
-
-def _public_address(given: str, asked: str, bound: str) -> str | None:
-    """Return the address that others are to dial when the node binds elsewhere; None if the bound one will do."""
-    url = parse_url(given)
-    if url.host in ("0.0.0.0", "::", parse_url(bound).host):
-        return None
-    return public_form(_with_host(given, None, url.port if url.port and parse_url(asked).port else parse_url(bound).port))

@@ -16,11 +16,10 @@ from peercore.agents.agent import Agent
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import MAX_SESSIONS, Quota, Session
 from peercore.agents.stream import CANCEL, CLOSE, LAST, LEAVE, FrameSender, Stream, StreamClosed
+from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
-from peercore.node.protocol import Protocol
-from peercore.node.errors import NodeError
-from peercore.node.protocol import Timer
+from peercore.node.protocol import Protocol, Timer
 
 _REMEMBERED_CALLS = 4096
 _CLOSE_GRACE_S = 0.5

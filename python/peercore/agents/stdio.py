@@ -69,7 +69,9 @@ class _Client:
         with suppress(RpcError, LookupError, TypeError):  # it has no tools, or a malformed list
             for _ in range(_MAX_TOOL_PAGES):
                 page = await self.request("tools/list", params)
-                names += [name for tool in page["tools"] if isinstance(name := tool["name"], str) and name.isprintable()]
+                names += [
+                    name for tool in page["tools"] if isinstance(name := tool["name"], str) and name.isprintable()
+                ]
                 if not page["nextCursor"]:
                     break
                 params = {"cursor": page["nextCursor"]}
@@ -178,7 +180,9 @@ class StdioAgent(Agent):
     async def call(self, method: str, params: Any) -> Any:
         """Send a request to the shared process; if that has ended, to its successor."""
         if not isinstance(params, dict):
-            raise Refused(rpc.INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}")
+            raise Refused(
+                rpc.INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}"
+            )
         if self._client is not None:
             with suppress(_NotSent):
                 return await self._client.request(method, params)

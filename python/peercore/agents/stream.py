@@ -9,8 +9,8 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.agents.rpc import MAX_MESSAGE_BYTES, too_large
-from peercore.node.protocol import Protocol
 from peercore.node.errors import NodeError
+from peercore.node.protocol import Protocol
 
 PART, LAST, CREDIT, CLOSE, CANCEL, LEAVE = range(6)
 """Kinds of frames. The last two belong to no stream: they end a call, or all that a caller has."""

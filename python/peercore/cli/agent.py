@@ -18,7 +18,8 @@ import typer
 
 from peercore import Identity
 from peercore.agents import P2PNode, Peer, RpcError, rpc
-from peercore.agents.access import delegate, is_local
+from peercore.agents.access import delegate
+from peercore.agents.addresses import is_local
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM
@@ -114,7 +115,7 @@ def _identity(path: Path | None) -> Identity:
 
 
 def _seeds(given: list[str] | None) -> list[str | Peer]:
-    return [Peer(*seed.split("=", 1)) if "=" in seed.partition("://")[0] else seed for seed in given or ()]  # type: ignore[arg-type]
+    return [Peer(*seed.partition("=")[::2], {}) if "=" in seed.partition("://")[0] else seed for seed in given or ()]
 
 
 @asynccontextmanager
@@ -202,7 +203,7 @@ class _Bridge:
                 self._end.set()
 
     async def _send(self, line: bytes) -> None:
-        request_id = None
+        request_id: Any = None
         with suppress(ValueError, RecursionError):
             match json.loads(line):
                 case {"method": _, "id": int() | str() as request_id}:

@@ -1,0 +1,217 @@
+"""Calls to agents: responses, errors, limits, and that none runs twice."""
+
+import asyncio
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+from agent_mesh import Probe, next_json, node_command, process, providers
+from stream_proxy import proxy_to
+from waiting import until
+
+from peercore import Identity, Node
+from peercore.agents import P2PNode, Peer, caller, rpc
+
+
+@pytest.fixture
+def probe():
+    return Probe()
+
+
+@pytest.fixture
+async def pair(start_node, probe):
+    """A caller, the called node, and the target of its agent."""
+    far = await start_node(agents={"a": probe}, address="ws://127.0.0.1:0")
+    return await start_node(far), far, f"{far.node_id}:a"
+
+
+async def test_a_call_returns_a_response_and_names_its_caller(pair):
+    near, far, target = pair
+    params = {"z": [1.0, 2**70, "\ud800é"], "a": None}
+    for node, name in ((near, target), (far, "a"), (far, "local:a"), (far, target)):
+        response = await node.call_agent(target=name, method="echo", params=params)
+        assert response == {
+            "jsonrpc": "2.0",
+            "id": response["id"],
+            "result": {"caller": node.node_id, "params": params},
+        }
+        assert list(response["result"]["params"]) == ["z", "a"]
+    assert caller() is None
+
+
+async def test_failures_are_errors_that_name_what_is_wrong(pair):
+    near, far, target = pair
+    cases = [
+        (near.call_agent(f"{far.node_id}:nobody", "m"), -32601, "nobody"),
+        (near.call_agent("nobody", "m"), -32601, "nobody"),
+        (near.call_agent(f"{'a' * 64}:a", "m"), -32601, "a" * 64),
+        (near.call_agent("typo:a", "m"), -32601, "typo"),
+        (near.call_capability("poetry", "m"), -32601, "poetry"),
+        (near.call_agent(None, "m"), -32600, "None"),
+        (near.call_agent(target, 7), -32600, "7"),
+        (near.call_agent(target, "m", "text"), -32602, "str"),
+        (near.call_agent(target, "m", {"a": b""}), -32602, "bytes"),
+        (near.call_agent(target, "m", ["x" * (16 << 20)]), -32602, "16 MiB"),
+        (near.call_agent(target, "set"), -32603, "set"),
+        (near.call_agent(target, "raise"), -32603, "KeyError"),
+        (near.call_agent(target, "raise", {"code": 5}), 5, "as asked"),
+        (P2PNode(Identity.create()).call_agent(target, "m"), -32603, "not running"),
+    ]
+    for response, (_, code, text) in zip(await asyncio.gather(*(case[0] for case in cases)), cases, strict=True):
+        assert (response["error"]["code"], text in response["error"]["message"]) == (code, True), response
+
+
+async def test_requests_are_routed_by_their_method(pair):
+    near, far, target = pair
+
+    async def ask(node, method):
+        response = await node.handle_request({"jsonrpc": "2.0", "id": "x", "method": method})
+        assert response["id"] == "x"
+        return response.get("result") or response["error"]["code"]
+
+    for node, method in ((near, f"{target}/tools/list"), (far, "local:a/tools/list"), (far, "tools/list")):
+        assert (await ask(node, method))["caller"] == node.node_id
+    assert await ask(near, "tools/list") == -32601
+    assert await ask(far, "node/list_agents") == await ask(near, f"{far.node_id}:node/list_agents") == {"agents": ["a"]}
+    assert [peer["node_id"] for peer in (await ask(near, "node/list_peers"))["peers"]] == [far.node_id]
+    assert (await near.call_agent(f"{far.node_id}:node", "node/get_info"))["result"]["address"] == far.address
+    for request, code in (("{", -32700), ([], -32600), ({"id": 1}, -32600), ({"method": "m", "id": []}, -32600)):
+        assert (await far.handle_request(request))["error"]["code"] == code
+
+
+async def test_a_node_forwards_nothing(pair, start_node):
+    near, far, _ = pair
+    third = await start_node(far, agents={"b": (behind := Probe())})
+    for target in (f"{far.node_id}:node", f"{far.node_id}:a", f"{far.node_id}:{third.node_id}:b"):
+        await near.call_agent(target, f"{third.node_id}:b/m")
+    assert behind.calls == []
+
+
+async def test_cancelling_a_call_cancels_the_agent(pair, probe):
+    near, far, target = pair
+    calls = [asyncio.create_task(node.call_agent(target, "wait")) for node in (near, far)]
+    await until(lambda: probe.running == 2)
+    for call in calls:
+        call.cancel()
+    await until(lambda: probe.cancelled == 2)
+
+
+async def test_calls_beyond_a_hundred_wait_and_others_notice_nothing(pair, probe, start_node):
+    near, far, target = pair
+    calls = asyncio.gather(*(near.call_agent(target, "wait") for _ in range(1200)))
+    await until(lambda: far.node.get_stats()["handlers_running"] == 1200)
+    assert "result" in await (await start_node(far)).call_agent(target, "echo")
+    assert probe.running == 100
+    probe.release.set()
+    assert all("result" in response for response in await calls)
+
+
+async def test_a_peer_has_a_hundred_sessions_whose_requests_count_as_calls(pair, probe):
+    near, _, target = pair
+    sessions = [await near._open_session(target) for _ in range(100)]
+    with pytest.raises(rpc.Refused, match="100 sessions"):
+        await near._open_session(target)
+    for number in range(101):
+        await sessions[0].send(rpc.encode({"jsonrpc": "2.0", "id": number, "method": "wait"}))
+    assert "100 calls" in rpc.decode(await sessions[0].receive())["error"]["message"]
+    sessions[0].close()
+    await until(lambda: probe.cancelled == 100)
+    assert "result" in await near.call_agent(target, "echo")
+    await near._open_session(target)
+
+
+async def test_a_call_and_a_session_outlast_a_broken_connection(start_node, probe):
+    far = await start_node(agents={"a": probe}, address="ws://127.0.0.1:0")
+    async with proxy_to(far.address) as proxy:
+        near = await start_node(proxy.address, address=None)
+        call = asyncio.create_task(near.call_agent(f"{far.node_id}:a", "wait"))
+        session = await near._open_session(f"{far.node_id}:a")
+        await until(lambda: probe.running)
+        proxy.cut()
+        await session.send(b'{"id": 1, "method": "echo"}')
+        assert "result" in rpc.decode(await session.receive())
+        probe.release.set()
+        assert "result" in await call
+    assert probe.calls == ["wait", "echo"]
+
+
+async def test_a_repeated_call_does_not_run_again_even_after_a_restart(start_node, probe):
+    far = await start_node(agents={"a": probe}, allow=lambda _: True)
+    async with Node(Identity.create(), None) as near:
+        await near.dial(far.address)
+        token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None]), "")
+        statuses = [(await near.request(far.node_id, rpc.CALL, [token, 1, "a", "m", b"{}"]))[0] for _ in range(2)]
+        await far.stop()
+        await far.start()
+        await near.dial(far.address)
+        await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None])
+        statuses.append((await near.request(far.node_id, rpc.CALL, [token, 1, "a", "m", b"{}"]))[0])
+    assert (statuses, probe.calls) == ([rpc.RESULT, rpc.STALE, rpc.STALE], ["m"])
+
+
+async def test_a_call_ends_with_its_node_and_goes_to_no_other(start_node, probe):
+    near = await start_node(give_up_after=0.5)
+    async with process(*node_command(seeds=[near.address])) as child:
+        await next_json(child)
+        await providers(near, "any", 1)
+        call = asyncio.create_task(near.call_capability("any", "wait"))
+        assert await next_json(child) == "wait"
+        await start_node(near, agents={"a": probe})
+        await providers(near, "any", 2)
+    assert (await call)["error"]["data"] == {"may_have_run": True}
+    assert probe.calls == []
+    assert all(["result" in await near.call_capability("any", "m") for _ in range(4)])  # it is still listed
+
+
+async def test_the_work_of_a_killed_caller_is_cancelled(start_node, probe):
+    far = await start_node(agents={"a": probe}, give_up_after=0.2)
+    async with process(*node_command(seeds=[far.address], calls=[[f"{far.node_id}:a", "wait"]])):
+        await until(lambda: probe.running)
+    await until(lambda: probe.cancelled)
+
+
+async def test_a_capability_is_spread_and_skips_only_who_refuses(start_node):
+    near, probes = await start_node(), [Probe() for _ in range(3)]
+    nodes = [await start_node(near, agents={"a": each}) for each in probes[:2]]
+    await start_node(near, agents={"a": probes[2]}, allow=[])
+    await providers(near, "any", 3)
+    for _ in range(10):
+        assert (await near.call_capability("any", "raise", {"code": -32601, "data": {"may_have_run": False}}))["error"]
+    assert sum(len(each.calls) for each in probes) == 10
+    assert min(len(each.calls) for each in probes[:2]) >= 4
+    nodes[0].unregister_agent("a")
+    responses = await asyncio.gather(*(near.call_capability("any", "m") for _ in range(4)))
+    assert Counter("result" in response for response in responses) == {True: 4}
+
+
+async def test_stop_lets_calls_finish_and_ends_those_that_do_not(pair, probe, monkeypatch):
+    near, far, target = pair
+    monkeypatch.setattr("peercore.agents.node._DRAIN_S", 0.05)
+    call = asyncio.create_task(near.call_agent(target, "wait"))
+    await until(lambda: probe.running)
+    await far.stop()
+    assert (await call)["error"]["data"] == {"may_have_run": True}
+    assert probe.cancelled == 1
+
+
+async def test_bad_arguments_are_refused(probe):
+    with pytest.raises(ValueError, match="enable_encryption"):
+        P2PNode(Identity.create(), enable_encryption=False)
+    node = P2PNode(Identity.create(), bootstrap_nodes=["127.0.0.1:1"])
+    node.register_agent("a", probe)
+    for name in ("a", "", "node", "a:b", "a/b", None):
+        with pytest.raises(ValueError, match="agent"):
+            node.register_agent(name, probe)
+    for agent in ("mcp-server-time", [], [1], Probe):
+        with pytest.raises(TypeError, match="agent"):
+            node.register_agent("b", agent)
+    with pytest.raises(ValueError, match=r"127\.0\.0\.1:1"):
+        await node.start()
+    async with P2PNode(Identity.create()) as other:
+        assert not await other.connect_to_peer(Peer("a" * 64, other.address))
+
+
+def test_function_agents_need_no_sdk():
+    code = "import sys, peercore.agents; assert not {'mcp', 'a2a', 'pydantic', 'anyio'} & set(sys.modules)"
+    subprocess.run([sys.executable, "-c", code], check=True)

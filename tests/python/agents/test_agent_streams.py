@@ -1,0 +1,69 @@
+"""The streams under sessions, and what a peer may send in place of the protocol."""
+
+import asyncio
+import random
+
+import pytest
+from agent_mesh import Probe
+
+from peercore import Identity, Node
+from peercore.agents import directory, rpc
+from peercore.agents.stream import CREDIT, LAST, PART, Stream, StreamClosed
+
+
+async def test_a_sender_waits_for_its_reader_and_a_cancelled_send_sends_nothing():
+    near, far = Stream.pair()
+    await near.send(large := bytes(2 << 20))
+    blocked = asyncio.create_task(near.send(b"cancelled"))
+    await asyncio.sleep(0)
+    assert blocked.cancel()
+    last = asyncio.create_task(near.send(b""))
+    assert await far.receive() == large
+    await last
+    near.close("done")
+    assert await far.receive() == b""
+    with pytest.raises(StreamClosed, match="done"):
+        await far.receive()
+
+
+@pytest.mark.parametrize(
+    "frames",
+    [[(LAST, b"")] * 5000, [(PART, bytes(60_000))] * 300, [(PART, b"")], [(CREDIT, 1)], [(LAST, "text")], [(99, None)]],
+    ids=["window", "size", "empty part", "credit", "type", "kind"],
+)
+async def test_frames_beyond_the_rules_end_the_stream(frames):
+    stream = Stream(1)
+    for sequence, frame in enumerate(frames, 1):
+        stream.on_frame(sequence, *frame)
+    with pytest.raises(StreamClosed):
+        await stream.send(b"")
+
+
+async def test_messages_of_all_sizes_keep_their_order_on_a_link_with_little_room(start_node):
+    far = await start_node(agents={"a": Probe()}, max_queue_bytes=1 << 20)
+    session = await (await start_node(far, max_queue_bytes=1 << 20))._open_session(f"{far.node_id}:a")
+    sizes = [5 << 20, 1, 100_000, 0]
+    for number, size in enumerate(sizes):
+        await session.send(rpc.encode({"id": number, "method": "echo", "params": ["x" * size]}))
+    assert [len(rpc.decode(await session.receive())["result"]["params"][0]) for _ in sizes] == sizes
+    for noise, code in (
+        (b"\xff", -32700),
+        (b"[" * 100_000, -32700),
+        (b"[]", -32600),
+        (b'{"id":{},"method":""}', -32600),
+    ):
+        await session.send(noise)
+        assert rpc.decode(await session.receive())["error"]["code"] == code
+
+
+async def test_malformed_messages_fail_no_handler(start_node):
+    far, choose = await start_node(agents={"a": Probe()}, allow=lambda _: True), random.Random(1)
+    async with Node(Identity.create(), None) as near:
+        await near.dial(far.address)
+        token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None]), "")
+        values = [token, token, 0, 1, 4, True, 0.0, None, "a", b"", bytes(8), b"{}", [], {}, [[b"x", 0.0]], [b"", b""]]
+        types = [rpc.HELLO, rpc.CHECK, rpc.CALL, rpc.OPEN, rpc.UP, rpc.DOWN, directory.JOIN, directory.RECORDS]
+        for _ in range(3000):
+            payload = choose.choices(values, k=choose.randrange(6)) or choose.choice(values)
+            await near.request(far.node_id, choose.choice(types), payload)
+    assert far.node.get_stats()["handlers_failed"] == 0

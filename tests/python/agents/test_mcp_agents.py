@@ -1,0 +1,120 @@
+"""MCP servers on the mesh, with the SDK's own client."""
+
+import asyncio
+import sys
+from contextlib import asynccontextmanager
+
+import mcp
+import mcp_example
+import pytest
+from agent_mesh import providers
+from mcp.server import MCPServer
+from mcp.shared.exceptions import MCPError
+from mcp_types import ElicitResult
+from waiting import until
+
+
+@pytest.fixture
+def events():
+    return []
+
+
+@pytest.fixture
+async def pair(start_node, events):
+    far = await start_node(agents={"a": mcp_example.make_server(events)})
+    return await start_node(far), far, f"{far.node_id}:a"
+
+
+async def text_of(client, tool, **arguments):
+    return (await client.call_tool(tool, arguments)).content[0].text
+
+
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+@pytest.mark.parametrize("kind", ["a", pytest.param("stdio", marks=pytest.mark.slow)])
+async def test_the_client_works_as_if_connected_directly(pair, kind, mode):
+    near, far, _ = pair
+    if kind == "stdio":
+        far.register_agent(kind, [sys.executable, mcp_example.__file__])
+    progress, notifications = [], []
+
+    async def on_progress(step, total, message):
+        progress.append(step)
+
+    async def on_message(message):
+        notifications.append(message.method)
+
+    async def on_question(context, params):
+        return ElicitResult(action="accept", content={"name": "Ada"})
+
+    transport = near.mcp_transport(f"{far.node_id}:{kind}")
+    async with mcp.Client(transport, mode=mode, elicitation_callback=on_question, message_handler=on_message) as client:
+        assert client.protocol_version == ("2026-07-28" if mode == "auto" else "2025-11-25")
+        async with mcp.Client(mcp_example.make_server([]), mode=mode) as direct:
+            assert (await client.list_tools()).tools == (await direct.list_tools()).tools
+        assert await text_of(client, "add", a=1, b=2) == "3"
+        assert (await text_of(client, "who")).startswith(f"{near.node_id if kind == 'a' else None} state")
+        assert (await client.read_resource("note://x")).contents[0].text == "note x"
+        assert (await client.get_prompt("greet", {"name": "Ada"})).messages[0].content.text == "Hello Ada"
+        await client.call_tool("count", progress_callback=on_progress)
+        await until(lambda: progress == [0, 1, 2])
+        call = asyncio.create_task(client.call_tool("wait", progress_callback=on_progress))
+        await until(lambda: len(progress) == 4)
+        call.cancel()
+        while await text_of(client, "history") != "start cancelled":
+            pass
+        if mode == "legacy":
+            assert await text_of(client, "ask") == "Ada"
+            assert "notifications/tools/list_changed" in notifications
+
+
+async def test_calls_need_no_initialize_and_the_lifespan_runs_once(pair, events):
+    near, far, target = pair
+    assert await providers(near, "add", 1) == [target]
+    response = await near.call_capability("add", "tools/call", {"name": "add", "arguments": {"a": 1, "b": 2}})
+    assert response["result"]["structuredContent"] == {"result": 3}
+    response = await near.call_agent(target, "tools/call", {"name": "who"})
+    assert response["result"]["content"][0]["text"].startswith(f"{near.node_id} state")
+    assert (await near.call_agent(target, "ping"))["result"] == {}
+    assert (await near.call_agent(target, "no/such"))["error"]["code"] == -32601
+    assert (await near.call_agent(target, "tools/call", {}))["error"]["code"] == -32602
+    async with mcp.Client(far.mcp_transport("a")) as client:
+        assert await text_of(client, "history") == "start"
+    await far.stop()
+    assert events == ["start", "end"]
+
+
+async def test_a_tool_that_is_added_becomes_a_capability(start_node, monkeypatch):
+    monkeypatch.setattr("peercore.agents.mcp_sdk._TOOLS_POLL_S", 0.01)
+    near = await start_node(await start_node(agents={"a": (server := MCPServer("a"))}))
+    server.add_tool(lambda: 1, "late")
+    await providers(near, "late", 1)
+
+
+async def test_a_lifespan_that_fails_refuses_calls(start_node):
+    @asynccontextmanager
+    async def lifespan(_):
+        raise OSError("no database")
+        yield
+
+    node = await start_node(agents={"a": MCPServer("a", lifespan=lifespan)})
+    assert "no database" in (await node.call_agent("a", "tools/list"))["error"]["message"]
+
+
+async def test_a_message_above_the_limit_fails_only_its_request(pair):
+    near, _, target = pair
+    async with mcp.Client(near.mcp_transport(target)) as client:
+        for text, times in (("x", 17 << 20), ("x" * (17 << 20), 0)):
+            with pytest.raises(MCPError, match="16 MiB"):
+                await text_of(client, "repeat", text=text, times=times)
+        assert len(await text_of(client, "repeat", text="x", times=1 << 20)) == 1 << 20
+
+
+async def test_a_session_ends_with_its_agent(pair):
+    near, far, target = pair
+    async with mcp.Client(near.mcp_transport(target)) as client:
+        call = asyncio.create_task(client.call_tool("wait"))
+        far.unregister_agent("a")
+        with pytest.raises(MCPError):
+            await call
+    with pytest.raises(MCPError, match="no agent 'a'"):
+        await mcp.Client(near.mcp_transport(target)).__aenter__()
