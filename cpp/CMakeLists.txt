@@ -59,8 +59,11 @@ add_component(wire)
 target_link_libraries(peercore_wire PUBLIC peercore_base
                       PRIVATE peercore_crypto ZLIB::ZLIB ${zstd_library} wslay peercore_flags)
 
+add_component(bandwidth)
+target_link_libraries(peercore_bandwidth PUBLIC peercore_base PRIVATE peercore_flags)
+
 add_component(link)
-target_link_libraries(peercore_link PUBLIC peercore_base peercore_crypto PRIVATE ${zstd_library} peercore_flags)
+target_link_libraries(peercore_link PUBLIC peercore_bandwidth peercore_crypto PRIVATE ${zstd_library} peercore_flags)
 
 add_component(onion)
 target_link_libraries(peercore_onion PUBLIC peercore_base peercore_crypto PRIVATE peercore_flags)
@@ -86,7 +89,7 @@ target_link_libraries(peercore_node PUBLIC peercore_net peercore_link PRIVATE pe
 target_precompile_headers(
   peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
                         <string_view> <unordered_map> <utility> <vector>)
-foreach(component crypto crdt registry ratelimit queue pool routing storage wire link onion net node)
+foreach(component crypto crdt registry ratelimit queue pool routing storage wire bandwidth link onion net node)
   target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
 endforeach()
 

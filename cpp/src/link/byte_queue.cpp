@@ -179,15 +179,20 @@ void ByteQueue::drop_all() noexcept {
   read_ = size_ = unread_ = 0;
 }
 
+void ByteQueue::skip(std::size_t size) noexcept {
+  unread_ -= size;
+  while (size > 0) {
+    const std::size_t part = std::min(size, contiguous());
+    read_ += part;
+    size -= part;
+  }
+}
+
 void ByteQueue::rewind(std::size_t skip) noexcept {
-  unread_ = size_ - skip;
+  unread_ = size_;
   reading_ = first_;
   read_ = dropped_;
-  while (skip > 0) {
-    const std::size_t part = std::min(skip, readable()->filled - read_);
-    read_ += part;
-    skip -= part;
-  }
+  this->skip(skip);
 }
 
 }  // namespace peercore::link

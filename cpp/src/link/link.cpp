@@ -8,8 +8,6 @@
 namespace peercore::link {
 namespace {
 
-constexpr std::uint8_t kLaneBits = 0x03;
-static_assert(kLanes == kLaneBits + 1);
 constexpr std::uint8_t kLastIgnorable = 0xBF;
 constexpr std::size_t kLongRecord = kMaxPlaintext / 2;
 // The frame kind and a two-byte size (128 bytes to 16 KB).
@@ -21,17 +19,14 @@ Reason reason_of(std::uint8_t sent) noexcept {
   return sent <= static_cast<std::uint8_t>(Reason::internal_error) ? static_cast<Reason>(sent) : Reason::leaving;
 }
 
-// A kind, and a size below 16 KB.
-constexpr std::ptrdiff_t kDataHead = 1 + 3;
-// Reserved at the end of a record for the leaving, drained, end and rekey frames.
-constexpr std::size_t kTrailerBytes = 8;
-// The first lane of each record, in weighted round robin: urgent before small before large, and none starves.
-constexpr std::array<std::size_t, 8> kFirstLane{3, 0, 3, 1, 3, 0, 3, 2};
+// Reserved at the end of a record for the ping, leaving, drained, end and rekey frames.
+constexpr std::size_t kTrailerBytes = 1 + kMaxVarint + 8;
+using Microseconds = std::chrono::duration<double, std::micro>;
 // How often a failed memory reservation is retried.
 constexpr Seconds kMemoryRetry{0.02};
 
-char* put_kind(char* at, FrameKind kind, std::size_t lane = 0) noexcept {
-  *at++ = static_cast<char>(static_cast<std::size_t>(kind) + lane);
+char* put_kind(char* at, FrameKind kind) noexcept {
+  *at++ = static_cast<char>(kind);
   return at;
 }
 
@@ -64,6 +59,8 @@ Link::Link(Context& context, Observer& observer, Options options, Seconds now)
           crypto::LinkHandshake::Options{options.role, std::move(options.peer_id), std::nullopt})),
       writer_(context.buffers_),
       liveness_(context.settings().keep_alive, context.settings().answer_within, now),
+      shaper_(context, [this] { observer_.on_turn(*this); }),
+      began_at_(now),
       open_by_(now + context.settings().handshake_timeout),
       used_at_(now),
       keyed_at_(now) {
@@ -176,7 +173,7 @@ Seconds Link::next_time() const noexcept {
   }
   // While output is blocked, producing more is pointless.
   if (writer_.unsent().empty()) {
-    next = std::min({next, report_by_.value_or(next), memory_at_.value_or(next)});
+    next = std::min({next, report_by_.value_or(next), memory_at_.value_or(next), shaper_.next_time()});
   }
   return next;
 }
@@ -211,6 +208,9 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
   context_.counters_.validated += liveness_.is_probing() ? 1U : 0U;
   liveness_.on_received(now);
   context_.counters_.bytes_received += bytes.size();
+  if (session_ != nullptr) {
+    session_->traffic_.received += bytes.size();
+  }
   if (state_ == State::handshake) {
     continue_handshake(bytes);
   }
@@ -257,6 +257,7 @@ void Link::continue_handshake(std::string_view& bytes) {
 // latest hello carries the session.
 void Link::on_peer_known() {
   state_ = State::hello;
+  lanes_ = (peer_->features & kBandwidthFeature) != 0 ? kLanes : kBasicLanes;
   leads_ = context_.identity_.public_key() < peer_->public_key;
   session_ = observer_.on_peer(*this, *peer_);
   if (session_ == nullptr) {
@@ -280,7 +281,7 @@ void Link::carry(Session& session) {
 
 Violation Link::open_record(std::string_view sealed, Seconds now) {
   if (sealed.size() >= kLongRecord && state_ == State::open) {
-    for (std::size_t lane = 0; lane < kLanes; ++lane) {
+    for (std::size_t lane = 0; lane < session_->used_lanes(); ++lane) {
       if (const std::span<char> room = session_->incoming_[lane].room(); room.size() >= sealed.size()) {
         return open_in_place(sealed, lane, room.data(), now);
       }
@@ -300,7 +301,7 @@ Violation Link::open_in_place(std::string_view sealed, std::size_t lane, char* p
   }
   const std::string_view rest(place, size.value() - kLongFrameHead);
   Reader head({opened, kLongFrameHead});
-  if (head.byte() == number(FrameKind::data) + lane && head.varint() == rest.size() && !head.failed()) {
+  if (head.byte() == first_byte(FrameKind::data, lane) && head.varint() == rest.size() && !head.failed()) {
     ++context_.counters_.records_received;
     return on_data(lane, rest, now);
   }
@@ -326,8 +327,8 @@ Violation Link::on_record(std::string_view plaintext, Seconds now) {
 }
 
 Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
-  const std::size_t lane = kind & kLaneBits;
-  switch (static_cast<FrameKind>(kind >= number(FrameKind::data) ? kind & ~unsigned{kLaneBits} : kind)) {
+  const auto [basic_kind, lane] = read_first_byte(kind, lanes_);
+  switch (basic_kind) {
     case FrameKind::awaited:
       report_now_ = true;
       [[fallthrough]];
@@ -343,10 +344,11 @@ Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
     }
     case FrameKind::ping:
       pong_ = reader.varint();
+      pinged_at_ = now;
       due_.pong = true;
       return Violation::none;
     case FrameKind::pong:
-      liveness_.on_pong(reader.varint(), now);
+      on_pong(reader.varint(), std::nullopt, now);
       return Violation::none;
     case FrameKind::rekey:
       return reader.empty() && peer_->receive.rekey() ? Violation::none : Violation::rekey_misplaced;
@@ -366,15 +368,56 @@ Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
       return Violation::none;
     default:
       if (kind < number(FrameKind::ignorable) || kind > kLastIgnorable) {
-        return Violation::frame_unknown;
+        return lanes_ == kLanes ? on_new_frame(kind, reader, now) : Violation::frame_unknown;
       }
       static_cast<void>(reader.take(reader.varint()));
       return Violation::none;
   }
 }
 
+// The frames of `kBandwidthFeature`.
+Violation Link::on_new_frame(std::uint8_t kind, Reader& reader, Seconds now) {
+  if (kind == number(FrameKind::timed_pong)) {
+    const std::uint64_t ping = reader.varint();
+    on_pong(ping, Microseconds{static_cast<double>(reader.varint())}, now);
+    return Violation::none;
+  }
+  const bool packed = kind >= number(FrameKind::packed) && kind < number(FrameKind::timed_pong);
+  return packed ? on_packed(static_cast<Packing>(kind - number(FrameKind::packed)), reader, now) : Violation::frame_unknown;
+}
+
+Violation Link::on_packed(Packing packing, Reader& reader, Seconds now) {
+  const auto [kind, lane] = read_first_byte(reader.byte(), lanes_);
+  const std::string_view packed = reader.take(reader.varint());
+  if (reader.failed()) {
+    return Violation::frame_cut;
+  }
+  if (kind != FrameKind::data && kind != FrameKind::awaited) {
+    return Violation::frame_unknown;
+  }
+  if (packing == Packing::fresh) {
+    message_history_.clear();
+  }
+  const std::string_view bytes =
+      context_.codec_.unpack_frame(packed, packing == Packing::shared ? shared_history_ : message_history_);
+  if (bytes.empty()) {
+    return Violation::payload_broken;
+  }
+  report_now_ = report_now_ || kind == FrameKind::awaited;
+  const Violation violation = on_data(lane, bytes, now);
+  unpacked_ += bytes.size();
+  context_.unpacked_ += bytes.size();
+  return violation;
+}
+
+void Link::on_pong(std::uint64_t number, std::optional<Seconds> arrived_at, Seconds now) noexcept {
+  liveness_.on_pong(number, now);
+  shaper_.path().on_response(number, arrived_at, now);
+}
+
 Violation Link::on_hello(std::string_view bytes, Seconds now) {
   Hello hello;
+  hello.lane_count = lanes_;
   if (state_ != State::hello) {
     return Violation::frame_early;
   }
@@ -388,6 +431,7 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
     carry(*session_);
     session_->turn_ = hello.turn;
   }
+  session_->set_peer_lanes(lanes_);
   std::array<std::uint64_t, kLanes> before;
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     before[lane] = session_->outgoing_[lane].acknowledged();
@@ -412,10 +456,12 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
       observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
     }
   }
+  tell_moved();
   return Violation::none;
 }
 
 Violation Link::on_data(std::size_t lane, std::string_view bytes, Seconds now) {
+  session_->uses_all_lanes_ = session_->uses_all_lanes_ || lane >= kBasicLanes;
   std::string& later = deferred_[lane];
   if (const Violation violation = session_->incoming_[lane].check_credit(later.size() + bytes.size());
       violation != Violation::none) {
@@ -448,7 +494,7 @@ Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds 
   }
   used_at_ = now;
   ReceivedMessage received;
-  received.message.urgent = static_cast<Lane>(lane) == Lane::urgent;
+  received.message.priority = priority_of(static_cast<Lane>(lane));
   while (!bytes.empty()) {
     if (context_.unpacked_ >= PayloadCodec::kMaxUnpacked) {
       deferred_[lane] = bytes;
@@ -493,8 +539,19 @@ Violation Link::on_report(std::size_t lane, Reader& reader) {
   }
   if (taken > 0) {
     observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
+    tell_moved();
   }
   return Violation::none;
+}
+
+// The owner knows moved messages by their first lanes.
+void Link::tell_moved() {
+  for (std::size_t index = 0; session_ != nullptr && index < session_->moved_.size(); ++index) {
+    observer_.on_acknowledged(*this, session_->acknowledged(session_->moved_[index].lane));
+  }
+  if (session_ != nullptr) {
+    session_->forget_moved();
+  }
 }
 
 void Link::on_end(Reason reason) {
@@ -510,6 +567,7 @@ void Link::on_end(Reason reason) {
 std::string_view Link::output(Seconds now) {
   context_.unpacked_ -= std::exchange(unpacked_, 0);
   if (peer_ && writer_.unsent().empty()) {
+    settle();  // the last waiting message may have been cancelled
     while (write_record(now)) {
     }
   }
@@ -549,14 +607,16 @@ bool Link::write_record(Seconds now) {
   if (begin == nullptr) {
     return false;
   }
-  char* at = write_first(begin, now);
+  char* at = write_first(begin);
+  bool data_goes = false;
   if (state_ == State::open) {
-    const auto ready = [](const OutgoingLane& lane) { return lane.ready() > 0; };
-    const bool data_goes = std::any_of(session_->outgoing_.begin(), session_->outgoing_.end(), ready);
-    at = write_reports(at, data_goes || at != begin, now);
+    data_goes = shaper_.begin_record(*session_, now);
+    at = write_reports(at, data_goes || at != begin || liveness_.ping_due(), now);
     if (data_goes) {
-      at = write_data(at, begin + kMaxPlaintext - kTrailerBytes, now);
+      at = shaper_.write(*session_, writer_, {begin, at, begin + kMaxPlaintext - kTrailerBytes}, now);
+      used_at_ = now;
     }
+    at = write_ping(at, now);
   }
   at = write_last(at);
   if (at == begin) {
@@ -580,6 +640,9 @@ bool Link::write_record(Seconds now) {
     due_.end = false;
     return false;
   }
+  if (session_ != nullptr) {
+    shaper_.end_record(*session_, size, data_goes, now);
+  }
   ++keyed_records_;
   keyed_bytes_ += size;
   ++context_.counters_.records_sent;
@@ -593,34 +656,43 @@ bool Link::rekey_due(Seconds now) const noexcept {
          now >= keyed_at_ + settings.rekey_after;
 }
 
-char* Link::write_first(char* at, Seconds now) noexcept {
+char* Link::write_first(char* at) noexcept {
   if (due_.hello) {
     std::array<char, Hello::kMaxBytes> bytes;
-    const auto size = static_cast<std::size_t>(write_hello(session_->make_hello(), bytes.data()) - bytes.data());
+    const auto size = static_cast<std::size_t>(write_hello(session_->make_hello(lanes_), bytes.data()) - bytes.data());
     at = put_varint(put_kind(at, FrameKind::hello), size);
     at = std::copy_n(bytes.data(), size, at);
     due_.hello = false;
   }
-  if (due_.pong) {
-    at = put_varint(put_kind(at, FrameKind::pong), pong_);
-    due_.pong = false;
-  }
-  if (state_ == State::open && liveness_.ping_due()) {
-    at = put_varint(put_kind(at, FrameKind::ping), liveness_.ping(now));
+  if (std::exchange(due_.pong, false)) {
+    at = put_varint(put_kind(at, lanes_ == kLanes ? FrameKind::timed_pong : FrameKind::pong), pong_);
+    if (lanes_ == kLanes) {
+      at = put_varint(at, static_cast<std::uint64_t>(Microseconds(pinged_at_ - began_at_).count()));
+    }
   }
   return at;
+}
+
+// After the data, whose arrival the pong confirms.
+char* Link::write_ping(char* at, Seconds now) {
+  if (!shaper_.take_probe() && !liveness_.ping_due()) {
+    return at;
+  }
+  const std::uint64_t ping = liveness_.ping_due() ? liveness_.ping(now) : liveness_.next_number();
+  shaper_.path().on_probe(ping, now);
+  return put_varint(put_kind(at, FrameKind::ping), ping);
 }
 
 // Acknowledgements are delayed briefly, to ride along with other frames.
 char* Link::write_reports(char* at, bool others_go, Seconds now) {
   const bool all = others_go || report_now_ || (report_by_ && now >= *report_by_);
   memory_at_.reset();
-  for (std::size_t lane = 0; lane < kLanes; ++lane) {
+  for (std::size_t lane = 0; lane < session_->used_lanes(); ++lane) {
     IncomingLane& incoming = session_->incoming_[lane];
     if (incoming.is_urgent() || (all && incoming.has_unreported())) {
       const IncomingLane::Report report = incoming.report();
-      at = put_varint(put_kind(at, FrameKind::report, lane), report.taken);
-      at = put_varint(at, report.allowed);
+      *at++ = static_cast<char>(first_byte(FrameKind::report, lane));
+      at = put_varint(put_varint(at, report.taken), report.allowed);
     }
     if (incoming.waits_for_memory()) {
       memory_at_ = now + kMemoryRetry;
@@ -629,28 +701,6 @@ char* Link::write_reports(char* at, bool others_go, Seconds now) {
   if (all) {
     report_now_ = false;
     report_by_.reset();
-  }
-  return at;
-}
-
-char* Link::write_data(char* at, const char* end, Seconds now) noexcept {
-  const std::size_t first = kFirstLane[keyed_records_ % kFirstLane.size()];
-  for (std::size_t turn = 0; turn < kLanes; ++turn) {
-    const std::size_t lane = (first + turn) % kLanes;
-    OutgoingLane& outgoing = session_->outgoing_[lane];
-    if (outgoing.ready() == 0 || end - at <= kDataHead) {
-      continue;
-    }
-    const std::size_t size = outgoing.portion(static_cast<std::size_t>(end - at - kDataHead));
-    char* const kind = at;
-    at = put_varint(at + 1, size);
-    const OutgoingLane::Taken taken = outgoing.take(at, size);
-    if (taken.bytes.data() != at) {
-      writer_.borrow(at, taken.bytes);
-    }
-    put_kind(kind, taken.awaited ? FrameKind::awaited : FrameKind::data, lane);
-    at += size;
-    used_at_ = now;
   }
   return at;
 }

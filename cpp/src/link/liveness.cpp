@@ -18,11 +18,11 @@ void Liveness::on_time(Seconds now) noexcept {
 std::uint64_t Liveness::ping(Seconds now) noexcept {
   ping_due_ = false;
   ping_at_ = now;
-  return ++number_;
+  return timed_ = next_number();
 }
 
 void Liveness::on_pong(std::uint64_t number, Seconds now) noexcept {
-  if (ping_at_ && number == number_) {
+  if (ping_at_ && number >= timed_ && number <= number_) {
     round_trip_ = now - *ping_at_;
     ping_at_.reset();
   }

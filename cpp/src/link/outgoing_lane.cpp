@@ -24,7 +24,7 @@ Tail copy(std::string_view payload) {
 
 }  // namespace
 
-std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
+std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited, Compress compress) {
   const std::string_view payload = head.message().payload;
   const Tail* const tail = head.message().tail;
   const std::size_t size = head.message_bytes();
@@ -48,22 +48,96 @@ std::uint64_t OutgoingLane::push(const MessageHead& head, bool awaited) {
   }
   queue_.mark();
   end_ += size;
+  if (compress != Compress::never) {
+    if (compress == Compress::shared && !compressible_.empty() && compressible_.back().compress == compress &&
+        compressible_.back().end == end_ - size) {
+      compressible_.back().end = end_;
+    } else {
+      compressible_.push_back({compress, end_ - size, end_});
+    }
+  }
   if (awaited) {
     awaited_end_ = end_;
   }
   return end_;
 }
 
-// It cannot be removed, since both sides count the lane's bytes. A sent message is recorded too: the next link may have
-// to resend it.
+bool OutgoingLane::cancel(const Place& place) {
+  const std::uint64_t size = varint_bytes(place.body_bytes) + place.body_bytes;
+  if (place.end - size < furthest_) {
+    return false;
+  }
+  holes_.emplace(place.end - size, size);
+  pass_holes();
+  static_cast<void>(acknowledge(0));  // drops the hole if it is first
+  return true;
+}
+
+// What was sent cannot be removed, since the peer may have counted its bytes. But the next link may have to resend it.
 void OutgoingLane::withdraw(const Place& place) {
-  if (const auto head = place.end > acknowledged() ? withdrawn_head(place.body_bytes) : std::nullopt) {
+  if (place.end <= acknowledged() || cancel(place) || holes_.contains(place.end - place.body_bytes - varint_bytes(place.body_bytes))) {
+    return;
+  }
+  if (const auto head = withdrawn_head(place.body_bytes)) {
     withdrawn_.emplace(place.end - place.body_bytes, *head);
   }
 }
 
+void OutgoingLane::move_to(OutgoingLane& other) {
+  const std::uint64_t offset = other.end_ - acknowledged();  // may wrap around, and back below
+  for (queue_.rewind(0); queue_.unread() > 0;) {
+    other.queue_.append(queue_.read_in_place(queue_.contiguous()));
+  }
+  other.queue_.mark();
+  other.awaited_end_ = other.end_ += queue_.size();
+  for (const auto& [start, size] : holes_) {
+    other.holes_.emplace(start + offset, size);
+  }
+  for (const auto& [start, head] : withdrawn_) {
+    other.withdrawn_.emplace(start + offset, head);
+  }
+  drop_all();
+  furthest_ = end_;
+}
+
+void OutgoingLane::drop_all() noexcept {
+  queue_.drop_all();
+  withdrawn_.clear();
+  holes_.clear();
+  compressible_.clear();
+}
+
+std::uint64_t OutgoingLane::advance(std::uint64_t from, std::uint64_t bytes) const noexcept {
+  std::uint64_t to = from + bytes;
+  for (auto hole = holes_.lower_bound(from); hole != holes_.end() && hole->first <= to; ++hole) {
+    to += hole->second;
+  }
+  return to;
+}
+
+void OutgoingLane::pass_holes() noexcept {
+  if (!holes_.empty()) {
+    const std::uint64_t size = advance(sent(), 0) - sent();
+    queue_.skip(static_cast<std::size_t>(size));
+    allowed_ += size;
+  }
+  furthest_ = std::max(furthest_, sent());
+}
+
+OutgoingLane::Run OutgoingLane::run() const noexcept {
+  const auto next = std::partition_point(compressible_.begin(), compressible_.end(),
+                                         [this](const Run& each) { return each.end <= sent(); });
+  if (next == compressible_.end()) {
+    return {Compress::never, sent(), end_};
+  }
+  return next->start <= sent() ? *next : Run{Compress::never, sent(), next->start};
+}
+
 // If more frames follow anyway, end this one with its block, so that the following ones are encrypted in place.
 std::size_t OutgoingLane::portion(std::size_t max) noexcept {
+  if (const auto hole = holes_.upper_bound(sent()); hole != holes_.end()) {
+    max = std::min<std::size_t>(max, hole->first - sent());
+  }
   if (ready() <= max) {
     return ready();
   }
@@ -84,19 +158,24 @@ OutgoingLane::Taken OutgoingLane::take(char* out, std::size_t size) noexcept {
   if (taken.bytes.empty()) {
     taken.bytes = {out, queue_.read(out, size)};
   }
-  furthest_ = std::max(furthest_, sent());
+  pass_holes();
   taken.awaited = before < awaited_end_ && awaited_end_ <= sent();
   return taken;
 }
 
 Violation OutgoingLane::resume(std::uint64_t taken_by_peer, std::uint64_t at, std::uint64_t window) noexcept {
-  if (taken_by_peer < acknowledged() || at < taken_by_peer || at > furthest_ || window > kMaxPosition) {
+  if (taken_by_peer < first() || at < taken_by_peer || at - first() > queue_.size() || window > kMaxPosition) {
     return Violation::hello_invalid;
   }
-  queue_.rewind(static_cast<std::size_t>(at - acknowledged()));
-  allowed_ = at + window;
+  const std::uint64_t from = advance(acknowledged(), at - first());
+  if (from > advance(furthest_, 0)) {
+    return Violation::hello_invalid;
+  }
+  queue_.rewind(static_cast<std::size_t>(from - acknowledged()));
+  furthest_ = std::max(furthest_, from);
+  allowed_ = from + window;
   last_ = kMaxPosition;
-  return drop_messages(taken_by_peer - acknowledged());
+  return acknowledge(taken_by_peer - first());
 }
 
 // Only whole messages are dropped: a restarted peer could not parse a remainder.
@@ -114,16 +193,21 @@ Violation OutgoingLane::drop_messages(std::uint64_t bytes) noexcept {
     }
     queue_.drop(static_cast<std::size_t>(size));
     bytes -= size;
+    for (; !holes_.empty() && holes_.begin()->first < acknowledged(); holes_.erase(holes_.begin())) {
+      dropped_holes_ += holes_.begin()->second;
+    }
+  }
+  const auto is_done = [this](const Run& each) { return each.end <= acknowledged(); };
+  if (!compressible_.empty() && is_done(compressible_[compressible_.size() / 2])) {
+    std::erase_if(compressible_, is_done);
   }
   withdrawn_.erase(withdrawn_.begin(), withdrawn_.lower_bound(acknowledged()));
   return Violation::none;
 }
 
 Violation OutgoingLane::acknowledge(std::uint64_t bytes) noexcept {
-  if (bytes > queue_.size() - queue_.unread()) {
-    return Violation::acknowledged_unsent;
-  }
-  return drop_messages(bytes);
+  const std::uint64_t to = advance(acknowledged(), std::min(bytes, kMaxPosition));
+  return to > sent() ? Violation::acknowledged_unsent : drop_messages(to - acknowledged());
 }
 
 Violation OutgoingLane::allow(std::uint64_t bytes) noexcept {

@@ -1,5 +1,6 @@
 #include "peercore/link/session.hpp"
 
+#include <algorithm>
 #include <cstring>
 #include <utility>
 
@@ -8,11 +9,28 @@
 namespace peercore::link {
 namespace {
 
-Lane lane_for(std::size_t message_bytes, bool urgent) noexcept {
-  if (message_bytes <= kSmallMessage) {
-    return urgent ? Lane::urgent : Lane::small;
+// Larger messages have enough to refer to in themselves.
+constexpr std::size_t kMaxShared = std::size_t{16} << 10U;
+
+// What stands in for a lane at a peer without it.
+Lane basic_lane(Lane lane) noexcept {
+  if (static_cast<std::size_t>(lane) < kBasicLanes) {
+    return lane;
   }
-  return message_bytes <= kLargeMessage ? Lane::large : Lane::huge;
+  if (lane >= Lane::low_large) {
+    return Lane::huge;
+  }
+  return takes_small_only(lane) ? Lane::small : Lane::large;
+}
+
+bool is_response(const Message& message) noexcept {
+  return message.kind == MessageKind::reply || message.kind == MessageKind::failure;
+}
+
+// Lanes cannot be moved, so they are made in place.
+template <class Make, std::size_t... kIndex>
+auto make_lanes(Make make, std::index_sequence<kIndex...> /*lanes*/) {
+  return std::array<decltype(make(Lane{})), kLanes>{make(static_cast<Lane>(kIndex))...};
 }
 
 }  // namespace
@@ -20,16 +38,17 @@ Lane lane_for(std::size_t message_bytes, bool urgent) noexcept {
 Session::Session(Context& context, const SessionId& id)
     : context_(context),
       id_(id),
-      outgoing_{OutgoingLane(context.blocks_), OutgoingLane(context.blocks_), OutgoingLane(context.blocks_),
-                OutgoingLane(context.blocks_)},
-      incoming_{
-          IncomingLane(Lane::small, context.settings().window_bytes, context.unfinished_),
-          IncomingLane(Lane::large, context.settings().window_bytes, context.unfinished_, context.tail_allocator_),
-          IncomingLane(Lane::huge, context.settings().window_bytes, context.unfinished_, context.tail_allocator_),
-          IncomingLane(Lane::urgent, context.settings().window_bytes, context.unfinished_)} {}
+      outgoing_(make_lanes([&](Lane) { return OutgoingLane(context.blocks_); }, std::make_index_sequence<kLanes>())),
+      incoming_(make_lanes(
+          [&](Lane lane) {
+            return IncomingLane(lane, context.settings().window_bytes, context.unfinished_,
+                                takes_small_only(lane) ? nullptr : context.tail_allocator_);
+          },
+          std::make_index_sequence<kLanes>())) {}
 
 void Session::renew(const SessionId& id) noexcept {
   id_ = id;
+  moved_.clear();
   for (OutgoingLane& lane : outgoing_) {
     lane.restart();
   }
@@ -45,69 +64,145 @@ Result<Place> Session::send(const Message& message, const SendOptions& options) 
     return Error{Errc::link_too_large, "the payload has " + std::to_string(payload_bytes) +
                                            " bytes; the maximum is 64 MB, so send it in parts"};
   }
-  const bool urgent = payload_bytes <= kMaxUrgent && (message.urgent || needs_urgent_lane(message, payload_bytes));
-  if (!can_take(payload_bytes, urgent)) {
+  const Priority priority = needs_urgent_lane(message, payload_bytes) ? Priority::critical : message.priority;
+  if (!can_take(payload_bytes, priority)) {
     return Errc::link_queue_full;
   }
-  const std::size_t compress_from = context_.settings().compress_from;
-  if (compress_from != 0 && payload_bytes >= compress_from && !message.encrypted && message.tail == nullptr) {
+  const Compress compress = compression_of(message);
+  // Without compressed frames, only a whole payload can be compressed.
+  if (peer_lanes_ == kBasicLanes && compress != Compress::never && message.tail == nullptr) [[unlikely]] {
     if (const auto packed = context_.codec_.pack(message.payload)) {
       Message smaller = message;
       smaller.payload = *packed;
-      return enqueue(MessageHead(smaller, payload_bytes), urgent, options);
+      traffic_.saved += static_cast<std::int64_t>(payload_bytes - packed->size());
+      return enqueue(MessageHead(smaller, payload_bytes), priority, options, Compress::never);
     }
   }
-  return enqueue(MessageHead(message, std::nullopt), urgent, options);
+  return enqueue(MessageHead(message, std::nullopt), priority, options, compress);
 }
 
-Result<Place> Session::enqueue(const MessageHead& head, bool urgent, const SendOptions& options) {
-  const Lane lane = options.lane.value_or(lane_for(head.message_bytes(), urgent));
-  if (takes_small_only(lane) && head.message_bytes() > kSmallMessage) {
+Compress Session::compression_of(const Message& message) const noexcept {
+  const Settings& settings = context_.settings();
+  if (!message.compress || settings.compress_from == 0 || (message.request_id & kUncompressedResponse) != 0) {
+    return Compress::never;
+  }
+  if (settings.shared_compression && peer_lanes_ == kLanes && message.payload_bytes() <= kMaxShared) {
+    return Compress::shared;
+  }
+  return message.payload_bytes() >= settings.compress_from ? Compress::alone : Compress::never;
+}
+
+Lane Session::lane_for(std::size_t message_bytes, Priority priority) const noexcept {
+  const LaneRange lanes = lanes_of(priority);
+  const std::size_t size_class = message_bytes <= kSmallMessage ? 0 : message_bytes <= kLargeMessage ? 1 : 2;
+  const std::size_t lane = lanes.first + std::min(size_class, lanes.count - 1);
+  return lane < peer_lanes_ ? static_cast<Lane>(lane) : basic_lane(static_cast<Lane>(lane));
+}
+
+Result<Place> Session::enqueue(const MessageHead& head, Priority priority, const SendOptions& options,
+                               Compress compress) {
+  const Lane lane = options.lane.value_or(lane_for(head.message_bytes(), priority));
+  if (head.message_bytes() > kSmallMessage && takes_small_only(lane)) {
     return Error{Errc::invalid_argument, "the lane for small messages takes 64 KB at most"};
   }
+  const auto index = static_cast<std::size_t>(lane);
+  uses_all_lanes_ = uses_all_lanes_ || index >= kBasicLanes;
   ++context_.counters_.messages_sent;
-  return Place{lane, outgoing_[static_cast<std::size_t>(lane)].push(head, options.awaited), head.body_bytes(), id_};
+  return Place{lane, outgoing_[index].push(head, options.awaited, compress), head.body_bytes(), id_};
+}
+
+void Session::set_peer_lanes(std::size_t count) {
+  peer_lanes_ = count;
+  for (std::size_t index = count; index < kLanes; ++index) {
+    if (OutgoingLane& from = outgoing_[index]; from.waiting() > 0) {
+      const auto lane = static_cast<Lane>(index);
+      OutgoingLane& to = outgoing_[static_cast<std::size_t>(basic_lane(lane))];
+      moved_.push_back({lane, from.acknowledged(), from.end(), to.end() - from.acknowledged()});
+      from.move_to(to);
+    }
+  }
+}
+
+Place Session::locate(Place place) const noexcept {
+  for (const Moved& moved : moved_) {
+    if (moved.lane == place.lane && moved.start < place.end && place.end <= moved.end) {
+      return {basic_lane(place.lane), place.end + moved.offset, place.body_bytes, place.session};
+    }
+  }
+  return place;
+}
+
+void Session::forget_moved() noexcept {
+  std::erase_if(moved_, [this](const Moved& each) { return acknowledged(each.lane).end >= each.end; });
+}
+
+bool Session::cancel(const Place& place) {
+  const Place now = locate(place);
+  return place.session == id_ && outgoing_[static_cast<std::size_t>(now.lane)].cancel(now);
 }
 
 void Session::withdraw(const Place& place) {
   if (place.session == id_) {
-    outgoing_[static_cast<std::size_t>(place.lane)].withdraw(place);
+    const Place now = locate(place);
+    outgoing_[static_cast<std::size_t>(now.lane)].withdraw(now);
   }
 }
 
 bool Session::was_transmitted(const Place& place) const noexcept {
-  const OutgoingLane& lane = outgoing_[static_cast<std::size_t>(place.lane)];
-  return place.session == id_ && place.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
+  const Place now = locate(place);
+  const OutgoingLane& lane = outgoing_[static_cast<std::size_t>(now.lane)];
+  return place.session == id_ && now.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
 }
 
 // Under backpressure the peer may accept only urgent messages until its handlers get this response.
 bool Session::needs_urgent_lane(const Message& message, std::size_t payload_bytes) const noexcept {
-  const bool is_response = message.kind == MessageKind::reply || message.kind == MessageKind::failure;
-  return is_response && link_ != nullptr && !outgoing_[static_cast<std::size_t>(Lane::small)].allows(payload_bytes);
+  return is_response(message) && link_ != nullptr && payload_bytes <= kMaxUrgent &&
+         !outgoing_[static_cast<std::size_t>(lane_for(0, message.priority))].allows(payload_bytes);
 }
 
-bool Session::can_take(std::size_t payload_bytes, bool urgent) const noexcept {
-  const std::size_t ahead = outgoing_[static_cast<std::size_t>(Lane::urgent)].waiting();
-  const std::size_t waiting = urgent ? ahead : waiting_bytes() - ahead;
+bool Session::can_take(std::size_t payload_bytes, Priority priority) const noexcept {
+  const LaneRange lanes = lanes_of(peer_lanes_ == kLanes ? priority : priority_of(lane_for(payload_bytes, priority)));
+  std::size_t waiting = 0;
+  for (std::size_t lane = lanes.first; lane < lanes.first + lanes.count; ++lane) {
+    waiting += outgoing_[lane].waiting();
+  }
   return waiting == 0 || waiting + payload_bytes <= context_.settings().max_queue_bytes;
 }
 
 std::size_t Session::waiting_bytes() const noexcept {
-  return outgoing_[0].waiting() + outgoing_[1].waiting() + outgoing_[2].waiting() + outgoing_[3].waiting();
+  std::size_t bytes = 0;
+  for (std::size_t lane = 0; lane < used_lanes(); ++lane) {
+    bytes += outgoing_[lane].waiting();
+  }
+  return bytes;
+}
+
+std::size_t Session::unsent_bytes() const noexcept {
+  std::size_t bytes = 0;
+  for (std::size_t lane = 0; lane < used_lanes(); ++lane) {
+    bytes += outgoing_[lane].unsent();
+  }
+  return bytes;
 }
 
 bool Session::should_coalesce() const noexcept {
   constexpr std::size_t kMinRecordBytes = std::size_t{8} << 10U;
-  const std::size_t unsent =
-      outgoing_[0].unsent() + outgoing_[1].unsent() + outgoing_[2].unsent() + outgoing_[3].unsent();
+  const std::size_t unsent = unsent_bytes();
   return unsent < kMinRecordBytes && waiting_bytes() > unsent;
 }
 
 Place Session::acknowledged(Lane lane) const noexcept {
+  for (const Moved& moved : moved_) {
+    const std::uint64_t basic = outgoing_[static_cast<std::size_t>(basic_lane(lane))].acknowledged();
+    if (moved.lane == lane && basic < moved.end + moved.offset) {
+      return {lane, std::max(basic, moved.start + moved.offset) - moved.offset};
+    }
+  }
   return {lane, outgoing_[static_cast<std::size_t>(lane)].acknowledged()};
 }
 
 void Session::hold(Hold what) noexcept {
+  held_ = what != Hold::none;
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     incoming_[lane].hold(what == Hold::all ||
                          (what == Hold::all_but_urgent && static_cast<Lane>(lane) != Lane::urgent));
@@ -122,14 +217,16 @@ void Session::forget_unfinished() noexcept {
   }
 }
 
-Hello Session::make_hello() noexcept {
+Hello Session::make_hello(std::size_t lanes) noexcept {
+  uses_all_lanes_ = uses_all_lanes_ || held_;  // they get no credit now, so they need a report later
   Hello hello;
+  hello.lane_count = lanes;
   hello.session = id_;
   hello.known = peer_;
   hello.turn = turn_;
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     IncomingLane& incoming = incoming_[lane];
-    hello.lanes[lane] = {outgoing_[lane].acknowledged(), incoming.taken(), incoming.received(), incoming.offer()};
+    hello.lanes[lane] = {outgoing_[lane].first(), incoming.taken(), incoming.received(), incoming.offer()};
   }
   return hello;
 }
@@ -143,8 +240,8 @@ Violation Session::resume(const Hello& hello, bool& restarted) noexcept {
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     const Hello::LaneState& theirs = hello.lanes[lane];
     OutgoingLane& outgoing = outgoing_[lane];
-    const std::uint64_t taken = known ? theirs.taken : outgoing.acknowledged();
-    const std::uint64_t received = known ? theirs.received : taken;
+    const std::uint64_t taken = known && lane < hello.lane_count ? theirs.taken : outgoing.first();
+    const std::uint64_t received = known && lane < hello.lane_count ? theirs.received : taken;
     if (const Violation violation = outgoing.resume(taken, received, theirs.window); violation != Violation::none) {
       return violation;
     }

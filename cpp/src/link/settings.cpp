@@ -19,6 +19,9 @@ Result<void> Settings::validate() const {
   if (window_bytes < kSmallMessage || window_bytes > (std::size_t{1} << 30U)) {
     return invalid("window_bytes must be from 64 KB to 1 GB");
   }
+  if (!(max_bandwidth > 0)) {
+    return invalid("max_bandwidth must be above 0");
+  }
   if (rekey_bytes == 0 || rekey_records == 0) {
     return invalid("rekey_bytes and rekey_records must be at least 1");
   }

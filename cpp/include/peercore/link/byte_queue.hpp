@@ -114,6 +114,8 @@ class ByteQueue {
   std::size_t peek(char* out, std::size_t max) const noexcept;
   /// Takes read bytes off the front.
   void drop(std::size_t size) noexcept;
+  /// Moves the read position forward.
+  void skip(std::size_t size) noexcept;
   /// Moves the read position to `skip` bytes after the front.
   void rewind(std::size_t skip) noexcept;
 

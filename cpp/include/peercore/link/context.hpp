@@ -4,6 +4,7 @@
 #include <cstddef>
 #include <cstdint>
 
+#include "peercore/bandwidth/shared_limit.hpp"
 #include "peercore/crypto/link_identity.hpp"
 #include "peercore/crypto/secret.hpp"
 #include "peercore/link/byte_queue.hpp"
@@ -15,8 +16,9 @@
 
 namespace peercore::link {
 
-/// The handshake's feature bits. Version 1 defines none.
-inline constexpr std::uint32_t kFeatures = 0;
+/// The handshake's feature bit for the lanes of all priorities, compressed frames and timed pongs.
+inline constexpr std::uint32_t kBandwidthFeature = 1;
+inline constexpr std::uint32_t kFeatures = kBandwidthFeature;
 
 /// Totals over a node's links; monotonic.
 struct Counters {
@@ -47,7 +49,9 @@ class Context {
         verifier_(verifier),
         settings_(settings),
         unfinished_(settings.max_unfinished_bytes),
-        tail_allocator_(tail_allocator) {}
+        tail_allocator_(tail_allocator) {
+    limit_.pacer().set_rate(settings.max_bandwidth, Seconds::min());
+  }
   Context(const Context&) = delete;
   Context& operator=(const Context&) = delete;
   ~Context() { crypto::wipe(opened_.data(), opened_.size()); }
@@ -55,6 +59,8 @@ class Context {
   [[nodiscard]] const Settings& settings() const noexcept { return settings_; }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
   [[nodiscard]] BlockPool& blocks() noexcept { return blocks_; }
+  /// `Settings::max_bandwidth`. The owner serves it.
+  [[nodiscard]] bandwidth::SharedLimit& limit() noexcept { return limit_; }
   /// Held for messages and records, pooled memory included.
   [[nodiscard]] std::size_t memory_bytes() const noexcept {
     return blocks_.memory_bytes() + buffers_.memory_bytes() + unfinished_.used();
@@ -63,6 +69,7 @@ class Context {
  private:
   friend class Link;
   friend class Session;
+  friend class Shaper;
 
   const crypto::LinkIdentity& identity_;
   crypto::IdentityVerifier& verifier_;
@@ -71,6 +78,7 @@ class Context {
   BlockPool blocks_;
   OutputBuffers buffers_;
   PayloadCodec codec_;
+  bandwidth::SharedLimit limit_;
   Budget unfinished_;
   std::size_t unpacked_ = 0;  ///< bytes decompressed since each link's last output
   TailAllocator* const tail_allocator_;

@@ -17,6 +17,7 @@
 #include "peercore/link/message.hpp"
 #include "peercore/link/record.hpp"
 #include "peercore/link/session.hpp"
+#include "peercore/link/shaper.hpp"
 #include "peercore/link/varint.hpp"
 #include "peercore/link/violation.hpp"
 
@@ -38,7 +39,7 @@ enum class Reason : std::uint8_t {
 /// The protocol on one connection, without I/O: handshake, encrypted records, frames. After `receive`, `on_time`,
 /// `leave`, `ping`, `Session::send` or `Session::hold`, the owner writes what `output` returns.
 ///
-/// Not thread-safe. An idle link uses about 5 KB. When two nodes dial each other at once, they agree on one link and
+/// Not thread-safe. An idle link uses about 9 KB. When two nodes dial each other at once, they agree on one link and
 /// the other ends with Reason::replaced, without loss.
 class Link {
  public:
@@ -63,6 +64,8 @@ class Link {
     /// The peer is closing the link, or it was replaced (then it has ended). Data in flight still arrives; new messages
     /// wait for the next link.
     virtual void on_leaving(Link& link, Reason reason) = 0;
+    /// From `Context::limit`: `output` may have more now. This one may destroy the link.
+    virtual void on_turn(Link& /*link*/) {}
   };
 
   struct Options {
@@ -121,6 +124,7 @@ class Link {
   void ping(Seconds now) noexcept { liveness_.measure(now); }
   /// From the last pong. A ping is also sent every `Settings::keep_alive`.
   [[nodiscard]] std::optional<Seconds> round_trip() const noexcept { return liveness_.round_trip(); }
+  [[nodiscard]] const Shaper& shaper() const noexcept { return shaper_; }
   [[nodiscard]] Seconds received_at() const noexcept { return liveness_.received_at(); }
   /// When a message was last sent or received.
   [[nodiscard]] Seconds used_at() const noexcept { return used_at_; }
@@ -156,18 +160,22 @@ class Link {
   [[nodiscard]] Violation open_in_place(std::string_view sealed, std::size_t lane, char* place, Seconds now);
   [[nodiscard]] Violation on_record(std::string_view plaintext, Seconds now);
   [[nodiscard]] Violation on_frame(std::uint8_t kind, Reader& reader, Seconds now);
+  [[nodiscard]] Violation on_new_frame(std::uint8_t kind, Reader& reader, Seconds now);
+  [[nodiscard]] Violation on_packed(Packing packing, Reader& reader, Seconds now);
+  void on_pong(std::uint64_t number, std::optional<Seconds> arrived_at, Seconds now) noexcept;
   [[nodiscard]] Violation on_hello(std::string_view bytes, Seconds now);
   [[nodiscard]] Violation on_data(std::size_t lane, std::string_view bytes, Seconds now);
   [[nodiscard]] Violation take_messages(std::size_t lane, std::string_view bytes, Seconds now);
   [[nodiscard]] Violation catch_up(Seconds now);
   [[nodiscard]] Violation on_report(std::size_t lane, Reader& reader);
+  void tell_moved();
   void on_end(Reason reason);
 
   // Output
   [[nodiscard]] bool write_record(Seconds now);
-  [[nodiscard]] char* write_first(char* at, Seconds now) noexcept;
+  [[nodiscard]] char* write_first(char* at) noexcept;
   [[nodiscard]] char* write_reports(char* at, bool others_go, Seconds now);
-  [[nodiscard]] char* write_data(char* at, const char* end, Seconds now) noexcept;
+  [[nodiscard]] char* write_ping(char* at, Seconds now);
   [[nodiscard]] char* write_last(char* at) noexcept;
   [[nodiscard]] bool rekey_due(Seconds now) const noexcept;
 
@@ -179,6 +187,10 @@ class Link {
   RecordWriter writer_;
   RecordReader reader_;
   Liveness liveness_;
+  Shaper shaper_;
+  std::size_t lanes_ = kBasicLanes;  ///< that both sides have
+  std::string message_history_;      ///< of received `Packing::fresh` and `continued` frames
+  std::string shared_history_;
 
   State state_ = State::handshake;
   Reason reason_ = Reason::lost;
@@ -193,6 +205,7 @@ class Link {
   std::array<std::string, kLanes> deferred_;
   std::optional<Error> error_;
 
+  Seconds began_at_;
   Seconds open_by_;
   Seconds leave_by_{0};
   std::optional<Seconds> report_by_;
@@ -200,6 +213,7 @@ class Link {
   Seconds used_at_;
 
   std::uint64_t pong_ = 0;  ///< the number of the last ping
+  Seconds pinged_at_{0};    ///< when that arrived
   // Since the last rekey of the sending direction.
   Seconds keyed_at_;
   std::uint64_t keyed_records_ = 0;

@@ -38,7 +38,9 @@ class Liveness {
   [[nodiscard]] bool ping_due() const noexcept { return ping_due_; }
   /// Call when the ping is written; returns its number.
   [[nodiscard]] std::uint64_t ping(Seconds now) noexcept;
-  /// Only the latest ping's pong counts.
+  /// The number for a ping that is not timed here.
+  [[nodiscard]] std::uint64_t next_number() noexcept { return ++number_; }
+  /// Only a pong from the latest `ping` on counts.
   void on_pong(std::uint64_t number, Seconds now) noexcept;
 
   [[nodiscard]] std::optional<Seconds> round_trip() const noexcept { return round_trip_; }
@@ -52,6 +54,7 @@ class Liveness {
   std::optional<Seconds> probed_at_;  ///< reset by any received data
   bool ping_due_ = false;
   std::uint64_t number_ = 0;
+  std::uint64_t timed_ = 0;  ///< the number of the latest `ping`
   std::optional<Seconds> ping_at_;
   std::optional<Seconds> round_trip_;
 };

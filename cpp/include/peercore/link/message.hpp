@@ -6,7 +6,11 @@
 #include <memory>
 #include <string_view>
 
+#include "peercore/bandwidth/priority.hpp"
+
 namespace peercore::link {
+
+using bandwidth::Priority;
 
 enum class MessageKind : std::uint8_t {
   one_way = 0,
@@ -27,10 +31,9 @@ struct Message {
   std::uint64_t request_id = 0;  ///< chosen by the requester; not sent with a `one_way`
   std::string_view type;         ///< at most `kMaxTypeBytes`
   std::string_view payload;
-  /// Overtakes other messages. Ignored above `kMaxUrgent` bytes of payload.
-  bool urgent = false;
-  /// The payload is already encrypted, so compression is skipped.
-  bool encrypted = false;
+  Priority priority = Priority::normal;
+  /// False for a secret, or for what is encrypted already. Not set in a received message.
+  bool compress = true;
   /// An uncompressed continuation of `payload`. A received message has one only with a `TailAllocator`.
   const Tail* tail = nullptr;
 
@@ -39,21 +42,49 @@ struct Message {
   }
 };
 
+/// A request with this bit in its id gets an uncompressed response.
+inline constexpr std::uint64_t kUncompressedResponse = std::uint64_t{1} << 62U;
+
 inline constexpr std::size_t kMaxTypeBytes = 255;
 /// The same on every node, so that a message queued before the handshake is always accepted.
 inline constexpr std::size_t kMaxPayloadBytes = std::size_t{64} << 20U;
 
-/// Messages are assigned to lanes by size, and each lane is ordered, so a large message never blocks a small or urgent
-/// one. For a total order, await acknowledgements or choose the lane (SendOptions).
+/// Messages are assigned to lanes by priority and size, and each lane is ordered, so a large message never blocks a
+/// small or more urgent one. For a total order, await acknowledgements or choose the lane (SendOptions).
 enum class Lane : std::uint8_t {
-  small = 0,   ///< up to `kSmallMessage` bytes
-  large = 1,   ///< up to `kLargeMessage`
-  huge = 2,    ///< beyond
-  urgent = 3,  ///< up to `kSmallMessage` bytes
+  small = 0,   ///< normal, up to `kSmallMessage` bytes
+  large = 1,   ///< normal, up to `kLargeMessage`
+  huge = 2,    ///< normal, beyond
+  urgent = 3,  ///< critical, up to `kSmallMessage` bytes
+  // Only with `kBandwidthFeature`.
+  urgent_large,
+  high,
+  high_large,
+  low,
+  low_large,
+  background,
+  background_large,
 };
-inline constexpr std::size_t kLanes = 4;
+inline constexpr std::size_t kLanes = 11;
+inline constexpr std::size_t kBasicLanes = 4;
+
+/// The lanes of a priority are neighbours, and the first is for small messages.
+struct LaneRange {
+  std::size_t first;
+  std::size_t count;
+};
+[[nodiscard]] constexpr LaneRange lanes_of(Priority priority) noexcept {
+  constexpr std::array<LaneRange, bandwidth::kPriorities> kRanges{{{3, 2}, {5, 2}, {0, 3}, {7, 2}, {9, 2}}};
+  return kRanges[static_cast<std::size_t>(priority)];
+}
+[[nodiscard]] constexpr Priority priority_of(Lane lane) noexcept {
+  using enum Priority;
+  constexpr std::array<Priority, kLanes> kOfLane{normal, normal, normal, critical,   critical,  high,
+                                                 high,   low,    low,    background, background};
+  return kOfLane[static_cast<std::size_t>(lane)];
+}
 [[nodiscard]] constexpr bool takes_small_only(Lane lane) noexcept {
-  return lane == Lane::small || lane == Lane::urgent;
+  return lanes_of(priority_of(lane)).first == static_cast<std::size_t>(lane);
 }
 
 /// Sizes on the wire, header included.

@@ -5,7 +5,9 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <vector>
 
+#include "peercore/bandwidth/pacer.hpp"
 #include "peercore/base/result.hpp"
 #include "peercore/link/context.hpp"
 #include "peercore/link/frame.hpp"
@@ -20,7 +22,7 @@ class Link;
 struct SendOptions {
   /// Asks for an immediate acknowledgement. Not needed for requests, whose response carries it.
   bool awaited = false;
-  /// Overrides the choice by size. `Lane::small` and `Lane::urgent` take small messages only.
+  /// Overrides the choice by size. Some lanes take small messages only.
   std::optional<Lane> lane = std::nullopt;
 };
 
@@ -29,6 +31,13 @@ enum class Hold : std::uint8_t {
   none,
   all_but_urgent,
   all,
+};
+
+/// Bytes on the wire, over all links with one peer.
+struct Traffic {
+  std::uint64_t sent = 0;
+  std::uint64_t received = 0;
+  std::int64_t saved = 0;  ///< in sending, by compression
 };
 
 /// The state shared with one peer across connections: unacknowledged messages, and the receive positions.
@@ -52,24 +61,31 @@ class Session {
   /// Queues a copy. Errc::link_queue_full: retry after an acknowledgement. Errc::link_too_large: above
   /// `kMaxPayloadBytes`. Errc::invalid_argument: the type is too long, or the message is too large for the lane.
   [[nodiscard]] Result<Place> send(const Message& message, const SendOptions& options = {});
-  /// Cancels a queued message, unless its start has reached the peer or is in flight on a link that survives. It
-  /// occupies the queue until it is acknowledged.
+  /// Removes a message if none of its bytes has been sent, and returns whether it did. Its memory is free once the
+  /// earlier messages of its lane are acknowledged.
+  bool cancel(const Place& place);
+  /// As `cancel`. Otherwise the message is void if it has to be resent from its start.
   void withdraw(const Place& place);
   /// Whether the message is acknowledged, or fully written to the current link.
   [[nodiscard]] bool was_transmitted(const Place& place) const noexcept;
   /// As `SendOptions::awaited`, for the last message of the lane after it was sent.
   void await_last(Lane lane) noexcept { outgoing_[static_cast<std::size_t>(lane)].await_all(); }
-  /// Whether `send` would accept this size now. `Lane::urgent` has its own limit.
-  [[nodiscard]] bool can_take(std::size_t payload_bytes, bool urgent = false) const noexcept;
+  /// Whether `send` would accept this size now. Each priority has its own limit.
+  [[nodiscard]] bool can_take(std::size_t payload_bytes, Priority priority = Priority::normal) const noexcept;
 
   /// Unsent and unacknowledged bytes.
   [[nodiscard]] std::size_t waiting_bytes() const noexcept;
+  [[nodiscard]] std::size_t unsent_bytes() const noexcept;
   /// Nagle's rule: little is unsent, and earlier data is unacknowledged.
   [[nodiscard]] bool should_coalesce() const noexcept;
   [[nodiscard]] Place acknowledged(Lane lane) const noexcept;
 
   /// The link that carries the session now, if any.
   [[nodiscard]] Link* link() const noexcept { return link_; }
+
+  /// Limits what is sent to this peer.
+  [[nodiscard]] bandwidth::Pacer& pacer() noexcept { return pacer_; }
+  [[nodiscard]] const Traffic& traffic() const noexcept { return traffic_; }
 
   /// On a held lane the peer may still send `Settings::window_bytes`, and finish its current large message.
   void hold(Hold what) noexcept;
@@ -79,9 +95,25 @@ class Session {
 
  private:
   friend class Link;
+  friend class Shaper;
+
+  /// Messages that were queued in a lane which the peer turned out not to have. Their places stay valid.
+  struct Moved {
+    Lane lane;
+    std::uint64_t start;
+    std::uint64_t end;
+    std::uint64_t offset;  ///< to their positions in the basic lane
+  };
+
+  /// Sets how many lanes the peer has, and empties the others into the basic ones.
+  void set_peer_lanes(std::size_t count);
+  /// The lanes that may have work. Most sessions use only the basic ones.
+  [[nodiscard]] std::size_t used_lanes() const noexcept { return uses_all_lanes_ ? peer_lanes_ : kBasicLanes; }
+  [[nodiscard]] Place locate(Place place) const noexcept;
+  void forget_moved() noexcept;
 
   /// The first frame over a new link.
-  [[nodiscard]] Hello make_hello() noexcept;
+  [[nodiscard]] Hello make_hello(std::size_t lanes) noexcept;
   /// Whether this is the leader's latest hello so far.
   [[nodiscard]] bool is_newer(const Hello& hello) const noexcept;
   /// Resumes at the positions in the hello. `restarted` as in `Link::Observer::on_open`.
@@ -89,16 +121,23 @@ class Session {
   /// Detaches from the link.
   void pause() noexcept;
 
-  [[nodiscard]] Result<Place> enqueue(const MessageHead& head, bool urgent, const SendOptions& options);
+  [[nodiscard]] Result<Place> enqueue(const MessageHead& head, Priority priority, const SendOptions& options,
+                                      Compress compress);
+  [[nodiscard]] Compress compression_of(const Message& message) const noexcept;
+  [[nodiscard]] Lane lane_for(std::size_t message_bytes, Priority priority) const noexcept;
   [[nodiscard]] bool needs_urgent_lane(const Message& message, std::size_t payload_bytes) const noexcept;
-  [[nodiscard]] OutgoingLane& outgoing(std::size_t lane) noexcept { return outgoing_[lane]; }
-  [[nodiscard]] IncomingLane& incoming(std::size_t lane) noexcept { return incoming_[lane]; }
 
   Context& context_;
   SessionId id_;
   SessionId peer_{};  ///< the peer's session; zeros: none yet
   std::uint64_t turn_ = 0;
   Link* link_ = nullptr;
+  std::size_t peer_lanes_ = kLanes;  ///< on the last link
+  bool uses_all_lanes_ = false;
+  bool held_ = false;
+  bandwidth::Pacer pacer_;
+  Traffic traffic_;
+  std::vector<Moved> moved_;  ///< until they are acknowledged
   std::array<OutgoingLane, kLanes> outgoing_;
   std::array<IncomingLane, kLanes> incoming_;
 };

@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 
+#include "peercore/bandwidth/pacer.hpp"
 #include "peercore/base/clock.hpp"
 #include "peercore/base/result.hpp"
 
@@ -10,15 +11,20 @@ namespace peercore::link {
 
 /// The settings of a node's links. The two sides may differ.
 struct Settings {
-  /// The send queue's limit for each session, and again for its urgent messages. An empty queue accepts any message.
+  /// The send queue's limit for each session and priority. An empty queue accepts any message.
   std::size_t max_queue_bytes = std::size_t{64} << 20U;
   /// The limit on partly received large messages, over all peers. Beyond it, senders wait.
   std::size_t max_unfinished_bytes = std::size_t{256} << 20U;
   /// The flow-control window of each lane.
   std::size_t window_bytes = std::size_t{1} << 20U;
 
-  /// Payloads from this size on are compressed when that saves an eighth. 0: none.
+  /// Bytes a second, over all links.
+  double max_bandwidth = bandwidth::kUnlimited;
+
+  /// Payloads from this size on are compressed where that pays. 0: none.
   std::size_t compress_from = 512;
+  /// Small messages to one peer are compressed against each other, which lets their lengths betray secrets (CRIME).
+  bool shared_compression = false;
 
   /// The maximum delay of an acknowledgement.
   Seconds acknowledge_within{0.005};
