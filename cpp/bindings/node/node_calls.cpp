@@ -82,7 +82,7 @@ Step request(PyObject* const* arguments, PyObject** result) {
   const NodeCallsObject& self = *as_calls(arguments[0]);
   const std::optional<Seconds> timeout = timeout_of(arguments[4]);
   node::Peer* const peer =
-      timeout && *timeout > Seconds{0} && arguments[5] == nullptr ? direct_peer(arguments) : nullptr;
+      timeout && *timeout > Seconds{0} && arguments[5] == nullptr && arguments[6] == nullptr ? direct_peer(arguments) : nullptr;
   if (!timeout || peer == nullptr) {
     return Step::delegate;
   }
@@ -90,7 +90,7 @@ Step request(PyObject* const* arguments, PyObject** result) {
   NodeHost& host = *self.host;
   std::uint64_t number = 0;
   Ref future = Ref::steal(
-      host.request(*peer, ascii_of(arguments[2]), or_none(arguments[3]), *timeout, host.linger(), false, number));
+      host.request(*peer, ascii_of(arguments[2]), or_none(arguments[3]), *timeout, host.linger(), {}, number));
   if (future) {
     keep(arguments, Ref::steal(PyLong_FromUnsignedLongLong(number)));
     if (kept(arguments) == nullptr) {
@@ -127,7 +127,7 @@ constexpr NativeOperation kRequest{
     .name = "node.request",
     .run = Guarded<request, Step::raised>::call,
     .self_type = calls_type,
-    .parameters = {"peer_id", "message_type", "payload", "timeout", "priority"},
+    .parameters = {"peer_id", "message_type", "payload", "timeout", "priority", "compress"},
     .required = 2,
     .positional = 3,
     .resume = Guarded<finish_request, Step::raised>::call,
@@ -141,7 +141,7 @@ PyObject* respond(PyObject* core, PyObject* const* arguments, Py_ssize_t count) 
   }
   node::Peer* const peer = host->require_peer(ascii_of(request->sender));
   const bool sent =
-      peer != nullptr && host->respond(*peer, request->request, arguments[1], arguments[2] == Py_True, request->urgent);
+      peer != nullptr && host->respond(*peer, request->request, arguments[1], arguments[2] == Py_True, request->priority);
   return sent ? Py_NewRef(Py_None) : nullptr;
 }
 

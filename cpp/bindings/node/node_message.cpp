@@ -46,7 +46,7 @@ PyMemberDef members[] = {
     {"payload", T_OBJECT_EX, offsetof(MessageObject, payload), READONLY, "What was sent, as peercore.cbor reads it."},
     {"id", T_ULONGLONG, offsetof(MessageObject, id), READONLY, "int: no other message in this process has it."},
     {"_request", T_ULONGLONG, offsetof(MessageObject, request), READONLY, "int: the request's number; 0: one-way."},
-    {"_urgent", T_BOOL, offsetof(MessageObject, urgent), READONLY, "bool: whether it was sent as urgent."},
+    {"_priority", T_UBYTE, offsetof(MessageObject, priority), READONLY, "int: 0 is critical, 4 background."},
     {nullptr, 0, 0, 0, nullptr}};
 
 PyObject* always_verified(PyObject* /*self*/, void* /*unused*/) { return Py_NewRef(Py_True); }
@@ -73,7 +73,7 @@ PyType_Spec spec = {
 
 }  // namespace
 
-PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, bool urgent) {
+PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, link::Priority priority) {
   static unsigned long long last_id = 0;  // the GIL
   MessageObject* made = PyObject_GC_New(MessageObject, type_);
   if (made != nullptr) {
@@ -82,7 +82,7 @@ PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, 
     made->payload = payload.release();
     made->id = ++last_id;
     made->request = request;
-    made->urgent = urgent;
+    made->priority = priority;
     if (PyType_IS_GC(Py_TYPE(made->payload))) {  // no cycle leads through a str, bytes or a number
       PyObject_GC_Track(made);
     }

@@ -3,6 +3,7 @@
 #include <cstdint>
 
 #include "base/python_api.hpp"
+#include "peercore/link/message.hpp"
 
 namespace peercore::bindings {
 
@@ -14,11 +15,11 @@ struct MessageObject {
   PyObject* payload;
   unsigned long long id;
   unsigned long long request;  ///< its number at the sender, 0 for a one-way message
-  bool urgent;                 ///< the response is urgent too
+  link::Priority priority;  ///< of the response too
 };
 
 /// Takes over the references; null with a Python error set.
-[[nodiscard]] PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, bool urgent);
+[[nodiscard]] PyObject* new_message(Ref sender, Ref type, Ref payload, std::uint64_t request, link::Priority priority);
 /// Null for any other object.
 [[nodiscard]] const MessageObject* message_of(PyObject* object) noexcept;
 

@@ -215,7 +215,7 @@ class CircuitHook final : public ReceiveHook, private CircuitCarrier::Host {
       return Error{Errc::invalid_argument, "the peer " + to + " is no longer known"};
     }
     link::Message message{link::MessageKind::one_way, 0, kCellType, payload};
-    message.encrypted = true;
+    message.compress = false;
     auto sent = host->node().send(*peer, message);
     if (sent) {
       host->node().hurry(*peer);

@@ -32,12 +32,12 @@ class EncodedPayload {
   }
   [[nodiscard]] std::size_t size() const noexcept { return size_ + tail_.bytes.size(); }
   [[nodiscard]] link::Message message(link::MessageKind kind, std::uint64_t request, std::string_view type,
-                                      bool urgent = false) const noexcept {
-    return {kind, request, type, {room_.data(), size_}, urgent, false, tail_.owner != nullptr ? &tail_ : nullptr};
+                                      link::Priority priority = link::Priority::normal, bool compress = true) const noexcept {
+    return {kind, request, type, {room_.data(), size_}, priority, compress, tail_.owner != nullptr ? &tail_ : nullptr};
   }
 
  private:
-  // Larger bytes objects are sent from where they are. Those that may be compressed are not among them.
+  // Larger bytes objects are sent from where they are. Those that may be compressed whole are not among them.
   static constexpr std::size_t kCopiedBytes = link::PayloadCodec::kMaxUnpacked;
 
   [[nodiscard]] std::size_t write_bytes(PyObject* payload) {

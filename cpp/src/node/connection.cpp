@@ -25,7 +25,9 @@ Connection::~Connection() {
 
 void Connection::flush() {
   if (!awaits_handlers()) {
+    shared_.shaping.expire();
     write();
+    shared_.shaping.wake();
   }
   settle();
 }
@@ -48,6 +50,9 @@ void Connection::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
   timer_at_ = Seconds::max();
   if (stream_->has_buffered() || link_.is_behind()) {
     read();
+  }
+  if (now >= assess_at_) {
+    assess_congestion(now);
   }
   if (now >= close_at_) {
     stream_ended_ = true;
@@ -143,11 +148,31 @@ void Connection::settle() {
   }
   if (stream_ended_) {
     if (!awaits_handlers()) {
+      end_congestion();
       shared_.owner.on_closed(*this);
     }
     return;
   }
-  wake_by(next_time());
+  if (assess_at_ == Seconds::max() && link_.open() &&
+      (link_.session()->waiting_bytes() > 0 || peer->congestion.level() != bandwidth::Congestion::none)) {
+    assess_at_ = shared_.scheduler.now() + kAssessInterval;
+  }
+  wake_by(std::min(next_time(), assess_at_));
+}
+
+void Connection::assess_congestion(Seconds now) {
+  assess_at_ = Seconds::max();
+  if (link_.open() && peer->congestion.update(link_.shaper().wait(*link_.session(), now), now)) {
+    shared_.owner.on_congestion(*peer);
+  }
+}
+
+// Unless another link has taken over.
+void Connection::end_congestion() {
+  const bool last = peer != nullptr && (peer->session->link() == nullptr || peer->session->link() == &link_);
+  if (last && std::exchange(peer->congestion, {}).level() != bandwidth::Congestion::none) {
+    shared_.owner.on_congestion(*peer);
+  }
 }
 
 // An early timer does nothing and is rescheduled, which is cheaper than moving it for every message.
@@ -209,7 +234,10 @@ link::Session* Connection::on_peer(link::Link& /*link*/, const crypto::LinkPeer&
   return shared_.owner.on_peer(*this, remote);
 }
 
-void Connection::on_open(link::Link& /*link*/, bool restarted) { shared_.owner.on_open(*this, restarted); }
+void Connection::on_open(link::Link& /*link*/, bool restarted) {
+  shared_.shaping.apply_limit(*peer);
+  shared_.owner.on_open(*this, restarted);
+}
 
 void Connection::on_message(link::Link& /*link*/, const link::Message& message) {
   shared_.owner.on_message(*this, message);

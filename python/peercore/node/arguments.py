@@ -6,13 +6,25 @@ import inspect
 import math
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from peercore.base.options import check_choice
 from peercore.identity import Identity
 
-NORMAL, URGENT = "normal", "urgent"
+PRIORITIES = {"critical": 0, "high": 1, "normal": 2, "low": 3, "background": 4, "urgent": 0}
+"""Numbered as `Priority` in the core."""
+NORMAL = "normal"
 BLOCK, ERROR, SPILL = "block", "error", "spill"
+
+
+class SendOptions(NamedTuple):
+    """How a message is sent."""
+
+    priority: int = PRIORITIES[NORMAL]
+    compress: bool = True
+
+
+DEFAULT_OPTIONS = SendOptions()
 
 
 def check_options(identity: object, queue_policy: str, queue: Any) -> None:
@@ -58,6 +70,14 @@ def read_interval(name: str, value: Any) -> float:
     return seconds
 
 
+def read_rate(name: str, value: Any) -> float:
+    """Return a limit in bytes a second; infinity for None."""
+    rate = math.inf if value is None else read_number(name, value)
+    if rate <= 0 or isinstance(value, bool):
+        raise ValueError(f"{name} must be bytes a second above zero, or None for no limit, not {value!r}")
+    return rate
+
+
 def read_flag(name: str, value: object) -> bool:
     """Raise TypeError for a string, since "false" is true to Python."""
     if isinstance(value, str) and value:
@@ -97,6 +117,8 @@ def check_message_handler(message_type: str, handler: object, together: bool) ->
         raise ValueError('a handler of "*" takes messages one by one: remove together=True')
 
 
-def is_urgent(priority: str) -> bool:
+def read_send_options(priority: str, compress: object) -> SendOptions:
     """Raise ValueError for an unknown priority."""
-    return priority != NORMAL and check_choice("priority", priority, (NORMAL, URGENT)) == URGENT
+    if priority == NORMAL and compress is True:
+        return DEFAULT_OPTIONS
+    return SendOptions(PRIORITIES[check_choice("priority", priority, tuple(PRIORITIES))], read_flag("compress", compress))

@@ -349,7 +349,7 @@ class Handlers:
 
         # One at a time: if all tried whenever there is room, each would be encoded as often as there are others.
         with contextlib.suppress(NodeError):
-            await self._late_queues.retry(core, message.sender, attempt)
+            await self._late_queues.retry(core, message.sender, attempt, priority=message._priority)
 
 
 def _log_fields(message: Any) -> dict[str, str]:

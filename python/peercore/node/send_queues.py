@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
@@ -10,6 +12,8 @@ from typing import Any, TypeVar
 from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import Waiter, WaitQueue
+from peercore.base.waiting import wait_for
+from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import SendQueueFull
 
 logger = get_logger("peercore.node")
@@ -17,16 +21,26 @@ logger = get_logger("peercore.node")
 _Result = TypeVar("_Result")
 
 
-class SendQueues:
-    """The waiters for each peer's send queue, and the posts that go on in the background. Belongs to one event loop.
+def key_of(peer_id: str, priority: int) -> str:
+    """Return the key of a send queue. That of normal messages is the peer id, which the native fast paths look up."""
+    return peer_id if priority == DEFAULT_OPTIONS.priority else f"{peer_id} {priority}"
 
-    Unless `blocking`, a sender that would wait gets SendQueueFull, which names `max_bytes`.
+
+def wait_until(end: float, work: Awaitable[_Result]) -> Awaitable[_Result]:
+    """As `wait_for`, with a time on the monotonic clock; infinity for no limit."""
+    return work if end == math.inf else wait_for(work, max(end - time.monotonic(), 0.0))
+
+
+class SendQueues:
+    """The waiters for the send queue of each peer and priority, and the posts that go on in the background.
+
+    Belongs to one event loop. Unless `blocking`, a sender that would wait gets SendQueueFull, which names `max_bytes`.
     """
 
     def __init__(self, blocking: bool = True, max_bytes: int = 0) -> None:
         self._blocking = blocking
         self._max_bytes = max_bytes
-        self.waiters: dict[str, WaitQueue] = {}  # only peers that have any
+        self.waiters: dict[str, WaitQueue] = {}  # by `key_of`; only queues that have any
         self.posting: Counter[str] = Counter()
         self._tasks: dict[asyncio.Task[bool], str] = {}  # the loop holds tasks only weakly
 
@@ -39,31 +53,41 @@ class SendQueues:
         """Return the error for a full queue."""
         return SendQueueFull(f"the send queue for the peer {peer_id} is full (max_queue_bytes={self._max_bytes})")
 
-    def add(self, peer_id: str) -> Waiter:
+    def add(self, peer_id: str, priority: int = DEFAULT_OPTIONS.priority) -> Waiter:
         """Return a place at the end of the peer's wait queue. Raises SendQueueFull."""
         if not self._blocking:
             raise self.full(peer_id)
-        return self.waiters.setdefault(peer_id, WaitQueue()).add()
+        return self.waiters.setdefault(key_of(peer_id, priority), WaitQueue()).add()
 
-    def remove(self, peer_id: str, waiter: Waiter) -> None:
+    def remove(self, peer_id: str, waiter: Waiter, priority: int = DEFAULT_OPTIONS.priority) -> None:
         """Give up a place, unless that has happened."""
-        if (queue := self.waiters.get(peer_id)) is not None:
+        if (queue := self.waiters.get(key := key_of(peer_id, priority))) is not None:
             queue.remove(waiter)
             if not queue:
-                del self.waiters[peer_id]
+                del self.waiters[key]
 
     async def retry(
-        self, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], waiter: Waiter | None = None
+        self, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], waiter: Waiter | None = None, priority: int = DEFAULT_OPTIONS.priority
     ) -> _Result:
         """Wait to be first, then call `attempt` whenever there is more room, until it returns something."""
-        waiter = waiter or self.add(peer_id)
+        waiter = waiter or self.add(peer_id, priority)
         try:
             await waiter.wait()
             while (result := attempt()) is None:
                 await core.room(peer_id)
             return result
         finally:
-            self.remove(peer_id, waiter)
+            self.remove(peer_id, waiter, priority)
+
+    async def retry_until(
+        self, end: float, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], priority: int
+    ) -> _Result:
+        """As `retry`, but raises TimeoutError at `end`, as in `wait_until`."""
+        waiter = self.add(peer_id, priority)  # now: others may come before the task of `wait_for` runs
+        try:
+            return await wait_until(end, self.retry(core, peer_id, attempt, waiter, priority))
+        finally:
+            self.remove(peer_id, waiter, priority)
 
     def in_background(self, peer_id: str, work: Coroutine[Any, Any, bool]) -> asyncio.Task[bool]:
         """Run a post whose result may be ignored."""
@@ -85,17 +109,19 @@ class Batch:
     """Messages of one type that go to a peer in order, with no other sender's between them."""
 
     def __init__(
-        self, core: _core.Node, queues: SendQueues, peer_id: str, message_type: str, payloads: list[Any]
+        self, core: _core.Node, queues: SendQueues, peer_id: str, message_type: str, payloads: list[Any], options: SendOptions = DEFAULT_OPTIONS
     ) -> None:
         self._core, self._queues = core, queues
         self._peer_id, self._type, self._payloads = peer_id, message_type, payloads
+        self._options = options
         self._next = 0
         self._futures: list[_core.LoopFuture] = []  # one for each lane and attempt
 
     async def send(self) -> bool:
         """Send them, and wait until the peer has them."""
-        if self._payloads and (self._peer_id in self._queues.waiters or not self._attempt()):
-            return await self._finish(self._queues.add(self._peer_id))
+        priority = self._options.priority
+        if self._payloads and (key_of(self._peer_id, priority) in self._queues.waiters or not self._attempt()):
+            return await self._finish(self._queues.add(self._peer_id, priority))
         return await self._finish(None)
 
     def post(self) -> Awaitable[bool]:
@@ -111,7 +137,7 @@ class Batch:
         return task
 
     def _attempt(self) -> bool | None:
-        futures, self._next = self._core.send_many(self._peer_id, self._type, self._payloads, self._next)
+        futures, self._next = self._core.send_many(self._peer_id, self._type, self._payloads, self._next, *self._options)
         for future in futures:
             future.add_done_callback(_log_failure)
         self._futures += futures
@@ -119,7 +145,7 @@ class Batch:
 
     async def _finish(self, waiter: Waiter | None) -> bool:
         if waiter is not None:
-            await self._queues.retry(self._core, self._peer_id, self._attempt, waiter)
+            await self._queues.retry(self._core, self._peer_id, self._attempt, waiter, self._options.priority)
         for future in self._futures:
             await future
         return True

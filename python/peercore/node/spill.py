@@ -1,7 +1,8 @@
 """A node's outbox on disk: messages that a link cannot take now are stored and sent later.
 
 The file's payloads are JSON, which has neither bytes nor numbers as keys. So a payload is stored as
-`{"peercore cbor": its CBOR in base64}`. Older files hold the payload itself.
+`{"peercore cbor": its CBOR in base64}`. One that must not be compressed has `"compress": false` beside that. Older
+files hold the payload itself.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base.waiting import wait_for
+from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
@@ -24,9 +26,10 @@ _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
 _PROBE_INTERVAL_S = 5.0  # between checks whether a peer is back; the queue's back-off grows to five minutes
 _CBOR = "peercore cbor"
-_NORMAL_PRIORITY, _URGENT_PRIORITY = 5, 1
+_COMPRESS = "compress"
+_STORED_PRIORITIES = (1, 3, 5, 7, 9)  # from critical to background
 
-Send = Callable[[str, str, Any], Awaitable[bool]]
+Send = Callable[[str, str, Any, SendOptions], Awaitable[bool]]
 
 
 class Spill:
@@ -40,7 +43,7 @@ class Spill:
         self._queue = queue
         self._send = send
         self._waiting: Counter[str] = Counter()
-        self._last: dict[str, str] = {}  # peer -> id of the message that came last
+        self._last: dict[str, tuple[int, str]] = {}  # peer -> priority and id of the message that will go last
         self._probing: set[str] = set()
         self._may_be_back: Callable[[str], bool] = lambda _: False
         self._worker = DeliveryWorker(
@@ -77,18 +80,20 @@ class Spill:
         """Whether messages to the peer wait here."""
         return self._waiting[peer_id] > 0
 
-    async def keep(self, peer_id: str, message_type: str, payload: Any, urgent: bool = False) -> None:
-        """Store a message; when this returns it is on disk. Urgent ones go before those not claimed yet.
+    async def keep(self, peer_id: str, message_type: str, payload: Any, options: SendOptions = DEFAULT_OPTIONS) -> None:
+        """Store a message; when this returns it is on disk. It goes before unclaimed ones of a lower priority.
 
         Raises MessageTooLarge and SendQueueFull when the queue's limits say so, TypeError or ValueError for a payload
         that cannot be encoded, and sqlite3's errors.
         """
         from peercore.queue.errors import PayloadTooLarge, QueueFull  # and sqlite3, which only this needs
 
-        stored = {_CBOR: base64.b64encode(cbor.encode(payload)).decode()}
+        stored: dict[str, object] = {_CBOR: base64.b64encode(cbor.encode(payload)).decode()}
+        if not options.compress:
+            stored[_COMPRESS] = False
         message_id = str(uuid.uuid4())
-        if not urgent:
-            self._last[peer_id] = message_id
+        if options.priority >= self._last.get(peer_id, (DEFAULT_OPTIONS.priority, ""))[0]:
+            self._last[peer_id] = (options.priority, message_id)
         self._waiting[peer_id] += 1
         try:
             await self._queue.enqueue(
@@ -96,7 +101,7 @@ class Spill:
                 peer_id,
                 message_type,
                 stored,
-                _URGENT_PRIORITY if urgent else _NORMAL_PRIORITY,
+                _STORED_PRIORITIES[options.priority],
                 max_retries=_MAX_ATTEMPTS,
                 message_id=message_id,
             )
@@ -109,11 +114,13 @@ class Spill:
             raise
 
     async def _deliver(self, message: Any) -> bool:
-        payload = message.payload
+        payload, compress = message.payload, True
+        priority = sum(each < message.priority for each in _STORED_PRIORITIES[:-1])
         try:
-            if isinstance(payload, dict) and payload.keys() == {_CBOR}:
+            if isinstance(payload, dict) and payload.keys() - {_COMPRESS} == {_CBOR}:
+                compress = _COMPRESS not in payload
                 payload = cbor.decode(base64.b64decode(payload[_CBOR]))
-            accepted = await self._send(message.recipient_id, message.message_type, payload)
+            accepted = await self._send(message.recipient_id, message.message_type, payload, SendOptions(priority, compress))
         except (TypeError, ValueError) as error:
             raise Undeliverable(f"a message of type {message.message_type!r} cannot be sent: {error}") from error
         if not accepted:  # a temporary refusal raises LinkLost
@@ -137,7 +144,7 @@ class Spill:
     def _ended(self, message: Any) -> None:
         peer_id = message.recipient_id
         self._waiting[peer_id] -= 1
-        # Expired messages are not reported. But once the newest message has ended, so have all before it.
-        if self._waiting[peer_id] <= 0 or self._last.get(peer_id) == message.message_id:
+        # Expired messages are not reported. But once the last message has ended, so have all before it.
+        if self._waiting[peer_id] <= 0 or message.message_id in self._last.get(peer_id, ()):
             del self._waiting[peer_id]
             self._last.pop(peer_id, None)

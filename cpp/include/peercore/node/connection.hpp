@@ -14,6 +14,7 @@
 #include "peercore/net/scheduler.hpp"
 #include "peercore/node/config.hpp"
 #include "peercore/node/counters.hpp"
+#include "peercore/node/shaping.hpp"
 
 namespace peercore::node {
 
@@ -26,7 +27,7 @@ class Connection final : private net::ByteStream::Watcher,
                          private link::Link::Observer {
  public:
   /// The callbacks mirror `link::Link::Observer`.
-  class Owner {
+  class Owner : public Shaping::Owner {
    public:
     virtual link::Session* on_peer(Connection& connection, const crypto::LinkPeer& peer) = 0;
     virtual void on_open(Connection& connection, bool restarted) = 0;
@@ -34,6 +35,8 @@ class Connection final : private net::ByteStream::Watcher,
     virtual void on_acknowledged(Connection& connection, link::Place up_to) = 0;
     /// It takes no new messages, but may need a `flush`.
     virtual void on_leaving(Connection& connection, link::Reason reason) = 0;
+    /// `Peer::congestion` has a new level.
+    virtual void on_congestion(Peer& peer) = 0;
     /// Destroy the connection now. Called once.
     virtual void on_closed(Connection& connection) = 0;
 
@@ -59,6 +62,7 @@ class Connection final : private net::ByteStream::Watcher,
     Owner& owner;
     const Config& config;
     Counters& counters;
+    Shaping shaping{scheduler, context.limit(), owner};
     std::array<char, std::size_t{64} << 10U> received{};
   };
 
@@ -102,6 +106,8 @@ class Connection final : private net::ByteStream::Watcher,
   /// How long the peer gets to read the last frames and close.
   static constexpr Seconds kCloseTimeout{1.0};
   static constexpr Seconds kMaxFlushDelay{200e-6};
+  /// How often congestion is assessed while messages wait.
+  static constexpr Seconds kAssessInterval{0.1};
 
   void on_ready(bool hung_up) override;
   void on_timer(net::Timer timer, std::uint64_t tag) override;
@@ -111,12 +117,15 @@ class Connection final : private net::ByteStream::Watcher,
   void on_message(link::Link& link, const link::Message& message) override;
   void on_acknowledged(link::Link& link, link::Place up_to) override;
   void on_leaving(link::Link& link, link::Reason reason) override;
+  void on_turn(link::Link& /*link*/) override { flush(); }
 
   [[nodiscard]] bool awaits_handlers() const noexcept { return flush_due == Flush::after_handlers; }
   void read();
   void write();
   [[nodiscard]] std::optional<std::size_t> write_in_place();
   void settle();
+  void assess_congestion(Seconds now);
+  void end_congestion();
   void count_use(bool in_use) noexcept;
   /// Whether an acknowledgement or a response is outstanding on either side.
   [[nodiscard]] bool has_work() const noexcept;
@@ -130,6 +139,7 @@ class Connection final : private net::ByteStream::Watcher,
   link::Link link_;
   net::Timer timer_;
   Seconds timer_at_ = Seconds::max();
+  Seconds assess_at_ = Seconds::max();
   Seconds close_at_ = Seconds::max();  ///< once the link has ended
   bool blocked_ = false;               ///< the stream is not writable
   bool stream_ended_ = false;

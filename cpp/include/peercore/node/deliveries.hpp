@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <cstdint>
@@ -18,12 +19,27 @@ class Deliveries {
  public:
   void add(link::Place place, Ticket ticket) { of(place.lane).waiting.push_back({place.end, ticket}); }
 
+  /// Forgets the ticket that was added for this place.
+  void remove(link::Place place) noexcept {
+    std::vector<Item>& waiting = of(place.lane).waiting;
+    const auto found =
+        std::partition_point(waiting.begin(), waiting.end(), [&](const Item& each) { return each.end < place.end; });
+    if (found != waiting.end() && found->end == place.end) {
+      found->ticket = 0;
+    }
+    while (waiting.size() > of(place.lane).first && waiting.back().ticket == 0) {
+      waiting.pop_back();
+    }
+  }
+
   /// Calls `done(ticket)` for each acknowledged message, in sending order. `done` may add more.
   template <class Done>
   void acknowledge(link::Place up_to, Done done) {
     Queue& queue = of(up_to.lane);
     while (queue.first < queue.waiting.size() && queue.waiting[queue.first].end <= up_to.end) {
-      done(queue.waiting[queue.first++].ticket);
+      if (const Ticket ticket = queue.waiting[queue.first++].ticket; ticket != 0) {
+        done(ticket);
+      }
     }
     if (2 * queue.first >= queue.waiting.size()) {
       queue.waiting.erase(queue.waiting.begin(), queue.waiting.begin() + static_cast<std::ptrdiff_t>(queue.first));
@@ -40,13 +56,14 @@ class Deliveries {
         all.push_back(taken.waiting[i].ticket);
       }
     }
+    std::erase(all, 0);
     return all;
   }
 
  private:
   struct Item {
     std::uint64_t end;
-    Ticket ticket;
+    Ticket ticket;  ///< 0: removed
   };
   struct Queue {
     std::vector<Item> waiting;

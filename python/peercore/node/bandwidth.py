@@ -1,0 +1,103 @@
+"""A node's rate limits, and what it tells about its lines."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Literal
+
+from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.node.arguments import read_rate
+from peercore.node.handlers import Handlers
+from peercore.node.send_queues import wait_until
+
+logger = get_logger("peercore.node")
+
+_HTTP_OVERHEAD_BYTES = 600
+"""About what headers and envelope add to a posted payload."""
+_HTTP_STEP_S = 0.01
+
+
+@dataclass(frozen=True)
+class Bandwidth:
+    """The line to one peer, as `Node.bandwidth` found it.
+
+    Attributes
+    ----------
+    rate
+        Bytes a second that the path carries for this node, at most its limits. Only load reveals it: until then it is a
+        guess from single messages, and 0 without any.
+    rtt
+        The smoothed round-trip time in seconds; None without a link, or before its first message.
+    congestion
+        How long a new message would wait behind the others: "light" from 50 ms, "moderate" from 0.5 s, "severe" from
+        2 s. "none" while the line keeps up.
+    bytes_sent, bytes_received
+        On the wire, over all links with the peer.
+    compression_ratio
+        What would have been sent without compression, divided by `bytes_sent`; 1.0 or more.
+    """
+
+    rate: float = 0.0
+    rtt: float | None = None
+    congestion: Literal["none", "light", "moderate", "severe"] = "none"
+    bytes_sent: int = 0
+    bytes_received: int = 0
+    compression_ratio: float = 1.0
+
+
+class Limits:
+    """The limits and congestion callbacks of a node, which outlast its restarts. The core applies them to links."""
+
+    def __init__(self, max_bandwidth: float | None, handlers: Handlers) -> None:
+        self.max_rate = read_rate("max_bandwidth", max_bandwidth)
+        self.callbacks: list[Callable[[str, str], object]] = []
+        self._handlers = handlers
+        self._rates: dict[str, float] = {}
+        self._http_pacers: dict[str, _core.Pacer] = {}
+
+    def serve(self, core: _core.Node) -> None:
+        """Apply all to a node that has just started."""
+        core.on_congestion(self._congestion_changed)
+        for peer_id, rate in self._rates.items():
+            core.set_bandwidth(peer_id, rate)
+
+    def set(self, core: _core.Node | None, peer_id: str, given: float | None) -> None:
+        """As `Node.set_bandwidth`."""
+        rate = self._rates[peer_id] = read_rate("rate", given)
+        self._http_pacers.setdefault(peer_id, _core.Pacer()).set_rate(rate, time.monotonic())
+        if rate == math.inf:
+            del self._rates[peer_id], self._http_pacers[peer_id]
+        if core is not None:
+            core.set_bandwidth(peer_id, rate)
+
+    async def pay_for_post(self, core: _core.Node, peer_id: str, payload: Any, end: float) -> None:
+        """Wait as long as a message over HTTP takes at the limits; in steps, so that the links get their turns.
+
+        Raises TimeoutError at `end`, a time on the monotonic clock.
+        """
+        left = len(_core.json_body(payload)) + _HTTP_OVERHEAD_BYTES if self._rate_to(peer_id) < math.inf else 0
+        while left > 0:
+            step = math.ceil(min(left, self._rate_to(peer_id) * _HTTP_STEP_S))
+            left -= step
+            delay = core.charge(step)
+            if (pacer := self._http_pacers.get(peer_id)) is not None:
+                pacer.charge(step, time.monotonic())
+                delay = max(delay, pacer.delay(time.monotonic()))
+            await wait_until(end, asyncio.sleep(delay))
+
+    def _rate_to(self, peer_id: str) -> float:
+        return min(self.max_rate, self._rates.get(peer_id, math.inf))
+
+    def _congestion_changed(self, peer_id: str, level: str) -> None:
+        for callback in list(self.callbacks):
+            self._handlers.call(partial(_log_failure, peer_id), callback, peer_id, level)
+
+
+def _log_failure(peer_id: str, error: Exception) -> None:
+    logger.error("An on_congestion callback failed for %s", peer_id, exc_info=error, extra={"peer_id": peer_id})
