@@ -1,6 +1,7 @@
 // Any frames from a peer with valid keys. The input is cut into records; a byte before each says how long it is.
 // Whatever comes, the link ends with a named error or goes on, and memory stays within its bounds.
 
+#include <cmath>
 #include <cstdint>
 #include <string>
 #include <string_view>
@@ -18,6 +19,7 @@ constexpr Seconds kNow{1000.0};
 constexpr std::size_t kMaxMemory = std::size_t{8} << 20U;
 
 void check(TestNode& node, const link::Link& link, const Result<void>& taken) {
+  require(std::isfinite(link.shaper().rate(node.session())), "the estimate is a number");
   require(taken.ok() == !link.error().has_value(), "the error is kept");
   require(taken.ok() || link.ended(), "an error ends the link");
   require(taken.ok() || taken.error().code == Errc::link_protocol || taken.error().code == Errc::link_lost,
@@ -36,6 +38,10 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   node.restart();
   node.messages.clear();
   require(node.session().send(peercore::link::testing::one_way("t", "waits")).ok(), "a message is taken");
+  // A hole, and enough for probes, whose responses feed the estimators.
+  const std::string large(20'000, 'x');
+  const peercore::link::Message bulk{{}, 0, "t", large, peercore::link::Priority::background};
+  require(node.session().send(bulk).ok() && node.session().cancel(node.session().send(bulk).value()), "it is cancelled");
   const auto link = node.connect(peercore::crypto::LinkHandshake::Role::initiator, kNow);
   RawPeer peer(peer_node, *link, kNow);
   ByteReader reader(data, size);

@@ -23,3 +23,9 @@ unity_batches(node_sim 3)
 target_include_directories(node_sim PRIVATE "${PROJECT_SOURCE_DIR}/tests" "${PROJECT_SOURCE_DIR}/tests/cpp")
 target_link_libraries(node_sim PRIVATE peercore_node peercore_flags peercore_test_flags GTest::gmock GTest::gtest_main)
 gtest_discover_tests(node_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)
+
+# Real links through a router with a queue.
+add_executable(bandwidth_sim bandwidth_sim_test.cpp)
+target_include_directories(bandwidth_sim PRIVATE "${PROJECT_SOURCE_DIR}/tests/cpp")
+target_link_libraries(bandwidth_sim PRIVATE peercore_link peercore_flags peercore_test_flags GTest::gtest_main)
+gtest_discover_tests(bandwidth_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)

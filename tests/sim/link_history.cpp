@@ -14,6 +14,7 @@ Settings tight() {
   settings.max_unfinished_bytes = std::size_t{250} << 10U;
   settings.window_bytes = std::size_t{64} << 10U;
   settings.rekey_records = 50;
+  settings.shared_compression = true;
   return settings;
 }
 
@@ -50,7 +51,17 @@ void LinkHistory::send(std::size_t from) {
   SendOptions options;
   options.awaited = below(4) == 0;
   auto lane = static_cast<std::size_t>(below(10) == 0 ? Lane::huge : size < 60'000 ? Lane::small : Lane::large);
+  if (below(8) == 0) {
+    lane = static_cast<std::size_t>(size < 60'000 ? Lane::background : Lane::high_large);
+  }
   options.lane = static_cast<Lane>(lane);
+  if (below(8) == 0) {  // if it arrived, it would count as altered
+    if (const auto place = side.node.session().send(testing::one_way("n", std::string(size, '?')), options);
+        place && !side.node.session().cancel(place.value())) {
+      fault("an unsent message could not be cancelled");
+    }
+    return;
+  }
   const std::string text = text_of(side.life, lane, side.next_sent[lane], size);
   const Result<Place> place = side.node.session().send(testing::one_way("n", text), options);
   if (place) {

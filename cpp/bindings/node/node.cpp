@@ -59,6 +59,8 @@ node::Config read_config(const py::kwargs& given) {
   config.max_peers = given["max_peers"].cast<std::size_t>();
   config.max_links_per_source = given["max_links_per_source"].cast<std::size_t>();
   config.max_message_rate = given["max_message_rate"].cast<double>();
+  config.link.max_bandwidth = given["max_bandwidth"].cast<double>();
+  config.link.shared_compression = given["shared_compression"].cast<bool>();
   config.shared_memory = given["shared_memory"].cast<bool>();
   config.tls_certificate = given["tls_certificate"].cast<std::string>();
   if (const auto key = given["network_key"].cast<std::string_view>(); !key.empty()) {
@@ -80,11 +82,15 @@ std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::Key
   return made;
 }
 
+MessageOptions options_of(std::size_t priority, bool compress) noexcept {
+  return {static_cast<link::Priority>(std::min(priority, bandwidth::kPriorities - 1)), compress};
+}
+
 py::object request(NodeHost& host, const std::string& peer_id, std::string_view type, const py::object& payload,
-                   double timeout, double spin, bool urgent) {
+                   double timeout, double spin, std::size_t priority, bool compress) {
   std::uint64_t number = 0;
   const py::object future = or_none(
-      host.request(peer_of(host, peer_id), type, payload.ptr(), Seconds{timeout}, Seconds{spin}, urgent, number));
+      host.request(peer_of(host, peer_id), type, payload.ptr(), Seconds{timeout}, Seconds{spin}, options_of(priority, compress), number));
   return future.is_none() ? future : py::make_tuple(future, number);
 }
 
@@ -204,6 +210,7 @@ NodeHost* host_of(PyObject* object) noexcept {
 }
 
 void register_node_ways(py::module_& module);
+void register_bandwidth(py::module_& module);
 
 void register_node(py::module_& module) {
   register_link_handshake(module);
@@ -258,24 +265,24 @@ void register_node(py::module_& module) {
       .def(
           "send",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::object& payload,
-             bool urgent) { return or_none(self.send(peer_of(self, peer_id), type, payload.ptr(), urgent)); },
-          py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("urgent") = false,
+             std::size_t priority, bool compress, double deadline) { return or_none(self.send(peer_of(self, peer_id), type, payload.ptr(), options_of(priority, compress), Seconds{deadline})); },
+          py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("priority"), py::arg("compress"), py::arg("deadline"),
           "Return a future that is done when the peer's node has the message; None when its queue is full.")
       .def(
           "send_many",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::list& payloads,
-             Py_ssize_t next) {
-            const py::object futures = checked(self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next));
+             Py_ssize_t next, std::size_t priority, bool compress) {
+            const py::object futures = checked(self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next, options_of(priority, compress)));
             return py::make_tuple(futures, next);
           },
-          py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"),
+          py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"), py::arg("priority"), py::arg("compress"),
           "Send those from `next` on as far as there is room. Return futures for all of them, and the new `next`.")
       .def("send_nowait", &send_nowait, py::arg("peer_id"), py::arg("type"), py::arg("payloads"),
            py::arg("undo") = py::none(),
            "Send as many as there is room for, without futures; return how many. "
            "The list `undo` gets a function that withdraws those that have not left.")
       .def("request", &request, py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("timeout"),
-           py::arg("spin") = 0.0, py::arg("urgent") = false,
+           py::arg("spin"), py::arg("priority"), py::arg("compress"),
            "Return a future of the response and the request's number; None when the queue is full.")
       .def(
           "forget", [](NodeHost& self, std::uint64_t number) { self.forget(number); }, py::arg("request"),
@@ -346,6 +353,7 @@ void register_node(py::module_& module) {
       .def(
           "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
   register_node_ways(module);
+  register_bandwidth(module);
   if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {
     throw py::error_already_set();
   }

@@ -112,6 +112,7 @@ void NodeHost::close(const char* reason) {
   // The callbacks may hold the last reference to this, so they are released last.
   const Ref deliver = std::move(deliver_);
   const Ref link_callback = std::move(on_link_);
+  const Ref congestion_callback = std::move(on_congestion_);
   const Ref ways = std::move(ways_);
   const std::deque<Call> calls = std::exchange(calls_, {});
   driver_->remove_client(*this);
@@ -191,9 +192,9 @@ void NodeHost::learn(node::Peer& peer, node::Ways::Origin origin, const std::vec
   }
 }
 
-PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent) {
+PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options, Seconds deadline) {
   EncodedPayload encoded(encode_buffer_);
-  return encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, urgent), 0) : nullptr;
+  return encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress), 0, deadline) : nullptr;
 }
 
 PyObject* NodeHost::post(node::Peer& peer, std::string_view type, PyObject* payload) {
@@ -206,21 +207,25 @@ PyObject* NodeHost::post(node::Peer& peer, std::string_view type, PyObject* payl
   return future.release();
 }
 
-PyObject* NodeHost::send_one(node::Peer& peer, const link::Message& message, node::Ticket flags) {
+PyObject* NodeHost::send_one(node::Peer& peer, const link::Message& message, node::Ticket flags, Seconds deadline) {
   Ref future = Ref::steal(driver_->new_future(true));
   if (!future) {
     return nullptr;
   }
   const node::Ticket ticket = ticket_of(future.get()) | flags;
-  if (const auto sent = node_->send(peer, message, ticket); !sent) {
+  const auto sent = node_->send(peer, message, ticket);
+  if (!sent) {
     const Ref unused = future_of(ticket);
     return sent.error().code == Errc::link_queue_full ? nullptr : raise(sent.error());
+  }
+  if (deadline < Seconds::max()) {
+    node_->shaping().add_deadline(peer, sent.value(), ticket, deadline);
   }
   driver_->want_batch();
   return future.release();
 }
 
-bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, Ends& ends,
+bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, MessageOptions options, Ends& ends,
                          std::vector<link::Place>* places) {
   bool ok = true;
   EncodedPayload encoded(encode_buffer_);
@@ -234,7 +239,7 @@ bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payl
     if (!ok) {
       break;
     }
-    const auto sent = node_->send(peer, encoded.message(MessageKind::one_way, 0, type));
+    const auto sent = node_->send(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress));
     if (!sent) {
       ok = sent.error().code == Errc::link_queue_full || raise(sent.error()) != nullptr;
       break;
@@ -270,18 +275,18 @@ void NodeHost::write_ahead(node::Peer& peer, std::size_t bytes) {
 bool NodeHost::send_nowait(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
                            std::vector<link::Place>* places) {
   Ends ends;
-  if (!send_some(peer, type, payloads, next, ends, places)) {
+  if (!send_some(peer, type, payloads, next, {}, ends, places)) {
     return false;
   }
   node_->hurry(peer);
   return true;
 }
 
-PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next) {
+PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, MessageOptions options) {
   Ref futures = Ref::steal(PyList_New(0));
   Ends ends;
   const link::SessionId session = peer.session->id();
-  if (!futures || !send_some(peer, type, payloads, next, ends)) {
+  if (!futures || !send_some(peer, type, payloads, next, options, ends)) {
     return nullptr;
   }
   if (peer.session->id() != session) {
@@ -302,14 +307,14 @@ PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject*
 }
 
 PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds timeout, Seconds spin,
-                            bool urgent, std::uint64_t& number) {
+                            MessageOptions options, std::uint64_t& number) {
   EncodedPayload encoded(encode_buffer_);
   Ref future = encoded.write(payload) ? Ref::steal(driver_->new_future(true)) : Ref();
   if (!future) {
     return nullptr;
   }
   const node::Ticket ticket = ticket_of(future.get());
-  const auto sent = node_->request(peer, encoded.message(MessageKind::request, 0, type, urgent), timeout, ticket);
+  const auto sent = node_->request(peer, encoded.message(MessageKind::request, 0, type, options.priority, options.compress), timeout, ticket);
   if (!sent) {
     const Ref unused = future_of(ticket);
     return sent.error().code == Errc::link_queue_full ? nullptr : raise(sent.error());
@@ -386,13 +391,13 @@ void NodeHost::finish_leaving() {
   }
 }
 
-bool NodeHost::respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, bool urgent) {
+bool NodeHost::respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, link::Priority priority) {
   EncodedPayload encoded(encode_buffer_);
   if (!encoded.write(payload)) {
     return false;
   }
   const MessageKind kind = failed ? MessageKind::failure : MessageKind::reply;
-  if (const auto sent = node_->send(peer, encoded.message(kind, request, {}, urgent)); !sent) {
+  if (const auto sent = node_->send(peer, encoded.message(kind, request, {}, priority)); !sent) {
     raise(sent.error());
     return false;
   }
@@ -455,14 +460,14 @@ void NodeHost::on_message(node::Peer& peer, const link::Message& message) {
   if (!payload) {
     const Ref text = Ref::steal(PyObject_Str(reject(peer).get()));
     if (message.kind == MessageKind::request && text &&
-        !respond(peer, message.request_id, text.get(), true, message.urgent)) {
+        !respond(peer, message.request_id, text.get(), true, message.priority)) {
       PyErr_Clear();  // the request will time out
     }
     return;
   }
   const std::uint64_t request = message.kind == MessageKind::request ? message.request_id : 0;
   enqueue(Ref::steal(new_message(Ref::share(state.id.get()), Ref::share(type.get()), std::move(payload), request,
-                                 message.urgent)),
+                                 message.priority)),
           request == 0 ? type.get() : Py_None);
 }
 
@@ -554,6 +559,15 @@ void NodeHost::on_link(node::Peer& peer, bool up) {
   }
   calls_.push_back({Ref::share(on_link_.get()), Ref::share(state.id.get()), Ref::share(up ? Py_True : Py_False)});
   driver_->want_turn();
+}
+
+void NodeHost::on_congestion(node::Peer& peer) {
+  if (on_congestion_) {
+    const CollectionPaused paused;
+    calls_.push_back({Ref::share(on_congestion_.get()), Ref::share(state_of(peer).id.get()),
+                      text_of(bandwidth::name_of(peer.congestion.level()))});
+    driver_->want_turn();
+  }
 }
 
 // The handshake waits for the result, so this is the one place where Python runs inside a link's read.

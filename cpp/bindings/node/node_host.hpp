@@ -18,6 +18,12 @@ namespace peercore::bindings {
 
 class NodeHost;
 
+/// As in `link::Message`.
+struct MessageOptions {
+  link::Priority priority = link::Priority::normal;
+  bool compress = true;
+};
+
 /// The native part of a protocol: sees each message before it is decoded, and may handle it without Python.
 ///
 /// Thread safety: the GIL, on the loop's thread. Ownership: shared by Python and the one host that it is added to.
@@ -75,12 +81,12 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
 
   /// These return a LoopFuture, or null with a Python error set. `send`, `post` and `request` return null without an
   /// error when the peer's send queue is full.
-  [[nodiscard]] PyObject* send(node::Peer& peer, std::string_view type, PyObject* payload, bool urgent);
+  [[nodiscard]] PyObject* send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options, Seconds deadline);
   /// For a caller that may send many in a row and ignore the futures.
   [[nodiscard]] PyObject* post(node::Peer& peer, std::string_view type, PyObject* payload);
   /// `spin`: how long to poll for the response right here, if no other one is pending.
   [[nodiscard]] PyObject* request(node::Peer& peer, std::string_view type, PyObject* payload, Seconds timeout,
-                                  Seconds spin, bool urgent, std::uint64_t& number);
+                                  Seconds spin, MessageOptions options, std::uint64_t& number);
   [[nodiscard]] PyObject* dial(const node::Endpoint& to, const std::string& peer_id);
   [[nodiscard]] PyObject* dial_over(std::unique_ptr<net::ByteStream> stream, const std::string& scheme,
                                     const std::string& peer_id);
@@ -92,15 +98,17 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
 
   /// Sends a list's payloads from `next` on while there is room, and advances `next`. Returns a list of futures that
   /// are all done when the peer has them. Null with a Python error set: the payload at `next` and the rest are unsent.
-  [[nodiscard]] PyObject* send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next);
+  [[nodiscard]] PyObject* send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, MessageOptions options);
   /// The same without futures. `places`, unless null, gets the place of each. False with a Python error set.
   [[nodiscard]] bool send_nowait(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
                                  std::vector<link::Place>* places);
   /// False with a Python error set.
-  [[nodiscard]] bool respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, bool urgent);
+  [[nodiscard]] bool respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, link::Priority priority);
   void forget(std::uint64_t request);
   /// Passes a list of messages to `deliver` again in the next loop iteration, ahead of newer ones.
   void deliver_again(PyObject* messages);
+  /// `callback(peer id, level)` is called after the loop iteration.
+  void set_congestion_callback(PyObject* callback) { on_congestion_ = Ref::share(callback); }
   void want_batch() noexcept { driver_->want_batch(); }
   void remove_peer(node::Peer& peer);
   /// As `Node::learn`. If a search has found nothing of an unknown peer, what waits for it fails with UnknownPeer.
@@ -154,6 +162,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   void on_failed(node::Ticket ticket, const Error& error) override;
   void on_room(node::Peer& peer) override;
   void on_link(node::Peer& peer, bool up) override;
+  void on_congestion(node::Peer& peer) override;
   [[nodiscard]] bool allows(const std::string& peer_id) override;
   void on_unreachable(node::Peer& peer) override;
   link::TailAllocator::TailBuffer allocate_tail(std::string_view beginning, std::size_t size) override;
@@ -166,8 +175,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] bool has_undelivered() const noexcept { return arrived_ || !calls_.empty(); }
   [[nodiscard]] node::Linked outcome_for(const Ref& future);
   [[nodiscard]] bool send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
-                               Ends& ends, std::vector<link::Place>* places = nullptr);
-  [[nodiscard]] PyObject* send_one(node::Peer& peer, const link::Message& message, node::Ticket flags);
+                               MessageOptions options, Ends& ends, std::vector<link::Place>* places = nullptr);
+  [[nodiscard]] PyObject* send_one(node::Peer& peer, const link::Message& message, node::Ticket flags, Seconds deadline = Seconds::max());
   void write_ahead(node::Peer& peer, std::size_t bytes);
   [[nodiscard]] static PeerState& state_of(node::Peer& peer);
   [[nodiscard]] static Ref type_of(PeerState& state, std::string_view type);
@@ -181,6 +190,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   std::shared_ptr<LoopIo> driver_;
   Ref deliver_;
   Ref on_link_;
+  Ref on_congestion_;
   Ref ways_;
   bool allows_all_ = false;  ///< so that no Python runs inside a link unless the application has asked for it
   const Seconds linger_;

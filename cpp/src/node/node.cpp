@@ -154,7 +154,7 @@ Result<link::Place> Node::send(Peer& peer, const link::Message& message, Ticket 
     peer.deliveries.add(place.value(), ticket);
   }
   if (place) {
-    const bool awaited = message.urgent || message.kind != link::MessageKind::one_way;
+    const bool awaited = message.priority == link::Priority::critical || message.kind != link::MessageKind::one_way;
     need_link(peer, awaited ? Connection::Flush::now : Connection::Flush::soon);
   }
   return place;
@@ -167,7 +167,7 @@ Result<std::uint64_t> Node::request(Peer& peer, link::Message message, Seconds w
   if (leaving_) {
     return Error{Errc::link_lost, kStopped};
   }
-  const std::uint64_t number = ++last_number_;
+  const std::uint64_t number = ++last_number_ | (message.compress ? 0 : link::kUncompressedResponse);
   message.kind = link::MessageKind::request;
   message.request_id = number;
   const auto place = peer.session->send(message);
@@ -181,6 +181,20 @@ Result<std::uint64_t> Node::request(Peer& peer, link::Message message, Seconds w
   }
   need_link(peer);
   return number;
+}
+
+void Node::set_limit(const std::string& peer_id, double rate) {
+  shaping().set_limit(peer_id, rate);
+  if (Peer* const peer = find(peer_id)) {
+    shaping().apply_limit(*peer);
+    update_hold_and_flush(*peer);
+  }
+}
+
+void Node::on_expired(Peer& peer, Ticket ticket) {
+  observer_.on_failed(ticket, {Errc::request_timeout, "the message had not begun to leave by its deadline"});
+  clear_full(peer);
+  observer_.on_room(peer);
 }
 
 Ticket Node::forget(std::uint64_t request) {
@@ -445,7 +459,10 @@ void Node::on_acknowledged(Connection& connection, link::Place up_to) {
   connection.ping_once();
   Peer& peer = *connection.peer;
   clear_full(peer);
-  peer.deliveries.acknowledge(up_to, [this](Ticket ticket) { observer_.on_delivered(ticket); });
+  peer.deliveries.acknowledge(up_to, [this](Ticket ticket) {
+    shaping().forget_deadline(ticket);
+    observer_.on_delivered(ticket);
+  });
   observer_.on_room(peer);
 }
 
@@ -754,6 +771,7 @@ void Node::give_up(Peer& peer, const Error& error) {
   }
   fail_requests(peer, error, false);
   for (const Ticket ticket : peer.deliveries.take_all()) {
+    shaping().forget_deadline(ticket);
     observer_.on_failed(ticket, error);
   }
   for (const Linked& linked : std::exchange(peer.linked, {})) {
@@ -763,11 +781,12 @@ void Node::give_up(Peer& peer, const Error& error) {
 }
 
 void Node::on_deadline(std::uint64_t request) {
-  const Peer& peer = *requests_.at(request).peer;
+  Peer& peer = *requests_.at(request).peer;
   const std::string why = peer.connection != nullptr ? "the peer did not respond in time"
                                                      : with_last_error("the peer could not be reached in time", peer);
   if (const Ticket ticket = forget(request); ticket != 0) {
     observer_.on_failed(ticket, {Errc::request_timeout, why});
+    observer_.on_room(peer);  // it may have been removed from the send queue
   }
 }
 

@@ -26,7 +26,7 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-COMPONENTS = (*SERVICES, "node", "cbor", "onion")
+COMPONENTS = (*SERVICES, "node", "bandwidth", "cbor", "onion")
 Announce = Callable[[str], object]
 
 
@@ -80,8 +80,8 @@ def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
 def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
-    # A checkout's parts include the package's. Onion routing has nothing to be compared with but a checkout's code.
-    in_checkout = name == "onion" or baseline.checkout()
+    # A checkout's parts include the package's. Bandwidth and onion routing have none in the package.
+    in_checkout = name in ("bandwidth", "onion") or baseline.checkout()
     module = (
         baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
     )

@@ -146,7 +146,20 @@ def node(node: Any) -> Figures:
     stats = node.get_stats()
     round_trips = {"0.5": stats["round_trip_us"] / 1e6, "1": stats["longest_round_trip_us"] / 1e6}
     links = dict(heapq.nlargest(_MAX_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
-    return {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}
+    figures = {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}
+    return figures | _lines(node)
+
+
+def _lines(node: Any) -> Figures:
+    """`Node.bandwidth` by peer, for the hundred links that have sent most."""
+    lines = {peer_id: vars(node.bandwidth(peer_id)) for peer_id in node.links}
+    busiest = heapq.nlargest(_MAX_LINKS, lines, key=lambda peer_id: lines[peer_id]["bytes_sent"])
+    figures = {
+        f"peer_{name}": {peer_id: lines[peer_id][name] for peer_id in busiest if lines[peer_id][name] is not None}
+        for name in ("rate", "rtt", "bytes_sent", "bytes_received", "compression_ratio")
+    }
+    levels = ("none", "light", "moderate", "severe")
+    return figures | {"peer_congestion": {peer_id: levels.index(lines[peer_id]["congestion"]) for peer_id in busiest}}
 
 
 def onion_router(router: Any) -> Figures:

@@ -6,14 +6,16 @@ from typing import TYPE_CHECKING, Any
 from peercore.base import submodules
 
 if TYPE_CHECKING:
+    from peercore.node.bandwidth import Bandwidth
     from peercore.node.errors import MessageTypeInUse
     from peercore.node.protocol import Protocol, Timer
 
-__all__ = ["MessageTypeInUse", "Protocol", "Timer"]
+__all__ = ["Bandwidth", "MessageTypeInUse", "Protocol", "Timer"]
+_MODULES = {"Bandwidth": "bandwidth", "MessageTypeInUse": "errors"}
 __dir__ = partial(submodules.names, __name__)
 
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        return getattr(submodules.load(__name__, "errors" if name == "MessageTypeInUse" else "protocol"), name)
+        return getattr(submodules.load(__name__, _MODULES.get(name, "protocol")), name)
     return submodules.load(__name__, name)

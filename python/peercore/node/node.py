@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable
@@ -20,24 +21,26 @@ from peercore.identity import Identity
 from peercore.node.arguments import (
     BLOCK,
     NORMAL,
+    SendOptions,
     check_handler,
     check_message_handler,
     check_options,
     check_text,
-    is_urgent,
     read_addresses,
     read_count,
     read_flag,
     read_interval,
     read_number,
+    read_send_options,
     read_timeout,
 )
 from peercore.node.asgi import NodeApplication
-from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull
+from peercore.node.bandwidth import Bandwidth, Limits
+from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull, UnknownPeer
 from peercore.node.handlers import Handler, Handlers
 from peercore.node.http_peers import HttpPeers
 from peercore.node.peers import Peers
-from peercore.node.send_queues import Batch, SendQueues
+from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
 from peercore.node.ways import Allow, Ways, read_network_key
 from peercore.transports.host import Host
@@ -52,6 +55,7 @@ logger = get_logger("peercore.node")
 _Self = TypeVar("_Self", bound="Node")
 _Handler = TypeVar("_Handler", bound=Handler)
 _LinkCallback = TypeVar("_LinkCallback", bound=Callable[[str, bool], object])
+_CongestionCallback = TypeVar("_CongestionCallback", bound=Callable[[str, str], object])
 
 _MAX_POSTING = 1000
 """Calls of `post` to one peer that may be in progress over HTTP or to a queue."""
@@ -98,6 +102,11 @@ class Node(_core.NodeCalls):
         Forward the onion packets of others.
     shared_memory
         A link to a loopback address uses shared memory if both nodes allow it. False makes it real TCP.
+    max_bandwidth
+        Bytes a second for all that the node sends, shared evenly by the peers. None: no limit.
+    shared_compression
+        Compress the small messages to a peer against each other. Their lengths can then betray a secret to someone who
+        adds text of their own (CRIME): send secrets with ``compress=False``.
 
     Raises
     ------
@@ -129,6 +138,8 @@ class Node(_core.NodeCalls):
         shared_memory: bool = True,
         allow: Allow = None,
         network_key: bytes | None = None,
+        max_bandwidth: float | None = None,
+        shared_compression: bool = False,
     ) -> None:
         check_options(identity, queue_policy, queue)
         self._identity = identity
@@ -138,6 +149,8 @@ class Node(_core.NodeCalls):
         give_up_after = read_interval("give_up_after", give_up_after)
         self._spin = read_number("spin_us", spin_us, 0, _MAX_SPIN_US) / 1e6
         self._network_key = read_network_key(network_key)
+        self._handlers = Handlers(read_count("max_handlers", max_handlers))
+        self._limits = Limits(max_bandwidth, self._handlers)
         self._options: dict[str, float | str | bytes] = {
             "max_queue_bytes": max_queue_bytes,
             "connection_timeout": connection_timeout,
@@ -151,10 +164,11 @@ class Node(_core.NodeCalls):
             "max_message_rate": read_number("max_message_rate", max_message_rate, 0),
             "tls_certificate": os.fspath(tls_certificate or ""),
             "linger": self._spin,
+            "max_bandwidth": self._limits.max_rate,
+            "shared_compression": read_flag("shared_compression", shared_compression),
             "shared_memory": read_flag("shared_memory", shared_memory),
             "network_key": self._network_key or b"",
         }
-        self._handlers = Handlers(read_count("max_handlers", max_handlers))
         self._queues = SendQueues(queue_policy == BLOCK, max_queue_bytes)
         self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after, has_queue=queue is not None)
         self._http_peers, self._waiters = self._http.peers, self._queues.waiters  # for the native fast paths
@@ -200,6 +214,7 @@ class Node(_core.NodeCalls):
             self._starting = None
             started.set_result(None)
         self._handlers.serve(core)
+        self._limits.serve(core)
         try:
             for peer_id, addresses in self._added.items():
                 core.add_peer(peer_id, addresses)
@@ -359,13 +374,18 @@ class Node(_core.NodeCalls):
 
     # -- sending
 
-    async def send(self, peer_id: str, message_type: str, payload: Any = None, *, priority: str = NORMAL) -> bool:
-        """Send a message. Those of similar size arrive in the order of the calls. A cancelled one may still arrive.
+    async def send(self, peer_id: str, message_type: str, payload: Any = None, *, priority: str = NORMAL, deadline: float | None = None, compress: bool = True) -> bool:
+        """Send a message. Those of one priority and similar size keep their order. A cancelled one may still arrive.
 
         Parameters
         ----------
         priority
-            "urgent" overtakes "normal" messages, up to 65,000 bytes. It has no effect over HTTP.
+            "critical" (or "urgent"), "high", "normal", "low" or "background". Under load each gets twice the share of
+            the next, and the background yields to other programs. It has no effect over HTTP.
+        deadline
+            Seconds within which the message must begin to leave, or it never arrives. It is not stored in `queue`.
+        compress
+            False keeps the message uncompressed.
 
         Returns
         -------
@@ -377,27 +397,35 @@ class Node(_core.NodeCalls):
         ------
         LinkLost
             The peer stays unreachable; its subclass WrongPeerError when another node has the peer's address.
+        TimeoutError
+            The deadline has passed. asyncio's before CPython 3.11.
         UnknownPeer, SendQueueFull, MessageTooLarge
             The limit is 64 MB.
         TypeError, ValueError
             The payload cannot be encoded.
         """
         self._running(peer_id, message_type)
-        urgent = is_urgent(priority)
+        options = read_send_options(priority, compress)
+        if deadline is not None:
+            if (seconds := read_timeout(deadline, "deadline")) <= 0:
+                raise ValueError(f"deadline must be seconds above zero, or None for no limit, not {seconds:g}")
+            return await self._send_now(peer_id, message_type, payload, options, time.monotonic() + seconds)
         if self._spill is None:
-            return await self._send_now(peer_id, message_type, payload, urgent)
+            return await self._send_now(peer_id, message_type, payload, options)
         if not self._spill.behind(peer_id):
             with contextlib.suppress(LinkLost, SendQueueFull):
-                return await self._send_now(peer_id, message_type, payload, urgent)
-        await self._spill.keep(peer_id, message_type, payload, urgent)
+                return await self._send_now(peer_id, message_type, payload, options)
+        await self._spill.keep(peer_id, message_type, payload, options)
         return False
 
-    async def send_many(self, peer_id: str, message_type: str, payloads: Iterable[Any]) -> bool:
+    async def send_many(self, peer_id: str, message_type: str, payloads: Iterable[Any], *, priority: str = NORMAL, compress: bool = True) -> bool:
         """As `send` for each payload, but ten times as fast. After an error, the earlier messages are still sent."""
         core, batch = self._running(peer_id, message_type), list(payloads)
+        options = read_send_options(priority, compress)
         if self._spill is not None or peer_id in self._http.peers:
-            return all([await self.send(peer_id, message_type, payload) for payload in batch])
-        return await Batch(core, self._queues, peer_id, message_type, batch).send()
+            send = partial(self.send, peer_id, message_type, priority=priority, compress=compress)
+            return all([await send(payload) for payload in batch])
+        return await Batch(core, self._queues, peer_id, message_type, batch, options).send()
 
     @native("node.post")
     def post(self, peer_id: str, message_type: str, *payloads: Any) -> Awaitable[bool]:
@@ -429,6 +457,7 @@ class Node(_core.NodeCalls):
         *,
         timeout: float | None = 30.0,
         priority: str = NORMAL,
+        compress: bool = True,
     ) -> Any:
         """Send a request and return what the peer's handler returns; from a v1.2 service, the response's JSON.
 
@@ -438,7 +467,7 @@ class Node(_core.NodeCalls):
         ----------
         timeout
             Seconds; None for no limit.
-        priority
+        priority, compress
             As in `send`, for the response too.
 
         Raises
@@ -448,7 +477,7 @@ class Node(_core.NodeCalls):
         TimeoutError
             asyncio's before CPython 3.11. Other errors as `send`.
         """
-        core, urgent = self._running(peer_id, message_type), is_urgent(priority)
+        core, options = self._running(peer_id, message_type), read_send_options(priority, compress)
         timeout = read_timeout(timeout)
         if timeout <= 0:
             raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")
@@ -460,20 +489,17 @@ class Node(_core.NodeCalls):
 
         def attempt(spin: float = 0.0) -> _core.LoopFuture | None:
             nonlocal sent  # the caller may be cancelled between this and the return of `wait_for`
-            sent = core.request(peer_id, message_type, payload, time_left(), spin, urgent)
+            sent = core.request(peer_id, message_type, payload, time_left(), spin, *options)
             return None if sent is None else sent[0]
 
         may_use_http = peer_id in self._http.peers and not self._http.has_link(core, peer_id)
         if may_use_http and not await wait_for(self._http.linked(core, peer_id), timeout):
+            await self._limits.pay_for_post(core, peer_id, payload, end)
             return await self._http.request(peer_id, message_type, payload, time_left())
         try:
-            response = attempt(self._spin) if urgent or peer_id not in self._waiters else None
+            response = attempt(self._spin) if key_of(peer_id, options.priority) not in self._waiters else None
             if response is None:
-                waiter = self._queues.add(peer_id)  # now: others may come before the task of `wait_for` runs
-                try:
-                    response = await wait_for(self._queues.retry(core, peer_id, attempt, waiter), time_left())
-                finally:
-                    self._queues.remove(peer_id, waiter)
+                response = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)
             return await response
         except BaseException:
             if sent is not None:
@@ -493,15 +519,21 @@ class Node(_core.NodeCalls):
         """Send to every peer that is known, all at once. Return peer id -> whether its node has the message."""
         return await self.broadcast_message(message_type, payload)
 
-    async def _send_now(self, peer_id: str, message_type: str, payload: Any, urgent: bool = False) -> bool:
-        """Send over HTTP or the link, never to the spill queue."""
+    async def _send_now(
+        self, peer_id: str, message_type: str, payload: Any, options: SendOptions, end: float = math.inf
+    ) -> bool:
+        """Send over HTTP or the link, never to the spill queue. `end`: the deadline, on the monotonic clock."""
         core = self._running()
-        if peer_id in self._http.peers and not await self._http.linked(core, peer_id):
+        if peer_id in self._http.peers and not await wait_until(end, self._http.linked(core, peer_id)):
+            await self._limits.pay_for_post(core, peer_id, payload, end)
             return await self._http.send(peer_id, message_type, payload)
-        attempt = partial(core.send, peer_id, message_type, payload, urgent)
-        sent = attempt() if urgent or peer_id not in self._waiters else None
+
+        def attempt() -> _core.LoopFuture | None:
+            return core.send(peer_id, message_type, payload, *options, end - time.monotonic())
+
+        sent = attempt() if key_of(peer_id, options.priority) not in self._waiters else None
         if sent is None:
-            sent = await self._queues.retry(core, peer_id, attempt)
+            sent = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)
         arrived: bool = await sent
         return arrived
 
@@ -606,6 +638,38 @@ class Node(_core.NodeCalls):
         if errors and len(errors) == len(outcomes):
             raise errors[0]
         return {peer_id: outcome is True for peer_id, outcome in zip(targets, outcomes, strict=True)}
+
+    # -- bandwidth
+
+    def set_bandwidth(self, peer_id: str, rate: float | None) -> None:
+        """Limit what is sent to one peer to `rate` bytes a second; None lifts the limit. The peer may still be unknown.
+
+        Raises
+        ------
+        ValueError
+            The rate is zero or less, or the peer id is bad.
+        """
+        check_text(peer_id=peer_id)
+        if peer_id not in self._http.peers:
+            _core.Node.check_peer_id(peer_id)
+        self._limits.set(self._core, peer_id, rate)
+
+    def bandwidth(self, peer_id: str) -> Bandwidth:
+        """Return the figures of the line to a peer. Raises UnknownPeer."""
+        check_text(peer_id=peer_id)
+        figures = self._core.bandwidth(peer_id) if self._core is not None else None
+        if figures is None and peer_id not in self._known():
+            raise UnknownPeer(f'the peer "{peer_id}" is not known: add it, or wait for its link')
+        return Bandwidth(*figures or ())
+
+    def on_congestion(self, callback: _CongestionCallback) -> _CongestionCallback:
+        """Add a plain or async ``callback(peer_id, level)`` for each new `Bandwidth.congestion`. Works as a decorator.
+
+        A level rises at once, falls after a second, and is "none" when the link has ended. Exceptions are logged.
+        """
+        check_handler(callback)
+        self._limits.callbacks.append(callback)
+        return callback
 
     # -- statistics
 

@@ -19,6 +19,7 @@ SERVICES: dict[str, str] = {
     "connection_pool": "peercore.services.connection_pool",
     "message_router": "peercore.services.message_router",
     "multi_hop_router": "peercore.services.multi_hop_router",
+    "bandwidth_adaptation": "peercore.services.bandwidth_adaptation",
     "binary_protocol": "peercore.services.binary_protocol",
     "websocket_transport": "peercore.services.websocket_transport",
     "chunked_transfer": "peercore.services.chunked_transfer",
@@ -51,6 +52,7 @@ ALL = "all"
 V12_MODULES = frozenset(
     {
         "api_server",
+        "bandwidth_adaptation",
         "binary_protocol",
         "chunked_transfer",
         "connection_pool",

@@ -62,7 +62,7 @@ TEST(LinkOutputTest, UrgentMessagesOvertakeAllOthers) {
   for (int i = 0; i < 1000; ++i) {
     ASSERT_TRUE(pair.left.session().send(one_way("note", std::string(1000, 'x'))).ok());
   }
-  ASSERT_TRUE(pair.left.session().send({MessageKind::one_way, 0, "stop", "", true}).ok());
+  ASSERT_TRUE(pair.left.session().send({MessageKind::one_way, 0, "stop", "", Priority::critical}).ok());
   pair.run();
   ASSERT_EQ(pair.right.received, 1002U);
   const auto& all = pair.right.messages;

@@ -75,7 +75,7 @@ class RawPeer {
   static std::string greeting_frame(const Hello& hello) {
     std::string bytes(Hello::kMaxBytes, '\0');
     bytes.resize(static_cast<std::size_t>(write_hello(hello, bytes.data()) - bytes.data()));
-    return std::string{static_cast<char>(FrameKind::hello), static_cast<char>(bytes.size())} + bytes;
+    return static_cast<char>(FrameKind::hello) + number(bytes.size()) + bytes;
   }
   static std::string number(std::uint64_t value) {
     std::string bytes(kMaxVarint, '\0');
@@ -83,7 +83,7 @@ class RawPeer {
     return bytes;
   }
   static std::string data_frame(std::string_view bytes, std::size_t lane = 0) {
-    return static_cast<char>(static_cast<std::size_t>(FrameKind::data) + lane) + number(bytes.size()) +
+    return static_cast<char>(first_byte(FrameKind::data, lane)) + number(bytes.size()) +
            std::string(bytes);
   }
 

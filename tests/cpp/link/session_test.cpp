@@ -47,20 +47,71 @@ const Message kCharge{MessageKind::request, 7, "charge", "once"};
 
 bool is_withdrawn(const Kept& message) { return message.kind == MessageKind::failure && message.request_id == 0; }
 
-TEST(SessionTest, WithdrawsAMessageWhereverItsHeadLies) {
+TEST(SessionTest, WithdrawsASentMessageWhereverItsHeadLies) {
   const std::string large(3000, 'x');  // such a one is copied across the end of a block, and of a record
   for (std::size_t before = Block::kBytes - 24; before < Block::kBytes + 8; ++before) {
     TestPair pair(small_queue());
+    pair.run();
     Session& session = pair.left.session();
     ASSERT_TRUE(session.send(one_way("t", std::string(before, 'b'))).ok());
-    session.withdraw(session.send(one_way("t", large)).value());
+    const Place place = session.send(one_way("t", large)).value();
     ASSERT_TRUE(session.send(kCharge).ok());
+    pair.left_link->sent(pair.left_link->output(pair.now).size());  // and lost on the way
+    EXPECT_FALSE(session.cancel(place));
+    session.withdraw(place);
+    pair.disconnect();
+    pair.connect();
     pair.run();
     ASSERT_EQ(pair.right.messages.size(), 3U);
     EXPECT_EQ(pair.right.messages[0].payload, std::string(before, 'b'));
     EXPECT_TRUE(is_withdrawn(pair.right.messages[1]));
     EXPECT_EQ(pair.right.messages[2], Kept(kCharge));
   }
+}
+
+TEST(SessionTest, ACancelledMessageTakesNoneOfTheLine) {
+  for (const std::uint32_t features : {kFeatures, 0U}) {
+    TestPair pair({.compress_from = 0}, features);
+    Session& session = pair.left.session();
+    const std::string large(50'000, 'x');
+    EXPECT_TRUE(session.cancel(session.send(one_way("t", large)).value()));
+    EXPECT_EQ(session.waiting_bytes(), 0U) << "nothing was before it";
+    ASSERT_TRUE(session.send(kCharge).ok());
+    EXPECT_TRUE(session.cancel(session.send(one_way("t", large)).value()));
+    ASSERT_TRUE(session.send(kCharge, {.awaited = true}).ok());
+    pair.run();
+    EXPECT_EQ(pair.right.messages, std::vector(2, Kept(kCharge)));
+    EXPECT_LT(session.traffic().sent, 1000U);
+    EXPECT_EQ(session.waiting_bytes(), 0U);
+  }
+}
+
+TEST(SessionTest, PlacesStayValidWhenThePeerLacksTheirLanes) {
+  TestPair pair({}, 0);
+  Session& session = pair.left.session();
+  const std::string large(100'000, 'x');
+  std::vector<Place> kept;
+  for (const Priority priority : {Priority::critical, Priority::high, Priority::low, Priority::background}) {
+    for (const std::string_view payload : {std::string_view("small"), std::string_view(large)}) {
+      ASSERT_TRUE(session.cancel(session.send({MessageKind::one_way, 0, "never", payload, priority}).value()));
+      kept.push_back(session.send({MessageKind::one_way, 0, "t", payload, priority}).value());
+    }
+  }
+  const Place late = session.send({MessageKind::one_way, 0, "never", large, Priority::background}).value();
+  while (pair.left.opened == 0) {
+    pair.move(*pair.left_link, *pair.right_link);
+    pair.move(*pair.right_link, *pair.left_link);
+  }
+  EXPECT_LT(session.acknowledged(kept.back().lane).end, kept.back().end);
+  EXPECT_TRUE(session.cancel(late));
+  pair.run();
+  pair.now += Seconds{1};
+  pair.run();
+  EXPECT_EQ(pair.right.received, kept.size());
+  for (const Place& place : kept) {
+    EXPECT_GE(pair.left.acknowledged[static_cast<std::size_t>(place.lane)], place.end);
+  }
+  EXPECT_EQ(session.waiting_bytes(), 0U);
 }
 
 TEST(SessionTest, WhatWasWithdrawnIsNotRepeatedOverTheNextLink) {
@@ -111,19 +162,19 @@ TEST(SessionTest, UrgentMessagesFindRoomWhereOthersDoNot) {
   const std::string payload(1000, '\x01');
   while (session.send(one_way("t", payload))) {
   }
-  const Result<Place> urgent = session.send({MessageKind::one_way, 0, "t", payload, true});
+  const Result<Place> urgent = session.send({MessageKind::one_way, 0, "t", payload, Priority::critical});
   ASSERT_TRUE(urgent);
   EXPECT_EQ(urgent.value().lane, Lane::urgent);
-  while (session.send({MessageKind::one_way, 0, "t", payload, true})) {
+  while (session.send({MessageKind::one_way, 0, "t", payload, Priority::critical})) {
   }
-  EXPECT_FALSE(session.can_take(payload.size(), true)) << "it has an end there too";
+  EXPECT_FALSE(session.can_take(payload.size(), Priority::critical)) << "it has an end there too";
   EXPECT_FALSE(session.can_take(payload.size()));
 }
 
-TEST(SessionTest, ALargeMessageIsNotUrgent) {
+TEST(SessionTest, ALargeCriticalMessageHasALaneOfItsOwn) {
   TestPair pair;
-  const std::string payload(kMaxUrgent + 1, 'x');
-  EXPECT_NE(pair.left.session().send({MessageKind::one_way, 0, "t", payload, true}).value().lane, Lane::urgent);
+  const std::string payload(kSmallMessage, 'x');
+  EXPECT_EQ(pair.left.session().send({MessageKind::one_way, 0, "t", payload, Priority::critical}).value().lane, Lane::urgent_large);
 }
 
 TEST(SessionTest, RefusesWhatCannotBeSent) {
@@ -135,8 +186,8 @@ TEST(SessionTest, RefusesWhatCannotBeSent) {
   };
   EXPECT_EQ(code(one_way(std::string(kMaxTypeBytes + 1, 't'), "")), Errc::invalid_argument);
   EXPECT_EQ(code(one_way("t", std::string(kMaxPayloadBytes + 1, 'x'))), Errc::link_too_large);
-  EXPECT_EQ(code(one_way("t", std::string(kSmallMessage, '\x01')), {.lane = Lane::small}), Errc{}) << "it gets smaller";
-  EXPECT_LT(session.waiting_bytes(), 1000U);
+  EXPECT_EQ(code(one_way("t", std::string(kSmallMessage, '\x01')), {.lane = Lane::small}), Errc::invalid_argument);
+  EXPECT_EQ(session.waiting_bytes(), 0U);
 }
 
 TEST(SessionTest, PlacesGrowInEachLane) {

@@ -30,8 +30,8 @@ struct Kept {
 /// A node without sockets that writes down what its links tell it. Its key, and with it who leads, comes from a seed.
 class TestNode final : public Link::Observer {
  public:
-  explicit TestNode(std::uint8_t seed, const Settings& settings = {})
-      : identity_(make_identity(seed)), verifier_({seed, 1}), context_(identity_, verifier_, settings) {
+  explicit TestNode(std::uint8_t seed, const Settings& settings = {}, std::uint32_t features = kFeatures)
+      : identity_(make_identity(seed, features)), verifier_({seed, 1}), context_(identity_, verifier_, settings) {
     restart();
   }
 
@@ -90,12 +90,12 @@ class TestNode final : public Link::Observer {
   int restarts = 0;
 
  private:
-  static crypto::LinkIdentity make_identity(std::uint8_t number) {
+  static crypto::LinkIdentity make_identity(std::uint8_t number, std::uint32_t features) {
     crypto::Seed seed;
     seed.bytes[0] = number;
     crypto::Secret secret;
     secret.bytes[0] = number;
-    return {crypto::KeyPair(seed), kFeatures, crypto::DhKeyPair(secret)};
+    return {crypto::KeyPair(seed), features, crypto::DhKeyPair(secret)};
   }
 
   crypto::LinkIdentity identity_;
@@ -124,7 +124,7 @@ inline void exchange(Link& one, Link& other, Seconds now) {
 
 /// Two nodes with a connection between them that carries everything at once. `left` dials.
 struct TestPair {
-  explicit TestPair(const Settings& settings = {}) : left(1, settings), right(2, settings) { connect(); }
+  explicit TestPair(const Settings& settings = {}, std::uint32_t right_features = kFeatures) : left(1, settings), right(2, settings, right_features) { connect(); }
 
   void connect() {
     left_link = left.connect(crypto::LinkHandshake::Role::initiator, now);

@@ -48,12 +48,14 @@ class Node final : private Connection::Owner {
     virtual void on_delivered(Ticket ticket) = 0;
     /// A `reply` or `failure`.
     virtual void on_answer(Peer& peer, Ticket ticket, const link::Message& response) = 0;
-    /// Errc::link_lost or Errc::link_wrong_peer, as above; for a request also Errc::request_timeout.
+    /// Errc::link_lost or Errc::link_wrong_peer, as above; after a timeout or deadline Errc::request_timeout.
     virtual void on_failed(Ticket ticket, const Error& error) = 0;
     /// The peer's send queue has shrunk.
     virtual void on_room(Peer& peer) = 0;
     /// A link has opened, or the peer's last connection has closed or it has restarted. May repeat the last value.
     virtual void on_link(Peer& /*peer*/, bool /*up*/) {}
+    /// `Peer::congestion` has a new level.
+    virtual void on_congestion(Peer& /*peer*/) {}
     /// Whether the peer may have a link. Asked before a dial, and after every handshake.
     [[nodiscard]] virtual bool allows(const std::string& /*peer_id*/) { return true; }
     /// Something waits for a peer that has no address, or none that works so far: see `learn`. Repeats with back-off.
@@ -110,6 +112,10 @@ class Node final : private Connection::Owner {
   /// Queues a message for the next `flush` and returns its end position; errors as `link::Session::send`. With a
   /// ticket, `on_delivered` or `on_failed` follows.
   [[nodiscard]] Result<link::Place> send(Peer& peer, const link::Message& message, Ticket ticket = 0);
+  /// For `Shaping::add_deadline`.
+  [[nodiscard]] Shaping& shaping() noexcept { return shared_.shaping; }
+  /// Limits the bytes a second to one peer, known or not, from the next `flush` on. `bandwidth::kUnlimited` lifts it.
+  void set_limit(const std::string& peer_id, double rate);
   /// Attaches a ticket to everything sent up to `place`, the end of its lane's last message.
   static void await(Peer& peer, link::Place place, Ticket ticket) {
     peer.session->await_last(place.lane);
@@ -191,6 +197,8 @@ class Node final : private Connection::Owner {
   void on_acknowledged(Connection& connection, link::Place up_to) override;
   void on_leaving(Connection& connection, link::Reason reason) override;
   void on_closed(Connection& connection) override;
+  void on_congestion(Peer& peer) override { observer_.on_congestion(peer); }
+  void on_expired(Peer& peer, Ticket ticket) override;
   void on_trim(std::uint64_t /*tag*/) { context_.blocks().trim(); }
   void flush_later(Connection& connection, Connection::Flush when);
   void stop_connecting(const Error& error);

@@ -9,6 +9,7 @@
 #include <utility>
 #include <vector>
 
+#include "peercore/bandwidth/congestion.hpp"
 #include "peercore/base/result.hpp"
 #include "peercore/link/session.hpp"
 #include "peercore/net/timer_heap.hpp"
@@ -49,6 +50,7 @@ class Peer {
   Connection* leaving = nullptr;     ///< still draining the session
   std::size_t connections = 0;       ///< including opening and closing ones
   Deliveries deliveries;
+  bandwidth::CongestionGauge congestion;
   std::size_t requests = 0;    ///< ours, outstanding
   std::size_t unanswered = 0;  ///< the peer's, not yet responded to
   bool full = false;           ///< a response did not fit into the send queue

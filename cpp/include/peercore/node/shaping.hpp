@@ -34,7 +34,7 @@ class Shaping final : private net::TimerHeap::Handler {
       : scheduler_(scheduler), limit_(limit), owner_(owner) {}
   Shaping(const Shaping&) = delete;
   Shaping& operator=(const Shaping&) = delete;
-  ~Shaping() override { scheduler_.cancel(timer_); }
+  ~Shaping() { scheduler_.cancel(timer_); }
 
   /// Records a peer's limit, also before the peer is known. `bandwidth::kUnlimited` lifts it.
   void set_limit(const std::string& peer_id, double rate);
