@@ -15,6 +15,8 @@ if(PEERCORE_TESTS)
   if(NOT components)
     message(FATAL_ERROR "No unit tests under tests/cpp: ctest would find nothing and call that a success")
   endif()
+  list(PREPEND components base)  # the others reuse its headers
+  list(REMOVE_DUPLICATES components)
   foreach(component IN LISTS components)
     file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS cpp/${component}/*.cpp)
     add_executable(${component}_tests ${sources})

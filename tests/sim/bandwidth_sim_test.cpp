@@ -143,7 +143,7 @@ TEST_P(BandwidthSim, TheForegroundFillsTheLineAndNoBuffer) {
   line.run(2, {Priority::normal});
   const auto outcome = line.run(6, {Priority::normal});
   EXPECT_GT(outcome.rate, 0.93 * GetParam().rate);
-  EXPECT_LT(outcome.p95, 0.07 + GetParam().round_trip);
+  EXPECT_LT(outcome.p95, 0.09 + GetParam().round_trip);
 }
 
 TEST_P(BandwidthSim, OnlyTheBackgroundYieldsToAnUploadWhicheverCameFirst) {

@@ -37,9 +37,9 @@ class Babbler {
       case 0:
         return "\x02" + number();
       case 1:
-        return "\x03" + number();
+        return below(2) == 0 ? "\x03" + number() : "\x0b" + number() + number();
       case 2:
-        return std::string(1, static_cast<char>(static_cast<std::size_t>(FrameKind::report) + lane)) + number() +
+        return std::string(1, static_cast<char>(first_byte(FrameKind::report, lane))) + number() +
                number();
       case 3:
         return std::string(1, static_cast<char>(0x80 + below(0x40))) + RawPeer::number(4) + "skip";
@@ -48,7 +48,7 @@ class Babbler {
       case 5:
         return below(20) == 0 ? noise(below(40)) : std::string();
       case 6:
-        return below(20) == 0 ? RawPeer::data_frame(noise(below(30)), lane) : std::string();
+        return below(20) == 0 ? std::string(below(2), '\x0a') + RawPeer::data_frame(noise(below(30)), lane) : std::string();
       default:
         return RawPeer::data_frame(message(), lane);
     }

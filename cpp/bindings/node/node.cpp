@@ -82,6 +82,8 @@ std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::Key
   return made;
 }
 
+constexpr auto kNormal = static_cast<std::size_t>(link::Priority::normal);
+
 MessageOptions options_of(std::size_t priority, bool compress) noexcept {
   return {static_cast<link::Priority>(std::min(priority, bandwidth::kPriorities - 1)), compress};
 }
@@ -266,7 +268,7 @@ void register_node(py::module_& module) {
           "send",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::object& payload,
              std::size_t priority, bool compress, double deadline) { return or_none(self.send(peer_of(self, peer_id), type, payload.ptr(), options_of(priority, compress), Seconds{deadline})); },
-          py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("priority"), py::arg("compress"), py::arg("deadline"),
+          py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("priority") = kNormal, py::arg("compress") = true, py::arg("deadline") = Seconds::max().count(),
           "Return a future that is done when the peer's node has the message; None when its queue is full.")
       .def(
           "send_many",
@@ -282,7 +284,7 @@ void register_node(py::module_& module) {
            "Send as many as there is room for, without futures; return how many. "
            "The list `undo` gets a function that withdraws those that have not left.")
       .def("request", &request, py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("timeout"),
-           py::arg("spin"), py::arg("priority"), py::arg("compress"),
+           py::arg("spin") = 0.0, py::arg("priority") = kNormal, py::arg("compress") = true,
            "Return a future of the response and the request's number; None when the queue is full.")
       .def(
           "forget", [](NodeHost& self, std::uint64_t number) { self.forget(number); }, py::arg("request"),

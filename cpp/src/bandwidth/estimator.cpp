@@ -44,10 +44,11 @@ void RateEstimator::set_busy(bool busy, Seconds now) noexcept {
   }
 }
 
-void RateEstimator::on_delivered(std::size_t bytes, bool strained, Seconds now) noexcept {
+void RateEstimator::on_delivered(std::size_t bytes, Strain strain, Seconds now) noexcept {
   period_.bytes += static_cast<double>(bytes);
   ++period_.samples;
-  period_.strained += strained ? 1U : 0U;
+  period_.strained += strain != Strain::none ? 1U : 0U;
+  period_.line_bytes += strain == Strain::line ? static_cast<double>(bytes) : 0;
   const Seconds elapsed = now - period_.began_at;
   const Seconds busy = elapsed - period_.idle;
   if (busy <= Seconds{0}) {
@@ -63,6 +64,7 @@ void RateEstimator::on_delivered(std::size_t bytes, bool strained, Seconds now) 
   if (busy >= kMinBusy * elapsed && 2 * period_.strained > period_.samples) {
     rate_ = loaded_at_ + kStale + elapsed < now ? sample : rate_ + kGain * (sample - rate_);
     loaded_at_ = now;
+    line_bound_ = period_.line_bytes > kMinBusy * period_.bytes;
   } else {
     rate_ = std::max(rate_, period_.bytes / elapsed.count());
   }

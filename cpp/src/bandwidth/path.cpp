@@ -1,6 +1,7 @@
 #include "peercore/bandwidth/path.hpp"
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <utility>
 
@@ -83,12 +84,16 @@ void Path::on_response(std::uint64_t number, std::optional<Seconds> arrived_at, 
   }
   const Probe oldest = probes_.front();  // it has arrived too, and may be the one that went alone
   const Probe probe = *found;
+  const bool trickles = found == probes_.begin();  // a busy peer reads many probes at once
   probes_.erase(probes_.begin(), found + 1);
   const auto delivered = static_cast<std::size_t>(probe.sent - std::exchange(delivered_, probe.sent));
   const Seconds round_trip = now - probe.at;
   delays_.add(round_trip, arrived_at ? std::optional(*arrived_at - probe.at) : std::nullopt, now);
   if (delivered > 0) {
-    rates_.on_delivered(delivered, std::exchange(held_, false) || delays_.queue_delay() > kNoise, now);
+    using enum RateEstimator::Strain;
+    const bool queued = delays_.queue_delay() > kNoise;
+    const bool was_held = std::exchange(held_, false) || queued;
+    rates_.on_delivered(delivered, queued && trickles ? line : was_held ? held : none, now);
   }
   rates_.set_busy(!probes_.empty(), now);
   update_unloaded(oldest, round_trip, now);
@@ -142,17 +147,21 @@ Seconds Path::wait_behind(double backlog, Seconds now) const noexcept {
 }
 
 // Each level compresses several times as fast as its lines carry the result.
-int compression_level(const Path& path, double limit, bool eager, Seconds now) noexcept {
+int compression_level(double rate) noexcept {
+  constexpr std::array<std::pair<double, int>, 4> kLevels{{{0.5e6, 10}, {3e6, 7}, {12e6, 3}, {50e6, 1}}};
+  const auto* const found =
+      std::find_if(kLevels.begin(), kLevels.end(), [&](const auto& each) { return rate < each.first; });
+  return found != kLevels.end() ? found->second : 0;
+}
+
+int compression_level(const Path& path, double ratio, bool eager, Seconds now) noexcept {
   constexpr Seconds kValid{10.0};
-  constexpr Seconds kNearby{0.002};
-  constexpr double kFast = 50e6;
-  const bool loaded = now < path.rates().loaded_at() + kValid;
-  const double rate = loaded ? std::min(limit, path.rates().rate()) : limit;
-  if (rate < kFast) {
-    return rate < 0.5e6 ? 10 : rate < 3e6 ? 7 : rate < 12e6 ? 3 : 1;
+  constexpr Seconds kNearby{0.003};
+  if (const RateEstimator& rates = path.rates(); now < rates.loaded_at() + kValid) {
+    // A busy host takes fewer bytes the more they are compressed, which must not pass for an ever slower line.
+    return compression_level(rates.rate() * (rates.is_line_bound() ? 1 : ratio));
   }
-  const bool far = path.delays().round_trip() && path.delays().base_round_trip() > kNearby;
-  return !loaded && (eager || far) ? 1 : 0;
+  return eager || path.delays().base_round_trip() > kNearby ? 1 : 0;
 }
 
 }  // namespace peercore::bandwidth

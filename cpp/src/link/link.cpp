@@ -212,7 +212,7 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
     session_->traffic_.received += bytes.size();
   }
   if (state_ == State::handshake) {
-    continue_handshake(bytes);
+    continue_handshake(bytes, now);
   }
   if (behind_) {
     if (const Violation violation = catch_up(now); violation != Violation::none) {
@@ -233,7 +233,7 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
   return error_ ? Result<void>(*error_) : Result<void>();
 }
 
-void Link::continue_handshake(std::string_view& bytes) {
+void Link::continue_handshake(std::string_view& bytes, Seconds now) {
   std::string response;
   const Result<std::size_t> taken = handshake_->receive(bytes, response);
   if (!taken) {
@@ -249,7 +249,10 @@ void Link::continue_handshake(std::string_view& bytes) {
   if (handshake_->finished()) {
     peer_ = handshake_->take_peer();
     handshake_.reset();
+    shaper_.path().on_handshake(now - began_at_, now);
     on_peer_known();
+  } else if (!response.empty()) {
+    began_at_ = now;
   }
 }
 
@@ -586,6 +589,7 @@ std::optional<std::size_t> Link::output_into(std::span<char> room, Seconds now) 
   if (room.size() < kMaxRecord || !writer_.unsent().empty()) {
     return std::nullopt;
   }
+  shaper_.set_local();
   writer_.divert(room);
   try {
     static_cast<void>(output(now));
@@ -611,12 +615,13 @@ bool Link::write_record(Seconds now) {
   bool data_goes = false;
   if (state_ == State::open) {
     data_goes = shaper_.begin_record(*session_, now);
-    at = write_reports(at, data_goes || at != begin || liveness_.ping_due(), now);
+    at = data_goes ? at : write_ping(at, now);
+    at = write_reports(at, data_goes || at != begin, now);
     if (data_goes) {
       at = shaper_.write(*session_, writer_, {begin, at, begin + kMaxPlaintext - kTrailerBytes}, now);
+      at = write_ping(at, now);
       used_at_ = now;
     }
-    at = write_ping(at, now);
   }
   at = write_last(at);
   if (at == begin) {

@@ -80,9 +80,8 @@ char* Shaper::write(Session& session, RecordWriter& writer, Room room, Seconds n
     const std::size_t quantum = std::min(paced, path_.quantum(window_of(lane_))) - kRecordOverhead - kTypicalPing;
     return std::min(static_cast<std::ptrdiff_t>(quantum) - (room.at - room.begin), room.end - room.at);
   };
-  const int level = session.peer_lanes_ == kLanes
-                        ? compression_level(path_, limit(session), context_.settings().shared_compression, now)
-                        : 0;
+  const int level = this->level(session, now);
+  ratio_ = level > 0 ? ratio_ : 1;
   for (std::ptrdiff_t budget = std::max(left(), kMinFrame); budget >= kMinFrame; budget = left()) {
     const Frame frame = write_frame(session, writer, room, static_cast<std::size_t>(budget), level);
     const auto size = static_cast<std::size_t>(frame.end - std::exchange(room.at, frame.end));
@@ -164,6 +163,14 @@ void Shaper::end_record(Session& session, std::size_t size, bool has_data, Secon
   if (has_data || context_.limit_.pacer().is_due(now)) {
     share_.charge(size, now);
   }
+}
+
+int Shaper::level(const Session& session, Seconds now) const noexcept {
+  if (session.peer_lanes_ != kLanes) {
+    return 0;
+  }
+  return std::max(bandwidth::compression_level(limit(session)),
+                  local_ ? 0 : compression_level(path_, ratio_, context_.settings().shared_compression, now));
 }
 
 double Shaper::limit(const Session& session) const noexcept {

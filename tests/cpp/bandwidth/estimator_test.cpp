@@ -32,12 +32,12 @@ TEST(EstimatorTest, LightTrafficLeavesAMeasuredRateAlone) {
   Seconds now{0};
   rates.set_busy(true, now);
   for (int sample = 0; sample < 100; ++sample) {
-    rates.on_delivered(10'000, true, now += Seconds{0.01});
+    rates.on_delivered(10'000, RateEstimator::Strain::line, now += Seconds{0.01});
   }
   for (int sample = 0; sample < 100; ++sample) {
     rates.set_busy(false, now);
     rates.set_busy(true, now += Seconds{0.05});
-    rates.on_delivered(1000, false, now += Seconds{0.0001});
+    rates.on_delivered(1000, RateEstimator::Strain::none, now += Seconds{0.0001});
   }
   EXPECT_NEAR(rates.rate(), 1e6, 1e4);
 }

@@ -32,12 +32,26 @@ TEST(PathTest, ALineThatStopsIsCongested) {
 }
 
 TEST(PathTest, TheSlowerTheLineTheHarderItCompresses) {
-  const Path path;
-  const auto level = [&](double limit) { return compression_level(path, limit, false, Seconds{1}); };
-  EXPECT_EQ(level(kUnlimited), 0);
-  EXPECT_GT(level(2e7), 0);
-  EXPECT_GT(level(1e6), level(2e7));
-  EXPECT_GT(level(1e5), level(1e6));
+  EXPECT_EQ(compression_level(kUnlimited), 0);
+  EXPECT_GT(compression_level(2e7), 0);
+  EXPECT_GT(compression_level(1e6), compression_level(2e7));
+  EXPECT_GT(compression_level(1e5), compression_level(1e6));
+}
+
+TEST(PathTest, APeerThatIsBusyWithWhatItDecompressesIsNoSlowLine) {
+  for (const std::uint64_t at_once : {1U, 4U}) {
+    Path path;
+    Seconds now{1};
+    path.on_handshake(Seconds{0.0001}, now);
+    for (std::uint64_t probe = 1; probe <= 400; ++probe) {
+      static_cast<void>(path.on_sent(Priority::normal, 80'000 / at_once, now));
+      path.on_probe(probe, now);
+      if (probe % at_once == 0) {
+        path.on_response(probe, std::nullopt, now += Seconds{0.01});
+      }
+    }
+    EXPECT_EQ(compression_level(path, 10, false, now), at_once == 1 ? 3 : 0);
+  }
 }
 
 }  // namespace

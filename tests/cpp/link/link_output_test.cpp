@@ -23,12 +23,12 @@ TEST(LinkOutputTest, ManyMessagesShareARecord) {
   TestPair pair;
   pair.run();
   const std::uint64_t before = pair.left.link_context().counters().records_sent;
-  for (int i = 0; i < 70; ++i) {
+  for (int i = 0; i < 35; ++i) {
     ASSERT_TRUE(pair.left.session().send(one_way("n", std::string(200, 'x'))).ok());
   }
   pair.run();
   EXPECT_EQ(pair.left.link_context().counters().records_sent - before, 1U);
-  EXPECT_EQ(pair.right.received, 70U);
+  EXPECT_EQ(pair.right.received, 35U);
 }
 
 TEST(LinkOutputTest, SmallMessagesAndPingsOvertakeLargeOnes) {
@@ -163,7 +163,7 @@ TEST(LinkOutputTest, GoesIntoTheConnectionsMemoryOnlyBehindWhatWaitsAlready) {
   std::string room(2 * kMaxRecord, '?');
   ASSERT_TRUE(pair.left.session().send(one_way("n", "first")).ok());
   ASSERT_FALSE(link.output(pair.now).empty());
-  ASSERT_TRUE(pair.left.session().send(one_way("n", std::string(50'000, 'x'))).ok());
+  ASSERT_TRUE(pair.left.session().send(one_way("n", std::string(30'000, 'x'))).ok());
   EXPECT_FALSE(link.output_into(room, pair.now));
   const std::string first(link.output(pair.now));
   link.sent(first.size());
@@ -173,7 +173,7 @@ TEST(LinkOutputTest, GoesIntoTheConnectionsMemoryOnlyBehindWhatWaitsAlready) {
     ASSERT_TRUE(pair.right_link->receive({room.data(), bytes}, pair.now).ok());
   }
   ASSERT_EQ(pair.right.received, 2U);
-  EXPECT_EQ(pair.right.messages[1].payload, std::string(50'000, 'x'));
+  EXPECT_EQ(pair.right.messages[1].payload, std::string(30'000, 'x'));
   EXPECT_EQ(pair.left.link_context().counters().bytes_sent, pair.right.link_context().counters().bytes_received);
 }
 

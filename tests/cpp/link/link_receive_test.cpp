@@ -46,7 +46,7 @@ TEST_F(LinkReceiveTest, TakesManyFramesFromARecord) {
   EXPECT_EQ(node.messages[0].payload, "hi");
   const std::vector<std::string> answer = peer.read();
   ASSERT_FALSE(answer.empty());
-  EXPECT_EQ(answer.back().substr(answer.back().find('\x03'), 2), "\x03\x07") << "the pong";
+  EXPECT_EQ(answer.back().substr(answer.back().find('\x0b'), 2), "\x0b\x07") << "the pong";
 }
 
 TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
@@ -98,7 +98,7 @@ TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
 TEST(LinkUnpackingTest, WhatUnpacksToMuchWaitsForTheNextTurn) {
   constexpr std::uint64_t kMessages = 100;
   constexpr std::uint64_t kMaxAtOnce = PayloadCodec::kMaxUnpacked / 60'000 + 1;
-  TestPair pair;
+  TestPair pair({}, 0);
   pair.run();
   for (std::uint64_t i = 0; i < kMessages; ++i) {
     const std::string payload = std::to_string(i) + std::string(60'000, 'x');
@@ -120,6 +120,22 @@ TEST(LinkUnpackingTest, WhatUnpacksToMuchWaitsForTheNextTurn) {
     const int number = std::stoi(message.payload);
     EXPECT_GT(number, std::exchange(last[number % 3 == 0 ? 1 : 0], number)) << "in each lane's order";
   }
+}
+
+TEST(LinkUnpackingTest, CompressedFramesCountTowardsTheSameLimit) {
+  TestPair pair({.shared_compression = true});
+  pair.run();
+  const std::string payload(10'000, 'x');
+  for (int i = 0; i < 100; ++i) {
+    for (const Priority priority : {Priority::high, Priority::normal, Priority::low}) {
+      ASSERT_TRUE(pair.left.session().send({MessageKind::one_way, 0, "t", payload, priority}).ok());
+    }
+  }
+  pair.move(*pair.left_link, *pair.right_link);
+  EXPECT_TRUE(pair.right_link->is_behind());
+  EXPECT_LE(pair.right.received, PayloadCodec::kMaxUnpacked / payload.size() + 2);
+  pair.run();
+  EXPECT_EQ(pair.right.received, 300U);
 }
 
 TEST_F(LinkReceiveTest, NothingComesBeforeTheGreeting) {
@@ -218,7 +234,7 @@ TEST_F(LargeMessageTest, IsNotHarmedByLongRecordsOfAnotherForm) {
   finish();
   ASSERT_EQ(node.messages.size(), 2U);
   EXPECT_EQ(node.messages[0].payload, other_payload);
-  EXPECT_NE(peer.read().back().find("\x03\x08"), std::string::npos) << "the pong";
+  EXPECT_NE(peer.read().back().find("\x0b\x08"), std::string::npos) << "the pong";
 }
 
 TEST_F(LargeMessageTest, GetsNothingOfAForgedRecord) {

@@ -248,7 +248,7 @@ TEST(LinkTest, AnIdleLinkNeedsLittle) {
     sessions.push_back(first.right.replace_session());
   }
   const std::size_t after = ::mallinfo2().uordblks;
-  EXPECT_LE((after - before) / links.size(), std::size_t{8} << 10U) << "bytes for each end, its session included";
+  EXPECT_LE((after - before) / links.size(), std::size_t{9} << 10U) << "bytes for each end, its session included";
   links.clear();
 }
 

@@ -66,5 +66,5 @@ async def test_urgent_messages_are_the_first_on_disk(tmp_path) -> None:
 async def test_other_priorities_are_refused() -> None:
     async with pair() as (left, right):
         for work in (left.send, left.request):
-            with pytest.raises(ValueError, match="'normal', 'urgent', got 1"):
+            with pytest.raises(ValueError, match="'background', 'urgent', got 1"):
                 await work(right.peer_id, "x", priority=1)

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cstddef>
+#include <cstdint>
 #include <optional>
 
 #include "peercore/base/clock.hpp"
@@ -28,6 +29,9 @@ class DelayEstimator {
   /// `one_way`: the time of arrival on the peer's clock, less the time of sending on ours, if the peer tells.
   void add(Seconds round_trip, std::optional<Seconds> one_way, Seconds now) noexcept;
 
+  /// An upper bound of the base, from before there was any data.
+  void add_handshake(Seconds round_trip, Seconds now) noexcept { base_round_trip_.add(round_trip, now); }
+
   /// Smoothed as in TCP (RFC 6298).
   [[nodiscard]] std::optional<Seconds> round_trip() const noexcept { return round_trip_; }
   /// With empty queues; `Seconds::max()` before the first sample.
@@ -49,19 +53,27 @@ class RateEstimator {
  public:
   /// Whether bytes are in flight or waiting for their turn.
   void set_busy(bool busy, Seconds now) noexcept;
-  /// `strained`: more would have been sent, or these bytes have waited in a queue.
-  void on_delivered(std::size_t bytes, bool strained, Seconds now) noexcept;
+  /// What delivered bytes have met.
+  enum class Strain : std::uint8_t {
+    none,
+    held,  ///< a window, a limit or a busy host has delayed them
+    line,  ///< they have trickled out of a queue
+  };
+  void on_delivered(std::size_t bytes, Strain strain, Seconds now) noexcept;
 
   /// 0 before the first delivery.
   [[nodiscard]] double rate() const noexcept { return rate_; }
   /// When the path was last found to be the bottleneck.
   [[nodiscard]] Seconds loaded_at() const noexcept { return loaded_at_; }
+  /// Whether that was the line itself, so that fewer bytes would arrive sooner.
+  [[nodiscard]] bool is_line_bound() const noexcept { return line_bound_; }
 
  private:
   struct Period {
     Seconds began_at{0};
     Seconds idle{0};
     double bytes = 0;
+    double line_bytes = 0;
     unsigned samples = 0;
     unsigned strained = 0;
   };
@@ -70,6 +82,7 @@ class RateEstimator {
   std::optional<Seconds> idle_since_ = Seconds::min();
   double rate_ = 0;
   Seconds loaded_at_ = Seconds::min();
+  bool line_bound_ = false;
 };
 
 }  // namespace peercore::bandwidth

@@ -39,6 +39,7 @@ class Path {
   /// Whether no response is to come that would open a window.
   [[nodiscard]] bool needs_probe() const noexcept { return probes_.empty() && sent_ != delivered_; }
 
+  void on_handshake(Seconds round_trip, Seconds now) noexcept { delays_.add_handshake(round_trip, now); }
   /// `number` grows from probe to probe.
   void on_probe(std::uint64_t number, Seconds now);
   /// `arrived_at`: on the peer's clock. Earlier probes need no response, and an unknown number is ignored.
@@ -46,7 +47,6 @@ class Path {
 
   [[nodiscard]] const DelayEstimator& delays() const noexcept { return delays_; }
   [[nodiscard]] const RateEstimator& rates() const noexcept { return rates_; }
-  [[nodiscard]] bool is_probing() const noexcept { return !probes_.empty(); }
   /// How long a message behind `backlog` bytes would wait in queues; 0 while the path keeps up.
   [[nodiscard]] Seconds wait_behind(double backlog, Seconds now) const noexcept;
 
@@ -86,8 +86,9 @@ class Path {
   bool drained_ = false;   ///< for the next probe
 };
 
-/// The zstd level that pays on the path, 0 for none. `limit`: a rate limit that applies too. `eager`: compress unless
-/// the path has proved fast.
-[[nodiscard]] int compression_level(const Path& path, double limit, bool eager, Seconds now) noexcept;
+/// The zstd level that pays at so many bytes a second; 0 for none.
+[[nodiscard]] int compression_level(double rate) noexcept;
+/// The same for a path, on which data has lately shrunk by `ratio`. `eager`: compress unless it has proved fast.
+[[nodiscard]] int compression_level(const Path& path, double ratio, bool eager, Seconds now) noexcept;
 
 }  // namespace peercore::bandwidth

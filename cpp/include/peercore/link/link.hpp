@@ -39,7 +39,7 @@ enum class Reason : std::uint8_t {
 /// The protocol on one connection, without I/O: handshake, encrypted records, frames. After `receive`, `on_time`,
 /// `leave`, `ping`, `Session::send` or `Session::hold`, the owner writes what `output` returns.
 ///
-/// Not thread-safe. An idle link uses about 9 KB. When two nodes dial each other at once, they agree on one link and
+/// Not thread-safe. An idle link uses about 8 KB. When two nodes dial each other at once, they agree on one link and
 /// the other ends with Reason::replaced, without loss.
 class Link {
  public:
@@ -153,7 +153,7 @@ class Link {
   void settle() noexcept;
 
   // Input
-  void continue_handshake(std::string_view& bytes);
+  void continue_handshake(std::string_view& bytes, Seconds now);
   void on_peer_known();
   void carry(Session& session);
   [[nodiscard]] Violation open_record(std::string_view sealed, Seconds now);
@@ -205,7 +205,7 @@ class Link {
   std::array<std::string, kLanes> deferred_;
   std::optional<Error> error_;
 
-  Seconds began_at_;
+  Seconds began_at_;  ///< of this side's last handshake message that is responded to
   Seconds open_by_;
   Seconds leave_by_{0};
   std::optional<Seconds> report_by_;

@@ -44,6 +44,8 @@ class Shaper {
   [[nodiscard]] bool take_probe() noexcept { return std::exchange(probe_due_, false); }
   /// Pays for a record of `size` bytes of plaintext.
   void end_record(Session& session, std::size_t size, bool has_data, Seconds now) noexcept;
+  /// The stream is in memory, so there is no line that compression could relieve.
+  void set_local() noexcept { local_ = true; }
   /// When the peer's limit lets data go again.
   [[nodiscard]] Seconds next_time() const noexcept { return resume_at_; }
 
@@ -59,6 +61,7 @@ class Shaper {
   [[nodiscard]] std::optional<std::size_t> next_lane(const Session& session, Seconds now) noexcept;
   [[nodiscard]] std::size_t lane_of(const Session& session, Priority priority) const noexcept;
   [[nodiscard]] double limit(const Session& session) const noexcept;
+  [[nodiscard]] int level(const Session& session, Seconds now) const noexcept;
   struct Frame {
     char* end;
     bool ends_record;
@@ -76,6 +79,7 @@ class Shaper {
   std::size_t lane_ = 0;                                      ///< of the next frame
   Seconds resume_at_ = Seconds::max();
   bool probe_due_ = false;
+  bool local_ = false;
 
   std::string shared_history_;
   std::string message_history_;
