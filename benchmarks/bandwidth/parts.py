@@ -47,16 +47,25 @@ def upload_rows(bench: Bench, line: Line) -> list[Row]:
 
 def yielding_rows(bench: Bench, line: Line) -> list[Row]:
     """Uploads that begin behind another program's."""
-    rates = {each: play(line, "beside_tcp", seconds=bench.scale.pick(10, 0.2), priority=each) for each in ("background", "normal")}
-    return [Row(f"{each} upload beside plain TCP", "% of the line", ours=100 * rate / RATE) for each, rate in rates.items()]
+    rates = {
+        each: play(line, "beside_tcp", seconds=bench.scale.pick(10, 0.2), priority=each)
+        for each in ("background", "normal")
+    }
+    return [
+        Row(f"{each} upload beside plain TCP", "% of the line", ours=100 * rate / RATE) for each, rate in rates.items()
+    ]
 
 
 def report_rows(bench: Bench, line: Line) -> list[Row]:
     """Bytes in both directions, with all headers down to Ethernet's."""
     count = bench.scale.pick(10_000, 500)
     sizes = play(line, "reports", count=count, device=DEVICE, node={"shared_compression": True})
-    name = f"bytes on the line for {count:,} status reports of {sizes['cbor'] // count} B, 500 in flight, shared context"
-    return [compared(name, "their CBOR", {PEERCORE: [sizes["line"] / 1e3], "their CBOR": [sizes["cbor"] / 1e3]}, unit="kB")]
+    name = (
+        f"bytes on the line for {count:,} status reports of {sizes['cbor'] // count} B, 500 in flight, shared context"
+    )
+    return [
+        compared(name, "their CBOR", {PEERCORE: [sizes["line"] / 1e3], "their CBOR": [sizes["cbor"] / 1e3]}, unit="kB")
+    ]
 
 
 def changing_rows(bench: Bench, line: Line) -> list[Row]:
@@ -78,7 +87,9 @@ def _plot(samples: list[list[Any]], seconds: float) -> Path:
     figure = Figure(figsize=(8, 5), layout="constrained")
     rate, latency = figure.subplots(2, sharex=True)
     times, latencies, rates, _ = zip(*samples, strict=True)
-    rate.stairs(_MEGABITS, [step * seconds for step in range(len(_MEGABITS) + 1)], baseline=None, color="0.6", label="line")
+    rate.stairs(
+        _MEGABITS, [step * seconds for step in range(len(_MEGABITS) + 1)], baseline=None, color="0.6", label="line"
+    )
     rate.plot(times, [8 * each / 1e6 for each in rates], color="#2a7f62", label="estimate")
     rate.set(title="A background upload, with critical requests beside it", ylabel="Mbit/s", ylim=0)
     rate.legend(frameon=False)
@@ -96,7 +107,9 @@ def fast_rows(bench: Bench) -> list[Row]:
         for side in sorted(_SITES, reverse=number % 2 == 1):
             runs[side].append(play(None, "fast", _SITES[side], requests=bench.scale.pick(10_000, 100)))
     return [
-        compared(f"{kind}, 200 B, shared memory", _OLD, {side: [1e9 * run[kind] for run in runs[side]] for side in runs})
+        compared(
+            f"{kind}, 200 B, shared memory", _OLD, {side: [1e9 * run[kind] for run in runs[side]] for side in runs}
+        )
         for kind in ("request", "one-way")
     ]
 

@@ -41,7 +41,8 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   // A hole, and enough for probes, whose responses feed the estimators.
   const std::string large(20'000, 'x');
   const peercore::link::Message bulk{{}, 0, "t", large, peercore::link::Priority::background};
-  require(node.session().send(bulk).ok() && node.session().cancel(node.session().send(bulk).value()), "it is cancelled");
+  require(node.session().send(bulk).ok() && node.session().cancel(node.session().send(bulk).value()),
+          "it is cancelled");
   const auto link = node.connect(peercore::crypto::LinkHandshake::Role::initiator, kNow);
   RawPeer peer(peer_node, *link, kNow);
   ByteReader reader(data, size);

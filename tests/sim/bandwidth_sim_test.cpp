@@ -128,7 +128,8 @@ class Bottleneck {
 
 class BandwidthSim : public ::testing::TestWithParam<Line> {};
 INSTANTIATE_TEST_SUITE_P(Lines, BandwidthSim,
-                         ::testing::Values(Line{1.25e6, 0.001}, Line{1.25e6, 0.05}, Line{0.25e6, 0.02}, Line{3e6, 0.15}));
+                         ::testing::Values(Line{1.25e6, 0.001}, Line{1.25e6, 0.05}, Line{0.25e6, 0.02},
+                                           Line{3e6, 0.15}));
 
 TEST_P(BandwidthSim, TheBackgroundAloneFillsTheLineAndKeepsItsQueueShort) {
   Bottleneck line(GetParam());

@@ -24,7 +24,8 @@ node::Node& running_node(NodeHost& host) {
 py::tuple figures_of(const node::Peer& peer) {
   const link::Link* const link = peer.session->link();
   const link::Traffic& traffic = peer.session->traffic();
-  const std::optional<Seconds> round_trip = link != nullptr ? link->shaper().path().delays().round_trip() : std::nullopt;
+  const std::optional<Seconds> round_trip =
+      link != nullptr ? link->shaper().path().delays().round_trip() : std::nullopt;
   const double saved = static_cast<double>(traffic.saved) / std::max(static_cast<double>(traffic.sent), 1.0);
   return py::make_tuple(link != nullptr ? link->shaper().rate(*peer.session) : 0.0,
                         round_trip ? py::object(py::float_(round_trip->count())) : py::none(),
@@ -50,7 +51,8 @@ void register_deciders(py::module_& module) {
   py::class_<BaseDelay>(module, "BaseDelay", "The least delay of the last minutes.")
       .def(py::init<>())
       .def(
-          "add", [](BaseDelay& self, double delay, double now) { return self.add(Seconds{delay}, Seconds{now}).count(); },
+          "add",
+          [](BaseDelay& self, double delay, double now) { return self.add(Seconds{delay}, Seconds{now}).count(); },
           py::arg("delay"), py::arg("now"), "Return how many seconds `delay` is above it.");
   module.def(
       "congestion_of", [](double wait) { return static_cast<int>(bandwidth::congestion_of(Seconds{wait})); },
@@ -79,8 +81,10 @@ void register_bandwidth(py::module_& module) {
             return peer != nullptr ? py::object(figures_of(*peer)) : py::none();
           },
           py::arg("peer_id"), "Return the fields of a `peercore.node.Bandwidth`; None for a peer without a record.")
-      .def("on_congestion", [](NodeHost& self, const py::object& callback) { self.set_congestion_callback(callback.ptr()); }, py::arg("callback"),
-           "Set the function that gets a peer's id and its new level.");
+      .def(
+          "on_congestion",
+          [](NodeHost& self, const py::object& callback) { self.set_congestion_callback(callback.ptr()); },
+          py::arg("callback"), "Set the function that gets a peer's id and its new level.");
 }
 
 }  // namespace peercore::bindings

@@ -91,8 +91,8 @@ MessageOptions options_of(std::size_t priority, bool compress) noexcept {
 py::object request(NodeHost& host, const std::string& peer_id, std::string_view type, const py::object& payload,
                    double timeout, double spin, std::size_t priority, bool compress) {
   std::uint64_t number = 0;
-  const py::object future = or_none(
-      host.request(peer_of(host, peer_id), type, payload.ptr(), Seconds{timeout}, Seconds{spin}, options_of(priority, compress), number));
+  const py::object future = or_none(host.request(peer_of(host, peer_id), type, payload.ptr(), Seconds{timeout},
+                                                 Seconds{spin}, options_of(priority, compress), number));
   return future.is_none() ? future : py::make_tuple(future, number);
 }
 
@@ -267,17 +267,23 @@ void register_node(py::module_& module) {
       .def(
           "send",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::object& payload,
-             std::size_t priority, bool compress, double deadline) { return or_none(self.send(peer_of(self, peer_id), type, payload.ptr(), options_of(priority, compress), Seconds{deadline})); },
-          py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("priority") = kNormal, py::arg("compress") = true, py::arg("deadline") = Seconds::max().count(),
+             std::size_t priority, bool compress, double deadline) {
+            return or_none(self.send(peer_of(self, peer_id), type, payload.ptr(), options_of(priority, compress),
+                                     Seconds{deadline}));
+          },
+          py::arg("peer_id"), py::arg("type"), py::arg("payload"), py::arg("priority") = kNormal,
+          py::arg("compress") = true, py::arg("deadline") = Seconds::max().count(),
           "Return a future that is done when the peer's node has the message; None when its queue is full.")
       .def(
           "send_many",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::list& payloads,
              Py_ssize_t next, std::size_t priority, bool compress) {
-            const py::object futures = checked(self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next, options_of(priority, compress)));
+            const py::object futures = checked(
+                self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next, options_of(priority, compress)));
             return py::make_tuple(futures, next);
           },
-          py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"), py::arg("priority"), py::arg("compress"),
+          py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"), py::arg("priority"),
+          py::arg("compress"),
           "Send those from `next` on as far as there is room. Return futures for all of them, and the new `next`.")
       .def("send_nowait", &send_nowait, py::arg("peer_id"), py::arg("type"), py::arg("payloads"),
            py::arg("undo") = py::none(),

@@ -81,8 +81,9 @@ std::optional<Seconds> timeout_of(PyObject* given) noexcept {
 Step request(PyObject* const* arguments, PyObject** result) {
   const NodeCallsObject& self = *as_calls(arguments[0]);
   const std::optional<Seconds> timeout = timeout_of(arguments[4]);
-  node::Peer* const peer =
-      timeout && *timeout > Seconds{0} && arguments[5] == nullptr && arguments[6] == nullptr ? direct_peer(arguments) : nullptr;
+  node::Peer* const peer = timeout && *timeout > Seconds{0} && arguments[5] == nullptr && arguments[6] == nullptr
+                               ? direct_peer(arguments)
+                               : nullptr;
   if (!timeout || peer == nullptr) {
     return Step::delegate;
   }
@@ -140,8 +141,8 @@ PyObject* respond(PyObject* core, PyObject* const* arguments, Py_ssize_t count) 
     return PyErr_Format(PyExc_TypeError, "respond() takes a Message, a payload, and whether it is a failure");
   }
   node::Peer* const peer = host->require_peer(ascii_of(request->sender));
-  const bool sent =
-      peer != nullptr && host->respond(*peer, request->request, arguments[1], arguments[2] == Py_True, request->priority);
+  const bool sent = peer != nullptr &&
+                    host->respond(*peer, request->request, arguments[1], arguments[2] == Py_True, request->priority);
   return sent ? Py_NewRef(Py_None) : nullptr;
 }
 

@@ -192,9 +192,13 @@ void NodeHost::learn(node::Peer& peer, node::Ways::Origin origin, const std::vec
   }
 }
 
-PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options, Seconds deadline) {
+PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options,
+                         Seconds deadline) {
   EncodedPayload encoded(encode_buffer_);
-  return encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress), 0, deadline) : nullptr;
+  return encoded.write(payload)
+             ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress), 0,
+                        deadline)
+             : nullptr;
 }
 
 PyObject* NodeHost::post(node::Peer& peer, std::string_view type, PyObject* payload) {
@@ -225,8 +229,8 @@ PyObject* NodeHost::send_one(node::Peer& peer, const link::Message& message, nod
   return future.release();
 }
 
-bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, MessageOptions options, Ends& ends,
-                         std::vector<link::Place>* places) {
+bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
+                         MessageOptions options, Ends& ends, std::vector<link::Place>* places) {
   bool ok = true;
   EncodedPayload encoded(encode_buffer_);
   const link::SessionId session = peer.session->id();  // changes if the peer is given up meanwhile
@@ -239,7 +243,8 @@ bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payl
     if (!ok) {
       break;
     }
-    const auto sent = node_->send(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress));
+    const auto sent =
+        node_->send(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress));
     if (!sent) {
       ok = sent.error().code == Errc::link_queue_full || raise(sent.error()) != nullptr;
       break;
@@ -282,7 +287,8 @@ bool NodeHost::send_nowait(node::Peer& peer, std::string_view type, PyObject* pa
   return true;
 }
 
-PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, MessageOptions options) {
+PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
+                              MessageOptions options) {
   Ref futures = Ref::steal(PyList_New(0));
   Ends ends;
   const link::SessionId session = peer.session->id();
@@ -314,7 +320,8 @@ PyObject* NodeHost::request(node::Peer& peer, std::string_view type, PyObject* p
     return nullptr;
   }
   const node::Ticket ticket = ticket_of(future.get());
-  const auto sent = node_->request(peer, encoded.message(MessageKind::request, 0, type, options.priority, options.compress), timeout, ticket);
+  const auto sent = node_->request(
+      peer, encoded.message(MessageKind::request, 0, type, options.priority, options.compress), timeout, ticket);
   if (!sent) {
     const Ref unused = future_of(ticket);
     return sent.error().code == Errc::link_queue_full ? nullptr : raise(sent.error());
@@ -391,7 +398,8 @@ void NodeHost::finish_leaving() {
   }
 }
 
-bool NodeHost::respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, link::Priority priority) {
+bool NodeHost::respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed,
+                       link::Priority priority) {
   EncodedPayload encoded(encode_buffer_);
   if (!encoded.write(payload)) {
     return false;

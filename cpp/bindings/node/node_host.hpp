@@ -81,7 +81,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
 
   /// These return a LoopFuture, or null with a Python error set. `send`, `post` and `request` return null without an
   /// error when the peer's send queue is full.
-  [[nodiscard]] PyObject* send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options, Seconds deadline);
+  [[nodiscard]] PyObject* send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options,
+                               Seconds deadline);
   /// For a caller that may send many in a row and ignore the futures.
   [[nodiscard]] PyObject* post(node::Peer& peer, std::string_view type, PyObject* payload);
   /// `spin`: how long to poll for the response right here, if no other one is pending.
@@ -98,12 +99,14 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
 
   /// Sends a list's payloads from `next` on while there is room, and advances `next`. Returns a list of futures that
   /// are all done when the peer has them. Null with a Python error set: the payload at `next` and the rest are unsent.
-  [[nodiscard]] PyObject* send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next, MessageOptions options);
+  [[nodiscard]] PyObject* send_many(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
+                                    MessageOptions options);
   /// The same without futures. `places`, unless null, gets the place of each. False with a Python error set.
   [[nodiscard]] bool send_nowait(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
                                  std::vector<link::Place>* places);
   /// False with a Python error set.
-  [[nodiscard]] bool respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed, link::Priority priority);
+  [[nodiscard]] bool respond(node::Peer& peer, std::uint64_t request, PyObject* payload, bool failed,
+                             link::Priority priority);
   void forget(std::uint64_t request);
   /// Passes a list of messages to `deliver` again in the next loop iteration, ahead of newer ones.
   void deliver_again(PyObject* messages);
@@ -176,7 +179,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] node::Linked outcome_for(const Ref& future);
   [[nodiscard]] bool send_some(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
                                MessageOptions options, Ends& ends, std::vector<link::Place>* places = nullptr);
-  [[nodiscard]] PyObject* send_one(node::Peer& peer, const link::Message& message, node::Ticket flags, Seconds deadline = Seconds::max());
+  [[nodiscard]] PyObject* send_one(node::Peer& peer, const link::Message& message, node::Ticket flags,
+                                   Seconds deadline = Seconds::max());
   void write_ahead(node::Peer& peer, std::size_t bytes);
   [[nodiscard]] static PeerState& state_of(node::Peer& peer);
   [[nodiscard]] static Ref type_of(PeerState& state, std::string_view type);

@@ -15,7 +15,7 @@ struct MessageObject {
   PyObject* payload;
   unsigned long long id;
   unsigned long long request;  ///< its number at the sender, 0 for a one-way message
-  link::Priority priority;  ///< of the response too
+  link::Priority priority;     ///< of the response too
 };
 
 /// Takes over the references; null with a Python error set.

@@ -32,7 +32,8 @@ class EncodedPayload {
   }
   [[nodiscard]] std::size_t size() const noexcept { return size_ + tail_.bytes.size(); }
   [[nodiscard]] link::Message message(link::MessageKind kind, std::uint64_t request, std::string_view type,
-                                      link::Priority priority = link::Priority::normal, bool compress = true) const noexcept {
+                                      link::Priority priority = link::Priority::normal,
+                                      bool compress = true) const noexcept {
     return {kind, request, type, {room_.data(), size_}, priority, compress, tail_.owner != nullptr ? &tail_ : nullptr};
   }
 

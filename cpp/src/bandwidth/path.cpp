@@ -139,9 +139,8 @@ Seconds Path::wait_behind(double backlog, Seconds now) const noexcept {
   constexpr Seconds kMinStall{0.5};
   const double rate = std::max(rates_.rate(), 1.0);
   // A line that has stopped gives no samples.
-  const Seconds stalled = probes_.empty() || !delays_.round_trip()
-                              ? Seconds{0}
-                              : now - probes_.front().at - delays_.base_round_trip();
+  const Seconds stalled =
+      probes_.empty() || !delays_.round_trip() ? Seconds{0} : now - probes_.front().at - delays_.base_round_trip();
   const bool loaded = now < rates_.loaded_at() + Seconds{1 + 8 * kSegment / rate};
   return loaded || stalled >= kMinStall ? std::max(stalled, Seconds{0}) + Seconds{backlog / rate} : Seconds{0};
 }

@@ -15,6 +15,10 @@ constexpr std::size_t kLongFrameHead = 1 + 2;
 
 constexpr std::uint8_t number(FrameKind kind) noexcept { return static_cast<std::uint8_t>(kind); }
 
+constexpr bool is_packed(std::uint8_t kind) noexcept {
+  return kind >= number(FrameKind::packed) && kind < number(FrameKind::timed_pong);
+}
+
 Reason reason_of(std::uint8_t sent) noexcept {
   return sent <= static_cast<std::uint8_t>(Reason::internal_error) ? static_cast<Reason>(sent) : Reason::leaving;
 }
@@ -92,6 +96,7 @@ void Link::end(Reason reason) noexcept {
   session_ = nullptr;
   behind_ = false;  // the peer resends what was not taken
   deferred_ = {};
+  deferred_frames_.clear();
 }
 
 void Link::fail(Reason reason, Errc code, const char* what) {
@@ -219,7 +224,15 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
       fail(violation);
     }
   }
+  std::string resumed;
+  if (!deferred_input_.empty()) {
+    bytes = resumed = std::exchange(deferred_input_, {}).append(bytes);
+  }
   while (!bytes.empty() && state_ != State::ended && state_ != State::handshake) {
+    if (!deferred_frames_.empty()) {
+      deferred_input_ = bytes;
+      break;
+    }
     RecordReader::Sealed sealed;
     Violation violation = reader_.next(bytes, sealed);
     if (violation == Violation::none && !sealed.bytes.empty()) {
@@ -283,6 +296,7 @@ void Link::carry(Session& session) {
 }
 
 Violation Link::open_record(std::string_view sealed, Seconds now) {
+  ++context_.counters_.records_received;
   if (sealed.size() >= kLongRecord && state_ == State::open) {
     for (std::size_t lane = 0; lane < session_->used_lanes(); ++lane) {
       if (const std::span<char> room = session_->incoming_[lane].room(); room.size() >= sealed.size()) {
@@ -305,7 +319,6 @@ Violation Link::open_in_place(std::string_view sealed, std::size_t lane, char* p
   const std::string_view rest(place, size.value() - kLongFrameHead);
   Reader head({opened, kLongFrameHead});
   if (head.byte() == first_byte(FrameKind::data, lane) && head.varint() == rest.size() && !head.failed()) {
-    ++context_.counters_.records_received;
     return on_data(lane, rest, now);
   }
   rest.copy(opened + kLongFrameHead, rest.size());
@@ -313,10 +326,15 @@ Violation Link::open_in_place(std::string_view sealed, std::size_t lane, char* p
 }
 
 Violation Link::on_record(std::string_view plaintext, Seconds now) {
-  ++context_.counters_.records_received;
   Reader reader(plaintext);
   while (!reader.empty() && state_ != State::ended) {
+    const std::string_view frames = reader.rest();
     const std::uint8_t kind = reader.byte();
+    if (is_packed(kind) && context_.unpacked_ >= PayloadCodec::kMaxUnpacked) {
+      deferred_frames_ = frames;
+      behind_ = true;
+      break;
+    }
     const bool early = state_ == State::hello && kind != number(FrameKind::hello) && kind != number(FrameKind::end);
     const Violation violation = early ? Violation::frame_early : on_frame(kind, reader, now);
     if (violation != Violation::none) {
@@ -385,8 +403,8 @@ Violation Link::on_new_frame(std::uint8_t kind, Reader& reader, Seconds now) {
     on_pong(ping, Microseconds{static_cast<double>(reader.varint())}, now);
     return Violation::none;
   }
-  const bool packed = kind >= number(FrameKind::packed) && kind < number(FrameKind::timed_pong);
-  return packed ? on_packed(static_cast<Packing>(kind - number(FrameKind::packed)), reader, now) : Violation::frame_unknown;
+  return is_packed(kind) ? on_packed(static_cast<Packing>(kind - number(FrameKind::packed)), reader, now)
+                         : Violation::frame_unknown;
 }
 
 Violation Link::on_packed(Packing packing, Reader& reader, Seconds now) {
@@ -487,7 +505,7 @@ Violation Link::catch_up(Seconds now) {
       }
     }
   }
-  return Violation::none;
+  return on_record(std::exchange(deferred_frames_, {}), now);
 }
 
 Violation Link::take_messages(std::size_t lane, std::string_view bytes, Seconds now) {

@@ -75,7 +75,8 @@ bool OutgoingLane::cancel(const Place& place) {
 
 // What was sent cannot be removed, since the peer may have counted its bytes. But the next link may have to resend it.
 void OutgoingLane::withdraw(const Place& place) {
-  if (place.end <= acknowledged() || cancel(place) || holes_.contains(place.end - place.body_bytes - varint_bytes(place.body_bytes))) {
+  if (place.end <= acknowledged() || cancel(place) ||
+      holes_.contains(place.end - place.body_bytes - varint_bytes(place.body_bytes))) {
     return;
   }
   if (const auto head = withdrawn_head(place.body_bytes)) {

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from peercore.base.options import check_choice
+from peercore.base.url import without_credentials
 from peercore.identity import Identity
 
 PRIORITIES = {"critical": 0, "high": 1, "normal": 2, "low": 3, "background": 4, "urgent": 0}
@@ -90,7 +91,8 @@ def read_addresses(listen: Any) -> list[str]:
     several = isinstance(listen, Iterable) and not isinstance(listen, str)
     given = list(listen) if several else [listen]
     if not all(isinstance(each, str) for each in given):
-        raise TypeError(f'listen must be an address such as "tcp://127.0.0.1:7400" or a list of them, not {listen!r}')
+        shown = without_credentials(repr(listen))
+        raise TypeError(f'listen must be an address such as "tcp://127.0.0.1:7400" or a list of them, not {shown}')
     return [each.strip() for each in given]
 
 
@@ -121,4 +123,6 @@ def read_send_options(priority: str, compress: object) -> SendOptions:
     """Raise ValueError for an unknown priority."""
     if priority == NORMAL and compress is True:
         return DEFAULT_OPTIONS
-    return SendOptions(PRIORITIES[check_choice("priority", priority, tuple(PRIORITIES))], read_flag("compress", compress))
+    return SendOptions(
+        PRIORITIES[check_choice("priority", priority, tuple(PRIORITIES))], read_flag("compress", compress)
+    )

@@ -374,7 +374,16 @@ class Node(_core.NodeCalls):
 
     # -- sending
 
-    async def send(self, peer_id: str, message_type: str, payload: Any = None, *, priority: str = NORMAL, deadline: float | None = None, compress: bool = True) -> bool:
+    async def send(
+        self,
+        peer_id: str,
+        message_type: str,
+        payload: Any = None,
+        *,
+        priority: str = NORMAL,
+        deadline: float | None = None,
+        compress: bool = True,
+    ) -> bool:
         """Send a message. Those of one priority and similar size keep their order. A cancelled one may still arrive.
 
         Parameters
@@ -418,7 +427,9 @@ class Node(_core.NodeCalls):
         await self._spill.keep(peer_id, message_type, payload, options)
         return False
 
-    async def send_many(self, peer_id: str, message_type: str, payloads: Iterable[Any], *, priority: str = NORMAL, compress: bool = True) -> bool:
+    async def send_many(
+        self, peer_id: str, message_type: str, payloads: Iterable[Any], *, priority: str = NORMAL, compress: bool = True
+    ) -> bool:
         """As `send` for each payload, but ten times as fast. After an error, the earlier messages are still sent."""
         core, batch = self._running(peer_id, message_type), list(payloads)
         options = read_send_options(priority, compress)

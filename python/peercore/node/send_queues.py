@@ -67,7 +67,12 @@ class SendQueues:
                 del self.waiters[key]
 
     async def retry(
-        self, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], waiter: Waiter | None = None, priority: int = DEFAULT_OPTIONS.priority
+        self,
+        core: _core.Node,
+        peer_id: str,
+        attempt: Callable[[], _Result | None],
+        waiter: Waiter | None = None,
+        priority: int = DEFAULT_OPTIONS.priority,
     ) -> _Result:
         """Wait to be first, then call `attempt` whenever there is more room, until it returns something."""
         waiter = waiter or self.add(peer_id, priority)
@@ -109,7 +114,13 @@ class Batch:
     """Messages of one type that go to a peer in order, with no other sender's between them."""
 
     def __init__(
-        self, core: _core.Node, queues: SendQueues, peer_id: str, message_type: str, payloads: list[Any], options: SendOptions = DEFAULT_OPTIONS
+        self,
+        core: _core.Node,
+        queues: SendQueues,
+        peer_id: str,
+        message_type: str,
+        payloads: list[Any],
+        options: SendOptions = DEFAULT_OPTIONS,
     ) -> None:
         self._core, self._queues = core, queues
         self._peer_id, self._type, self._payloads = peer_id, message_type, payloads
@@ -137,7 +148,9 @@ class Batch:
         return task
 
     def _attempt(self) -> bool | None:
-        futures, self._next = self._core.send_many(self._peer_id, self._type, self._payloads, self._next, *self._options)
+        futures, self._next = self._core.send_many(
+            self._peer_id, self._type, self._payloads, self._next, *self._options
+        )
         for future in futures:
             future.add_done_callback(_log_failure)
         self._futures += futures

@@ -120,7 +120,9 @@ class Spill:
             if isinstance(payload, dict) and payload.keys() - {_COMPRESS} == {_CBOR}:
                 compress = _COMPRESS not in payload
                 payload = cbor.decode(base64.b64decode(payload[_CBOR]))
-            accepted = await self._send(message.recipient_id, message.message_type, payload, SendOptions(priority, compress))
+            accepted = await self._send(
+                message.recipient_id, message.message_type, payload, SendOptions(priority, compress)
+            )
         except (TypeError, ValueError) as error:
             raise Undeliverable(f"a message of type {message.message_type!r} cannot be sent: {error}") from error
         if not accepted:  # a temporary refusal raises LinkLost

@@ -83,8 +83,7 @@ class RawPeer {
     return bytes;
   }
   static std::string data_frame(std::string_view bytes, std::size_t lane = 0) {
-    return static_cast<char>(first_byte(FrameKind::data, lane)) + number(bytes.size()) +
-           std::string(bytes);
+    return static_cast<char>(first_byte(FrameKind::data, lane)) + number(bytes.size()) + std::string(bytes);
   }
 
   [[nodiscard]] crypto::NoiseCipher& sending() noexcept { return peer_.send; }

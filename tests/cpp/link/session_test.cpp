@@ -174,7 +174,8 @@ TEST(SessionTest, UrgentMessagesFindRoomWhereOthersDoNot) {
 TEST(SessionTest, ALargeCriticalMessageHasALaneOfItsOwn) {
   TestPair pair;
   const std::string payload(kSmallMessage, 'x');
-  EXPECT_EQ(pair.left.session().send({MessageKind::one_way, 0, "t", payload, Priority::critical}).value().lane, Lane::urgent_large);
+  EXPECT_EQ(pair.left.session().send({MessageKind::one_way, 0, "t", payload, Priority::critical}).value().lane,
+            Lane::urgent_large);
 }
 
 TEST(SessionTest, RefusesWhatCannotBeSent) {

@@ -124,7 +124,10 @@ inline void exchange(Link& one, Link& other, Seconds now) {
 
 /// Two nodes with a connection between them that carries everything at once. `left` dials.
 struct TestPair {
-  explicit TestPair(const Settings& settings = {}, std::uint32_t right_features = kFeatures) : left(1, settings), right(2, settings, right_features) { connect(); }
+  explicit TestPair(const Settings& settings = {}, std::uint32_t right_features = kFeatures)
+      : left(1, settings), right(2, settings, right_features) {
+    connect();
+  }
 
   void connect() {
     left_link = left.connect(crypto::LinkHandshake::Role::initiator, now);

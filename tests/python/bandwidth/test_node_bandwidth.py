@@ -11,9 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_pairs import identity, pair
+from node_pairs import identity, pair, serving
 from v12_servers import V12Server
-from node_pairs import serving
 from waiting import until
 
 from peercore import Node

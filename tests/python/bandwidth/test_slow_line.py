@@ -10,10 +10,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from benchmarks.bandwidth import agents
-from benchmarks.bandwidth.line import DEVICE, RATE, play, slow_line
 from node_pairs import identity
 
+from benchmarks.bandwidth import agents
+from benchmarks.bandwidth.line import DEVICE, RATE, play, slow_line
 from peercore import Node
 
 RELEASED = Path(__file__).parents[3] / "build" / "released" / "site"
@@ -36,7 +36,10 @@ def test_the_background_yields_to_plain_tcp() -> None:
 @pytest.mark.slow
 async def test_a_released_node_gets_all_that_is_new_in_the_old_form() -> None:
     assert RELEASED.is_dir(), "`make released` builds it"
-    command, environment = [sys.executable, agents.__file__, "serve", "127.0.0.1"], {**os.environ, "PYTHONPATH": str(RELEASED)}
+    command, environment = (
+        [sys.executable, agents.__file__, "serve", "127.0.0.1"],
+        {**os.environ, "PYTHONPATH": str(RELEASED)},
+    )
     with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         old = json.loads(process.stdout.readline())
         async with Node(identity(1), None, shared_compression=True, max_bandwidth=20e6) as node:

@@ -12,19 +12,19 @@ namespace peercore::link {
 
 /// The first byte of a frame (docs/formats/wire_format.md).
 enum class FrameKind : std::uint8_t {
-  hello = 0x01,      ///< size, hello
-  ping = 0x02,       ///< number
-  pong = 0x03,       ///< the ping's number
-  rekey = 0x04,      ///< the next record has a new key; last of its record
-  leaving = 0x05,    ///< reason
-  drained = 0x06,    ///< only acknowledgements follow
-  end = 0x07,        ///< reason; nothing follows
-  packed = 0x08,  ///< + `Packing`: a data frame whose bytes are compressed
+  hello = 0x01,       ///< size, hello
+  ping = 0x02,        ///< number
+  pong = 0x03,        ///< the ping's number
+  rekey = 0x04,       ///< the next record has a new key; last of its record
+  leaving = 0x05,     ///< reason
+  drained = 0x06,     ///< only acknowledgements follow
+  end = 0x07,         ///< reason; nothing follows
+  packed = 0x08,      ///< + `Packing`: a data frame whose bytes are compressed
   timed_pong = 0x0B,  ///< the ping's number, microseconds at its arrival
-  data = 0x10,       ///< + lane: size, bytes
-  awaited = 0x14,    ///< the same, to be acknowledged at once
-  report = 0x18,     ///< + lane: bytes taken, bytes allowed, both since the last report
-  ignorable = 0x80,  ///< 0x80 to 0xBF, of later versions: size, bytes
+  data = 0x10,        ///< + lane: size, bytes
+  awaited = 0x14,     ///< the same, to be acknowledged at once
+  report = 0x18,      ///< + lane: bytes taken, bytes allowed, both since the last report
+  ignorable = 0x80,   ///< 0x80 to 0xBF, of later versions: size, bytes
 };
 
 /// What a `packed` frame may refer to.

@@ -200,9 +200,11 @@ class Link {
   bool sent_drained_ = false;
   bool peer_drained_ = false;
   bool report_now_ = false;
-  bool behind_ = false;       ///< there is something in `deferred_`
+  bool behind_ = false;       ///< something is deferred
   std::size_t unpacked_ = 0;  ///< this link's part of `Context::unpacked_`
   std::array<std::string, kLanes> deferred_;
+  std::string deferred_frames_;  ///< the rest of a record, from a compressed frame on
+  std::string deferred_input_;   ///< what came after that record
   std::optional<Error> error_;
 
   Seconds began_at_;  ///< of this side's last handshake message that is responded to
