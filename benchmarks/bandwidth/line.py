@@ -48,12 +48,22 @@ def slow_line() -> Iterator[Line]:
         yield line
 
 
-def play(line: Line | None, scenario: str, site: Path | None = None, **options: Any) -> Any:
-    """Run a scenario of `agents` over the line, or else loopback. `site`: where both ends import peercore from."""
-    environment = without_leak_check() | ({"PYTHONPATH": str(site)} if site else {})
+@contextmanager
+def serving(line: Line | None, site: Path | None = None) -> Iterator[str]:
+    """Run the far end of `agents`, or one on loopback, and give what it prints. `site`: where it finds peercore."""
     serve = line.far.command(*_AGENTS, "serve", "198.51.100.1") if line else [*_AGENTS, "serve", "127.0.0.1"]
-    with subprocess.Popen(serve, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment) as server:
+    with subprocess.Popen(serve, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=_environment(site)) as server:
         assert server.stdout is not None
-        client = [*_AGENTS, scenario, server.stdout.readline(), json.dumps(options)]
+        yield server.stdout.readline().decode()
+
+
+def play(line: Line | None, scenario: str, site: Path | None = None, **options: Any) -> Any:
+    """Run a scenario of `agents` against such an end, and return its result."""
+    with serving(line, site) as peer:
+        client = [*_AGENTS, scenario, peer, json.dumps(options)]
         client = line.near.command(*client) if line else client
-        return json.loads(subprocess.run(client, stdout=subprocess.PIPE, env=environment, check=True).stdout)
+        return json.loads(subprocess.run(client, stdout=subprocess.PIPE, env=_environment(site), check=True).stdout)
+
+
+def _environment(site: Path | None) -> dict[str, str]:
+    return without_leak_check() | ({"PYTHONPATH": str(site)} if site else {})

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from node_pairs import identity
 
-from benchmarks.bandwidth import agents
-from benchmarks.bandwidth.line import DEVICE, RATE, play, slow_line
+from benchmarks.bandwidth.line import DEVICE, RATE, play, serving, slow_line
 from peercore import Node
 
 RELEASED = Path(__file__).parents[3] / "build" / "released" / "site"
@@ -36,12 +33,8 @@ def test_the_background_yields_to_plain_tcp() -> None:
 @pytest.mark.slow
 async def test_a_released_node_gets_all_that_is_new_in_the_old_form() -> None:
     assert RELEASED.is_dir(), "`make released` builds it"
-    command, environment = (
-        [sys.executable, agents.__file__, "serve", "127.0.0.1"],
-        {**os.environ, "PYTHONPATH": str(RELEASED)},
-    )
-    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        old = json.loads(process.stdout.readline())
+    with serving(None, RELEASED) as introduction:
+        old = json.loads(introduction)
         async with Node(identity(1), None, shared_compression=True, max_bandwidth=20e6) as node:
             node.add_peer(old["id"], old["address"])
             payloads = ["small", "text " * 1000, os.urandom(100_000), os.urandom(1_500_000)]
