@@ -307,7 +307,6 @@ async def test_without_auto_save(registry: Side) -> None:
 async def test_reload(registry: Side) -> None:
     made, other = registry.service_registry(), registry.service_registry()
     other.register("x", "X", "e", [])
-    assert made.list_all() == []
     assert await made.reload() is True
     assert ids(made.list_all()) == ["x"]
 

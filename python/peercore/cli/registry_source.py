@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore.registry import json_text
+from peercore.registry.journal import Change, Journal, replay
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, entry_problem, moment, text, texts
 
 DEFAULT_FILE = Path("data/agents/registry.json")
@@ -82,13 +83,14 @@ def is_stream(path: Path) -> bool:
 
 def read(path: Path) -> Snapshot:
     """Return the agents in a file. Raises SourceError if it holds none of the three kinds, OSError."""
+    changes, _ = Journal(path).read()  # first: a save moves them to the file
     try:
         content = json_text.decode(_content(path))
         document = json.loads(content)
     except (ValueError, RecursionError) as error:
         raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None
     if isinstance(document, dict) and isinstance(document.get("services"), list):
-        return _snapshot("registry file", content, "services", document["services"])
+        return _with_changes(_snapshot("registry file", content, "services", document["services"]), changes)
     if isinstance(document, dict) and isinstance(document.get("entries"), list):
         kind = document.get("type", "export")
         if kind in ("export", "gossip_entries"):
@@ -137,6 +139,20 @@ def _snapshot(kind: str, content: str, key: str, entries: list[Any]) -> Snapshot
     lines = json_text.entry_lines(content, key, entries) if problems else []
     skipped = [f"line {lines[place]}: entry {place}: {problem}" for place, problem in problems.items()]
     return Snapshot(kind, list(agents.values()), skipped)
+
+
+def _with_changes(snapshot: Snapshot, changes: list[Change]) -> Snapshot:
+    """Add what running workers have not saved yet."""
+    agents = {agent.entity_id: agent for agent in snapshot.agents}
+    affected = {change.entity_id for change in changes} & agents.keys()
+    for entity_id, info in replay(
+        changes, {each: ServiceInfo.from_dict(agents[each].record) for each in affected}
+    ).items():
+        if info is None:
+            agents.pop(entity_id, None)
+        else:
+            agents[entity_id] = _service(info.to_dict())
+    return Snapshot(snapshot.kind, list(agents.values()), snapshot.skipped)
 
 
 def _service(entry: dict[str, Any]) -> Agent:

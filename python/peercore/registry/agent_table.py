@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base.logs import get_logger
 from peercore.registry.agent_index import AgentIndex
+from peercore.registry.journal import HEARTBEAT, START, Change, Journal, replay
 from peercore.registry.marked_lock import MarkedLock
 from peercore.registry.registry_file import Document, RegistryFile, Stamp
 from peercore.registry.service_info import ServiceInfo, aware, copied, texts
@@ -100,8 +101,8 @@ def _with_heartbeat(info: ServiceInfo, mine: ServiceInfo) -> ServiceInfo:
 class AgentTable:
     """The agents by id, in order of arrival, and their file.
 
-    `services` may be read by any thread under `lock`, and changed if `index` is told. `lock` is never held while the
-    disk is used. `load` and `save` are for one thread at a time; `refresh` may run beside them.
+    `services` may be read by any thread under `lock`, and changed if `index` is told. `lock` is held while the journal
+    is used, but never while the file is. `load` and `save` are for one thread at a time; `refresh` may run beside them.
     """
 
     def __init__(self, path: Path, now: Callable[[], datetime], *, reject_naive: bool = False) -> None:
@@ -112,9 +113,14 @@ class AgentTable:
         """Whether a save was begun and none has succeeded since."""
         self.save_error: str | None = None
         self._file = RegistryFile(path, reject_naive=reject_naive)
+        self._journal = Journal(path)
+        self._position = START
         self._now = now
         self._removed: dict[str, datetime] = {}
         self._base: dict[str, Record] = {}
+        """What the file and the journal say together."""
+        self._journaled: dict[str, Record] = {}
+        """The part of it that came from the journal since a save began."""
         self._seen: Stamp | None = None
         self._unreadable: list[Any] = []
         self._damage: str | None = None
@@ -133,6 +139,41 @@ class AgentTable:
             self._removed.pop(info.entity_id, None)
             self.services[info.entity_id] = info
             self.index.put(info.entity_id)
+
+    def announce(self, change: Change, *, saved_later: bool) -> None:
+        """Tell other processes of a change that was made here, under the same hold of `lock`.
+
+        One that is saved before its call returns goes only into a journal that exists, whose lines it may undo.
+        """
+        if self._journal.append(change, create=saved_later) and change.agent is not None:
+            self._note_journaled(change.agent)
+
+    def _note_journaled(self, info: ServiceInfo) -> None:
+        self._base[info.entity_id] = self._journaled[info.entity_id] = info.to_dict()
+
+    def _follow_journal(self) -> None:
+        """Apply what others have announced since the last call. Needs `lock`."""
+        changes, self._position = self._journal.read(self._position, own=False)
+        for change in changes:
+            known, removed = self.services.get(change.entity_id), self._removed.get(change.entity_id)
+            if (after := change.applied_to(known)) is known:
+                continue
+            if after is None:
+                self.remove(change.entity_id, change.time)
+            elif known is not None and change.kind == HEARTBEAT:
+                known.last_heartbeat = change.time
+            elif removed is None or change.time > removed:
+                self.put(after)
+                self._note_journaled(after)
+
+    def _add_journal(self, found: Document) -> None:
+        """Complete a version of the file. Needs `lock`, so that no change of this process is missing."""
+        for entity_id, info in replay(self._journal.read()[0], found.services).items():
+            if info is None:
+                found.services.pop(entity_id, None)
+                found.entries.pop(entity_id, None)
+            else:
+                found.services[entity_id], found.entries[entity_id] = info, info.to_dict()
 
     def remove(self, entity_id: str, until: datetime) -> bool:
         """Remove an agent; False if there is none. A heartbeat after `until` in the file is of a new registration."""
@@ -153,6 +194,7 @@ class AgentTable:
             logger.error("%s cannot be read: %s. There are no agents until it can", self.path, error)
             found = Document()  # with the stamp of no file, so that the next save looks again
         with self.lock:
+            self._add_journal(found)
             self.services.clear()
             self.services.update(found.services)
             self.index.reset()
@@ -161,12 +203,17 @@ class AgentTable:
             self.unsaved = False
 
     def refresh(self) -> None:
-        """Take over what other processes have saved since the last read. Waits for no writer, and raises nothing."""
+        """Take over what other processes have changed since the last call. Waits for no writer, and raises nothing."""
+        if self._journal.exists() and not self.lock.mine():  # first: what has left it is in the file
+            with self.lock:
+                self._follow_journal()
         seen = self._seen
         if not self._file.has_changed(seen) or self._writing or self.lock.mine():
             return
         with contextlib.suppress(OSError):  # the next save reports it
-            self._merge(self._file.read(), seen)
+            self._merge(seen)
+            if self._file.has_changed(seen := self._seen):  # a save has taken lines from the journal meanwhile
+                self._merge(seen)
 
     def save(self) -> None:
         """Write all agents, with what others have written since the last read. `save_error` says if it failed.
@@ -189,11 +236,13 @@ class AgentTable:
     def _save(self) -> None:
         for _ in range(_MAX_ATTEMPTS):
             self._writing = False
-            while self._file.stamp() != (seen := self._seen) and not self._merge(self._file.read(), seen):
+            while self._file.stamp() != (seen := self._seen) and not self._merge(seen):
                 pass  # `refresh` merged another version meanwhile
             with self.lock:
                 self._writing = True
-                services, removed = dict(self.services), dict(self._removed)
+                self._follow_journal()
+                self._journaled.clear()
+                services, removed, position = dict(self.services), dict(self._removed), self._position
             base, refused = self._records(services)
             known = [*base.values(), *(entry for entry in self._unreadable if not _is_of(entry, base))]
             written = self._file.replace(_as_json(known, self._now()), self._seen, self._damage)
@@ -204,11 +253,12 @@ class AgentTable:
                 f"{self.path} was replaced by another process during each of {_MAX_ATTEMPTS} attempts to save"
             )
         with self.lock:
-            self._base, self._seen, self._damage = base, written, None
+            self._base, self._seen, self._damage = base | self._journaled, written, None
             self._unreadable = known[len(base) :]
             for entity_id, until in removed.items():
                 if self._removed.get(entity_id) == until:
                     del self._removed[entity_id]
+        self._journal.discard(position)
         if refused:
             raise ValueError(f"all changes were saved but those of {'; '.join(refused)}")
 
@@ -230,11 +280,15 @@ class AgentTable:
                 records[entity_id] = record
         return records, refused
 
-    def _merge(self, theirs: Document, seen: Stamp | None) -> bool:
-        """Take in a version of the file, unless another thread has taken in one since `seen`; whether it did."""
+    def _merge(self, seen: Stamp | None) -> bool:
+        """Take in the file, unless another thread has taken in a version since `seen`; whether it did."""
+        theirs = self._file.read()
         with self.lock:
             if self._seen != seen or self._writing:
                 return False
+            self._add_journal(theirs)
+            if self._file.has_changed(theirs.stamp):  # lines may have moved to a version that was not read
+                theirs.merged = None
             changes = merge(self._base, self.services, theirs, self._removed)
             for entity_id in changes.dropped:
                 del self.services[entity_id]
@@ -248,6 +302,8 @@ class AgentTable:
                 self._base = {**self._base, **theirs.entries}
             else:
                 self._know(theirs)
+            if theirs.merged:  # or a worker that never saves would collect the removals of the others
+                self._removed = {each: until for each, until in self._removed.items() if each in theirs.services}
         for level, what, names in (
             (logging.INFO, "taken over from another process", changes.adopted),
             (logging.INFO, "removed by another process", changes.dropped),
@@ -262,6 +318,7 @@ class AgentTable:
         """Be usable in a forked child, whatever the parent's threads were doing."""
         self.lock, self._writing = MarkedLock(), False
         self._file.after_fork()
+        self._journal.new_writer()
 
     def _know(self, found: Document) -> None:
         self._base = found.entries

@@ -13,6 +13,7 @@ from typing import Any, Optional
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, others_on
+from peercore.registry.journal import HEARTBEAT, REGISTERED, REMOVED, Change
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, aware, copied, text, texts
 
 DEFAULT_DATA_DIR = "data/agents"
@@ -28,7 +29,7 @@ class ServiceRegistry:
     fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
     interpreter's end try again.
 
-    Worker processes may share the folder: every call first takes over what the others have saved. Of an agent that two
+    Worker processes may share the folder: every call first takes over what the others have changed. Of an agent that two
     have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this one
     writes again with its next save, and what it removes comes back with it.
 
@@ -100,7 +101,7 @@ class ServiceRegistry:
 
         Raises TypeError, with nothing changed, for a value that is not of the type above.
         """
-        self._put(entity_id, name, endpoint, capabilities, solana_address)
+        self._put(entity_id, name, endpoint, capabilities, solana_address, _on_event_loop())
         self._changed()
         return True
 
@@ -113,13 +114,13 @@ class ServiceRegistry:
         solana_address: Optional[str] = None,  # noqa: UP045
     ) -> bool:
         """`register`, and wait until it is in the file: False if it could not be saved. Then it is in memory only."""
-        self._put(entity_id, name, endpoint, capabilities, solana_address)
+        self._put(entity_id, name, endpoint, capabilities, solana_address, saved_later=False)
         return await self._saved()
 
     def unregister(self, entity_id: str) -> bool:
         """Take an agent out; False if there is none of this id."""
         self._refresh()
-        removed = self._table.remove(entity_id, self._now())
+        removed = self._remove(entity_id, self._now(), _on_event_loop())
         if removed:
             self._changed()
         return removed
@@ -127,7 +128,7 @@ class ServiceRegistry:
     async def unregister_async(self, entity_id: str) -> bool:
         """`unregister`, and wait until the file is written."""
         self._refresh()
-        removed = self._table.remove(entity_id, self._now())
+        removed = self._remove(entity_id, self._now(), saved_later=False)
         if removed:
             await self._saved()
         return removed
@@ -141,6 +142,7 @@ class ServiceRegistry:
                 return False
             info.last_heartbeat = self._now()
             save_now = self.auto_save and self._saves.note_heartbeat()
+            self._announce(Change(HEARTBEAT, entity_id, info.last_heartbeat), not save_now or _on_event_loop())
         if save_now:
             self._changed()
         return True
@@ -170,13 +172,19 @@ class ServiceRegistry:
             now = self._now()
             stale = [info for info in self._table.services.values() if not self._is_alive(info, now, timeout_sec)]
             # One that another process has heard since is in the file with a later heartbeat, and stays there.
-            removed = sum(self._table.remove(info.entity_id, aware(info.last_heartbeat)) for info in stale)
+            removed = sum(self._remove(info.entity_id, aware(info.last_heartbeat), _on_event_loop()) for info in stale)
         if removed:
             self._changed()
         return removed
 
     def _put(
-        self, entity_id: str, name: str, endpoint: str, capabilities: list[str], solana_address: str | None
+        self,
+        entity_id: str,
+        name: str,
+        endpoint: str,
+        capabilities: list[str],
+        solana_address: str | None,
+        saved_later: bool,
     ) -> None:
         now = self._now()
         info = ServiceInfo(
@@ -189,7 +197,20 @@ class ServiceRegistry:
             None if solana_address is None else text(solana_address, "solana_address"),
         )
         self._refresh()
-        self._table.put(info)
+        with self._table.lock:
+            self._table.put(info)
+            self._announce(Change(REGISTERED, entity_id, now, info), saved_later)
+
+    def _remove(self, entity_id: str, until: datetime, saved_later: bool) -> bool:
+        with self._table.lock:
+            removed = self._table.remove(entity_id, until)
+            if removed:
+                self._announce(Change(REMOVED, entity_id, until), saved_later)
+            return removed
+
+    def _announce(self, change: Change, saved_later: bool) -> None:
+        if self.auto_save:
+            self._table.announce(change, saved_later=saved_later)
 
     def _set_address(self, entity_id: str, solana_address: str) -> bool:
         self._refresh()
