@@ -44,6 +44,9 @@ Options:
   --queue-url URL keep every offline queue that has the default path in
                   postgresql://HOST/DATABASE. Default: what the variable
                   PEERCORE_QUEUE_URL says
+  --metrics [HOST:]PORT
+                  serve /metrics and /health for all of the program's peercore
+                  objects, summed over its workers. Default host: 127.0.0.1
   -m MODULE       run a module or package, like python -m
   -c CODE         run the text of a program, like python -c
   --help          show this message
@@ -83,6 +86,7 @@ class Command(NamedTuple):
     bare: bool | None  # None: not given
     compat: str | None = None  # None: not given
     variables: tuple[tuple[str, str], ...] = ()  # for the program's environment
+    metrics: str | None = None
 
 
 class Program(NamedTuple):
@@ -102,7 +106,7 @@ def main(args: Sequence[str]) -> int:
     try:
         command = parse(args)
         _install(command)
-    except (UsageError, ValueError, peercore.OverlayError) as error:
+    except (UsageError, ValueError, ImportError, peercore.OverlayError) as error:
         print(f"python -m peercore run: {error}\nTry: python -m peercore run --help", file=sys.stderr)
         return _USAGE_ERROR
     prepare = {"module": _prepare_module, "code": _prepare_code, "script": _prepare_script}[command.kind]
@@ -121,6 +125,7 @@ def parse(args: Sequence[str]) -> Command:
     bare: bool | None = None
     compat: str | None = None
     variables: tuple[tuple[str, str], ...] = ()
+    metrics: str | None = None
     rest = list(args)
     while rest:
         word = rest.pop(0)
@@ -130,18 +135,20 @@ def parse(args: Sequence[str]) -> Command:
             modules += _names(_value(word, "--module", rest))
         elif word == "--compat" or word.startswith("--compat="):
             compat = _value(word, "--compat", rest)
+        elif word == "--metrics" or word.startswith("--metrics="):
+            metrics = _value(word, "--metrics", rest)
         elif (option := word.partition("=")[0]) in _URL_OPTIONS:
             variables += (_url_variable(option, _value(word, option, rest)),)
         elif word[:2] in ("-m", "-c"):
             kind = "module" if word[1] == "m" else "code"
-            return Command(kind, _value(word, word[:2], rest), rest, tuple(modules), bare, compat, variables)
+            return Command(kind, _value(word, word[:2], rest), rest, tuple(modules), bare, compat, variables, metrics)
         elif word == "--" and rest:
-            return Command("script", rest[0], rest[1:], tuple(modules), bare, compat, variables)
+            return Command("script", rest[0], rest[1:], tuple(modules), bare, compat, variables, metrics)
         elif word.startswith("-"):
             hint = "" if word.startswith("--") else ": options of python itself stand before -m peercore"
             raise UsageError(f"unknown option {option}{hint}")
         else:
-            return Command("script", word, rest, tuple(modules), bare, compat, variables)
+            return Command("script", word, rest, tuple(modules), bare, compat, variables, metrics)
     raise UsageError("no program given: -m MODULE, -c CODE or SCRIPT")
 
 
@@ -178,6 +185,10 @@ def _install(command: Command) -> None:
     peercore.uninstall()  # below another `run` its choice is installed already; this one's counts
     peercore.install(*modules, bare=bare, compat=compat)
     children.export(modules, bare, search_path=_own_search_path(), compat=compat)
+    if command.metrics is not None:
+        from peercore.cli.run_metrics import start_collector
+
+        start_collector(command.metrics)
 
 
 def _own_search_path() -> list[str]:

@@ -15,13 +15,14 @@ class Metric(NamedTuple):
     """One metric, named as in Prometheus without `peercore_` and the component: counters end in `_total`.
 
     source: the figure with its value; or several, each with its value of `label`. A single figure that is a mapping has
-    the values of `label` itself.
+    the values of `label` itself. summed: False for a gauge that several workers share, or that is no amount.
     """
 
     name: str
     text: str
     source: str | Mapping[str, str]
     label: str = ""
+    summed: bool = True
 
     @property
     def kind(self) -> str:
@@ -78,8 +79,8 @@ COMPONENTS = {
         ("PersistentOfflineQueue",),
         reading.offline_queue,
         (
-            Metric("messages", "Messages in the file, from all processes.", "messages", "status"),
-            Metric("file_bytes", "Size of the file with its journal.", "file_bytes"),
+            Metric("messages", "Messages in the file, from all processes.", "messages", "status", summed=False),
+            Metric("file_bytes", "Size of the file with its journal.", "file_bytes", summed=False),
             Metric("enqueued_total", "Messages stored.", "enqueued"),
             Metric("duplicates_total", "Enqueues ignored because the id was already stored.", "duplicates"),
             Metric("delivered_total", "Messages marked as delivered.", "delivered"),
@@ -176,7 +177,7 @@ COMPONENTS = {
         ("ServiceRegistry",),
         reading.service_registry,
         (
-            Metric("agents", "Agents.", {"alive_agents": "alive", "stale_agents": "stale"}, "state"),
+            Metric("agents", "Agents.", {"alive_agents": "alive", "stale_agents": "stale"}, "state", summed=False),
             Metric("save_failing", "1 while changes are unsaved because the last save failed.", "save_failing"),
         ),
     ),
@@ -227,7 +228,7 @@ COMPONENTS = {
                 "direction",
             ),
             Metric("queued_messages", "Messages queued for the peer.", "queued"),
-            Metric("heartbeat_seconds", "Mean round trip of the heartbeats.", "heartbeat_seconds"),
+            Metric("heartbeat_seconds", "Mean round trip of the heartbeats.", "heartbeat_seconds", summed=False),
             *_BREAKER,
         ),
         by_peer=True,
@@ -277,6 +278,7 @@ COMPONENTS = {
                 "Ping round-trip time: the median and the max over all links.",
                 "round_trip_seconds",
                 "quantile",
+                summed=False,
             ),
             Metric("handlers_running", "Async handlers running.", "handlers_running"),
             Metric("handlers_failed_total", "Exceptions raised by handlers.", "handlers_failed"),

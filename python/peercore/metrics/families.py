@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any
 
 from peercore.metrics.components import COMPONENTS, UP, Metric
@@ -19,12 +19,12 @@ Reading = tuple[str, str, Mapping[str, Any] | None]
 """Kind of a component, its name, its figures; None when it could not be asked."""
 
 
-def families(readings: Iterable[Reading]) -> Iterator[Family]:
-    """Yield every metric that there is, with a sample for each component that has it."""
+def families(readings: Iterable[Reading], down: Container[tuple[str, str]] = ()) -> Iterator[Family]:
+    """Yield every metric, with a sample for each component that has it. down: those whose figures are of the past."""
     rows: dict[str, list[tuple[list[str], Mapping[str, Any]]]] = {kind: [] for kind in COMPONENTS}
     up = _family(UP.name, UP, ("component", "name"))
     for kind, name, figures in readings:
-        up.add_metric([kind, _label(name)], figures is not None)
+        up.add_metric([kind, _label(name)], figures is not None and (kind, name) not in down)
         if figures is None:
             continue
         if COMPONENTS[kind].by_peer:

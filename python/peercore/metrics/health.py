@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 HEALTHY, DEGRADED, UNHEALTHY = "healthy", "degraded", "unhealthy"
@@ -248,6 +248,11 @@ def _unreachable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """target peers were recently unreachable"""
     if unreachable := growth.of("unreachable", figures):
         yield f"{unreachable} connections could not reach their target peer {growth.span}"
+
+
+def worst(states: Iterable[str]) -> str:
+    """Return the worst of some states; healthy for none."""
+    return max(states, key=STATES.index, default=HEALTHY)
 
 
 def state_named(status: object) -> str | None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base.logs import get_logger
 from peercore.metrics.components import COMPONENTS, Component, kinds_of
-from peercore.metrics.health import HEALTHY, STATES, UNHEALTHY, Growth, reasons
+from peercore.metrics.health import HEALTHY, UNHEALTHY, Growth, reasons, worst
 
 if TYPE_CHECKING:
     from peercore.metrics.asgi import MonitorApplication
@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 logger = get_logger("peercore.metrics")
 
 
-class _Watched:
-    """One component under its name."""
+class Watched:
+    """One component under its name. may_be_unused: it is no fault if it is closed, not started or inherited."""
 
-    def __init__(self, kind: str, name: str, thing: Any) -> None:
+    def __init__(self, kind: str, name: str, thing: Any, *, may_be_unused: bool = False) -> None:
+        self._harmless = (RuntimeError,) if may_be_unused else ()
         self.kind = kind
         self.name = name
         self.component: Component = COMPONENTS[kind]
@@ -52,6 +53,8 @@ class _Watched:
             figures = self.component.read(thing)
             if probe and self.component.probe is not None:
                 figures |= self.component.probe(thing)
+        except self._harmless:
+            return {}
         except Exception as error:
             if not self._failed:
                 logger.warning(
@@ -65,6 +68,21 @@ class _Watched:
             raise
         self._failed = False
         return figures
+
+    def health(self, thing: Any) -> dict[str, Any]:
+        """Return the component's part of `Monitor.health`."""
+        try:
+            figures = self.figures(thing, probe=True)
+        except Exception as error:
+            figures, found = {}, [(UNHEALTHY, _text(error))]
+        else:
+            found = list(reasons(self.kind, figures, self.growth)) if figures else []
+        return {
+            "component": self.kind,
+            "status": worst(status for status, _ in found),
+            "reasons": [sentence for _, sentence in found],
+            "figures": figures,
+        }
 
 
 class Monitor:
@@ -81,13 +99,13 @@ class Monitor:
     """The `CollectorRegistry` that `asgi_app` shows; None: that of `prometheus_client`, and this monitor."""
 
     def __init__(self, /, **components: Any) -> None:
-        self._watched: dict[str, _Watched] = {}
+        self._watched: dict[str, Watched] = {}
         self.add(**components)
 
     def add(self, /, **components: Any) -> None:
         """Watch these as well, in the place of those that had their names. Errors as in the constructor."""
         others = [watched for watched in self._watched.values() if watched.name not in components]
-        new = [_Watched(kind, name, thing) for name, thing in components.items() for kind in kinds_of(thing)]
+        new = [Watched(kind, name, thing) for name, thing in components.items() for kind in kinds_of(thing)]
         self._watched = {watched.title: watched for watched in [*others, *new]}
 
     def health(self) -> dict[str, Any]:
@@ -102,9 +120,9 @@ class Monitor:
         """
         components: dict[str, Any] = {}
         for watched, thing in self._alive():
-            components[watched.title] = _report(watched, thing)
+            components[watched.title] = watched.health(thing)
         return {
-            "status": _worst(each["status"] for each in components.values()),
+            "status": worst(each["status"] for each in components.values()),
             "reasons": [
                 f"{name}: {reason}" for name, component in components.items() for reason in component["reasons"]
             ],
@@ -154,7 +172,7 @@ class Monitor:
 
         return tell
 
-    def _alive(self) -> Iterator[tuple[_Watched, Any]]:
+    def _alive(self) -> Iterator[tuple[Watched, Any]]:
         for title, watched in list(self._watched.items()):
             if watched.is_gone:
                 self._watched.pop(title, None)
@@ -165,30 +183,11 @@ class Monitor:
         return f"<{type(self).__name__} {', '.join(self._watched)}>"
 
 
-def _figures_or_none(watched: _Watched, thing: Any) -> dict[str, Any] | None:
+def _figures_or_none(watched: Watched, thing: Any) -> dict[str, Any] | None:
     try:
         return watched.figures(thing)
     except Exception:  # logged there
         return None
-
-
-def _report(watched: _Watched, thing: Any) -> dict[str, Any]:
-    report: dict[str, Any] = {"component": watched.kind, "status": HEALTHY, "reasons": [], "figures": {}}
-    try:
-        figures = watched.figures(thing, probe=True)
-    except Exception as error:
-        return {**report, "status": UNHEALTHY, "reasons": [_text(error)]}
-    found = list(reasons(watched.kind, figures, watched.growth))
-    return {
-        **report,
-        "status": _worst(status for status, _ in found),
-        "reasons": [sentence for _, sentence in found],
-        "figures": figures,
-    }
-
-
-def _worst(states: Any) -> str:
-    return max(states, key=STATES.index, default=HEALTHY)
 
 
 def _text(error: Exception) -> str:

@@ -29,9 +29,9 @@ class ServiceRegistry:
     fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
     interpreter's end try again.
 
-    Worker processes may share the folder: every call first takes over what the others have changed. Of an agent that two
-    have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this one
-    writes again with its next save, and what it removes comes back with it.
+    Worker processes may share the folder: every call first takes over what the others have changed. Of an agent that
+    two have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this
+    one writes again with its next save, and what it removes comes back with it.
 
     Parameters
     ----------

@@ -139,6 +139,7 @@ LAYERS = [
 EXPORTED = {"Identity": "identity", "Message": "node", "Node": "node", "Relay": "node"}
 # Released names that lead upwards: `node.onion`, and v1.2's module attributes, which callers patch.
 UPWARDS = {("node/node.py", "onion"), ("ratelimit/dependency.py", "services"), ("routing/stack.py", "services")}
+UPWARDS |= {("base/monitored.py", "metrics")}  # only below `run --metrics`
 
 
 def imported_packages(path: Path) -> set[str]:

@@ -1,0 +1,112 @@
+"""The reports of several workers, summed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any
+
+from peercore.metrics.components import COMPONENTS, Metric
+from peercore.metrics.health import DEGRADED, HEALTHY, worst
+
+Report = dict[str, Any]
+"""What `Monitor.health` says of a component, with its `name`, its `title`, and the figures `inherited` by a fork."""
+Figures = dict[str, Any]
+
+
+class Totals:
+    """Sums components of one kind and name. What an ended worker or component had counted stays in the sums."""
+
+    def __init__(self) -> None:
+        self._reports: dict[int, dict[int, Report]] = {}
+        self._ended: dict[tuple[str, str], Report] = {}
+
+    def update(self, worker: int, reports: Mapping[int, Report]) -> None:
+        """Take a worker's reports, by the numbers of its components. With none, it is forgotten."""
+        before, now = self._reports.pop(worker, {}), {}
+        for number, report in reports.items():
+            kind, figures = report["component"], report["figures"]
+            if figures:
+                figures = _combined(kind, figures, _counters(kind, report["inherited"]), _subtract)
+            elif number in before:
+                figures = _counters(kind, before[number]["figures"])
+            now[number] = report | {"figures": figures, "up": bool(report["figures"])}
+        for number in before.keys() - now.keys():
+            ended = before[number]
+            counted = {"figures": _counters(ended["component"], ended["figures"]), "up": False, "reasons": []}
+            _add_report(self._ended, ended | counted | {"status": HEALTHY})
+        if now:
+            self._reports[worker] = now
+
+    def components(self) -> list[Report]:
+        """Return one report for each kind and name: the worst status, every reason, the figures of all."""
+        sums = dict(self._ended)
+        for worker, reports in self._reports.items():
+            for report in reports.values():
+                _add_report(sums, report | {"reasons": [f"{each} (process {worker})" for each in report["reasons"]]})
+        return list(sums.values())
+
+    def health(self, silent: Collection[int]) -> dict[str, Any]:
+        """As `Monitor.health`. `silent`: workers that did not respond, whose last reports count."""
+        keys = ("component", "status", "reasons", "figures")
+        found = {f"{each['component']} {each['title']}": {key: each[key] for key in keys} for each in self.components()}
+        reasons = [f"{name}: {reason}" for name, each in found.items() for reason in each["reasons"]]
+        return {
+            "status": worst([DEGRADED if silent else HEALTHY, *(each["status"] for each in found.values())]),
+            "reasons": reasons + [f"process {worker} does not respond" for worker in silent],
+            "components": found,
+        }
+
+
+def _add_report(sums: dict[tuple[str, str], Report], report: Report) -> None:
+    key = report["component"], report["name"]
+    if (other := sums.get(key)) is not None:
+        report = report | {
+            "up": report["up"] or other["up"],
+            "status": worst([report["status"], other["status"]]),
+            "reasons": other["reasons"] + report["reasons"],
+            "figures": _combined(key[0], other["figures"], report["figures"], _add),
+        }
+    sums[key] = report
+
+
+def _sources(metrics: Iterable[Metric]) -> set[str]:
+    return {name for each in metrics for name in ([each.source] if isinstance(each.source, str) else each.source)}
+
+
+def _counters(kind: str, figures: Figures) -> Figures:
+    """Return those of the figures that only grow."""
+    names = _sources(each for each in COMPONENTS[kind].metrics if each.kind != "gauge")
+
+    def kept(figures: Figures) -> Figures:
+        return {name: figure for name, figure in figures.items() if name in names}
+
+    return {peer: kept(each) for peer, each in figures.items()} if COMPONENTS[kind].by_peer else kept(figures)
+
+
+def _combined(kind: str, left: Figures, right: Figures, operation: Callable[[Any, Any], Any]) -> Figures:
+    """Apply `operation` to the figures that add up over workers. Of the others, such as limits, the larger stays."""
+    summed = _sources(each for each in COMPONENTS[kind].metrics if each.summed)
+
+    def combine(left: Figures, right: Figures) -> Figures:
+        both = left.keys() & right.keys()
+        return right | left | {key: _merged(left[key], right[key], operation if key in summed else max) for key in both}
+
+    if COMPONENTS[kind].by_peer:
+        return right | left | {peer: combine(left[peer], right[peer]) for peer in left.keys() & right.keys()}
+    return combine(left, right)
+
+
+def _merged(left: Any, right: Any, operation: Callable[[Any, Any], Any]) -> Any:
+    if isinstance(left, dict) and isinstance(right, dict):
+        return right | left | {key: _merged(left[key], right[key], operation) for key in left.keys() & right.keys()}
+    if isinstance(left, bool) or not (isinstance(left, int | float) and isinstance(right, int | float)):
+        return left or right
+    return operation(left, right)
+
+
+def _add(left: float, right: float) -> float:
+    return left + right
+
+
+def _subtract(left: float, right: float) -> float:
+    return max(left - right, 0)
