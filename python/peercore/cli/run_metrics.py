@@ -30,7 +30,7 @@ def start_collector(address: str) -> None:
         raise ValueError(f"option --metrics: cannot listen on {address}: {error.strerror}") from None
     name = f"peercore-metrics-{secrets.token_hex(8)}"
     os.environ[COLLECTOR] = f"{name} {secrets.token_hex(16)}"
-    with http, socket.create_server(f"\0{name}", family=socket.AF_UNIX) as workers:  # type: ignore[arg-type]
+    with http, socket.create_server(f"\0{name}", family=socket.AF_UNIX) as workers:
         descriptors = http.fileno(), workers.fileno()
         command = [sys.executable, "-m", "peercore.metrics.collector", *map(str, descriptors)]
         # In its own session, Ctrl-C does not end it before the workers.

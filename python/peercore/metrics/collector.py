@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import hmac
 import os
+import select
 import socket
+import struct
 import sys
 import threading
 from collections.abc import Iterator, MutableMapping
@@ -26,13 +28,16 @@ from peercore.metrics.totals import Totals
 
 _WORKER_TIMEOUT_S = 3.0
 _CLIENT_TIMEOUT_S = 10.0
+_REPORT_INTERVAL_S = 10.0
 
 
 class _Workers(Monitor):
     """A monitor of the components of other processes."""
 
-    def __init__(self, secret: str) -> None:
+    def __init__(self, listener: socket.socket, secret: str) -> None:
         super().__init__()
+        listener.setblocking(False)
+        self._listener = listener
         self._registry = self
         self._secret = secret.encode()
         self._totals = Totals()
@@ -40,40 +45,47 @@ class _Workers(Monitor):
         self._asked = 0
         self._answered: dict[int, int] = {}  # by process id
 
-    def accept(self, listener: socket.socket) -> None:
-        """Serve each worker that connects in a thread."""
-        while True:
-            connection = Connection(listener.accept()[0].detach())
-            threading.Thread(target=self._serve, args=(connection,), daemon=True).start()
+    def serve_forever(self) -> None:
+        """Accept workers."""
+        while select.select([self._listener], [], []):
+            with self._changed:
+                self._accept()
 
-    def _serve(self, connection: Connection) -> None:
-        with suppress(EOFError, OSError), connection:
-            hello = connection.recv_bytes(100) if connection.poll(_CLIENT_TIMEOUT_S) else b""
-            secret, _, worker = hello.partition(b" ")
-            if hmac.compare_digest(secret, self._secret):  # any local user can reach an abstract socket
-                self._ask(connection, int(worker))
+    def _accept(self) -> None:
+        with suppress(BlockingIOError):
+            while True:
+                stream, _ = self._listener.accept()
+                (worker,) = struct.unpack("i", stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4))
+                self._answered[worker] = -1
+                threading.Thread(target=self._serve, args=(worker, Connection(stream.detach())), daemon=True).start()
 
-    def _ask(self, connection: Connection, worker: int) -> None:
-        asked = self._asked - 1
+    def _serve(self, worker: int, connection: Connection) -> None:
         try:
-            reports = {}
-            while not connection.poll():  # unasked, it becomes readable only at its end
-                with self._changed:
-                    self._totals.update(worker, reports)
-                    self._answered[worker] = asked
-                    self._changed.notify_all()
-                    self._changed.wait_for(lambda: self._asked > self._answered[worker], _CLIENT_TIMEOUT_S)
-                    asked = self._asked
-                connection.send_bytes(b"?")
-                reports = cbor.decode(connection.recv_bytes())
+            with suppress(EOFError, OSError), connection:
+                # Any local user can reach an abstract socket.
+                if connection.poll(_CLIENT_TIMEOUT_S) and hmac.compare_digest(connection.recv_bytes(100), self._secret):
+                    while True:
+                        self._ask(worker, connection)
         finally:
             with self._changed:
                 self._totals.update(worker, {})
                 self._answered.pop(worker, None)
                 self._changed.notify_all()
 
+    def _ask(self, worker: int, connection: Connection) -> None:
+        """Fetch a worker's reports, then wait until they are wanted again or are getting old."""
+        asked = self._asked
+        connection.send_bytes(b"?")
+        reports = cbor.decode(connection.recv_bytes())
+        with self._changed:
+            self._totals.update(worker, reports)
+            self._answered[worker] = asked
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: self._asked > asked, _REPORT_INTERVAL_S)
+
     def _ask_all(self) -> list[int]:
         """Return the workers that did not respond in time. Needs the lock."""
+        self._accept()
         asked = self._asked = self._asked + 1
         self._changed.notify_all()
 
@@ -124,12 +136,12 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def _main(http_fd: int, workers_fd: int) -> None:
-    workers = _Workers(os.environ.pop(COLLECTOR).split()[1])
+    workers = _Workers(socket.socket(fileno=workers_fd), os.environ.pop(COLLECTOR).split()[1])
     _Handler.application = workers.asgi_app()
     server = ThreadingHTTPServer(("", 0), _Handler, bind_and_activate=False)
     server.socket.close()
     server.socket = socket.socket(fileno=http_fd)
-    threading.Thread(target=workers.accept, args=(socket.socket(fileno=workers_fd),), daemon=True).start()
+    threading.Thread(target=workers.serve_forever, daemon=True).start()
     threading.Thread(target=server.serve_forever, daemon=True).start()
     sys.stdin.read()  # ends when the program has ended
     os._exit(0)

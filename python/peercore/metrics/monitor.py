@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base.logs import get_logger
 from peercore.metrics.components import COMPONENTS, Component, kinds_of
-from peercore.metrics.health import HEALTHY, UNHEALTHY, Growth, reasons, worst
+from peercore.metrics.health import UNHEALTHY, Growth, reasons, worst
 
 if TYPE_CHECKING:
     from peercore.metrics.asgi import MonitorApplication

@@ -47,7 +47,7 @@ class _Reporter:
         with suppress(OSError), socket.socket(socket.AF_UNIX) as stream:  # a process may outlive the collector
             stream.connect(f"\0{name}")
             self._connection = Connection(stream.detach())
-            self._connection.send_bytes(f"{secret} {os.getpid()}".encode())
+            self._connection.send_bytes(secret.encode())
             threading.Thread(target=self._serve, args=(self._connection,), name="peercore metrics", daemon=True).start()
 
     def _serve(self, connection: Connection) -> None:
@@ -59,10 +59,10 @@ class _Reporter:
                 connection.send_bytes(cbor.encode(reports))
 
     def _report(self, number: int, watched: Watched) -> dict[str, Any]:
-        report = watched.health(watched.thing) | {"name": watched.name, "title": watched.title}
+        report = watched.health(watched.thing)
         if False in (report["figures"].get("running"), report["figures"].get("has_peer_service")):
             report |= {"status": HEALTHY, "reasons": []}  # the program need not use all that it makes
-        return report | {"inherited": self._inherited.get(number, {})}
+        return report | {"name": watched.name, "title": watched.title, "inherited": self._inherited.get(number, {})}
 
     def _after_fork(self) -> None:
         self._lock = threading.RLock()

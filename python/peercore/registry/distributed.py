@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
+from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.originals import Originals
 from peercore.registry.bounded_tasks import BoundedTaskSet
@@ -42,6 +43,7 @@ def _seed() -> int:
     return int.from_bytes(os.urandom(8), "little")
 
 
+@monitored
 class DistributedRegistry(_core.DistributedRegistry):
     """The cluster's agents as this node knows them, kept equal to what the others know by gossip.
 

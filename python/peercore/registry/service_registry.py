@@ -10,6 +10,7 @@ from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 from typing import Any, Optional
 
+from peercore.base.monitored import monitored
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, others_on
@@ -20,6 +21,7 @@ DEFAULT_DATA_DIR = "data/agents"
 """Relative to the working folder, as in v1.2."""
 
 
+@monitored
 class ServiceRegistry:
     """The agents of a node by id, in order of arrival, kept in ``<data_dir>/registry.json``.
 

@@ -10,6 +10,7 @@ from typing import Any, Optional, Set, TypeVar  # noqa: UP035  # v1.2's annotati
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.options import check_choice
 from peercore.compat import check_compat
 from peercore.identity import Identity
@@ -39,6 +40,7 @@ class ValidationResult:
     cached: bool = False
 
 
+@monitored
 class EntrySignatureValidator:
     """Signs and checks any objects with the attributes of a `RegistryEntry`. Thread-safe. Fails closed.
 

@@ -2,18 +2,18 @@
 
 import contextlib
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
 import time
-import re
 from pathlib import Path
 
 import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from stack_process import python, run_code
+from stack_process import python
 
 import peercore
 from benchmarks.servers import free_port
@@ -30,13 +30,13 @@ registry.register("a", "A", "http://a", [])
 
 async def app(scope, receive, send):
     if scope["type"] == "http":
-        await limiter.check_rate_limit("client", "/")
+        await limiter.check("client", "/")
         await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
         await send({"type": "http.response.body", "body": b"%d" % os.getpid()})
 """
 SERVERS = {
     "uvicorn": "-m uvicorn application:app --workers 2 --lifespan off --port {}",
-    "gunicorn": "-m gunicorn application:app --workers 2 --preload -k uvicorn_worker.UvicornWorker -b 127.0.0.1:{}",
+    "gunicorn": "-m gunicorn application:app -w 2 --preload -k uvicorn_worker.UvicornWorker -b 127.0.0.1:{}",
 }
 
 
@@ -96,13 +96,13 @@ def test_counts_of_all_workers_are_summed_and_outlive_them(tmp_path, server):
 
 def test_a_forked_worker_does_not_count_again_what_its_parent_did_and_a_frozen_one_is_named():
     code = """if True:
-        import json, os, signal, sys, urllib.request
+        import asyncio, json, os, signal, sys, urllib.request
         from services.rate_limiter import TokenBucketRateLimiter
         limiter = TokenBucketRateLimiter()
-        limiter.check_rate_limit_now("key")
+        asyncio.run(limiter.check_rate_limit("key"))
         reader, writer = os.pipe()
         if (child := os.fork()) == 0:
-            limiter.check_rate_limit_now("key")
+            asyncio.run(limiter.check_rate_limit("key"))
             os.write(writer, b".")
             signal.pause()
         os.read(reader, 1)
