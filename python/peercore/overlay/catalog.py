@@ -19,6 +19,10 @@ SERVICES: dict[str, str] = {
     "connection_pool": "peercore.services.connection_pool",
     "message_router": "peercore.services.message_router",
     "multi_hop_router": "peercore.services.multi_hop_router",
+    "group_messaging": "peercore.services.group_messaging",
+    "binary_protocol": "peercore.services.binary_protocol",
+    "websocket_transport": "peercore.services.websocket_transport",
+    "chunked_transfer": "peercore.services.chunked_transfer",
 }
 """Service name -> the module that replaces it. A new service joins the overlay by its line here."""
 
@@ -48,10 +52,13 @@ ALL = "all"
 V12_MODULES = frozenset(
     {
         "api_server",
+        "binary_protocol",
+        "chunked_transfer",
         "connection_pool",
         "dht",
         "distributed_registry",
         "entry_validator",
+        "group_messaging",
         "message_router",
         "multi_hop_router",
         "peer_discovery",
@@ -59,6 +66,7 @@ V12_MODULES = frozenset(
         "persistent_offline_queue",
         "rate_limiter",
         "registry",
+        "websocket_transport",
     }
 )
 """Module names of a v1.2 services folder; two of them side by side are what makes a folder one."""

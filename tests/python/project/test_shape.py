@@ -121,10 +121,9 @@ def test_lines_stay_readable() -> None:
 # Lowest first. A package imports only from the layers before its own.
 LAYERS = [
     {"_core", "base"},
-    {"asgi", "cbor", "compat", "identity", "originals"},
-    {"dht", "outbox", "ratelimit", "sealing"},
+    {"asgi", "cbor", "compat", "identity", "originals", "roles"},
+    {"dht", "outbox", "ratelimit", "sealing", "wire"},
     {"pool", "queue"},
-    {"wire"},
     {"transports"},
     {"node"},
     {"bandwidth", "groups", "mailbox", "registry", "topics"},
