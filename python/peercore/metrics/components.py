@@ -393,6 +393,47 @@ COMPONENTS = {
         ),
         part="_onion",
     ),
+    "dht": Component(
+        "DHT",
+        "dht",
+        ("Dht", "Discovery"),
+        reading.dht,
+        (
+            Metric("contacts", "Nodes in the routing table.", "contacts"),
+            Metric("values", "Values and signed entries held.", "values"),
+            Metric("stored_bytes", "Bytes held, as the limits count them.", "stored_bytes"),
+            Metric(
+                "datagrams_total",
+                "Datagrams.",
+                {"datagrams_sent": "sent", "datagrams_received": "received"},
+                "direction",
+            ),
+            Metric(
+                "bytes_total", "Bytes in datagrams.", {"bytes_sent": "sent", "bytes_received": "received"}, "direction"
+            ),
+            Metric("malformed_total", "Datagrams dropped as malformed, or as a stranger's.", "malformed"),
+            Metric("stores_refused_total", "Stores refused for lack of room, or to keep a record.", "stores_refused"),
+            Metric("lookups_total", "Lookups begun.", "lookups"),
+            Metric("timeouts_total", "Requests that got no response.", "timeouts"),
+        ),
+    ),
+    "discovery": Component(
+        "Discovery",
+        "discovery",
+        ("Discovery",),
+        dict,
+        (
+            Metric("searches_total", "Searches by capability.", "searches"),
+            Metric(
+                "peer_lookups_total",
+                "Searches for a peer's addresses.",
+                {"peers_found": "found", "peers_not_found": "not_found"},
+                "outcome",
+            ),
+            Metric("publications_total", "Times the node's record was published.", "publications"),
+        ),
+        part="_counters",
+    ),
     "groups": Component(
         "Groups",
         "groups",

@@ -10,6 +10,7 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.discovery import Discovery
 from peercore.groups import Groups
 from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
@@ -37,6 +38,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         await pool.get("b", "/")
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
+        discovery = await Discovery(node, "udp://127.0.0.1:0", []).__aenter__()
         (groups := Groups(node)).attach()
         await cluster.start()
         await hops.start()
@@ -60,7 +62,9 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "groups": groups,
                 **post,
                 "relay": relay,
+                "discovery": discovery,
             }
+        await discovery.__aexit__()
         await hops.stop()
         await cluster.stop()
         await pool.stop()

@@ -1,0 +1,170 @@
+#include "peercore/dht/server.hpp"
+
+#include <linux/errqueue.h>
+#include <netinet/in.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <utility>
+
+namespace peercore::dht {
+namespace {
+
+constexpr std::size_t kBatch = 16;
+// Above the longest message, 8,213 bytes and a seal. The rest of a longer datagram would be ignored anyway.
+constexpr std::size_t kDatagramBytes = 8448;
+
+union SocketAddress {
+  sockaddr_in6 v6;
+  sockaddr_in v4;
+};
+
+Endpoint endpoint_of(const SocketAddress& address, bool ipv6) {
+  if (!ipv6) {
+    return Endpoint::v4(ntohl(address.v4.sin_addr.s_addr), ntohs(address.v4.sin_port));
+  }
+  Endpoint endpoint{{}, ntohs(address.v6.sin6_port)};
+  std::memcpy(endpoint.ip.data(), &address.v6.sin6_addr, endpoint.ip.size());
+  return endpoint;
+}
+
+SocketAddress address_of(const Endpoint& endpoint, bool ipv6) {
+  SocketAddress address{};
+  if (ipv6) {
+    address.v6.sin6_family = AF_INET6;
+    address.v6.sin6_port = htons(endpoint.port);
+    std::memcpy(&address.v6.sin6_addr, endpoint.ip.data(), endpoint.ip.size());
+  } else {
+    address.v4 = {AF_INET, htons(endpoint.port), {}, {}};
+    std::memcpy(&address.v4.sin_addr, &endpoint.ip[12], 4);
+  }
+  return address;
+}
+
+}  // namespace
+
+struct Server::Buffers {
+  std::array<mmsghdr, kBatch> headers;
+  std::array<iovec, kBatch> pieces;
+  std::array<SocketAddress, kBatch> addresses;
+  std::array<std::array<char, kDatagramBytes>, kBatch> received;
+  alignas(cmsghdr) std::array<std::array<char, 128>, kBatch> errors;
+
+  void point(std::size_t i, char* bytes, std::size_t size) {
+    pieces[i] = {bytes, size};
+    headers[i] = {};
+    headers[i].msg_hdr.msg_name = &addresses[i];
+    headers[i].msg_hdr.msg_namelen = sizeof(SocketAddress);
+    headers[i].msg_hdr.msg_iov = &pieces[i];
+    headers[i].msg_hdr.msg_iovlen = 1;
+  }
+
+  std::size_t receive(int socket, int flags) {
+    for (std::size_t i = 0; i < kBatch; ++i) {
+      point(i, received[i].data(), kDatagramBytes);
+      if (flags == MSG_ERRQUEUE) {
+        headers[i].msg_hdr.msg_control = errors[i].data();
+        headers[i].msg_hdr.msg_controllen = errors[i].size();
+      }
+    }
+    return static_cast<std::size_t>(
+        std::max(0, ::recvmmsg(socket, headers.data(), kBatch, flags | MSG_DONTWAIT, nullptr)));
+  }
+
+  [[nodiscard]] std::string_view datagram(std::size_t i) const { return {received[i].data(), headers[i].msg_len}; }
+
+  // Other errors, such as a smaller MTU on the path, say nothing about the node.
+  [[nodiscard]] bool says_unreachable(std::size_t i) const {
+    sock_extended_err error{};
+    if (headers[i].msg_hdr.msg_controllen >= CMSG_LEN(sizeof error)) {
+      std::memcpy(&error, &errors[i][CMSG_LEN(0)], sizeof error);
+    }
+    return error.ee_errno == ECONNREFUSED || error.ee_errno == EHOSTUNREACH;
+  }
+};
+
+Server::Server(net::LoopDriver& loop, net::FileDescriptor socket, const Config& config, OnOutcomes on_outcomes)
+    : loop_(loop),
+      socket_(std::move(socket)),
+      ipv6_(config.ipv6),
+      node_(config, now()),
+      on_outcomes_(std::move(on_outcomes)),
+      buffers_(std::make_unique<Buffers>()) {}
+
+Server::~Server() {
+  loop_.poller().remove(socket_.get(), *this);
+  loop_.cancel(timer_);
+}
+
+Result<void> Server::listen() {
+  // ICMP errors tell at once of a node that has ended.
+  const int on = 1;
+  ::setsockopt(socket_.get(), IPPROTO_IP, IP_RECVERR, &on, sizeof on);
+  if (ipv6_) {
+    ::setsockopt(socket_.get(), IPPROTO_IPV6, IPV6_RECVERR, &on, sizeof on);
+  }
+  perform();
+  return loop_.poller().add(socket_.get(), EPOLLIN, *this);
+}
+
+void Server::join(std::uint64_t ticket, const std::vector<Endpoint>& seeds) {
+  node_.join(ticket, seeds, now());
+  perform();
+}
+
+void Server::start(Command command) {
+  node_.start(std::move(command), now());
+  perform();
+}
+
+void Server::on_ready(std::uint32_t events) {
+  const Time time = now();
+  Buffers& in = *buffers_;
+  if ((events & EPOLLERR) != 0) {
+    for (std::size_t i = 0, count = in.receive(socket_.get(), MSG_ERRQUEUE); i < count; ++i) {
+      if (in.says_unreachable(i)) {
+        node_.on_refused(in.datagram(i), time);
+      }
+    }
+  }
+  for (std::size_t i = 0, count = in.receive(socket_.get(), 0); i < count; ++i) {
+    node_.on_datagram(endpoint_of(in.addresses[i], ipv6_), in.datagram(i), time);
+  }
+  perform();
+}
+
+void Server::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
+  node_.tick(now());
+  perform();
+}
+
+void Server::perform() {
+  std::vector<Datagram>& outgoing = node_.outgoing();
+  for (std::size_t at = 0, failures = 0; at < outgoing.size();) {
+    const std::size_t count = std::min(kBatch, outgoing.size() - at);
+    for (std::size_t i = 0; i < count; ++i) {
+      buffers_->addresses[i] = address_of(outgoing[at + i].to, ipv6_);
+      buffers_->point(i, outgoing[at + i].bytes.data(), outgoing[at + i].bytes.size());
+    }
+    const int sent = ::sendmmsg(socket_.get(), buffers_->headers.data(), static_cast<unsigned>(count), MSG_DONTWAIT);
+    // A failure may only report an ICMP error for an earlier datagram. After the second it is lost, as on the way.
+    if (sent > 0 || ++failures == 2) {
+      at += static_cast<std::size_t>(std::max(sent, 1));
+      failures = 0;
+    }
+  }
+  outgoing.clear();
+  if (!node_.outcomes().empty()) {
+    on_outcomes_(std::exchange(node_.outcomes(), {}));
+  }
+  // A timer that is too early stays: a needless tick costs less than moving it for every response.
+  if (const Seconds due = node_.deadline(); !loop_.is_scheduled(timer_) || due < timer_due_) {
+    loop_.cancel(timer_);
+    timer_ = loop_.schedule(due, *this);
+    timer_due_ = due;
+  }
+}
+
+}  // namespace peercore::dht
