@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.dht.addresses import Address, bind, read_address, resolve
 
 logger = get_logger("peercore.dht")
@@ -27,6 +28,7 @@ _FIRST_NAME_RETRY_S, _NAME_INTERVAL_S = 2.0, 300.0
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
+@monitored
 class Dht:
     """A node of a Kademlia network. ``async with`` joins and leaves it.
 

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
 from peercore.dht import Dht
@@ -34,6 +35,7 @@ _REPEATS_S = (0.25, 1.5, 8.0, 40.0, 300.0)
 _WITHDRAW_S = 2.0
 
 
+@monitored
 class Discovery(Protocol):
     """Lets a node find others, and be found, by peer id or capability. ``async with`` joins and publishes.
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
 from peercore.groups import records
 from peercore.groups.channel import Channel
@@ -46,6 +47,7 @@ _GRACE_PERIOD_S = 5.0  # after the start, what was missed waits so long for a ha
 _MAX_PARTS_BYTES = 1 << 30  # of all large messages that are arriving
 
 
+@monitored
 class Groups(Protocol):
     """The groups of one node. Use ``async with``.
 

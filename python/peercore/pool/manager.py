@@ -11,6 +11,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base import loop_io
+from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.pool.attempts import perform
 from peercore.pool.breaker import CircuitBreaker
@@ -50,6 +51,7 @@ class SessionsView(Mapping[str, Peer]):
         return f"SessionsView({list(self)!r})"
 
 
+@monitored
 class PooledConnectionManager(_core.HttpPool):
     """HTTP/1.1 requests to registered peers over kept connections, with retries and a circuit breaker for each.
 

@@ -15,6 +15,7 @@ from typing import Any, Optional
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.pool import websocket_flush
@@ -55,6 +56,7 @@ _NO_REFUSAL = {*_ORDERLY, 1005, 1006, 1012}
 _reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=None)
 
 
+@monitored
 class WebSocketConnectionPool:
     """Peers by id, each with at most one WebSocket, an offline queue, a circuit breaker and metrics.
 

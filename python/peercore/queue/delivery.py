@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int, check_seconds
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.sender import Sender, call_hook
@@ -27,6 +28,7 @@ _COUNTERS = (
 _numbers = itertools.count(1)
 
 
+@monitored
 class DeliveryWorker:
     """Takes messages out of a queue, calls `send` for each, and records the results.
 

@@ -6,6 +6,7 @@ import asyncio
 import random
 from typing import Any
 
+from peercore.base.monitored import monitored
 from peercore.queue import codec
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
@@ -14,6 +15,7 @@ from peercore.queue.options import RETRY_LIMIT, new_owner
 from peercore.queue.store import QueueStore
 
 
+@monitored
 class PersistentOfflineQueue(QueueInspection):
     """Messages for agents that are not there, in an SQLite file that v1.2 processes can share, or on PostgreSQL.
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Optional
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int
 from peercore.base.waiting import end_task, wait_for
 from peercore.compat import check_compat
@@ -44,6 +45,7 @@ _HANDOVER_POLL_S = 0.05  # the senders that it waits for may be on other loops
 _send_arguments = attrgetter("message.target_id", "message.message_type", "message.payload")
 
 
+@monitored
 class MessageQueue:
     """Keeps messages in memory and sends them until they arrive or are given up. Delivery is at least once.
 

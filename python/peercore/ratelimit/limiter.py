@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import check_choice, check_int, check_seconds
 from peercore.base.waiting import end_task
@@ -37,6 +38,7 @@ _SWEEP_SLICE = 4096
 """Buckets that a cleanup visits before it yields to the event loop: at most 0.5 ms of work."""
 
 
+@monitored
 class TokenBucketRateLimiter(_core.RateLimiter):
     """Token buckets by key. Thread-safe; needs no running event loop; works without `start()`.
 

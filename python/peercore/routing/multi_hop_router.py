@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.originals import Originals
 from peercore.queue.errors import QueueFull
@@ -52,6 +53,7 @@ _HANDLER_GRACE_S = 1.0
 _ACCEPTED = ("accepted", "accepted_ex")
 
 
+@monitored
 class MultiHopRouter(_core.HopRouter):
     """Sends messages to peers that only other peers can reach, and forwards those of others.
 

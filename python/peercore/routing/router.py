@@ -11,6 +11,7 @@ from typing import Any, Optional
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.waiting import wait_for
 from peercore.routing import delivery, stack
@@ -23,6 +24,7 @@ logger = get_logger("services.message_router")
 _BROADCAST, _MULTICAST, _ANYCAST = RoutingStrategy.BROADCAST, RoutingStrategy.MULTICAST, RoutingStrategy.ANYCAST
 
 
+@monitored
 class MessageRouter(_core.MessageRouter):
     """Sends messages through a peer service to one peer, to all, or to those with a capability.
 
