@@ -36,7 +36,10 @@ def samples(registry: CollectorRegistry) -> dict[str, list[dict[str, str]]]:
 
 async def test_every_component_shows_every_metric(tmp_path: Path) -> None:
     registry = CollectorRegistry()
-    async with everything(tmp_path) as components:
+    async with everything(tmp_path) as components, Node(Identity.create(), None) as peer:
+        node = components["node"]
+        await peer.send(await peer.dial(node.addresses[0]), "hello")
+        await until(lambda: node.bandwidth(peer.peer_id).rtt)
         metrics.register(registry, **components)
         found = samples(registry)
     assert {labels["component"] for labels in found["peercore_up"]} == set(COMPONENTS)
