@@ -26,11 +26,7 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-<<<<<<< HEAD
-COMPONENTS = (*SERVICES, "node", "cbor", "onion", "topics", "groups", "bandwidth")
-=======
-COMPONENTS = (*SERVICES, "node", "cbor", "onion", "topics", "groups", "dht")
->>>>>>> integrate
+COMPONENTS = (*SERVICES, "node", "cbor", "onion", "topics", "groups", "dht", "bandwidth")
 Announce = Callable[[str], object]
 
 
@@ -85,11 +81,7 @@ def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
     # A checkout's parts include the package's. These have none in the package.
-<<<<<<< HEAD
-    in_checkout = name in ("onion", "topics", "groups", "bandwidth") or baseline.checkout()
-=======
-    in_checkout = name in ("onion", "topics", "groups", "dht") or baseline.checkout()
->>>>>>> integrate
+    in_checkout = name in ("onion", "topics", "groups", "dht", "bandwidth") or baseline.checkout()
     module = (
         baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
     )

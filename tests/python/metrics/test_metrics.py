@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
+from waiting import until
 from watched import everything
 
-from peercore import Relay, metrics
+from peercore import Identity, Node, Relay, metrics
 from peercore.metrics.components import COMPONENTS, UP
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
