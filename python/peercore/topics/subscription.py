@@ -151,6 +151,7 @@ class Subscriptions:
         def on_done(task: asyncio.Task[None]) -> None:
             del self.running[subscription]
             if task.cancelled() or task.exception():
+                self.counts["dropped"] += sum(len(messages) for messages, _ in subscription._queue)
                 subscription._discard_queue()
             elif subscription._queue:  # more came between its end and this call
                 self.start(subscription)

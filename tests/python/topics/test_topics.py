@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import signal
+import sys
 
 import pytest
 from topic_nodes import collect, member, member_process
@@ -127,7 +128,8 @@ async def test_a_failing_handler_is_logged_and_gets_the_next_message(caplog):
 
     async def handler(message):
         got.append(message.payload)
-        raise (KeyError, asyncio.CancelledError)[message.payload % 2]
+        # Python 3.10 cannot tell a handler's CancelledError from the cancellation of its task.
+        raise asyncio.CancelledError if message.payload == 1 and sys.version_info >= (3, 11) else KeyError
 
     async with member() as topics:
         await topics.subscribe("t", handler)
