@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
+from waiting import until
 from watched import everything
 
-from peercore import Relay, metrics
+from peercore import Identity, Node, Relay, metrics
 from peercore.metrics.components import COMPONENTS, UP
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
@@ -36,7 +37,10 @@ def samples(registry: CollectorRegistry) -> dict[str, list[dict[str, str]]]:
 
 async def test_every_component_shows_every_metric(tmp_path: Path) -> None:
     registry = CollectorRegistry()
-    async with everything(tmp_path) as components:
+    async with everything(tmp_path) as components, Node(Identity.create(), None) as peer:
+        node = components["node"]
+        await peer.send(await peer.dial(node.addresses[0]), "hello")
+        await until(lambda: node.bandwidth(peer.peer_id).rtt)
         metrics.register(registry, **components)
         found = samples(registry)
     assert {labels["component"] for labels in found["peercore_up"]} == set(COMPONENTS)
