@@ -275,7 +275,7 @@ class P2PNode:
     # -- other nodes
 
     async def connect_to_peer(self, peer: Peer) -> bool:
-        """Join through a node, as through a seed. Return False if it is not at its address; ValueError if that is bad."""
+        """Join through a node, as through a seed. Return False if it is not there. Raises ValueError."""
         if not (joined := await self.peer_registry.add_seed(peer.address, peer.node_id or None)):
             self.peer_registry.remove_seed(peer.node_id or peer.address)
         return joined
@@ -410,13 +410,13 @@ class P2PNode:
     # -- the official clients
 
     def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
-        """Return a transport for ``mcp.Client``: one session with an agent. Entering raises MCPError if it is refused."""
+        """Return a transport for ``mcp.Client``: one session with an agent. Entering may raise MCPError."""
         from peercore.agents.mcp_sdk import transport
 
         return transport(partial(self._open_session, target))
 
     async def a2a_card(self, target: str) -> AgentCard:
-        """Return an A2A agent's card, whose first interface is ``peercore://<node id>/<agent>``. Raises A2AClientError."""
+        """Return an A2A agent's card, with the interface ``peercore://<node id>/<agent>``. Raises A2AClientError."""
         from peercore.agents.a2a_sdk import card_of
 
         return await card_of(self, target)
