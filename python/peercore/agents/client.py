@@ -71,6 +71,8 @@ class Client(Protocol):
 
     async def responds(self, node_id: str, timeout: float) -> bool:
         """Return whether the node accepts a hello in time."""
+        if node_id == self.node.peer_id:
+            return True
         hello = self._hello(node_id)[1]
         await asyncio.wait([hello], timeout=timeout)
         return hello.done() and not hello.cancelled() and hello.result() is None

@@ -57,9 +57,8 @@ class Directory(Protocol):
         self._disconnected: set[str] = set()
         self._seeds: dict[str, asyncio.Task[None]] = {}
         self._news: set[str] = set()
-        self._changed = asyncio.Event()
         self.claim(JOIN, self._on_join)
-        self.claim(RECORDS, lambda message: self._merge(message.sender, message.payload))
+        self.claim(RECORDS, self._on_records)
 
     # -- look-ups
 
@@ -76,19 +75,9 @@ class Directory(Protocol):
         agents = ((record.node_id, *agent) for record in self._alive() for agent in (record.agents or {}).items())
         return [(node_id, name) for node_id, name, capabilities in agents if capability in capabilities]
 
-    async def wait_for(self, condition: Callable[[], object]) -> None:
-        """Wait a moment for records that make the condition true."""
-        end = time.monotonic() + _PROPAGATION_S
-        while not condition() and (left := end - time.monotonic()) > 0:
-            change = asyncio.ensure_future(self._changed.wait())
-            try:
-                await asyncio.wait([change], timeout=left)
-            finally:
-                change.cancel()
-
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return the addresses in the node's record."""
-        await self.wait_for(lambda: peer_id in self._records.by_node)
+        await wait_until(lambda: peer_id in self._records.by_node)
         record = self._records.by_node.get(peer_id)
         return record.addresses if record else []
 
@@ -180,6 +169,11 @@ class Directory(Protocol):
                 return known
         return None
 
+    def _on_records(self, message: Message) -> None:
+        if message.sender not in self._disconnected:
+            self._neighbours.add(message.sender)  # only this side may have seen their link end
+            self._merge(message.sender, message.payload)
+
     def on_link(self, peer_id: str, up: bool) -> None:
         """A neighbour may have missed records while its link was down, so it has to join again."""
         if not up:
@@ -187,7 +181,7 @@ class Directory(Protocol):
 
     def on_start(self) -> None:
         """Announce this node."""
-        self._announced, self._changed = None, asyncio.Event()
+        self._announced = None
         self.announce()
         self.every(_TICK_S, self._tick)
 
@@ -238,7 +232,7 @@ class Directory(Protocol):
         self._note(self.node.peer_id)
 
     def _merge(self, source: str, entries: Any) -> None:
-        if source in self._disconnected or not isinstance(entries, list):
+        if not isinstance(entries, list):
             return
         now = time.monotonic()
         for entry in entries[:_MAX_BATCH]:
@@ -254,8 +248,6 @@ class Directory(Protocol):
         if not self._news:
             self.call_later(_BATCH_S, self._flood)
         self._news.add(node_id)
-        self._changed.set()
-        self._changed.clear()
 
     def _flood(self) -> None:
         news, self._news = self._news, set()
@@ -276,6 +268,13 @@ class Directory(Protocol):
             elif (record := self._records.by_node.get(node_id)) and receiver not in (node_id, record.source):
                 entries.append(_entry(record))
         return entries
+
+
+async def wait_until(condition: Callable[[], object], timeout: float = _PROPAGATION_S) -> None:
+    """Wait a moment for news that makes the condition true."""
+    end = time.monotonic() + timeout
+    while time.monotonic() < end and not condition():  # noqa: ASYNC110  # rare and short
+        await asyncio.sleep(_BATCH_S)
 
 
 def _entry(record: Record) -> list[Any]:

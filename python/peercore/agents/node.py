@@ -18,8 +18,9 @@ from peercore.agents import rpc
 from peercore.agents.access import caller, permits
 from peercore.agents.addresses import is_local, public_address, with_host
 from peercore.agents.agent import Agent, FunctionAgent
+from peercore.agents.balancer import Balancer
 from peercore.agents.client import Client
-from peercore.agents.directory import Directory
+from peercore.agents.directory import Directory, wait_until
 from peercore.agents.records import Peer, is_agent_name
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.server import Server
@@ -44,10 +45,6 @@ _JOIN_WAIT_S = 3.0
 _AGENT_START_WAIT_S = 5.0
 _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
-_PROBE_S = 1.0
-_SUSPECT_S = 15.0
-"""A node that did not respond within `_PROBE_S` is the last choice of `call_capability` for so long."""
-_MAX_REMEMBERED = 10_000
 
 
 class P2PNode:
@@ -97,7 +94,7 @@ class P2PNode:
         seeds = [bootstrap_nodes] if isinstance(bootstrap_nodes, str) else bootstrap_nodes or ()
         self._seeds = [seed if isinstance(seed, Peer) else Peer("", read_addresses([seed])[0]) for seed in seeds]
         self._is_guarded = allow is not None or self.node.network_key is not None
-        self._has_relays = bool(options.get("relays"))
+        self._ways_in = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
         self._server = Server(self.node, _read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
         self._client = Client(self.node)
         self.peer_registry = Directory(self.node, self._advertised, self._offered)
@@ -109,8 +106,7 @@ class P2PNode:
         self._ending: set[asyncio.Task[None]] = set()
         self._starts_until = 0.0
         self._ids = itertools.count(1)
-        self._turns: dict[str, int] = {}
-        self._suspects: dict[str, float] = {}  # until when
+        self._balancer = Balancer(self._client.responds)
 
     # -- lifecycle
 
@@ -134,10 +130,10 @@ class P2PNode:
         listen = list(self._addresses)
         if host is not None or port is not None:
             listen[:1] = [with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
-        exposed = [public_form(address) for address in listen if not is_local(address)] + ["a relay"] * self._has_relays
+        exposed = [public_form(address) for address in listen if not is_local(address)] + self._ways_in
         if exposed and not self._is_guarded:
             raise ValueError(
-                f"other hosts could reach this node at {exposed[0]}, and a tool is code execution: "
+                f"other hosts could reach this node through {exposed[0]}, and a tool is code execution: "
                 "say who may call with allow= or network_key="
             )
         self.node._listen, self._public = listen, None
@@ -148,7 +144,8 @@ class P2PNode:
             self._server.is_open = True
             for agent in self._agents.values():
                 self._run(agent)
-            if joins := [self.peer_registry.add_seed(seed.address, seed.node_id or None) for seed in self._seeds]:
+            seeds = [seed for seed in self._seeds if seed.address not in self._advertised()]  # one list may serve all
+            if joins := [self.peer_registry.add_seed(seed.address, seed.node_id or None) for seed in seeds]:
                 for join in (await asyncio.wait(joins, timeout=_JOIN_WAIT_S))[0]:
                     join.result()
         except BaseException:
@@ -276,8 +273,12 @@ class P2PNode:
 
     async def connect_to_peer(self, peer: Peer) -> bool:
         """Join through a node, as through a seed. Return False if it is not there. Raises ValueError."""
-        if not (joined := await self.peer_registry.add_seed(peer.address, peer.node_id or None)):
-            self.peer_registry.remove_seed(peer.node_id or peer.address)
+        joined = False
+        try:
+            joined = await self.peer_registry.add_seed(peer.address, peer.node_id or None)
+        finally:
+            if not joined:
+                self.peer_registry.remove_seed(peer.node_id or peer.address)
         return joined
 
     async def disconnect_from_peer(self, node_id: str) -> bool:
@@ -290,14 +291,8 @@ class P2PNode:
         return [f"{node_id}:{name}" for node_id, name in await self._providers(capability)]
 
     async def _providers(self, capability: str) -> list[tuple[str, str]]:
-        if (left := self._starts_until - monotonic()) > 0:  # the tools of a new agent are not known at once
-            starts = [asyncio.ensure_future(agent.started.wait()) for agent in self._runs if not agent.started.is_set()]
-            try:
-                if starts:
-                    await asyncio.wait(starts, timeout=left)
-            finally:
-                for start in starts:
-                    start.cancel()
+        # The tools of a new agent are not known at once.
+        await wait_until(lambda: all(agent.started.is_set() for agent in self._runs), self._starts_until - monotonic())
         own = [(self.node_id, name) for name, offered in self._offered().items() if capability in offered]
         return sorted(own + self.peer_registry.providers(capability))
 
@@ -382,30 +377,10 @@ class P2PNode:
 
     async def _call_provider(self, capability: str, method: str, body: bytes) -> Any:
         if not (providers := await self._providers(capability)):
-            await self.peer_registry.wait_for(partial(self.peer_registry.providers, capability))
+            await wait_until(partial(self.peer_registry.providers, capability))
             if not (providers := await self._providers(capability)):
                 raise Refused(rpc.METHOD_NOT_FOUND, f"no agent has the capability {capability!r}")
-        now = monotonic()
-        self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
-        if len(self._turns) > _MAX_REMEMBERED:
-            self._turns.clear()
-        turn = self._turns[capability] = self._turns.get(capability, random.getrandbits(30)) + 1
-        first = [provider for provider in providers if provider[0] not in self._suspects]
-        last = [provider for provider in providers if provider[0] in self._suspects]
-        turn %= len(first) or 1
-        refusals: list[Refused] = []
-        for choices in (first[turn:] + first[:turn], last):
-            for node_id, name in choices:
-                is_probed = choices is not last and len(providers) > 1 and node_id != self.node_id
-                if is_probed and not await self._client.responds(node_id, _PROBE_S):
-                    self._suspects[node_id] = monotonic() + _SUSPECT_S
-                    last.append((node_id, name))
-                    continue
-                try:
-                    return await self._call(node_id, name, method, body)
-                except Refused as refusal:
-                    refusals.append(refusal)
-        raise Refused(refusals[0].code, f"no agent with the capability {capability!r} took the call: {refusals[0]}")
+        return await self._balancer.call(capability, providers, partial(self._call, method=method, body=body))
 
     # -- the official clients
 

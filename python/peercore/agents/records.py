@@ -84,6 +84,8 @@ class Records:
 
     def __init__(self) -> None:
         self.by_node: dict[str, Record] = {}
+        self._by_source: dict[str, dict[str, Record]] = {}
+        self._costs: Counter[str] = Counter()
         self._cost = 0
 
     def add(self, signed: bytes, age: float, source: str, now: float) -> Record | None:
@@ -98,7 +100,8 @@ class Records:
                 return None
             self._remove(known)
         record.expires, record.source = now + LIFETIME_S - age, source
-        self.by_node[record.node_id] = record
+        self.by_node[record.node_id] = self._by_source.setdefault(source, {})[record.node_id] = record
+        self._costs[source] += record.cost
         self._cost += record.cost
         while self._cost > MAX_TOTAL_BYTES:
             self._evict()
@@ -113,12 +116,11 @@ class Records:
 
     def _evict(self) -> None:
         """Keys cost nothing, so the neighbour that has brought the most loses its latest."""
-        costs: Counter[str] = Counter()
-        for record in self.by_node.values():
-            costs[record.source] += record.cost
-        source = costs.most_common(1)[0][0]
-        self._remove(next(record for record in reversed(self.by_node.values()) if record.source == source))
+        self._remove(next(reversed(self._by_source[self._costs.most_common(1)[0][0]].values())))
 
     def _remove(self, record: Record) -> None:
-        del self.by_node[record.node_id]
+        del self.by_node[record.node_id], self._by_source[record.source][record.node_id]
         self._cost -= record.cost
+        self._costs[record.source] -= record.cost
+        if not self._costs[record.source]:
+            del self._costs[record.source], self._by_source[record.source]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from typing import Any
 
 VERSION = 1
@@ -79,7 +80,7 @@ def too_large(size: int) -> str:
 
 def is_id(value: object) -> bool:
     """Return whether a request may have this id."""
-    return type(value) in (int, str, float)
+    return type(value) is int or (type(value) is float and math.isfinite(value)) or type(value) is str
 
 
 def result_response(request_id: Any, result: Any) -> dict[str, Any]:
@@ -97,7 +98,12 @@ def pack_error(error: RpcError) -> list[Any]:
     try:
         return [REFUSED if isinstance(error, Refused) else ERROR, encode(error.as_json())]
     except ValueError as problem:
-        return pack_error(Interrupted(f"the agent's error cannot be sent: {problem}"))
+        return pack_error(unsendable(problem))
+
+
+def unsendable(problem: ValueError) -> Interrupted:
+    """Return what is sent in place of an error that `encode` refuses."""
+    return Interrupted(f"the agent's error cannot be sent: {problem}")
 
 
 def unpack(response: Any, node_id: str) -> Any:

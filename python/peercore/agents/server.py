@@ -22,6 +22,7 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol, Timer
 
 _REMEMBERED_CALLS = 4096
+_MAX_NAMES = 4096
 _CLOSE_GRACE_S = 0.5
 """For an agent to read the last messages of a session that has been closed."""
 _STALE = [rpc.STALE, b"null"]
@@ -185,6 +186,8 @@ class Server(Protocol):
         key = id(task) if number is None else number
         caller.calls[key] = task
         try:
+            if (size := len(name) + len(method)) > _MAX_NAMES:
+                raise Refused(rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAMES}")
             await (quota.wait_for_call(len(body)) if quota.calls.locked() else quota.calls.acquire())
             try:
                 agent = self._find(caller, name)

@@ -81,7 +81,11 @@ class Session:
 
     async def send_error(self, request_id: Any, error: RpcError, *, is_running: bool = True) -> None:
         """Respond with an error. Raises StreamClosed."""
-        await self.send(rpc.encode(rpc.error_response(request_id, error)), request_id if is_running else None)
+        try:
+            data = rpc.encode(rpc.error_response(request_id, error))
+        except ValueError as problem:
+            data = rpc.encode(rpc.error_response(request_id, rpc.unsendable(problem)))
+        await self.send(data, request_id if is_running else None)
 
     def end(self) -> None:
         """Give back what the session's requests hold."""

@@ -140,6 +140,7 @@ async def _serve(
     node = P2PNode(_identity(key), listen, _seeds(seeds), allow=allow)
     node.register_agent(name, command)
     async with node:
+        await node.find_agents(name)  # which waits for the server's tools
         addresses = node.peer_registry.advertised_addresses()
         print_json({"peer_id": node.node_id, "addresses": addresses, "agent": f"{node.node_id}:{name}"})
         await end.wait()
