@@ -54,15 +54,23 @@ class RelayHost {
   void forget_peer(const std::string& peer_id) {
     on_thread([&] { relay_->forget_peer(peer_id); });
   }
+  void allow(const std::string& peer_id) {
+    Result<void> allowed;
+    on_thread([&] { allowed = relay_->allow(peer_id); });
+    check(allowed);
+  }
   py::dict stats() {
     Relay::Counters counters;
     std::size_t passages = 0;
+    std::size_t reservations = 0;
     on_thread([&] {
       counters = relay_->counters();
       passages = relay_->passages();
+      reservations = relay_->reservations();
     });
     py::dict all;
     all["passages"] = passages;
+    all["reservations"] = reservations;
     all["accepted"] = counters.accepted;
     all["opened"] = counters.opened;
     all["refused"] = counters.refused;
@@ -104,7 +112,8 @@ class RelayHost {
   std::shared_ptr<Relay> relay_;             ///< the thread's
 };
 
-Relay::Config config_of(std::size_t max_passages, double max_idle_time, double request_timeout) {
+std::unique_ptr<RelayHost> make_relay(std::size_t max_passages, double max_idle_time, double request_timeout,
+    std::size_t max_passages_per_peer, double max_passage_rate, double max_bytes_per_second) {
   if (max_passages == 0 || !(max_idle_time > 0) || !(request_timeout > 0)) {
     throw py::value_error("max_passages, max_idle_time and request_timeout must be above zero");
   }
@@ -112,20 +121,22 @@ Relay::Config config_of(std::size_t max_passages, double max_idle_time, double r
   config.max_passages = max_passages;
   config.max_idle = Seconds{max_idle_time};
   config.request_within = Seconds{request_timeout};
-  return config;
+  config.max_passages_per_peer = max_passages_per_peer;
+  config.max_passage_rate = max_passage_rate;
+  config.max_bytes_per_second = max_bytes_per_second;
+  return std::make_unique<RelayHost>(config);
 }
 
 }  // namespace
 
 void register_relay(py::module_& module) {
   py::class_<RelayHost>(module, "Relay", "The native part of a peercore.Relay.")
-      .def(py::init([](std::size_t max_passages, double max_idle_time, double request_timeout) {
-             return std::make_unique<RelayHost>(config_of(max_passages, max_idle_time, request_timeout));
-           }),
-           py::arg("max_passages"), py::arg("max_idle_time"), py::arg("request_timeout"))
+      .def(py::init(&make_relay), py::arg("max_passages"), py::arg("max_idle_time"), py::arg("request_timeout"),
+           py::arg("max_passages_per_peer"), py::arg("max_passage_rate"), py::arg("max_bytes_per_second"))
       .def("listen", &RelayHost::listen, py::arg("address"), "Listen there; return the address to dial.")
       .def("set_peer", &RelayHost::set_peer, py::arg("peer_id"), py::arg("address"), "Remember where a peer is.")
       .def("forget_peer", &RelayHost::forget_peer, py::arg("peer_id"), "Forget a peer's address.")
+      .def("allow", &RelayHost::allow, py::arg("peer_id"), "Let a peer hold reservations.")
       .def("stats", &RelayHost::stats, "Return a new dict of counters.")
       .def("close", &RelayHost::close, "Cut every connection and end the thread.");
 }

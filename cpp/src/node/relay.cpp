@@ -1,8 +1,18 @@
 #include "peercore/node/relay.hpp"
 
+#include <sys/socket.h>
+
 #include <algorithm>
+#include <array>
+#include <optional>
 #include <utility>
 
+#include "peercore/base/hex.hpp"
+#include "peercore/crypto/bytes.hpp"
+#include "peercore/crypto/ed25519.hpp"
+#include "peercore/crypto/link_identity.hpp"
+#include "peercore/crypto/random.hpp"
+#include "peercore/net/stream.hpp"
 #include "peercore/node/peer_id.hpp"
 
 namespace peercore::node {
@@ -10,38 +20,100 @@ namespace {
 
 using Kind = net::ByteStream::Io::Kind;
 
-constexpr std::string_view kRequestPrefix = "peercore relay 1 ";
-constexpr std::size_t kRequestBytes = kRequestPrefix.size() + kPeerIdDigits + 1;
+// Every request has the same size, so that a relay that does not know it refuses at once.
+constexpr std::string_view kRelay = "peercore relay 1 ";
+constexpr std::string_view kLease = "peercore lease 1 ";
+constexpr std::string_view kFetch = "peercore fetch 1 ";
+constexpr std::string_view kWhere = "peercore where 1 ";
+constexpr std::size_t kRequestBytes = kRelay.size() + kPeerIdDigits + 1;
+// A proof is a public key, its signature, and the hash of the address by which the node knows the relay.
+constexpr std::size_t kSignatureAt = sizeof(crypto::PublicKey);
+constexpr std::size_t kNameAt = kSignatureAt + sizeof(crypto::Signature);
+constexpr std::size_t kProofBytes = kNameAt + 32;
+constexpr std::size_t kMaxReservationsPerPeer = 4;
+constexpr Seconds kBurst{1.0};
+/// A passage with a rate limit reads this much of its allowance at a time.
+constexpr Seconds kSlice{0.05};
 constexpr std::size_t kBufferBytes = std::size_t{64} << 10U;
 /// Per loop iteration, for fairness.
 constexpr int kMaxReads = 8;
 
+std::optional<std::string> draw_token() {
+  std::array<std::uint8_t, kPeerIdDigits / 2> bytes{};
+  return crypto::draw_random(bytes) ? std::optional(to_hex(crypto::view_of(bytes))) : std::nullopt;
+}
+
+// Empty unless the stream is TCP.
+std::string remote_address(const net::ByteStream& stream) {
+  const auto* const socket = dynamic_cast<const net::Stream*>(&stream);
+  net::Address address;
+  address.size = sizeof address.storage;
+  const bool known =
+      socket != nullptr && ::getpeername(socket->fd(), reinterpret_cast<sockaddr*>(&address.storage), &address.size) == 0;
+  return known && address.family() != AF_UNIX ? address.text() : std::string();
+}
+
 }  // namespace
 
-std::string relay_request(std::string_view peer_id) { return std::string(kRequestPrefix).append(peer_id) + '\n'; }
+std::string relay_request(std::string_view peer_id) { return std::string(kRelay).append(peer_id) + '\n'; }
 
-/// A client's connection and, after its request, the one to the peer.
+/// A caller's connection and the one to its peer.
 class Relay::Passage final : private net::TimerHeap::Handler {
  public:
   Passage(Relay& relay, std::uint64_t number, std::unique_ptr<net::ByteStream> caller)
       : relay_(relay), number_(number) {
-    end_in(relay.config_.request_within);
     caller_.stream = std::move(caller);
   }
   Passage(const Passage&) = delete;
   Passage& operator=(const Passage&) = delete;
   ~Passage() {
     relay_.scheduler_.cancel(timer_);
-    forget(caller_);
-    forget(called_);
+    for (Side* const side : {&caller_, &called_}) {
+      relay_.scheduler_.cancel(side->resume);
+      forget(*side);
+    }
+    relay_.calls_.erase(token_);
+    if (peer_passages_ != nullptr) {
+      --*peer_passages_;
+    }
   }
 
-  /// Here and below, false means that the passage is over and must be destroyed.
-  [[nodiscard]] bool begin() { return watch(caller_, true, false); }
+  void dial(const Endpoint& to, const std::string& peer_id) {
+    const Seconds by = relay_.scheduler_.now() + relay_.config_.request_within;
+    dial_ = relay_.transport_->dial(to, peer_id, by, [this](auto stream) {
+      connected(stream ? std::move(stream).value() : nullptr);
+    });
+  }
+
+  /// Waits for a peer with a reservation to present `token`. Counts in `peer_passages` while it lives.
+  void await_fetch(std::string token, std::size_t& peer_passages) {
+    token_ = std::move(token);
+    relay_.calls_[token_] = this;
+    peer_passages_ = &peer_passages;
+    ++peer_passages;
+    end_in(relay_.config_.request_within);
+  }
+
+  /// Null if the peer was not reached. May destroy the passage.
+  void connected(std::unique_ptr<net::ByteStream> stream) {
+    relay_.calls_.erase(token_);
+    called_.stream = std::move(stream);
+    if (called_.stream != nullptr) {
+      ++relay_.counters_.opened;
+      end_in(relay_.config_.max_idle);
+    }
+    if (called_.stream == nullptr || !settle()) {
+      end();
+    }
+  }
 
  private:
-  struct Side final : net::ByteStream::Watcher {
+  struct Side final : net::ByteStream::Watcher, net::TimerHeap::Handler {
     explicit Side(Passage& its) noexcept : passage(its) {}
+    void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override {
+      paused = false;
+      passage.on_ready(*this, false);
+    }
     void on_ready(bool hung_up) override { passage.on_ready(*this, hung_up); }
 
     Passage& passage;
@@ -51,14 +123,16 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     bool told = false;     ///< it has been shut down
     std::string unsent;    ///< the other side's bytes that it has not taken
     std::size_t sent = 0;  ///< of that
+    bool paused = false;   ///< over the rate limit, until `resume`
+    net::Timer resume;
+    Seconds paid_until{0};  ///< when the rate limit has covered what was read
 
     [[nodiscard]] bool is_behind() const noexcept { return !unsent.empty() || stream->has_unsent(); }
   };
 
   void on_ready(Side& side, bool hung_up) {
-    const bool goes_on = called_.stream == nullptr ? read_request() : carry_on(side, hung_up);
-    if (!goes_on) {
-      relay_.end(number_);
+    if (!carry_on(side, hung_up)) {
+      end();
     }
   }
 
@@ -68,59 +142,21 @@ class Relay::Passage final : private net::TimerHeap::Handler {
       timer_ = relay_.scheduler_.schedule(deadline_, *this);
       return;
     }
-    relay_.counters_.refused += called_.stream == nullptr ? 1U : 0U;
-    relay_.end(number_);
+    end();
   }
 
   void end_in(Seconds time) {
+    relay_.scheduler_.cancel(timer_);
     deadline_ = relay_.scheduler_.now() + time;
     timer_ = relay_.scheduler_.schedule(deadline_, *this);
   }
 
-  // ---- The request
-
-  // Reads exactly the request: what follows is for the peer.
-  [[nodiscard]] bool read_request() {
-    char* const buffer = relay_.buffer_.data();
-    const net::ByteStream::Io io = caller_.stream->read(buffer, kRequestBytes - request_.size());
-    if (io.kind == Kind::would_block) {
-      return true;
-    }
-    request_.append(buffer, io.kind == Kind::done ? io.bytes : 0);
-    if (io.kind == Kind::done && request_.size() < kRequestBytes) {
-      return true;
-    }
-    const std::string peer_id = request_.substr(std::min(kRequestPrefix.size(), request_.size()), kPeerIdDigits);
-    const auto found = relay_.peers_.find(peer_id);
-    if (found == relay_.peers_.end() || request_ != relay_request(peer_id)) {
-      ++relay_.counters_.refused;
-      return false;
-    }
-    relay_.waiting_.end(number_);
-    forget(caller_);
-    const Seconds by = relay_.scheduler_.now() + relay_.config_.request_within;
-    relay_.scheduler_.cancel(timer_);  // the dial has its own
-    dial_ = relay_.transport_->dial(found->second, peer_id, by, [this](auto stream) {
-      if (!connected(std::move(stream))) {
-        ++relay_.counters_.unreachable;
-        relay_.end(number_);
-      }
-    });
-    return true;
+  void end() {
+    relay_.counters_.unreachable += called_.stream == nullptr ? 1U : 0U;
+    relay_.passages_.erase(std::uint64_t{number_});
   }
 
-  [[nodiscard]] bool connected(Result<std::unique_ptr<net::ByteStream>> stream) {
-    if (!stream) {
-      return false;
-    }
-    called_.stream = std::move(stream).value();
-    ++relay_.counters_.opened;
-    request_ = {};
-    end_in(relay_.config_.max_idle);
-    return settle();
-  }
-
-  // ---- Forwarding
+  // ---- Forwarding. False means that the passage is over.
 
   [[nodiscard]] bool carry_on(Side& side, bool hung_up) {
     Side& other = &side == &caller_ ? called_ : caller_;
@@ -132,8 +168,11 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     if (other.stream->has_buffered() && !pass_on(other, side)) {
       return false;
     }
-    if (hung_up && (side.ended || other.is_behind())) {
+    if (hung_up && (side.ended || side.paused || other.is_behind())) {
       forget(side);  // or it would be reported forever
+    }
+    if (peer_passages_ != nullptr && called_.ended) {
+      end_in(relay_.config_.request_within);  // a caller that was turned away may not keep one of the peer's passages
     }
     return settle();
   }
@@ -158,8 +197,10 @@ class Relay::Passage final : private net::TimerHeap::Handler {
 
   [[nodiscard]] bool pass_on(Side& from, Side& to) {
     std::vector<char>& buffer = relay_.buffer_;
-    for (int reads = 0; !from.ended && !to.is_behind() && (reads < kMaxReads || from.stream->has_buffered()); ++reads) {
-      const auto [read, lent] = from.stream->lend(buffer.data(), buffer.size());
+    const double slice = relay_.config_.max_bytes_per_second * kSlice.count();
+    const auto size = static_cast<std::size_t>(std::clamp(slice, 1.0, static_cast<double>(buffer.size())));
+    for (int reads = 0; may_read(from, to) && (reads < kMaxReads || from.stream->has_buffered()); ++reads) {
+      const auto [read, lent] = from.stream->lend(buffer.data(), size);
       if (read.kind == Kind::would_block) {
         break;
       }
@@ -178,11 +219,26 @@ class Relay::Passage final : private net::TimerHeap::Handler {
       }
       to.unsent = bytes.substr(written.kind == Kind::done ? written.bytes : 0);
       from.stream->give_back();
-      if (read.bytes < buffer.size() && !from.stream->has_buffered()) {
+      charge(from, read.bytes);
+      if (read.bytes < size && !from.stream->has_buffered()) {
         break;
       }
     }
     return true;
+  }
+
+  [[nodiscard]] static bool may_read(const Side& from, const Side& to) noexcept {
+    return !from.ended && !from.paused && !to.is_behind();
+  }
+
+  void charge(Side& side, std::size_t bytes) {
+    const Seconds now = relay_.scheduler_.now();
+    const Seconds cost{static_cast<double>(bytes) / relay_.config_.max_bytes_per_second};
+    side.paid_until = std::max(side.paid_until, now - kSlice) + cost;
+    if (side.paid_until > now) {
+      side.paused = true;
+      side.resume = relay_.scheduler_.schedule(side.paid_until, side);
+    }
   }
 
   // Propagates half-closes and updates the watches.
@@ -197,7 +253,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
   }
 
   [[nodiscard]] static bool wait(Side& side, const Side& other) {
-    const bool reading = !side.ended && !other.is_behind();
+    const bool reading = may_read(side, other);
     const bool writing = side.is_behind();
     return (!reading && !writing && !side.watched) || watch(side, reading, writing);
   }
@@ -217,10 +273,146 @@ class Relay::Passage final : private net::TimerHeap::Handler {
   const std::uint64_t number_;
   Seconds deadline_{0};
   net::Timer timer_;
-  std::string request_;
+  std::string token_;
+  std::size_t* peer_passages_ = nullptr;
   Transport::Handle dial_;
   Side caller_{*this};
   Side called_{*this};
+};
+
+/// A connection that talks to the relay itself: until its request is read, or for as long as it holds a reservation.
+class Relay::Client final : private net::ByteStream::Watcher, private net::TimerHeap::Handler {
+ public:
+  Client(Relay& relay, std::uint64_t number, std::unique_ptr<net::ByteStream> stream, std::string source)
+      : relay_(relay), number_(number), stream_(std::move(stream)), source_(std::move(source)) {
+    end_in(relay.config_.request_within);
+  }
+  Client(const Client&) = delete;
+  Client& operator=(const Client&) = delete;
+  ~Client() {
+    relay_.scheduler_.cancel(timer_);
+    if (stream_ != nullptr) {
+      stream_->unwatch();
+    }
+    if (const auto held = relay_.reservations_.find(peer_id_); held != relay_.reservations_.end()) {
+      if (std::erase(held->second, this) > 0 && held->second.empty()) {
+        relay_.reservations_.erase(held);
+      }
+    }
+  }
+
+  /// Here and below, false means that the client must be ended.
+  [[nodiscard]] bool begin() { return stream_->watch(*this, true, false).ok(); }
+  /// Lines are short, so a client whose socket is full has stopped reading.
+  [[nodiscard]] bool say(const std::string& line) { return stream_->write(line, "\n").bytes == line.size() + 1; }
+
+  [[nodiscard]] std::uint64_t number() const noexcept { return number_; }
+  [[nodiscard]] const std::string& peer_id() const noexcept { return peer_id_; }
+  /// The hash of the relay's address, as the node signed it.
+  [[nodiscard]] const std::string& name() const noexcept { return name_; }
+  /// Whether it has got nothing that it asked for.
+  [[nodiscard]] bool is_unserved() const noexcept { return state_ == State::request || state_ == State::proof; }
+
+ private:
+  enum class State : std::uint8_t { request, proof, reserved, served };
+
+  void on_ready(bool /*hung_up*/) override {
+    if (!read()) {
+      relay_.end_client(number_);
+    }
+  }
+  void on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) override { relay_.end_client(number_); }
+
+  void end_in(Seconds time) {
+    relay_.scheduler_.cancel(timer_);
+    timer_ = relay_.scheduler_.schedule(relay_.scheduler_.now() + time, *this);
+  }
+
+  // Never reads beyond a request: what follows may be for a peer.
+  [[nodiscard]] bool read() {
+    const std::size_t size = state_ == State::request ? kRequestBytes : kProofBytes;
+    const net::ByteStream::Io io = stream_->read(relay_.buffer_.data(), size - input_.size());
+    if (io.kind != Kind::done || state_ == State::served) {
+      return io.kind == Kind::would_block;
+    }
+    if (state_ == State::reserved) {
+      end_in(relay_.config_.max_reservation_silence);
+      return say("pong");
+    }
+    if (input_.append(relay_.buffer_.data(), io.bytes).size() < size) {
+      return true;
+    }
+    const std::string input = std::exchange(input_, {});
+    return state_ == State::request ? on_request(input) : on_proof(input);
+  }
+
+  [[nodiscard]] bool on_request(const std::string& request) {
+    const std::string argument = request.substr(kRelay.size(), kPeerIdDigits);
+    if (!request.ends_with('\n')) {
+      return false;
+    }
+    if (request.starts_with(kLease)) {
+      return challenge(argument);
+    }
+    if (request.starts_with(kWhere)) {
+      state_ = State::served;  // it stays open, so that the client's NAT keeps the mapping
+      return say("from " + remote_address(*stream_));
+    }
+    if (request.starts_with(kRelay)) {
+      relay_.open_passage(hand_over(), argument, source_);
+    } else if (const auto call = relay_.calls_.find(argument); call != relay_.calls_.end() && request.starts_with(kFetch)) {
+      call->second->connected(hand_over());
+    }
+    return false;
+  }
+
+  [[nodiscard]] std::unique_ptr<net::ByteStream> hand_over() {
+    state_ = State::served;
+    stream_->unwatch();
+    return std::move(stream_);
+  }
+
+  [[nodiscard]] bool challenge(const std::string& peer_id) {
+    const std::optional<std::string> token = relay_.allowed_.contains(peer_id) ? draw_token() : std::nullopt;
+    if (!token) {
+      return refuse();
+    }
+    state_ = State::proof;
+    peer_id_ = peer_id;
+    challenge_ = *token;
+    return say("challenge " + challenge_);
+  }
+
+  [[nodiscard]] bool on_proof(std::string_view proof) {
+    crypto::PublicKey key{};
+    std::copy_n(crypto::data_of(proof), key.size(), key.begin());
+    name_ = proof.substr(kNameAt);
+    const std::string message = std::string(kLease) + challenge_ + name_;
+    if (crypto::peer_id_of(key) != peer_id_ ||
+        !crypto::verify({crypto::view_of(key), message, proof.substr(kSignatureAt, kNameAt - kSignatureAt)}) ||
+        !relay_.reserve(*this)) {
+      return refuse();
+    }
+    state_ = State::reserved;
+    end_in(relay_.config_.max_reservation_silence);
+    return say("granted");
+  }
+
+  [[nodiscard]] bool refuse() {
+    static_cast<void>(say("refused"));
+    return false;
+  }
+
+  Relay& relay_;
+  const std::uint64_t number_;
+  std::unique_ptr<net::ByteStream> stream_;
+  const std::string source_;
+  State state_ = State::request;
+  net::Timer timer_;
+  std::string input_;
+  std::string peer_id_;
+  std::string challenge_;
+  std::string name_;
 };
 
 Relay::Relay(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, const Config& config)
@@ -232,6 +424,7 @@ Relay::Relay(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, co
 
 Relay::~Relay() {
   listeners_.clear();
+  clients_.clear();
   passages_.clear();
 }
 
@@ -256,26 +449,88 @@ Result<void> Relay::set_peer(const std::string& peer_id, const Endpoint& at) {
   return {};
 }
 
+Result<void> Relay::allow(const std::string& peer_id) {
+  if (auto valid = check_peer_id(peer_id); !valid) {
+    return valid;
+  }
+  allowed_.try_emplace(peer_id);
+  return {};
+}
+
 void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source) {
   ++counters_.accepted;
-  if (passages_.size() >= config_.max_passages) {
+  const std::uint64_t number = ++last_number_;
+  if (const auto too_many = waiting_.begin(number, source)) {
+    end_client(*too_many);
+  }
+  const auto& client = clients_[number] = std::make_unique<Client>(*this, number, std::move(stream), source);
+  if (!client->begin()) {
+    end_client(number);
+  }
+}
+
+void Relay::open_passage(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id,
+                         const std::string& source) {
+  const auto held = reservations_.find(peer_id);
+  const auto configured = peers_.find(peer_id);
+  const bool reserved = held != reservations_.end();
+  const bool has_room = passages_.size() < config_.max_passages &&
+                        (!reserved || (allowed_.at(peer_id) < config_.max_passages_per_peer && admit(source)));
+  const std::optional<std::string> token = reserved && has_room ? draw_token() : std::nullopt;
+  if (!token && (reserved || !has_room || configured == peers_.end())) {
     ++counters_.refused;
     return;
   }
   const std::uint64_t number = ++last_number_;
-  if (const auto too_many = waiting_.begin(number, source)) {
-    ++counters_.refused;
-    end(*too_many);
+  const auto& passage = passages_[number] = std::make_unique<Passage>(*this, number, std::move(caller));
+  if (!token) {
+    passage->dial(configured->second, peer_id);
+    return;
   }
-  auto& passage = passages_[number] = std::make_unique<Passage>(*this, number, std::move(stream));
-  if (!passage->begin()) {
-    end(number);
+  passage->await_fetch(*token, allowed_.at(peer_id));
+  if (Client& holder = *held->second.front(); !holder.say("call " + *token)) {
+    end_client(holder.number());
+    passage->connected(nullptr);
   }
 }
 
-void Relay::end(std::uint64_t passage) {
-  waiting_.end(passage);
-  passages_.erase(passage);
+// A token bucket for each source, as one time (GCRA). Full ones are dropped, which bounds the table.
+bool Relay::admit(const std::string& source) {
+  const Seconds now = scheduler_.now();
+  if (now >= pruned_at_ + kBurst) {
+    pruned_at_ = now;
+    std::erase_if(sources_, [&](const auto& each) { return each.second <= now; });
+  }
+  Seconds& full_at = sources_[source];
+  if (full_at >= now + kBurst) {
+    return false;
+  }
+  full_at = std::max(full_at, now) + Seconds{1 / config_.max_passage_rate};
+  return true;
+}
+
+// Another relay can pass this one's challenge on to a node, but gets a proof only for its own address. So a reservation
+// replaces only one of the same name, and calls go to the oldest.
+bool Relay::reserve(Client& client) {
+  std::vector<Client*>& held = reservations_[client.peer_id()];
+  const auto same =
+      std::find_if(held.begin(), held.end(), [&](const Client* other) { return other->name() == client.name(); });
+  if (same != held.end()) {
+    end_client(std::exchange(*same, &client)->number());
+  } else if (held.size() < kMaxReservationsPerPeer) {
+    held.push_back(&client);
+  } else {
+    return false;
+  }
+  waiting_.end(client.number());
+  return true;
+}
+
+void Relay::end_client(std::uint64_t number) {
+  waiting_.end(number);
+  if (const auto ended = clients_.extract(number)) {
+    counters_.refused += ended.mapped()->is_unserved() ? 1U : 0U;
+  }
 }
 
 }  // namespace peercore::node

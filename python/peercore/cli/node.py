@@ -1,5 +1,5 @@
-"""``python -m peercore node``: a node that shows what it is sent; ping another one, send it something, or be a
-relay."""
+"""``python -m peercore node``: a node that shows what it is sent; ping another one, send it something, be a
+relay, or check for a NAT."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import signal
 import statistics
 import sys
 import time
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, Optional
@@ -24,6 +24,8 @@ from peercore.cli.commands import new_app
 from peercore.cli.failures import discard_output, reader_watch, reported
 from peercore.metrics import Monitor
 from peercore.node.errors import NodeError, RequestFailed
+from peercore.node.nat import check as nat
+from peercore.node.nat.relay_client import Observation, check_address
 
 _EPILOG = f"""\b
 Addresses are tcp://host:port (port 0: any that is free), tls://host:port and unix:///path; relay://host:port to reach
@@ -37,9 +39,11 @@ Examples:
   {PROGRAM} node ping tcp://127.0.0.1:7400
   {PROGRAM} node send tcp://127.0.0.1:7400 note '{{"n": 1}}' --request
   {PROGRAM} node relay 5f1c…=tcp://10.0.0.2:7400 --listen tcp://0.0.0.0:7500
+  {PROGRAM} node relay --allow 5f1c… --listen tcp://0.0.0.0:7500
+  {PROGRAM} node check relay://192.0.2.1:7500 --identity node.pem
 """
 
-app = new_app("Run a node that shows what it is sent, ping another one, send it something, or be a relay.", _EPILOG)
+app = new_app("Run a node that shows what it is sent, ping or send to another, be a relay, or check for a NAT.", _EPILOG)
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 KeyFile = Annotated[
@@ -99,25 +103,46 @@ def send(
 @app.command()
 def relay(
     peers: Annotated[
-        list[str],
-        typer.Argument(metavar="PEER_ID=ADDRESS...", help="Peers and their addresses.", show_default=False),
-    ],
+        Optional[list[str]],  # noqa: UP045
+        typer.Argument(metavar="[PEER_ID=ADDRESS]...", help="Peers that the relay dials.", show_default=False),
+    ] = None,
     listen: Annotated[
         Optional[list[str]],  # noqa: UP045
         typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
+    ] = None,
+    allow: Annotated[
+        Optional[list[str]],  # noqa: UP045
+        typer.Option(help="Peer id that may hold a reservation; may be given several times.", show_default=False),
     ] = None,
 ) -> None:
     """Carry links to nodes that others cannot reach.
 
     The first line has the addresses to dial in place of the nodes' own. Ctrl-C ends it.
     """
+    if not peers and not allow:
+        raise typer.BadParameter("name a peer, as PEER_ID=ADDRESS or with --allow PEER_ID")
     known = {}
-    for each in peers:
+    for each in peers or []:
         peer_id, is_there, address = each.partition("=")
         if not is_there:
             raise typer.BadParameter(f"{each!r} is not PEER_ID=ADDRESS", param_hint="PEERS")
         known[peer_id] = address
-    run_async(_relay(listen or ["tcp://127.0.0.1:0"], known))
+    run_async(_relay(listen or ["tcp://127.0.0.1:0"], known, allow or []))
+
+
+@app.command()
+def check(
+    relays: Annotated[
+        list[str],
+        typer.Argument(metavar="RELAY...", help="relay://host:port. A second makes the result surer.", show_default=False),
+    ],
+    identity: KeyFile = None,
+) -> None:
+    """Print this host's outside address, as a relay sees it, and what it means for direct links.
+
+    With --identity, also whether the relay grants that key a reservation.
+    """
+    run_async(_check(relays, identity))
 
 
 def runs_alone(context: typer.Context, *options: Any) -> bool:
@@ -214,11 +239,35 @@ async def _send(identity: Identity, address: str, peer_id: str | None, kind: str
             await own.send(peer, kind, payload)
 
 
-async def _relay(listen: list[str], peers: dict[str, str]) -> None:
+async def _relay(listen: list[str], peers: dict[str, str], allow: list[str]) -> None:
     end = termination()
-    with Relay(listen, peers) as running:
+    with Relay(listen, peers, allow=allow) as running:
         print_json({"addresses": running.addresses})
         await end.wait()
+
+
+async def _check(relays: list[str], key_file: Path | None) -> None:
+    addresses = [check_address(address) for address in relays]
+    identity = identity_in(key_file) if key_file is not None else None
+    seen: list[Observation] = []
+    for address in addresses:
+        with _about_relay(address):
+            seen += await nat.observe(address, seen[0].local if seen else None)
+    typer.echo(f"outside address: {seen[0].outside}\n{nat.meaning(seen)}")
+    if identity is not None:
+        for address in addresses:
+            with _about_relay(address):
+                await nat.try_reservation(address, identity)
+            typer.echo(f"{address} grants this identity a reservation")
+
+
+@contextlib.contextmanager
+def _about_relay(address: str) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, asyncio.TimeoutError) as error:
+        reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error) or "no response"
+        raise ConnectionError(f"{address}: {reason}") from None
 
 
 def print_json(value: Any) -> None:

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from typing import TypeVar
 
 from peercore import _core
-from peercore.node.arguments import read_addresses
+from peercore.node.arguments import read_addresses, read_count, read_number
 
 _Self = TypeVar("_Self", bound="Relay")
+
+
+def _read_allow(allow: object) -> list[str]:
+    if allow is None:
+        return []
+    given = list(allow) if isinstance(allow, Iterable) and not isinstance(allow, str) else [allow]
+    for each in given:
+        if not isinstance(each, str):
+            raise TypeError(f"a relay's allow must be peer ids as str, not {type(each).__name__}")
+    return given
 
 
 class Relay:
@@ -23,9 +34,16 @@ class Relay:
     listen
         One address or several: ``tcp://host:port`` or ``unix:///path``.
     peers
-        Peer id -> its address, or that of another relay (``relay://…``). No other peer can be reached.
-    max_passages
-        Links at a time.
+        Peer id -> its address, or that of another relay (``relay://…``). The relay dials these.
+    allow
+        Ids of the peers that may hold a reservation, by ``Node(relays=…)``. No others than these and `peers` can be
+        reached.
+    max_passages, max_passages_per_peer
+        Links at a time: in all, and to one peer with a reservation.
+    max_passage_rate
+        New links a second from one IP address to peers with reservations.
+    max_bytes_per_second
+        For each direction of each link. None: no limit.
     max_idle_time, request_timeout
         Seconds: until a silent link is closed; for a caller to name its peer, and again to reach that peer.
 
@@ -40,12 +58,26 @@ class Relay:
         listen: str | Iterable[str] = "tcp://127.0.0.1:0",
         peers: Mapping[str, str] | None = None,
         *,
+        allow: Iterable[str] | None = None,
         max_passages: int = 10_000,
+        max_passages_per_peer: int = 2_000,
+        max_passage_rate: float = 100.0,
+        max_bytes_per_second: float | None = None,
         max_idle_time: float = 600.0,
         request_timeout: float = 10.0,
     ) -> None:
-        self._core = _core.Relay(max_passages, max_idle_time, request_timeout)
+        allowed = _read_allow(allow)
+        self._core = _core.Relay(
+            max_passages,
+            max_idle_time,
+            request_timeout,
+            read_count("max_passages_per_peer", max_passages_per_peer),
+            read_number("max_passage_rate", max_passage_rate, 0.001),
+            math.inf if max_bytes_per_second is None else read_number("max_bytes_per_second", max_bytes_per_second, 1),
+        )
         try:
+            for peer_id in allowed:
+                self._core.allow(peer_id)
             for peer_id, address in (peers or {}).items():
                 self.add_peer(peer_id, address)
             self._addresses = [self._core.listen(each) for each in read_addresses(listen)]
@@ -67,10 +99,10 @@ class Relay:
         self._core.forget_peer(peer_id)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the number of open links (`passages`), and counters since the start.
+        """Return the number of open links (`passages`) and of peers with `reservations`, and counters since the start.
 
-        accepted: callers. opened: passages. refused: callers that asked for nothing, for a peer that is not known, or
-        too many. unreachable: peers that did not respond. bytes: forwarded.
+        accepted: connections. opened: passages. refused: callers that asked for nothing, for a peer that is not known,
+        or too many; and reservations. unreachable: peers that did not respond. bytes: forwarded.
         """
         return self._core.stats()
 

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <limits>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -20,9 +21,10 @@ namespace peercore::node {
 /// What a client sends to a relay first: "peercore relay 1 <peer id>\n".
 [[nodiscard]] std::string relay_request(std::string_view peer_id);
 
-/// Forwards connections between nodes that cannot reach each other. A client names a configured peer, which may be
-/// behind another relay, and bytes are then copied both ways. The link is end to end: the relay cannot read, alter or
-/// impersonate, but it sees who talks to whom, when and how much.
+/// Forwards connections between nodes that cannot reach each other. A client names a peer, and bytes are then copied
+/// both ways. The relay dials a configured peer, which may be behind another relay; a peer with a reservation is asked
+/// to dial the relay. The link is end to end: the relay cannot read, alter or impersonate, but it sees who talks to
+/// whom, when and how much.
 ///
 /// Not thread-safe. `scheduler` outlives it. Destroying it closes every passage (a pair of forwarded connections).
 class Relay final {
@@ -32,8 +34,16 @@ class Relay final {
     Seconds request_within{10.0};
     /// The idle timeout of a passage. Links send keep-alives more often.
     Seconds max_idle{600.0};
+    /// A reservation ends after this long without a ping. Nodes send one every 5 s.
+    Seconds max_reservation_silence{30.0};
     std::size_t max_passages = 10'000;
-    /// Clients that have sent no request yet, in total and per source. Beyond that the oldest is dropped.
+    /// Passages to one peer with a reservation, and new ones a second from one source to all such peers. A node drops
+    /// a stranger after 10 s, so with these defaults one source cannot lock others out.
+    std::size_t max_passages_per_peer = 2'000;
+    double max_passage_rate = 100;
+    /// For each direction of each passage.
+    double max_bytes_per_second = std::numeric_limits<double>::infinity();
+    /// Clients that have no passage or reservation yet, in total and per source. Beyond that the oldest is dropped.
     std::size_t max_waiting = 1024;
     std::size_t max_waiting_per_source = 512;
   };
@@ -43,7 +53,7 @@ class Relay final {
     std::uint64_t accepted = 0;
     std::uint64_t opened = 0;       ///< passages
     std::uint64_t refused = 0;      ///< no valid request, an unknown peer, or over a limit
-    std::uint64_t unreachable = 0;  ///< failed dials to known peers
+    std::uint64_t unreachable = 0;  ///< failed dials to known peers, and calls that were not fetched
     std::uint64_t bytes = 0;        ///< forwarded
   };
 
@@ -58,15 +68,23 @@ class Relay final {
   [[nodiscard]] Result<void> set_peer(const std::string& peer_id, const Endpoint& at);
   /// Existing passages stay open.
   void forget_peer(const std::string& peer_id) { peers_.erase(peer_id); }
+  /// Lets a peer hold reservations. Errc::invalid_argument for an invalid id.
+  [[nodiscard]] Result<void> allow(const std::string& peer_id);
 
   [[nodiscard]] std::size_t passages() const noexcept { return passages_.size(); }
+  /// Peers that hold one.
+  [[nodiscard]] std::size_t reservations() const noexcept { return reservations_.size(); }
   [[nodiscard]] const Counters& counters() const noexcept { return counters_; }
 
  private:
   class Passage;
+  class Client;
 
   void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source);
-  void end(std::uint64_t passage);
+  void open_passage(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id, const std::string& source);
+  [[nodiscard]] bool admit(const std::string& source);
+  [[nodiscard]] bool reserve(Client& client);
+  void end_client(std::uint64_t number);
 
   net::Scheduler& scheduler_;
   std::unique_ptr<Transport> transport_;
@@ -77,6 +95,13 @@ class Relay final {
   std::uint64_t last_number_ = 0;
   std::vector<Transport::Handle> listeners_;
   std::unordered_map<std::string, Endpoint> peers_;
+  /// Allowed peer -> the number of passages through its reservations.
+  std::unordered_map<std::string, std::size_t> allowed_;
+  std::unordered_map<std::string, std::vector<Client*>> reservations_;  ///< by peer, the oldest first
+  std::unordered_map<std::string, Passage*> calls_;                     ///< by token, until the peer fetches it
+  std::unordered_map<std::string, Seconds> sources_;                    ///< when each has its full burst again
+  Seconds pruned_at_{0};
+  std::unordered_map<std::uint64_t, std::unique_ptr<Client>> clients_;
   std::unordered_map<std::uint64_t, std::unique_ptr<Passage>> passages_;
 };
 

@@ -1,0 +1,1 @@
+"""Reaching nodes behind NATs: reservations at relays, hole punching, and port mappings by UPnP."""

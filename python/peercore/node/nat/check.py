@@ -1,0 +1,49 @@
+"""What kind of NAT is between this host and a relay."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Sequence
+
+from peercore.base.url import parse_url
+from peercore.base.waiting import wait_for
+from peercore.identity import Identity
+from peercore.node.nat.relay_client import IpPort, Observation, RelayClient
+
+NO_NAT = "no NAT: peers can dial this host, unless a firewall is in the way"
+ORDINARY = "an ordinary NAT: direct links should work"
+SYMMETRIC = "a symmetric NAT: the relay is needed"
+
+_TIMEOUT_S = 5.0
+_SAMPLES = 3
+
+
+def meaning(observations: Sequence[Observation]) -> str:
+    """Return what it means that relays saw connections from one local port at these outside addresses."""
+    if all(seen.outside == seen.local for seen in observations):
+        return NO_NAT
+    return ORDINARY if len({seen.outside for seen in observations}) == 1 else SYMMETRIC
+
+
+async def observe(address: str, local: IpPort | None) -> list[Observation]:
+    """Connect to a relay several times from one port: a symmetric NAT gives each connection another.
+
+    Raises OSError, TimeoutError, or ValueError for a relay on a Unix socket.
+    """
+    if not parse_url(address).host:
+        raise ValueError(f"{address} is a Unix socket, which has no outside address: expected relay://host:port")
+    observations = []
+    for _ in range(_SAMPLES):
+        with RelayClient() as relay:
+            observations.append(await wait_for(relay.observe(address, local), _TIMEOUT_S))
+            local = observations[0].local
+            # A reset frees the pair of ports at once, here and in the NAT.
+            relay.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    return observations
+
+
+async def try_reservation(address: str, identity: Identity) -> None:
+    """Get a reservation and give it up. A running node with the same identity keeps its own. Raises Refused."""
+    with RelayClient() as relay:
+        await wait_for(relay.reserve(address, identity, name="check"), _TIMEOUT_S)

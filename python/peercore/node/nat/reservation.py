@@ -1,0 +1,95 @@
+"""A node's reservation at one relay."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from peercore.base.backoff import backoff_delay
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
+from peercore.node.nat.relay_client import RelayClient, token_in
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+logger = get_logger("peercore.node")
+
+PING_INTERVAL_S = 5.0
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 4.0
+_MAX_FETCHING = 256
+
+
+class Reservation(Protocol):
+    """Holds the reservation, and hands the node the passages that the relay announces.
+
+    Attributes
+    ----------
+    tried
+        Set when the first attempt since the start has ended.
+    """
+
+    def __init__(self, node: Node, address: str) -> None:
+        super().__init__(node)
+        self.tried = asyncio.Event()
+        self._address = address
+
+    def on_start(self) -> None:
+        """Begin to reserve."""
+        self.tried = asyncio.Event()
+        self._keeping = self.spawn(self._keep())
+
+    def on_stop(self) -> None:
+        """Give the reservation up, so that callers are not sent to a node that is leaving."""
+        self._keeping.cancel()
+
+    async def _keep(self) -> None:
+        host, retries, logged = self.node.transport_host, 0, ""
+        while True:
+            held_since = None
+            try:
+                with RelayClient() as relay:
+                    await wait_for(relay.reserve(self._address, self.node.identity), host.connection_timeout)
+                    held_since, logged = time.monotonic(), ""
+                    host.add_address(self._address)
+                    self.tried.set()
+                    await self._serve(relay)
+            except (OSError, asyncio.TimeoutError) as error:
+                if logged != (reason := str(error) or "it does not respond"):
+                    logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
+                logged = reason
+            finally:
+                host.remove_address(self._address)
+                self.tried.set()
+            # Not after every success: two nodes with one identity take the reservation from each other.
+            if held_since is not None and time.monotonic() - held_since > 2 * _MAX_RETRY_S:
+                retries = 0
+            await asyncio.sleep(backoff_delay(retries, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.25))
+            retries += 1
+
+    async def _serve(self, relay: RelayClient) -> None:
+        """Raises OSError or TimeoutError when the reservation is lost."""
+        fetching: set[asyncio.Task[None]] = set()
+        pinging = self.every(PING_INTERVAL_S, lambda: _ping(relay))
+        try:
+            while True:
+                token = token_in(await wait_for(relay.read_line(), 2.5 * PING_INTERVAL_S), "call")
+                if token and len(fetching) < _MAX_FETCHING:
+                    fetching.add(task := self.spawn(self._fetch(relay, token)))
+                    task.add_done_callback(fetching.discard)
+        finally:
+            pinging.cancel()
+
+    async def _fetch(self, relay: RelayClient, token: str) -> None:
+        host = self.node.transport_host
+        with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
+            # With the relay as their source, its callers cannot crowd out the handshakes of others.
+            host.accept(await wait_for(relay.fetch(token), host.connection_timeout), "relay", self._address)
+
+
+async def _ping(relay: RelayClient) -> None:
+    with suppress(OSError):  # the reader notices
+        await relay.ping()

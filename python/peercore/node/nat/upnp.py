@@ -1,0 +1,143 @@
+"""A port of the router that leads to the node, by UPnP IGD."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import secrets
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.backoff import backoff_delay
+from peercore.base.extras import needs_extra
+from peercore.base.logs import get_logger
+from peercore.base.url import parse_url, scheme_of
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.node.node import Node
+
+logger = get_logger("peercore.node")
+
+RENEW_INTERVAL_S = 20.0
+"""Far below the lease: a router that restarts forgets its mappings, and may get another address."""
+LEASE_S = 600
+_DISCOVERY_MS = 500
+_MAX_RETRY_S = 60.0
+_REMOVE_TIMEOUT_S = 3.0
+_MAX_PORTS = 8
+_FIRST_DYNAMIC_PORT = 49152
+
+
+class Router:
+    """The blocking calls for one mapping. For one thread at a time; miniupnpc raises plain Exceptions."""
+
+    def __init__(self, client: Callable[[], Any], description: str) -> None:
+        self._client, self._description = client, description
+        self._device: Any = None
+        self._port = 0  # the outside one; asked for again after a failure
+
+    def find(self) -> str:
+        """Search for the router, and return this host's address on its network."""
+        device = self._client()
+        device.discoverdelay = _DISCOVERY_MS
+        try:
+            device.discover()
+            device.selectigd()
+        except Exception:  # whose text is "Success" if nothing has responded
+            raise ConnectionError("no router responds") from None
+        self._device = device
+        return str(device.lanaddr)
+
+    def map(self, port: int) -> str:
+        """Add or renew the mapping to a local port, and return its outside address."""
+        ip = ipaddress.IPv4Address(self._device.externalipaddress())
+        if ip.is_unspecified or ip.is_loopback:
+            raise ConnectionError("the router has no outside address")
+        others = [_FIRST_DYNAMIC_PORT + secrets.randbelow((1 << 16) - _FIRST_DYNAMIC_PORT) for _ in range(_MAX_PORTS)]
+        outside, lease = self._port or port, LEASE_S
+        while True:
+            try:
+                self._device.addportmapping(outside, "TCP", self._device.lanaddr, port, self._description, "", lease)
+            except Exception as error:
+                if lease and "OnlyPermanentLeases" in str(error):
+                    lease = 0
+                elif others and "Conflict" in str(error):
+                    outside = others.pop()
+                else:
+                    raise
+            else:
+                self._port = outside
+                return f"tcp://{ip}:{outside}"
+
+    def remove(self) -> None:
+        """Remove the mapping if it is still this one's. If that fails, its lease ends it."""
+        with suppress(Exception):
+            if self._port and self._device.getspecificportmapping(self._port, "TCP")[0] == self._device.lanaddr:
+                self._device.deleteportmapping(self._port, "TCP")
+
+
+class PortMapping(Protocol):
+    """Keeps the mapping while the node runs, and its address in `Node.addresses`.
+
+    Attributes
+    ----------
+    tried
+        Set when the first attempt since the start has ended.
+    """
+
+    def __init__(self, node: Node) -> None:
+        super().__init__(node)
+        self.tried = asyncio.Event()
+        self._address = ""
+
+    def on_start(self) -> None:
+        """Raises ModuleNotFoundError without the extra."""
+        with needs_extra("upnp", "Node(upnp=True)"):
+            import miniupnpc
+        self.tried = asyncio.Event()
+        self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self.node.peer_id[:16]}")))
+
+    async def _keep(self, router: Router) -> None:
+        loop, retries, port = asyncio.get_running_loop(), 0, 0
+        thread = ThreadPoolExecutor(1, "peercore-upnp")  # one, so that the removal follows a call in progress
+        try:
+            while True:
+                try:
+                    port = self._local_port(await loop.run_in_executor(thread, router.find))
+                    while True:
+                        self._set_address(await loop.run_in_executor(thread, router.map, port))
+                        retries = 0
+                        await asyncio.sleep(RENEW_INTERVAL_S)
+                except Exception as error:
+                    if not retries:
+                        logger.warning("No port mapping by UPnP, which is tried again: %s", error)
+                self._set_address("")
+                await asyncio.sleep(backoff_delay(retries, 1.0, _MAX_RETRY_S))
+                retries += 1
+        finally:
+            self._set_address("")
+            removal = thread.submit(router.remove)
+            thread.shutdown(wait=False)
+            if port:
+                await asyncio.wait([asyncio.wrap_future(removal)], timeout=_REMOVE_TIMEOUT_S)
+
+    def _set_address(self, address: str) -> None:
+        host = self.node.transport_host
+        if address != self._address:
+            host.remove_address(self._address)
+            self._address = address
+            if address:
+                host.add_address(address)
+        self.tried.set()
+
+    def _local_port(self, ip: str) -> int:
+        """Return the port of a TCP listener that the router can reach; open one if there is none."""
+        for url in (parse_url(address) for address in self.node.addresses if scheme_of(address) == "tcp"):
+            if url.host in (ip, "0.0.0.0", "::"):
+                return url.port
+        address = self.node._running().listen(f"tcp://{ip}:0")
+        self.node.transport_host.add_address(address)
+        return parse_url(address).port
