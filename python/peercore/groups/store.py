@@ -9,7 +9,7 @@ import struct
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,8 +35,8 @@ class Saved(NamedTuple):
 
     id: bytes
     last: int
-    cursors: dict[str, int]
-    cards: list[bytes] | None  # None: unchanged
+    cursors: dict[str, int] | None  # None, here and for the cards: unchanged
+    cards: list[bytes] | None
     changes: list[tuple[int, bytes]]
     batches: list[Batch]
 
@@ -55,7 +55,8 @@ class Store:
                 if not self._path.exists():
                     self._path.touch(0o600)
                 self._path.chmod(0o600)  # SQLite's log gets the same mode
-                self._db = stack.enter_context(closing(sqlite3.connect(self._path, 0, check_same_thread=False)))
+                self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
+                stack.callback(self._db.close)
                 self.stream = self._prepare(peer_id)
                 self._positions = os.open(directory / "positions", os.O_RDWR | os.O_CREAT, 0o600)
                 stack.callback(os.close, self._positions)
@@ -84,13 +85,15 @@ class Store:
 
         def write() -> None:
             with self._db as db:
-                db.execute("REPLACE INTO groups VALUES (?, ?, ?)", (saved.id, saved.last, cbor.encode(saved.cursors)))
+                if saved.cursors is not None:
+                    row = saved.id, saved.last, cbor.encode(saved.cursors)
+                    db.execute("REPLACE INTO groups VALUES (?, ?, ?)", row)
+                    ended = min(saved.cursors.values(), default=saved.last)
+                    for table in ("batches", "pieces"):
+                        db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (saved.id, ended))
                 if saved.cards is not None:
                     db.execute("REPLACE INTO cards VALUES (?, ?)", (saved.id, cbor.encode(saved.cards)))
                 db.executemany("REPLACE INTO changes VALUES (?, ?, ?)", [(saved.id, *each) for each in saved.changes])
-                ended = min(saved.cursors.values(), default=saved.last)
-                for table in ("batches", "pieces"):
-                    db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (saved.id, ended))
                 db.executemany("REPLACE INTO batches VALUES (?, ?, ?, ?, ?, ?, ?)", batches)
                 db.executemany("REPLACE INTO pieces VALUES (?, ?, ?, ?)", pieces)
 
