@@ -78,7 +78,9 @@ std::string source_of(const net::Address& address) {
     constexpr std::size_t kNetworkBytes = 8;
     sockaddr_in6 v6{};
     std::memcpy(&v6, &address.storage, sizeof v6);
-    return {reinterpret_cast<const char*>(&v6.sin6_addr), kNetworkBytes};
+    const std::string ip(reinterpret_cast<const char*>(&v6.sin6_addr), sizeof v6.sin6_addr);
+    // A listener on [::] sees IPv4 clients as ::ffff:a.b.c.d, which would all be one network.
+    return IN6_IS_ADDR_V4MAPPED(&v6.sin6_addr) ? ip.substr(ip.size() - sizeof(in_addr)) : ip.substr(0, kNetworkBytes);
   }
   return {};
 }

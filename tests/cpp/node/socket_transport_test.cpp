@@ -16,6 +16,7 @@ std::string source(const char* host) { return source_of(*net::Address::numeric(h
 TEST(SourceOf, ASourceIsAnAddressOrAnIPv6Network) {
   EXPECT_EQ(source("192.0.2.1"), source("192.0.2.1"));
   EXPECT_NE(source("192.0.2.1"), source("192.0.2.2"));
+  EXPECT_EQ(source("::ffff:192.0.2.1"), source("192.0.2.1"));
   EXPECT_EQ(source("2001:db8:0:1::1"), source("2001:db8:0:1::2"));
   EXPECT_NE(source("2001:db8:0:1::1"), source("2001:db8:0:2::1"));
   EXPECT_EQ(source_of(net::Address::unix_socket("/run/x").value()), "");
