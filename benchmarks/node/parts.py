@@ -10,6 +10,7 @@ from benchmarks.curves import curve_rounds, latency, latency_calls
 from benchmarks.google_benchmark import core_rows
 from benchmarks.node.idle_links import idle_row
 from benchmarks.node.large import large_rows
+from benchmarks.node.nat import nat_rows
 from benchmarks.node.relayed import relay_rows
 from benchmarks.node.rival_clients import NATS, RIVALS, SENDERS, STREAMS, ZENOH, StreamRequester, missing_rivals
 from benchmarks.node.rival_servers import serve_spinning
@@ -95,6 +96,7 @@ PARTS: Parts = {
     "small batches": burst_rows,
     "latency": lambda bench: [latency_curve(bench)],
     "over a relay": relay_rows,
+    "through NATs": nat_rows,
     "64 MB": large_rows,
     "idle links": lambda bench: [idle_row(bench.scale)],
     "C++ handshakes": lambda _: core_rows("link_handshake_bench", _HANDSHAKES),

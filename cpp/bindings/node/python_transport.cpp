@@ -265,6 +265,20 @@ void register_node_ways(py::module_& module) {
           },
           py::arg("number"), py::arg("reason"), "Fail a dial that the node has asked for.")
       .def(
+          "relay_of",
+          [](NodeHost& self, const std::string& peer_id) -> py::object {
+            const node::Peer* const peer = running(self).node().find(peer_id);
+            const node::Connection* const link = peer != nullptr ? peer->connection : nullptr;
+            if (link == nullptr || peer->route.scheme != "relay" ||
+                (link->link().peer().features & link::kPunchFeature) == 0) {
+              return py::none();
+            }
+            return py::make_tuple(link->dialled ? link->relay : link->source, link->dialled);
+          },
+          py::arg("peer_id"),
+          "Return the relay of a link and whether this node dialled; None for other links, or if the peer cannot "
+          "punch.")
+      .def(
           "transports",
           [](NodeHost& self) {
             py::dict schemes;

@@ -113,7 +113,8 @@ class RelayHost {
 };
 
 std::unique_ptr<RelayHost> make_relay(std::size_t max_passages, double max_idle_time, double request_timeout,
-    std::size_t max_passages_per_peer, double max_passage_rate, double max_bytes_per_second) {
+                                      std::size_t max_passages_per_peer, double max_passage_rate,
+                                      double max_bytes_per_second) {
   if (max_passages == 0 || !(max_idle_time > 0) || !(request_timeout > 0)) {
     throw py::value_error("max_passages, max_idle_time and request_timeout must be above zero");
   }

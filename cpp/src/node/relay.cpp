@@ -48,8 +48,8 @@ std::string remote_address(const net::ByteStream& stream) {
   const auto* const socket = dynamic_cast<const net::Stream*>(&stream);
   net::Address address;
   address.size = sizeof address.storage;
-  const bool known =
-      socket != nullptr && ::getpeername(socket->fd(), reinterpret_cast<sockaddr*>(&address.storage), &address.size) == 0;
+  const bool known = socket != nullptr &&
+                     ::getpeername(socket->fd(), reinterpret_cast<sockaddr*>(&address.storage), &address.size) == 0;
   return known && address.family() != AF_UNIX ? address.text() : std::string();
 }
 
@@ -80,9 +80,8 @@ class Relay::Passage final : private net::TimerHeap::Handler {
 
   void dial(const Endpoint& to, const std::string& peer_id) {
     const Seconds by = relay_.scheduler_.now() + relay_.config_.request_within;
-    dial_ = relay_.transport_->dial(to, peer_id, by, [this](auto stream) {
-      connected(stream ? std::move(stream).value() : nullptr);
-    });
+    dial_ = relay_.transport_->dial(to, peer_id, by,
+                                    [this](auto stream) { connected(stream ? std::move(stream).value() : nullptr); });
   }
 
   /// Waits for a peer with a reservation to present `token`. Counts in `peer_passages` while it lives.
@@ -360,7 +359,8 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
     }
     if (request.starts_with(kRelay)) {
       relay_.open_passage(hand_over(), argument, source_);
-    } else if (const auto call = relay_.calls_.find(argument); call != relay_.calls_.end() && request.starts_with(kFetch)) {
+    } else if (const auto call = relay_.calls_.find(argument);
+               call != relay_.calls_.end() && request.starts_with(kFetch)) {
       call->second->connected(hand_over());
     }
     return false;

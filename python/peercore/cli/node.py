@@ -43,7 +43,9 @@ Examples:
   {PROGRAM} node check relay://192.0.2.1:7500 --identity node.pem
 """
 
-app = new_app("Run a node that shows what it is sent, ping or send to another, be a relay, or check for a NAT.", _EPILOG)
+app = new_app(
+    "Run a node that shows what it is sent, ping or send to another, be a relay, or check for a NAT.", _EPILOG
+)
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 KeyFile = Annotated[
@@ -134,7 +136,9 @@ def relay(
 def check(
     relays: Annotated[
         list[str],
-        typer.Argument(metavar="RELAY...", help="relay://host:port. A second makes the result surer.", show_default=False),
+        typer.Argument(
+            metavar="RELAY...", help="relay://host:port. A second makes the result surer.", show_default=False
+        ),
     ],
     identity: KeyFile = None,
 ) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from peercore import _core
 from peercore.node.arguments import read_addresses, read_count, read_number
@@ -12,7 +12,7 @@ from peercore.node.arguments import read_addresses, read_count, read_number
 _Self = TypeVar("_Self", bound="Relay")
 
 
-def _read_allow(allow: object) -> list[str]:
+def _read_allow(allow: Any) -> list[str]:
     if allow is None:
         return []
     given = list(allow) if isinstance(allow, Iterable) and not isinstance(allow, str) else [allow]

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <array>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -12,6 +13,8 @@
 #include <vector>
 
 #include "node/test_nodes.hpp"
+#include "peercore/crypto/bytes.hpp"
+#include "peercore/crypto/link_identity.hpp"
 
 namespace peercore::node::testing {
 namespace {
@@ -42,6 +45,33 @@ class RelayTest : public TwoNodes {
     return stream;
   }
 
+  /// The relay's next line; what there is of it, if the relay closes.
+  std::string line_of(net::Stream& stream) {
+    std::string line;
+    run_until([&] {
+      std::array<char, 1> byte{};
+      net::ByteStream::Io io;
+      while ((io = stream.read(byte.data(), 1)).bytes == 1 && byte[0] != '\n') {
+        line += byte[0];
+      }
+      return io.kind != net::ByteStream::Io::Kind::would_block;
+    });
+    return line;
+  }
+  /// Asks for a reservation of `holder`.
+  std::unique_ptr<net::Stream> reserve(char name = 'a', std::string_view expected = "granted") {
+    EXPECT_TRUE(relay->allow(holder));
+    auto stream = caller("peercore lease 1 " + holder + "\n");
+    const std::string named(32, name);
+    const crypto::Signature signature = key.sign("peercore lease 1 " + line_of(*stream).substr(10) + named);
+    const auto proof = std::string(crypto::view_of(key.public_key())).append(crypto::view_of(signature)) + named;
+    EXPECT_EQ(stream->write(proof).bytes, proof.size());
+    EXPECT_EQ(line_of(*stream), expected);
+    return stream;
+  }
+
+  const crypto::KeyPair key{crypto::Seed{}};
+  const std::string holder = crypto::peer_id_of(key.public_key());
   Endpoint over;
   std::optional<Relay> relay;
 };
@@ -152,7 +182,7 @@ TEST_F(RelayTest, RequestsThatAreNone) {
   }
   const auto cut = caller(good.substr(0, 40));
   cut->shutdown();
-  run_until([&] { return relay->passages() == 0; });
+  run_until([&] { return relay->counters().refused == bad.size() + 1; });
   EXPECT_EQ(relay->counters().opened, 0U);
 }
 
@@ -166,9 +196,8 @@ TEST_F(RelayTest, CallersThatNameNobodyMakeRoomAndTimeOut) {
     silent.push_back(caller({}));
   }
   run_until([&] { return relay->counters().accepted == 20; });
-  EXPECT_LE(relay->passages(), 4U);
-  run_until([&] { return relay->passages() == 0; });
-  EXPECT_EQ(relay->counters().refused, 20U);
+  EXPECT_GE(relay->counters().refused, 16U);
+  run_until([&] { return relay->counters().refused == 20; });
 }
 
 TEST_F(RelayTest, SilentPassagesEnd) {
@@ -189,6 +218,56 @@ TEST_F(RelayTest, HasNoMorePassagesThanItMay) {
   const auto second = caller(relay_request(right.node->id()));
   run_until([&] { return relay->counters().refused == 1; });
   EXPECT_EQ(relay->passages(), 1U);
+}
+
+TEST_F(RelayTest, ASilentReservationEnds) {
+  Relay::Config config;
+  config.max_reservation_silence = Seconds{0.05};
+  start(config);
+  const auto held = reserve();
+  run_until([&] { return relay->reservations() == 0; });
+}
+
+TEST_F(RelayTest, APeerHoldsFourReservationsAndTheOldestIsCalled) {
+  std::vector<std::unique_ptr<net::Stream>> held;
+  for (const char name : std::string("abcda")) {
+    held.push_back(reserve(name));
+  }
+  reserve('e', "refused");
+  EXPECT_EQ(line_of(*held[0]), "") << "replaced by the last";
+  const auto calling = caller(relay_request(holder));
+  EXPECT_THAT(line_of(*held[4]), ::testing::StartsWith("call "));
+}
+
+TEST_F(RelayTest, ACallThatIsNotFetchedOrIsTurnedAwayFreesItsPassage) {
+  Relay::Config config;
+  config.request_within = Seconds{0.5};
+  config.max_passages_per_peer = 1;
+  start(config);
+  const auto held = reserve();
+  const auto ignored = caller(relay_request(holder));
+  const std::string late = line_of(*held).substr(5);
+  run_until([&] { return relay->counters().unreachable == 1; });
+  EXPECT_EQ(line_of(*caller("peercore fetch 1 " + late + "\n")), "");
+  const auto staying = caller(relay_request(holder));
+  caller("peercore fetch 1 " + line_of(*held).substr(5) + "\n")->shutdown();
+  run_until([&] { return relay->counters().opened == 1 && relay->passages() == 0; });
+}
+
+TEST_F(RelayTest, ALimitedPassageLosesNothing) {
+  Relay::Config config;
+  config.max_bytes_per_second = 500'000;
+  start(config);
+  ASSERT_TRUE(relay->set_peer(right.node->id(), right.listen({"127.0.0.1", 0, {}, true})));
+  std::string mixed(100'000, 'x');
+  std::uint32_t state = 1;
+  std::generate(mixed.begin(), mixed.end(),
+                [&] { return static_cast<char>((state = state * 1664525 + 1013904223) >> 24U); });
+  const Seconds begun = loop.driver->now();
+  left.ask(right.node->id(), mixed);
+  run_until([&] { return !left.answered.empty(); });
+  EXPECT_EQ(left.answered[0].second, mixed);
+  EXPECT_GT(loop.driver->now() - begun, Seconds{0.15});
 }
 
 TEST_F(RelayTest, ListensWhereNodesDoButNotOnTls) {

@@ -82,6 +82,13 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["--listen", "unix://file/below"], 1, "file/below"),
         (["nonsense"], 2, "nonsense"),
     ],
+    "node check": [
+        *each(NO_KEY, "relay://127.0.0.1:1", "--identity", "FILE", code=2),
+        ([], 2, "RELAY"),
+        ([NOWHERE], 1, "expected relay://host:port"),
+        (["relay:///run/relay"], 1, "no outside address"),
+        (["relay://127.0.0.1:1"], 1, "refused"),
+    ],
     "node ping": [
         *each(NO_KEY, NOWHERE, "--identity", "FILE", code=2),
         ([], 2, "address"),
@@ -96,7 +103,12 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         ([NOWHERE, "note", DEEP, "--identity", "new.pem"], 2, "nested too deeply"),
         ([NOWHERE, "note"], 1, "refused"),
     ],
-    "node relay": [([], 2, "PEER_ID"), (["nobody"], 2, "nobody"), (["nobody=nowhere"], 1, "no")],
+    "node relay": [
+        ([], 2, "PEER_ID"),
+        (["nobody"], 2, "nobody"),
+        (["nobody=nowhere"], 1, "no"),
+        (["--allow", "nobody"], 1, "not a peer id"),
+    ],
     "onion": [
         *each(NO_KEY, "--identity", "FILE", code=2),
         (["--join", NOWHERE], 1, "refused"),
@@ -172,6 +184,7 @@ PRINTING = {
     "demo": ["--help"],
     "doctor": [],
     "node": [],
+    "node check": ["--help"],
     "node ping": ["--help"],
     "node send": ["--help"],
     "node relay": [f"{'0' * 64}={NOWHERE}"],

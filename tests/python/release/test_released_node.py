@@ -2,6 +2,7 @@
 
 import ast
 import asyncio
+import json
 import os
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from peercore import Identity, Node, Relay
 from tests.python.release import mesh_member
 
 pytestmark = pytest.mark.slow
@@ -53,3 +55,36 @@ async def test_released_nodes_and_ours_reach_and_relay_for_each_other():
                         await asyncio.sleep(0.05)
 
             await asyncio.wait_for(converged(), 20)
+
+
+async def released_command(*words):
+    command, environment = (
+        [sys.executable, "-m", "peercore", "node", *words],
+        {**os.environ, "PYTHONPATH": str(RELEASED)},
+    )
+    assert RELEASED.is_dir(), "`make released` builds it"
+    return await asyncio.create_subprocess_exec(*command, env=environment, stdout=subprocess.PIPE)
+
+
+async def test_a_released_node_calls_a_reservation_and_gets_no_offer():
+    key = Identity.create()
+    with Relay(allow=[key.peer_id]) as relay:
+        async with Node(key, None, relays=relay.addresses) as node:
+            node.on("ask", lambda message: [node.transports[message.sender], node._core.relay_of(message.sender)])
+            old = await released_command("send", relay.addresses[0], "ask", "--request", "--peer-id", key.peer_id)
+            assert json.loads((await old.communicate())[0]) == ["relay", None]
+
+
+async def test_a_released_relay_carries_our_links_and_grants_no_reservation():
+    async with Node(Identity.create()) as called:
+        called.on("echo", lambda message: message.payload)
+        old = await released_command("relay", f"{called.peer_id}={called.addresses[0]}")
+        try:
+            addresses = json.loads(await old.stdout.readline())["addresses"]
+            async with Node(Identity.create(), None, relays=addresses) as caller:
+                caller.add_peer(called.peer_id, addresses)
+                assert await caller.request(called.peer_id, "echo", 7) == 7
+                assert caller.addresses == []
+        finally:
+            old.terminate()
+            await old.communicate()

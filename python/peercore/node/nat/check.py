@@ -39,7 +39,7 @@ async def observe(address: str, local: IpPort | None) -> list[Observation]:
             observations.append(await wait_for(relay.observe(address, local), _TIMEOUT_S))
             local = observations[0].local
             # A reset frees the pair of ports at once, here and in the NAT.
-            relay.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            relay.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     return observations
 
 

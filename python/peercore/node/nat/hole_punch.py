@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import math
 import socket
 import time
 from contextlib import suppress
@@ -15,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
-from peercore.base.url import parse_url
 from peercore.base.waiting import wait_for
 from peercore.node.errors import NodeError
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient, connect, shared_socket
@@ -37,7 +37,8 @@ _MIN_INTERVAL_S = 0.5
 _STABLE_S = 30.0
 _FIRST_UNPRIVILEGED_PORT = 1024
 _PRIVATE = [
-    ipaddress.ip_network(each) for each in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
+    ipaddress.ip_network(each)
+    for each in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
 ]
 _FAILURES = (OSError, ValueError, NodeError, asyncio.TimeoutError)
 
@@ -45,16 +46,18 @@ _FAILURES = (OSError, ValueError, NodeError, asyncio.TimeoutError)
 def may_dial(target: IpPort, seen: Observation) -> bool:
     """Return whether to dial an address that a peer has named, and that a relay may have made up.
 
-    Never this host, its own network behind a NAT, or a well-known port; a private address only if the relay has one.
+    Never this host or a well-known port; this host's own network, or a private one, only if the relay is in one too.
     """
     ip, local = target.ip, seen.local.ip
     if ip.version != local.version or ip == local or target.port < _FIRST_UNPRIVILEGED_PORT:
         return False
     if ip.is_loopback or ip.is_link_local or ip.is_multicast or ip.is_reserved or ip.packed[0] == 0:
         return False
-    if seen.outside.ip != local and ip in ipaddress.ip_network((local, 24 if ip.version == 4 else 64), strict=False):
-        return False
-    return not any(ip in each for each in _PRIVATE) or any(seen.relay.ip in each for each in _PRIVATE)
+    own = ipaddress.ip_network((local, 24 if ip.version == 4 else 64), strict=False)
+    return all(
+        any(seen.relay.ip in each for each in networks) or not any(ip in each for each in networks)
+        for networks in ([own], _PRIVATE)
+    )
 
 
 def retry_delay(attempts: int) -> float:
@@ -97,7 +100,7 @@ class HolePunch(Protocol):
         """Return the relay of a link to a peer that punches holes, if it was opened in that direction."""
         core = self.node._core
         found = core.relay_of(peer_id) if core is not None and core.running else None
-        return found[0] if found is not None and found[1] == dialled and parse_url(found[0]).host else None
+        return found[0] if found is not None and found[1] == dialled and "///" not in found[0] else None
 
     def _begin(self, peer_id: str) -> bool:
         if peer_id in self._punching or len(self._punching) >= _MAX_PUNCHING:
@@ -121,11 +124,15 @@ class HolePunch(Protocol):
         try:
             with RelayClient() as relay:
                 seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
-                if seen.outside.ip.is_loopback:
+                if seen.outside.ip.is_loopback:  # which no peer dials
+                    if peer_id in self._retries:
+                        self._retries[peer_id] = 0, math.inf
                     return
                 with _listener(relay, seen) as listener:
                     offer = {"address": str(seen.outside), "round_trip": seen.round_trip}
-                    theirs = await self.node.request(peer_id, OFFER, offer, timeout=_SIGNAL_TIMEOUT_S, priority="urgent")
+                    theirs = await self.node.request(
+                        peer_id, OFFER, offer, timeout=_SIGNAL_TIMEOUT_S, priority="urgent"
+                    )
                     if theirs is not None:
                         target = _vetted(read_offer(theirs)[0], seen)
                         self.node.transport_host.accept(await _open(listener, seen.local, target), "tcp")
@@ -142,7 +149,7 @@ class HolePunch(Protocol):
             return None
         response: asyncio.Future[dict[str, Any] | None] = asyncio.get_running_loop().create_future()
         task = self.spawn(self._respond(message.sender, relay, message.payload, response))
-        task.add_done_callback(lambda _: response.done() or response.set_result(None))
+        task.add_done_callback(lambda _: None if response.done() else response.set_result(None))
         return await asyncio.shield(response)
 
     async def _respond(
@@ -166,7 +173,11 @@ class HolePunch(Protocol):
 
 def read_offer(offer: object) -> tuple[IpPort, float]:
     """Return a peer's outside address and its round trip to the relay. Raises ValueError."""
-    if not isinstance(offer, dict) or not isinstance(seconds := offer.get("round_trip"), int | float) or not seconds >= 0:
+    if (
+        not isinstance(offer, dict)
+        or not isinstance(seconds := offer.get("round_trip"), int | float)
+        or not seconds >= 0
+    ):
         raise ValueError("expected an offer with an address and a round trip")
     return IpPort.parse(offer.get("address")), min(seconds, _MAX_ROUND_TRIP_S)
 
@@ -179,7 +190,7 @@ def _vetted(target: IpPort, seen: Observation) -> IpPort:
 
 def _listener(relay: RelayClient, seen: Observation) -> socket.socket:
     """Listen on the observed port: without a NAT in front of it, the peer's SYN may come first."""
-    listener = shared_socket(relay.socket.family, seen.local)
+    listener = shared_socket(relay.connection.family, seen.local)
     try:
         listener.listen(8)
     except OSError:
@@ -201,7 +212,10 @@ async def _open(listener: socket.socket, local: IpPort, target: IpPort) -> socke
     def on_done(task: asyncio.Future[socket.socket]) -> None:
         with suppress(OSError, asyncio.CancelledError):
             made = task.result()
-            made.close() if first.done() else first.set_result(made)
+            if first.done():
+                made.close()
+            else:
+                first.set_result(made)
 
     first: asyncio.Future[socket.socket] = asyncio.get_running_loop().create_future()
     tasks = [asyncio.ensure_future(each) for each in (connect(listener.family, target.name, local), accept())]

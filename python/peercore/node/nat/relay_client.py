@@ -40,7 +40,11 @@ class IpPort(NamedTuple):
     @classmethod
     def parse(cls, text: object) -> IpPort:
         """Read what `str` gives. Raises ValueError, also for a host name."""
-        parts = re.fullmatch(r"(?:([0-9.]{7,15})|\[([0-9a-f:.]{2,45})\]):([0-9]{1,5})", text) if isinstance(text, str) else None
+        parts = (
+            re.fullmatch(r"(?:([0-9.]{7,15})|\[([0-9a-f:.]{2,45})\]):([0-9]{1,5})", text)
+            if isinstance(text, str)
+            else None
+        )
         if parts is None or not 0 < int(parts[3]) < 1 << 16:
             raise ValueError("expected an IP address and a port")
         return cls.of((parts[1] or parts[2], int(parts[3])))
@@ -109,7 +113,7 @@ class RelayClient:
         self._input = b""
 
     @property
-    def socket(self) -> socket.socket:
+    def connection(self) -> socket.socket:
         """Valid after `open`."""
         assert self._socket is not None
         return self._socket
@@ -139,7 +143,7 @@ class RelayClient:
         word, _, outside = (await self.read_line()).partition(" ")
         with suppress(ValueError):
             if word == "from":
-                ends = IpPort.of(self.socket.getsockname()), IpPort.of(self.socket.getpeername())
+                ends = IpPort.of(self.connection.getsockname()), IpPort.of(self.connection.getpeername())
                 return Observation(*ends, IpPort.parse(outside), time.monotonic() - begun)
         raise ConnectionError("the response names no IP address and port")
 
@@ -165,7 +169,7 @@ class RelayClient:
 
     async def fetch(self, token: str) -> socket.socket:
         """Return a new connection to the same relay, which carries the passage that it has announced."""
-        passage = await connect(self.socket.family, self.socket.getpeername())
+        passage = await connect(self.connection.family, self.connection.getpeername())
         try:
             await asyncio.get_running_loop().sock_sendall(passage, _request("fetch", token))
         except BaseException:
@@ -179,14 +183,14 @@ class RelayClient:
             if len(self._input) > _MAX_LINE:
                 raise ConnectionError("the response is not a relay's")
             await asyncio.sleep(0)  # or a relay that never pauses would keep the loop
-            if not (data := await asyncio.get_running_loop().sock_recv(self.socket, 4096)):
+            if not (data := await asyncio.get_running_loop().sock_recv(self.connection, 4096)):
                 raise ConnectionError("the connection was closed: the relay has stopped, or is too old for this")
             self._input += data
         line, _, self._input = self._input.partition(b"\n")
         return line.decode("ascii", "replace")
 
     async def _send(self, data: bytes) -> None:
-        await asyncio.get_running_loop().sock_sendall(self.socket, data)
+        await asyncio.get_running_loop().sock_sendall(self.connection, data)
 
     def __enter__(self) -> RelayClient:
         return self

@@ -44,7 +44,9 @@ class Reservation(Protocol):
 
     def on_stop(self) -> None:
         """Give the reservation up, so that callers are not sent to a node that is leaving."""
-        self._keeping.cancel()
+        self.node.transport_host.remove_address(self._address)
+        if not self._keeping.get_loop().is_closed():
+            self._keeping.cancel()
 
     async def _keep(self) -> None:
         host, retries, logged = self.node.transport_host, 0, ""
@@ -61,9 +63,8 @@ class Reservation(Protocol):
                 if logged != (reason := str(error) or "it does not respond"):
                     logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
                 logged = reason
-            finally:
-                host.remove_address(self._address)
-                self.tried.set()
+            host.remove_address(self._address)
+            self.tried.set()
             # Not after every success: two nodes with one identity take the reservation from each other.
             if held_since is not None and time.monotonic() - held_since > 2 * _MAX_RETRY_S:
                 retries = 0

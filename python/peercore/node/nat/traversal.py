@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from peercore.node.node import Node
 
 _START_TIMEOUT_S = 1.0
+_START_TIMEOUT_WITH_UPNP_S = 2.0  # the search for the router alone takes a second
 
 
 class Traversal:
@@ -26,6 +27,7 @@ class Traversal:
         given = relays if isinstance(relays, Iterable) and not isinstance(relays, str | bytes) else [relays]
         addresses = dict.fromkeys(map(check_address, given)) if relays is not None else {}
         self._holders: list[Reservation | PortMapping] = [Reservation(node, address) for address in addresses]
+        self._timeout = _START_TIMEOUT_WITH_UPNP_S if upnp else _START_TIMEOUT_S
         if upnp:
             from peercore.node.nat.upnp import PortMapping
 
@@ -42,4 +44,4 @@ class Traversal:
 
         if self._holders:
             with suppress(asyncio.TimeoutError):
-                await wait_for(all_tried(), _START_TIMEOUT_S)
+                await wait_for(all_tried(), self._timeout)

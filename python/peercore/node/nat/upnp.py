@@ -24,7 +24,7 @@ logger = get_logger("peercore.node")
 RENEW_INTERVAL_S = 20.0
 """Far below the lease: a router that restarts forgets its mappings, and may get another address."""
 LEASE_S = 600
-_DISCOVERY_MS = 500
+_DISCOVERY_MS = 1000
 _MAX_RETRY_S = 60.0
 _REMOVE_TIMEOUT_S = 3.0
 _MAX_PORTS = 8
@@ -53,9 +53,9 @@ class Router:
 
     def map(self, port: int) -> str:
         """Add or renew the mapping to a local port, and return its outside address."""
-        ip = ipaddress.IPv4Address(self._device.externalipaddress())
+        ip = ipaddress.IPv4Address(self._device.externalipaddress() or 0)
         if ip.is_unspecified or ip.is_loopback:
-            raise ConnectionError("the router has no outside address")
+            raise ConnectionError("the router has no public address")
         others = [_FIRST_DYNAMIC_PORT + secrets.randbelow((1 << 16) - _FIRST_DYNAMIC_PORT) for _ in range(_MAX_PORTS)]
         outside, lease = self._port or port, LEASE_S
         while True:
@@ -97,7 +97,7 @@ class PortMapping(Protocol):
         """Raises ModuleNotFoundError without the extra."""
         with needs_extra("upnp", "Node(upnp=True)"):
             import miniupnpc
-        self.tried = asyncio.Event()
+        self.tried, self._address = asyncio.Event(), ""
         self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self.node.peer_id[:16]}")))
 
     async def _keep(self, router: Router) -> None:
@@ -117,12 +117,12 @@ class PortMapping(Protocol):
                 self._set_address("")
                 await asyncio.sleep(backoff_delay(retries, 1.0, _MAX_RETRY_S))
                 retries += 1
-        finally:
-            self._set_address("")
-            removal = thread.submit(router.remove)
-            thread.shutdown(wait=False)
+        except asyncio.CancelledError:
             if port:
-                await asyncio.wait([asyncio.wrap_future(removal)], timeout=_REMOVE_TIMEOUT_S)
+                await asyncio.wait([loop.run_in_executor(thread, router.remove)], timeout=_REMOVE_TIMEOUT_S)
+            raise
+        finally:
+            thread.shutdown(wait=False)
 
     def _set_address(self, address: str) -> None:
         host = self.node.transport_host

@@ -1,0 +1,173 @@
+"""Two hosts behind NATs, in five network namespaces; and how often their link becomes direct.
+
+Each host is a thread with an event loop: a namespace belongs to a thread, and to the threads that it starts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import statistics
+import threading
+import time
+from collections.abc import Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from benchmarks.namespaces import Host, NoNamespaces, connect, hosts
+from peercore import Identity, Node, Relay
+from peercore.bench.node import NodeBench
+from peercore.bench.report import Row
+
+_Result = TypeVar("_Result")
+
+ORDINARY, SYMMETRIC = "masquerade", "masquerade fully-random"
+MIDDLE = "198.51.100.1"
+OUTSIDE = ("198.51.100.2", "203.0.113.2")
+INSIDE = ("192.168.1.2", "192.168.2.2")
+
+_CLONE_NEWNET = 0x40000000
+_DIRECT_WITHIN_S = 5.0
+_ROW = "direct within 5 s, through two ordinary NATs"
+# Unasked input must be dropped: a reset, or the mere entry that it leaves in the NAT's table, spoils the punch.
+_RULES = """
+flush ruleset
+table inet filter {{
+    chain miniupnpd {{ }}
+    chain prerouting_miniupnpd {{ }}
+    chain postrouting_miniupnpd {{ }}
+    chain input {{ type filter hook input priority 0; iifname "wan*" ct state != established drop; }}
+    chain forward {{
+        type filter hook forward priority 0; jump miniupnpd; iifname "wan*" ct state != established drop
+    }}
+    chain prerouting {{ type nat hook prerouting priority -100; jump prerouting_miniupnpd; }}
+    chain postrouting {{ type nat hook postrouting priority 100; oifname "wan*" {}; }}
+}}
+"""
+
+
+@dataclass(frozen=True)
+class Internet:
+    """Host, router, middle, router, host. A router's devices are ``lan`` and ``wan0`` or ``wan1``."""
+
+    hosts: tuple[Host, Host]
+    routers: tuple[Host, Host]
+    middle: Host
+
+    def set_nats(self, *kinds: str) -> None:
+        """Make each router `ORDINARY` or `SYMMETRIC`."""
+        for router, kind in zip(self.routers, kinds, strict=True):
+            router.run("nft -f -", _RULES.format(kind))
+
+    def forward(self, on: bool) -> None:
+        """Let the routers reach each other, or drop what they send. They still reach the middle."""
+        policy = "accept" if on else "drop"
+        self.middle.run(
+            "nft -f -", f"table ip cut {{ chain transit {{ type filter hook forward priority 0; policy {policy}; }}; }}"
+        )
+
+
+@contextmanager
+def internet() -> Iterator[Internet]:
+    """Give the five, with ordinary NATs. Raises NoNamespaces."""
+    with hosts(5) as (left, left_router, middle, right_router, right):
+        made = Internet((left, right), (left_router, right_router), middle)
+        for side, (host, router) in enumerate(zip(made.hosts, made.routers, strict=True)):
+            gateway, uplink = INSIDE[side][:-1] + "1", OUTSIDE[side][:-1] + "1"
+            connect("lan", host, INSIDE[side], router, gateway)
+            connect(f"wan{side}", router, OUTSIDE[side], middle, uplink)
+            host.run(f"ip route add default via {gateway}")
+            router.run(f"ip route add default via {uplink}")
+        for router in (*made.routers, middle):
+            router.run("tee /proc/sys/net/ipv4/ip_forward", "1")
+        made.set_nats(ORDINARY, ORDINARY)
+        yield made
+
+
+@contextmanager
+def entered(host: Host) -> Iterator[None]:
+    """Put this thread on a host. Sockets and threads that it makes meanwhile stay there."""
+
+    def enter(namespace: int) -> None:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+    with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{host.namespace}") as other:
+        enter(other.fileno())
+        try:
+            yield
+        finally:
+            enter(own.fileno())
+
+
+class Machine:
+    """An event loop on a host, while the context lasts."""
+
+    def __init__(self, host: Host) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
+        with entered(host):
+            self._thread.start()
+
+    def run(self, work: Coroutine[Any, Any, _Result]) -> _Result:
+        """Run a coroutine there, and wait for it."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(120)
+
+    @contextmanager
+    def running(self, node: Node) -> Iterator[Node]:
+        """Run a node there."""
+        self.run(node.start())
+        try:
+            yield node
+        finally:
+            self.run(node.stop())
+
+    def __enter__(self) -> Machine:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+
+def relay_in(net: Internet, *allow: str) -> Relay:
+    """Return a relay in the middle."""
+    with entered(net.middle):
+        return Relay(f"tcp://{MIDDLE}:0", allow=allow)
+
+
+async def _seconds_until_direct(node: Node, peer_id: str) -> float | None:
+    begun = time.monotonic()
+    await node.request(peer_id, "echo")
+    while time.monotonic() < begun + _DIRECT_WITHIN_S:
+        if node.transports.get(peer_id) == "tcp":
+            return time.monotonic() - begun if await node.request(peer_id, "echo", 7) == 7 else None
+        await asyncio.sleep(0.001)
+    return None
+
+
+def _trial(net: Internet, left: Machine, right: Machine) -> float | None:
+    identity = Identity.create()
+    with ExitStack() as stack:
+        relay = stack.enter_context(relay_in(net, identity.peer_id))
+        called, caller = Node(identity, None, relays=relay.addresses), Node(Identity.create(), None)
+        called.on("echo", lambda message: message.payload)
+        caller.add_peer(identity.peer_id, relay.addresses)
+        stack.enter_context(right.running(called))
+        stack.enter_context(left.running(caller))
+        return left.run(_seconds_until_direct(caller, identity.peer_id))
+
+
+def nat_rows(bench: NodeBench) -> list[Row]:
+    """Of ten new pairs of nodes, how many get a direct link; and the time from the first request."""
+    trials = bench.scale.pick(10, 2)
+    try:
+        with internet() as net, Machine(net.hosts[0]) as left, Machine(net.hosts[1]) as right:
+            times = [taken for _ in range(trials) if (taken := _trial(net, left, right)) is not None]
+    except NoNamespaces as error:
+        return [Row(_ROW, "of 10", absent="not measured", note=f"no network namespaces: {error}")]
+    note = f"median {1000 * statistics.median(times):.0f} ms after the first request" if times else ""
+    return [Row(_ROW, "of 10", ours=10 * len(times) / trials, note=note)]
