@@ -39,6 +39,7 @@ from peercore.node.bandwidth import Bandwidth, Limits
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, SendQueueFull, UnknownPeer
 from peercore.node.handlers import Handler, Handlers
 from peercore.node.http_peers import HttpPeers
+from peercore.node.nat.traversal import Traversal
 from peercore.node.peers import Peers
 from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
@@ -82,6 +83,10 @@ class Node(_core.NodeCalls):
         Who gets a link, whichever side dials: peer ids (empty: nobody), or a quick, plain function of the peer id.
     network_key
         32 secret bytes. The node links only with nodes that have the same; others do not even learn its id.
+    relays
+        ``relay://host:port`` addresses at which to keep a reservation, so that peers reach this node behind a NAT.
+    upnp
+        Ask the router for a port that leads to this node, even if `listen` has none for it. Needs the extra ``upnp``.
     queue_policy, max_queue_bytes, queue
         When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
         messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
@@ -138,6 +143,8 @@ class Node(_core.NodeCalls):
         shared_memory: bool = True,
         allow: Allow = None,
         network_key: bytes | None = None,
+        relays: str | Iterable[str] | None = None,
+        upnp: bool = False,
         max_bandwidth: float | None = None,
         shared_compression: bool = False,
     ) -> None:
@@ -185,6 +192,7 @@ class Node(_core.NodeCalls):
         self._ways = Ways(host, allow, self._protocols)
         self._link_callbacks: list[Callable[[str, bool], object]] = []
         self._linked: set[str] = set()  # as last reported to them
+        self._traversal = Traversal(self, relays, read_flag("upnp", upnp))
 
     # -- lifecycle
 
@@ -194,7 +202,7 @@ class Node(_core.NodeCalls):
         Raises
         ------
         OSError, ValueError, ImportError
-            An address cannot be listened on; it is bad, or of an unknown scheme; its scheme needs an extra.
+            An address cannot be listened on; it is bad, or of an unknown scheme; its scheme, or `upnp`, needs an extra.
         """
         if self._has_outlived_its_loop():
             await self.stop()
@@ -225,6 +233,11 @@ class Node(_core.NodeCalls):
             raise
         if self._spill is not None:
             await self._spill.start(lambda peer_id: peer_id in self._http.peers or self._http.has_link(core, peer_id))
+        try:
+            await self._traversal.first_attempts()
+        except asyncio.CancelledError:
+            await self.stop()
+            raise
 
     async def stop(self, timeout: float = 5.0) -> None:
         """Let handlers finish and queued messages leave, for at most `timeout` seconds. Safe to call at any time."""
