@@ -17,11 +17,12 @@ from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
 from peercore.topics.wire import Batch, InvalidFrame, check_fields, check_stream
 
 LOG_S = 120.0
-_ENTRY_BYTES = 500
+ENTRY_BYTES = 500
 _MAX_STREAMS = 50_000
 _STREAM_IDLE_S = 600.0  # far longer than any log keeps what could come again
 _MAX_OFFERS = 1000  # in a frame
-_STALL_S = 0.5
+_STALL_S, _SHORT_STALL_S = 0.5, 0.03
+_FAR_BEHIND_BYTES = 4 << 20
 _PAUSE_S, _PAUSE_RENEWAL_S = 0.5, 0.04
 _START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
 
@@ -200,7 +201,7 @@ class Broadcast:
         self._unannounced[stream] = None
         if stream in self._behind:
             self._behind[stream] = now
-        entry = Entry(batch, len(batch.body) + _ENTRY_BYTES, published, now)
+        entry = Entry(batch, len(batch.body) + ENTRY_BYTES, published, now)
         stream.log.append(entry)
         self._log.append(stream)
         self._log_bytes += entry.size
@@ -223,12 +224,18 @@ class Broadcast:
         return True
 
     def _repair(self, stream: _Stream, now: float) -> None:
-        ahead = [peer_id for peer_id, (_, end) in stream.offers.items() if end > stream.position]
-        if not ahead:
+        best = max(stream.offers, key=lambda each: stream.offers[each][1], default=None)
+        if best is None or (missing := stream.offers[best][1] - stream.position) <= 0:
             self._behind.pop(stream, None)
-        elif stream.parent is None or now >= self._behind.setdefault(stream, now) + _STALL_S * 2**stream.grafts:
+            return
+        stall = _STALL_S
+        if stream.log:
+            batch, size, _, _ = stream.log[-1]
+            if missing * size > _FAR_BEHIND_BYTES * (batch.end - batch.first):  # a burst would soon overrun the logs
+                stall = _SHORT_STALL_S
+        if stream.parent is None or now >= self._behind.setdefault(stream, now) + stall * 2**stream.grafts:
             stream.grafts = min(stream.grafts + (stream.parent is not None), 4)  # the link may just be slow
-            self._graft(stream, max(ahead, key=lambda each: stream.offers[each][1]), now)
+            self._graft(stream, best, now)
 
     def _graft(self, stream: _Stream, parent: str, now: float) -> None:
         if stream.parent is not None and stream.parent != parent:

@@ -105,7 +105,7 @@ class Membership:
         self._greeted: dict[str, float] = {}  # -> when its response is overdue
         self.linked: set[str] = set()
         self._wills: dict[tuple[str, bytes], tuple[float, Batch]] = {}  # of lost neighbours, with when they are due
-        self._refusals = self._announced_degree = self._shuffles = 0
+        self._refusals = self._announced_degree = self._shuffles = self._stuck = 0
         self._ping_due = self._shuffle_due = now
         self._pleas_left = _MAX_PLEAS
 
@@ -162,6 +162,12 @@ class Membership:
             self._hints.pop(peer_id, None)
         self._forget_if_unused(peer_id)
         self._seek(now)
+
+    def set_stuck(self, count: int, now: float) -> None:
+        """So many neighbours acknowledge nothing. Others are sought in their place, long before they count as lost."""
+        if count != self._stuck:
+            self._stuck = count
+            self._seek(now)
 
     def on_heard(self, peer_id: str, now: float) -> None:
         """The peer has sent something, if only a piece of a frame."""
@@ -296,7 +302,8 @@ class Membership:
 
     def _seek(self, now: float) -> None:
         """Greet candidates while neighbours are lacking."""
-        lacking = (_MIN_DEGREE if self._addresses() else _MIN_DEGREE_UNLISTENING) - self._degree() - len(self._greeted)
+        min_degree = _MIN_DEGREE if self._addresses() else _MIN_DEGREE_UNLISTENING
+        lacking = min_degree + min(self._stuck, min_degree) - self._degree() - len(self._greeted)
         taken = len(self.neighbours) + len(self._greeted)
         room = max(lacking, (_USUAL_NEIGHBOURS if self.neighbours else _MAX_FIRST_GREETINGS) - taken, 0)
         due: dict[_Want, list[str]] = {want: [] for want in _Want}

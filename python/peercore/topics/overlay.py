@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from peercore import cbor
 from peercore.identity import PUBLIC_KEY_BYTES, Identity, peer_id_of
 from peercore.topics.backlog import Backlog
-from peercore.topics.broadcast import LOG_S, Broadcast
-from peercore.topics.channel import Channel, Entry
+from peercore.topics.broadcast import ENTRY_BYTES, LOG_S, Broadcast
+from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
 from peercore.topics.membership import Membership
 from peercore.topics.retained import Record, Retained
 from peercore.topics.wire import SESSION_BYTES, Batch, Frame, InvalidFrame, check_fields
@@ -66,6 +66,8 @@ class Overlay:
         self.membership = Membership(self, identity.peer_id, self._session, addresses, signed, random, now)
         self.broadcast = broadcast = Broadcast(self._stream, self.channels, self._unpack, self._send_digest, counts)
         self._tick_due, self._joining_since = now, math.inf
+        self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
+        self._unconfirmed_backlog = Backlog()
         self._congested: set[bytes] = set()  # streams
         self._handlers: dict[str, Callable[[str, list[Any], float], None]] = {
             "batch": broadcast.on_batch,
@@ -84,9 +86,9 @@ class Overlay:
         return bool(self._congested) or self.broadcast.is_busy
 
     def is_joining(self, now: float) -> bool:
-        """Whether it has no neighbour yet, but may be about to. Never for longer than `MAX_WAIT_S` on end."""
+        """Whether it has no responsive neighbour, but may be about to. Never for longer than `MAX_WAIT_S` on end."""
         channels = self.channels.values()
-        if any(each.is_established for each in channels) or not (
+        if any(each.is_established and not each.is_stuck(now) for each in channels) or not (
             self.membership.expects_response(now) or any(not each.is_stuck(now) for each in channels)
         ):
             self._joining_since = math.inf
@@ -105,7 +107,9 @@ class Overlay:
     def publish(self, messages: list[bytes], now: float) -> None:
         """Sign encoded messages as one batch, and send it."""
         batch = Batch.sign(self._identity, self._session, self.position, messages)
-        self.position = batch.end
+        self.position, size = batch.end, len(batch.body) + ENTRY_BYTES
+        self._unconfirmed.append((batch.end, size))
+        self._unconfirmed_backlog.add(size, self._stream, now)
         self.broadcast.publish(batch, now)
 
     def on_frame(self, peer_id: str, frame: Any, now: float) -> None:
@@ -130,6 +134,7 @@ class Overlay:
 
     def flush(self, now: float, backlogs: Iterable[Backlog] = ()) -> None:
         """Send what the windows allow, and apply backpressure, also for the `backlogs` of local subscriptions."""
+        self.membership.set_stuck(sum(each.is_stuck(now) for each in self.channels.values()), now)
         congested: set[bytes] = set()
         for channel in self.channels.values():
             channel.send_batches(now)
@@ -140,6 +145,9 @@ class Overlay:
                 channel.to_acknowledge = 0
             if channel.queue:
                 congested |= channel.backlog.streams_to_pause(now)
+        self._count_unconfirmed(now)
+        if self._unconfirmed and self.can_confirm(now):  # do not outrun the log while the tree is being mended
+            congested |= self._unconfirmed_backlog.streams_to_pause(now)
         for backlog in backlogs:
             congested |= backlog.streams_to_pause(now)
         for stream in congested | self._congested:
@@ -154,6 +162,12 @@ class Overlay:
             channel.send_batches(now, ignore_window=not channel.is_stuck(now))
         self.membership.leave()
         return {peer_id for peer_id, channel in self.channels.items() if not channel.is_stuck(now)}
+
+    def _count_unconfirmed(self, now: float) -> None:
+        while self._unconfirmed and self._unconfirmed[0][0] <= self.broadcast.confirmed:
+            self._unconfirmed_backlog.consumed(self._unconfirmed.popleft()[1], now)
+        while self._unconfirmed_backlog.size > MAX_QUEUE_BYTES:
+            self._unconfirmed_backlog.discarded(self._unconfirmed.popleft()[1])
 
     # -- for membership
 

@@ -123,6 +123,25 @@ async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
         await stuck.cancel()
 
 
+@pytest.mark.slow
+async def test_a_burst_survives_when_one_neighbour_of_its_publisher_freezes_and_the_other_dies():
+    count, got = 1500, []
+    async with member() as subscriber, member_process(subscriber) as one, member_process(subscriber) as other:
+        await subscriber.subscribe("t", lambda message: got.append(message.payload[0]))
+        async with member(listen=None) as publisher:
+            await until(lambda: len(subscriber.neighbours) == 2)
+            for _, peer_id in (one, other):
+                publisher.node.add_peer(peer_id, subscriber._overlay.membership.neighbours[peer_id].addresses)
+            await until(lambda: len(publisher.neighbours) >= 2)
+            one[0].send_signal(signal.SIGSTOP)
+            for number in range(count):
+                await publisher.publish("t", [number, bytes(100_000)])
+                if number == count // 3:
+                    other[0].kill()
+        await until(lambda: got[-1] == count - 1)
+        assert got == list(range(count))
+
+
 async def test_a_failing_handler_is_logged_and_gets_the_next_message(caplog):
     got = []
 
