@@ -529,6 +529,7 @@ COMPONENTS = {
         reading.relay,
         (
             Metric("passages", "Links currently relayed.", "passages"),
+            Metric("reservations", "Peers that hold a reservation.", "reservations"),
             Metric("accepted_total", "Connections accepted.", "accepted"),
             Metric("opened_total", "Relayed links opened.", "opened"),
             Metric(

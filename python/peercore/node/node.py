@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of, sweep
+from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
@@ -65,6 +66,7 @@ _MIN_TIMEOUT_S = 0.001
 _MAX_SPIN_US = 10_000
 
 
+@monitored
 class Node(_core.NodeCalls):
     """Exchanges messages and requests with other nodes, over encrypted and authenticated links.
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base.monitored import monitored
 from peercore.node.arguments import read_addresses, read_count, read_number
 
 _Self = TypeVar("_Self", bound="Relay")
@@ -22,6 +23,7 @@ def _read_allow(allow: Any) -> list[str]:
     return given
 
 
+@monitored
 class Relay:
     """Forwards the encrypted link between two nodes, on a native thread without Python.
 

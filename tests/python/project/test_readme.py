@@ -52,6 +52,7 @@ def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None
     text = "".join(page.read_text() for page in PAGES if page.name != "changelog.md")
     names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
     names -= {"peercore.json", "peercore.onion.lost", "peercore.peer_messaging"}  # a file, a message type, a logger
+    names -= {"peercore.punch"}  # a message type
     assert "peercore.cbor" in names
     code = f"""
 import peercore
