@@ -82,7 +82,9 @@ async def _samples(far: Host, calls: int, rounds: int) -> Samples:
             return asyncio.run_coroutine_threadsafe(_median_us(add, calls), loop).result()
 
         # In a thread, which only waits: the SDK's clients must be closed by the task that opened them.
-        return await asyncio.to_thread(interleave, [Side(name, partial(sample, add)) for name, add in adds.items()], rounds)
+        return await asyncio.to_thread(
+            interleave, [Side(name, partial(sample, add)) for name, add in adds.items()], rounds
+        )
 
 
 if __name__ == "__main__":

@@ -6,7 +6,6 @@ import asyncio
 import dataclasses
 import itertools
 import os
-import random
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractAsyncContextManager

@@ -187,7 +187,9 @@ class Server(Protocol):
         caller.calls[key] = task
         try:
             if (size := len(name) + len(method)) > _MAX_NAMES:
-                raise Refused(rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAMES}")
+                raise Refused(
+                    rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAMES}"
+                )
             await (quota.wait_for_call(len(body)) if quota.calls.locked() else quota.calls.acquire())
             try:
                 agent = self._find(caller, name)

@@ -1,7 +1,7 @@
 """Who may call."""
 
 import pytest
-from agent_mesh import Probe, next_json, node_command, process, providers
+from agent_mesh import Probe, next_json, node_command, process
 
 from benchmarks.namespaces import FAR, pair
 from peercore import Identity, Node
@@ -64,9 +64,9 @@ async def test_another_user_on_loopback_may_be_called_but_not_call(start_node):
     own = await start_node(agents={"a": (probe := Probe())})
     command = node_command(uid=NOBODY, seeds=[own.address], calls=[[f"{own.node_id}:a", "m"]], allow=[own.node_id])
     async with process(*command) as child:
-        await next_json(child)
+        node_id, _ = await next_json(child)
         assert is_denied(await next_json(child))
-        assert "result" in await own.call_agent((await providers(own, "any", 1))[0], "m")
+        assert "result" in await own.call_agent(f"{node_id}:a", "m")
     assert probe.calls == []
 
 
@@ -102,6 +102,13 @@ async def test_an_unguarded_node_does_not_listen_beyond_loopback(address, host, 
     with pytest.raises(ValueError, match="allow=") as refusal:
         await P2PNode(Identity.create(), address).start(host)
     assert "secret" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("option", [{"relays": ["relay://127.0.0.1:1"]}, {"upnp": True}])
+async def test_an_unguarded_node_takes_no_relay_and_no_port_of_its_router(option, monkeypatch):
+    monkeypatch.setattr(Node, "start", None)
+    with pytest.raises(ValueError, match="allow="):
+        await P2PNode(Identity.create(), None, **option).start()
 
 
 def test_a_delegation_holds_only_for_its_node():

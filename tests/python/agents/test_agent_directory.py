@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from waiting import until
 
-from peercore import Identity, cbor
+from peercore import Identity, Relay, cbor
 from peercore.agents import P2PNode, Peer, directory, records
 from peercore.agents.records import LIFETIME_S, Records, sign, verify
 
@@ -114,6 +114,16 @@ async def test_a_record_has_the_public_address_and_follows_those_of_the_node(sta
         await until(lambda: "memory://later" in other.peer_registry._records.by_node[node.node_id].addresses)
     finally:
         await node.stop()
+
+
+async def test_a_node_that_does_not_listen_is_called_through_its_relay(start_node):
+    seed = await start_node()
+    near = await start_node(seed, address=None)
+    with Relay("tcp://127.0.0.1:0", allow=[ONE.peer_id]) as relay:
+        options = {"relays": relay.addresses, "allow": [near.node_id]}
+        await start_node(seed, identity=ONE, address=None, agents={"a": Probe()}, **options)
+        await until(lambda: (peer := near.peer_registry.get_peer(ONE.peer_id)) and peer.address)
+        assert "result" in await near.call_capability("any", "m")
 
 
 async def test_peers_are_connected_and_disconnected(start_node):
