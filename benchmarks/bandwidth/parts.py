@@ -91,7 +91,9 @@ def _plot(samples: list[list[Any]], seconds: float) -> Path:
         _MEGABITS, [step * seconds for step in range(len(_MEGABITS) + 1)], baseline=None, color="0.6", label="line"
     )
     rate.plot(times, [8 * each / 1e6 for each in rates], color="#2a7f62", label="estimate")
-    rate.set(title="A background upload, with critical requests beside it", ylabel="Mbit/s", ylim=0)
+    rate.set(
+        title="A background upload, with critical requests beside it", ylabel="Mbit/s", ylim=(0, 1.4 * max(_MEGABITS))
+    )
     rate.legend(frameon=False)
     latency.plot(times, [1e3 * each for each in latencies], color="#2a7f62")
     latency.set(xlabel="seconds", ylabel="latency of a request, ms", ylim=0)

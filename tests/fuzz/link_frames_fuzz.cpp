@@ -33,7 +33,7 @@ void check(TestNode& node, const link::Link& link, const Result<void>& taken) {
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size) {
   using namespace peercore::fuzz;
   // Making their keys takes longer than anything else here.
-  static TestNode node(1);
+  static TestNode node(1, {.max_unfinished_bytes = kMaxMemory / 2});
   static TestNode peer_node(2);
   node.restart();
   node.messages.clear();

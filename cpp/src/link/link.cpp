@@ -213,7 +213,7 @@ Result<void> Link::receive(std::string_view bytes, Seconds now) {
   context_.counters_.validated += liveness_.is_probing() ? 1U : 0U;
   liveness_.on_received(now);
   context_.counters_.bytes_received += bytes.size();
-  if (session_ != nullptr) {
+  if (state_ == State::open) {
     session_->traffic_.received += bytes.size();
   }
   if (state_ == State::handshake) {
@@ -663,7 +663,7 @@ bool Link::write_record(Seconds now) {
     due_.end = false;
     return false;
   }
-  if (session_ != nullptr) {
+  if (state_ == State::open) {
     shaper_.end_record(*session_, size, data_goes, now);
   }
   ++keyed_records_;

@@ -13,6 +13,7 @@ namespace {
 // Half a record. Larger runs are encrypted in place, and a record has at most one.
 constexpr std::size_t kMaxCopied = std::size_t{8} << 10U;
 constexpr std::size_t kMinFrameBytes = std::size_t{1} << 10U;
+constexpr std::size_t kMaxKeptRuns = 16;  // by an idle lane
 constexpr std::size_t kLargePayload = std::size_t{1} << 20U;
 
 // One allocation in huge pages: faulting in fresh pool blocks costs four times as much.
@@ -201,6 +202,9 @@ Violation OutgoingLane::drop_messages(std::uint64_t bytes) noexcept {
   const auto is_done = [this](const Run& each) { return each.end <= acknowledged(); };
   if (!compressible_.empty() && is_done(compressible_[compressible_.size() / 2])) {
     std::erase_if(compressible_, is_done);
+    if (compressible_.empty() && compressible_.capacity() > kMaxKeptRuns) {
+      compressible_ = std::vector<Run>();
+    }
   }
   withdrawn_.erase(withdrawn_.begin(), withdrawn_.lower_bound(acknowledged()));
   return Violation::none;

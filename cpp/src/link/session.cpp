@@ -28,9 +28,9 @@ bool is_response(const Message& message) noexcept {
 }
 
 // Lanes cannot be moved, so they are made in place.
-template <class Make, std::size_t... kIndex>
-auto make_lanes(Make make, std::index_sequence<kIndex...> /*lanes*/) {
-  return std::array<decltype(make(Lane{})), kLanes>{make(static_cast<Lane>(kIndex))...};
+template <class Make, std::size_t... Index>
+auto make_lanes(Make make, std::index_sequence<Index...> /*lanes*/) {
+  return std::array<decltype(make(Lane{})), kLanes>{make(static_cast<Lane>(Index))...};
 }
 
 }  // namespace

@@ -43,7 +43,7 @@ void Shaping::expire() {
     forget_deadline(due.ticket);
     if (due.peer->session->cancel(due.place)) {
       due.peer->deliveries.remove(due.place);
-      owner_.on_expired(*due.peer, due.ticket);
+      observer_.on_expired(*due.peer, due.ticket);
     }
   }
 }

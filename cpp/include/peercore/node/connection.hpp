@@ -27,7 +27,7 @@ class Connection final : private net::ByteStream::Watcher,
                          private link::Link::Observer {
  public:
   /// The callbacks mirror `link::Link::Observer`.
-  class Owner : public Shaping::Owner {
+  class Owner : public Shaping::Observer {
    public:
     virtual link::Session* on_peer(Connection& connection, const crypto::LinkPeer& peer) = 0;
     virtual void on_open(Connection& connection, bool restarted) = 0;

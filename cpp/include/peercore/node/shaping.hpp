@@ -17,21 +17,21 @@ class Peer;
 /// Runs a node's rate limits and its messages' deadlines on the scheduler. Not thread-safe.
 class Shaping final : private net::TimerHeap::Handler {
  public:
-  class Owner {
+  class Observer {
    public:
     /// The message has been removed from the peer's send queue and deliveries.
     virtual void on_expired(Peer& peer, Ticket ticket) = 0;
 
    protected:
-    Owner() = default;
-    Owner(const Owner&) = default;
-    Owner& operator=(const Owner&) = default;
-    ~Owner() = default;
+    Observer() = default;
+    Observer(const Observer&) = default;
+    Observer& operator=(const Observer&) = default;
+    ~Observer() = default;
   };
 
   /// All three outlive this.
-  Shaping(net::Scheduler& scheduler, bandwidth::SharedLimit& limit, Owner& owner) noexcept
-      : scheduler_(scheduler), limit_(limit), owner_(owner) {}
+  Shaping(net::Scheduler& scheduler, bandwidth::SharedLimit& limit, Observer& observer) noexcept
+      : scheduler_(scheduler), limit_(limit), observer_(observer) {}
   Shaping(const Shaping&) = delete;
   Shaping& operator=(const Shaping&) = delete;
   ~Shaping() { scheduler_.cancel(timer_); }
@@ -64,7 +64,7 @@ class Shaping final : private net::TimerHeap::Handler {
 
   net::Scheduler& scheduler_;
   bandwidth::SharedLimit& limit_;
-  Owner& owner_;
+  Observer& observer_;
   std::unordered_map<std::string, double> peer_limits_;
   Deadlines deadlines_;
   std::unordered_map<Ticket, Deadlines::iterator> by_ticket_;
