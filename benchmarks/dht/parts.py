@@ -21,6 +21,11 @@ from peercore.dht import Dht
 
 KADEMLIA = "kademlia"
 _NODES, _ASKERS = 32, 40
+_COSTS = (
+    ("hops", "hops to a value", "hops"),
+    ("joining", "sent by a node while the network forms", "B"),
+    ("memory", "memory of a node", "B"),
+)
 
 
 async def _start(stack: AsyncExitStack, side: str, count: int) -> tuple[list[Any], int]:
@@ -119,17 +124,15 @@ def simulation_rows(bench: Bench) -> list[Row]:
     program = next((path for folder in BUILD_FOLDERS if (path := folder / "dht_simulation").is_file()), None)
     if program is None:
         return [Row("simulation", "", absent="not built", note="make bench builds it")]
-    rows = []
+    rows, runs = [], {}
     for nodes in (100,) if bench.scale.quick else (100, 1_000, 10_000):
         command = [str(program.resolve()), str(nodes), str(bench.scale.pick(5_000, 100))]
-        found = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
-        name = f"simulation, {nodes:,} nodes"
-        rows += [
-            Row(f"{name}, 30 % gone at once: values found", "%", ours=100 * found["found"]),
-            Row(f"{name}: hops to a value", "hops", ours=found["hops"]),
-            Row(f"{name}: sent by a node while the network forms", "B", ours=found["joining"]),
-            Row(f"{name}: memory of a node", "B", ours=found["memory"]),
-        ]
+        run = runs[nodes] = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
+        rows.append(Row(f"simulation, {nodes:,} nodes, 30 % gone at once: values found", "%", ours=100 * run["found"]))
+        rows += [Row(f"simulation, {nodes:,} nodes: {text}", unit, ours=run[key]) for key, text, unit in _COSTS]
+    for key, text, unit in _COSTS if 10_000 in runs else ():
+        # Each grows with the logarithm of the size, and a million is as far from 10,000 as that is from 100.
+        rows.append(Row(f"a million nodes, extrapolated: {text}", unit, ours=2 * runs[10_000][key] - runs[100][key]))
     return rows
 
 

@@ -12,7 +12,7 @@ using State = Lookup::State;
 constexpr Seconds kMaxLookupTime{30};
 // So many of a key's closest nodes hand it over: the very closest may be gone.
 constexpr std::size_t kHandOverRank = 3;
-constexpr std::size_t kHandOverWindow = 8;
+constexpr std::size_t kHandOverWindow = 8, kKeysAtOnce = 256;
 // In place of an operation's number: a single value that is passed on.
 constexpr std::uint64_t kPassingOn = ~std::uint64_t{0};
 constexpr std::size_t kMaxWaitingToPassOn = 16384;
@@ -32,7 +32,7 @@ State state_of(Call::Stage stage, Action action) {
 
 }  // namespace
 
-void Node::begin(Command command) {
+void Node::begin(Command&& command) {
   const std::uint64_t number = ++last_operation_;
   Operation& operation =
       operations_.try_emplace(number, number, std::move(command), now_.monotonic + kMaxLookupTime).first->second;
@@ -209,7 +209,12 @@ bool Node::is_responsible(const Id& key) const {
 // It asks before it stores: a contact that is new to this node may be old in the network, and have a newer value.
 void Node::hand_over(std::uint64_t number) {
   HandOver& transfer = hand_overs_.at(number);
-  while (transfer.calls < kHandOverWindow && !transfer.exhausted) {
+  for (std::size_t examined = 0; transfer.calls < kHandOverWindow && !transfer.exhausted; ++examined) {
+    if (examined == kKeysAtOnce) {  // any response resumes it, and meanwhile others are served
+      ++transfer.calls;
+      ask({transfer.to, Method::find_node, id_, {}, number});
+      return;
+    }
     transfer.last_key = values_.next_key(transfer.last_key);
     const std::optional<Id>& key = transfer.last_key;
     transfer.exhausted = !key;
@@ -248,7 +253,8 @@ void Node::on_hand_over(const Call& call, const Response* response) {
   if (!is_transfer && call.operation != kPassingOn) {
     return;
   }
-  const bool lacks_it = response != nullptr && response->kind == Response::Kind::contacts;
+  const bool lacks_it =
+      call.method == Method::find_value && response != nullptr && response->kind == Response::Kind::contacts;
   if (std::string value = lacks_it ? values_.get(call.key, now_.monotonic) : ""; !value.empty()) {
     ask({call.to, Method::store, call.key, std::move(value), call.operation}, true);
   } else if (is_transfer && response != nullptr) {

@@ -77,7 +77,9 @@ bool RoutingTable::subnet_is_full(const Contact& contact) const {
 }
 
 bool RoutingTable::remove(const Id& id) {
-  auto& [entries, replacements] = buckets_[bucket_index(id)];
+  Bucket& bucket = buckets_[bucket_index(id)];
+  Entries& entries = bucket.entries;
+  Entries& replacements = bucket.replacements;
   std::erase_if(replacements, [&](const Entry& entry) { return entry.contact.id == id; });
   const auto found = find_id(entries, id);
   if (found == entries.end()) {

@@ -222,7 +222,7 @@ class Dht:
     async def _join_any(self) -> bool:
         names = [seed for seed in self._seeds if not seed.is_numeric]
         numeric = self._spawn(self.join([seed for seed in self._seeds if seed.is_numeric]))
-        attempts = {numeric, *(self._spawn(self._join_by_name(name, _FIRST_NAME_RETRY_S)) for name in names)}
+        attempts = {numeric, *(self._spawn(self._join_by_name(name)) for name in names)}
         while attempts:
             timeout = None if numeric in attempts else _NAME_WAIT_S
             done, attempts = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
@@ -231,17 +231,16 @@ class Dht:
                 return bool(done)
         return False
 
-    async def _join_by_name(self, name: Address, retry_after: float, delay: float = 0.0) -> bool:
-        """Join, and arrange the next attempt: the name may not exist yet, or move to another host."""
+    async def _join_by_name(self, name: Address, delay: float = 0.0, known: Iterable[Address] = ()) -> bool:
+        """Join, and arrange the next look-up: the name may not exist yet, or move to another host."""
         await asyncio.sleep(delay)
         try:
-            joined = await self.join(await resolve(name))
+            found, delay = await resolve(name), _NAME_INTERVAL_S
         except OSError as error:
             logger.info("A DHT seed is skipped for now: %s", error)
-            joined = False
-        delay = _NAME_INTERVAL_S if joined else retry_after
-        self._spawn(self._join_by_name(name, min(2 * delay, _NAME_INTERVAL_S), delay))
-        return joined
+            found, delay = [], min(max(2 * delay, _FIRST_NAME_RETRY_S), _NAME_INTERVAL_S)
+        self._spawn(self._join_by_name(name, delay, found))
+        return await self.join(address for address in found if address not in known)
 
 
 def _digest(key: object) -> bytes:

@@ -22,11 +22,12 @@ TEST(Operations, ALaterValueReplacesTheEarlierEverywhere) {
 TEST(Operations, ValuesAreHandedOverToJoiners) {
   Network network(1);
   network.start({});
-  Sample{20}.store(network);
-  network.grow_to(5);
-  network.kill(0);
-  EXPECT_EQ(network.holders(key_of("7")).size(), 4U);
-  EXPECT_EQ(Sample{20}.fetch(network).size(), 20U);
+  Sample{1200}.store(network);  // so many that a holder passes over hundreds in a row
+  network.grow_to(7);
+  network.run(Seconds(30));
+  for (std::size_t index = 0; index < network.size(); ++index) {
+    EXPECT_EQ(network.node(index).values().size(), 1200U);
+  }
 }
 
 TEST(Operations, ValuesReachTheClosestOfManyThatJoinAtOnce) {

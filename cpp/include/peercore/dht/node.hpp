@@ -162,7 +162,7 @@ class Node {
   void flush();
 
   // operations.cpp: lookups, and what follows them.
-  void begin(Command command);
+  void begin(Command&& command);
   void on_progress(const Call& call, const Response* response);
   void on_found(Operation& operation, const Call& call, const Response& response);
   void advance(Operation& operation);
