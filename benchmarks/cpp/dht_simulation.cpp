@@ -1,4 +1,4 @@
-// `dht_simulation NODES VALUES`: a network of real DHT nodes in virtual time, of which 30 % vanish at once. Prints JSON.
+// `dht_simulation NODES VALUES`: real DHT nodes in virtual time, of which 30 % vanish at once. Prints JSON.
 
 #include <malloc.h>
 

@@ -97,6 +97,9 @@ void Node::on_request(const Endpoint& from, const Request& request, std::size_t 
     const Endpoint self = own->to.endpoint;
     fail(calls_.take(*own));
     std::erase_if(seeds_, [&](const Seed& seed) { return seed.endpoint == self; });
+    if (seeds_.empty()) {
+      end_joining();  // it is the network's first node
+    }
     return;
   }
   const bool has_sender = request.method != Method::stun;
@@ -246,6 +249,12 @@ void Node::on_seed(const Endpoint& endpoint, bool alive) {
       ++joins_;
       commands_.push_front({0, Action::join, id_, {}});
     }
+  }
+}
+
+void Node::end_joining() {
+  for (const Joiner& joiner : std::exchange(joiners_, {})) {
+    outcomes_.push_back({joiner.ticket, true, {}});
   }
 }
 

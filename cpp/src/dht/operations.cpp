@@ -125,9 +125,7 @@ void Node::conclude(Operation& operation) {
   auto& [ticket, action, key, value] = operation.command;
   if (action == Action::join) {
     --joins_;
-    for (const Joiner& joiner : std::exchange(joiners_, {})) {
-      outcomes_.push_back({joiner.ticket, true, {}});
-    }
+    end_joining();
     if (joins_ == 0) {
       outcomes_.push_back({Outcome::kJoined, true, {}});
       refresh();

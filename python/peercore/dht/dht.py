@@ -225,13 +225,15 @@ class Dht:
         names = [seed for seed in self._seeds if not seed.is_numeric]
         numeric = self._spawn(self.join([seed for seed in self._seeds if seed.is_numeric]))
         attempts = {numeric, *(self._spawn(self._join_by_name(name)) for name in names)}
+        joined = False
         while attempts:
             timeout = None if numeric in attempts else _NAME_WAIT_S
             done, attempts = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            self._started()
-            if not done or any(attempt.result() for attempt in done):
-                return bool(done)
-        return False
+            has_contacts = self.get_stats()["contacts"] > 0  # not if the seed that answered was this node
+            joined = joined or any(attempt.result() for attempt in done)
+            if not done or (joined and has_contacts):
+                break
+        return joined
 
     async def _join_by_name(self, name: Address, delay: float = 0.0, known: Iterable[Address] = ()) -> bool:
         """Join, and arrange the next look-up: the name may not exist yet, or move to another host."""

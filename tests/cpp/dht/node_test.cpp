@@ -37,6 +37,13 @@ TEST(DhtNode, WithoutASeedItSendsNothing) {
   EXPECT_EQ(network.bytes_sent, 0U);
 }
 
+TEST(DhtNode, ANodeThatIsItsOwnSeedHasJoined) {
+  Network network(1);
+  network.start({Network::endpoint(0)});
+  EXPECT_TRUE(network.await(1).ok);
+  EXPECT_EQ(network.node(0).table().size(), 0U);
+}
+
 TEST(DhtNode, JoinsThroughASeedThatComesLaterOrRestarts) {
   Network network(1);
   network.start({Network::endpoint(0), Network::endpoint(1), Network::endpoint(77)});

@@ -155,6 +155,7 @@ class Node {
   void fail(Call call);
   void add_seed(const Endpoint& endpoint, Seconds until);
   void on_seed(const Endpoint& endpoint, bool alive);
+  void end_joining();
   void maintain();
   void ask(Call call, bool hands_over = false);
   void send(const Call& call);
