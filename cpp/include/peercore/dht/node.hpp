@@ -155,6 +155,7 @@ class Node {
   void fail(Call call);
   void add_seed(const Endpoint& endpoint, Seconds until);
   void on_seed(const Endpoint& endpoint, bool alive);
+  void end_joining();
   void maintain();
   void ask(Call call, bool hands_over = false);
   void send(const Call& call);
@@ -162,7 +163,7 @@ class Node {
   void flush();
 
   // operations.cpp: lookups, and what follows them.
-  void begin(Command command);
+  void begin(Command&& command);
   void on_progress(const Call& call, const Response* response);
   void on_found(Operation& operation, const Call& call, const Response& response);
   void advance(Operation& operation);
