@@ -586,7 +586,6 @@ class HopRouter:
     @classmethod
     def _bind(cls) -> None: ...
 
-@disjoint_base
 class Pacer:
     def set_rate(self, rate: float, now: float) -> None: ...
     def charge(self, size: int, now: float) -> None: ...
@@ -597,6 +596,7 @@ class BaseDelay:
 
 def congestion_of(wait: float) -> int: ...
 
+@disjoint_base
 class NodeCalls:
     _core: Node | None
     _http_peers: Mapping[str, object]

@@ -45,6 +45,8 @@ peercore._core.BreakerState
 peercore._core.HttpPeer
 peercore._core.Node
 peercore._core.Relay
+peercore._core.Pacer
+peercore._core.BaseDelay
 peercore._core.HopForwarding
 peercore._core.RouteLearner
 peercore._core.OnionCodec

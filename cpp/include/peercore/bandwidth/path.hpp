@@ -19,8 +19,8 @@ namespace peercore::bandwidth {
 ///
 /// - The foreground's keeps the round trip a little above what it is without our own data. That includes the queue of
 ///   other programs, so the foreground does not yield to them.
-/// - The background's keeps the whole queue at `kBackgroundDelay`, as LEDBAT does (RFC 6817), so it yields. It decreases
-///   multiplicatively, as in LEDBAT++.
+/// - The background's keeps the whole queue at `kBackgroundDelay`, as LEDBAT does (RFC 6817), so it yields. It
+///   decreases multiplicatively, as in LEDBAT++.
 class Path {
  public:
   /// LEDBAT's 100 ms would fill many a router's queue, and then never yield.

@@ -74,7 +74,7 @@ class OutgoingLane {
   /// Takes `size` ready bytes: large contiguous runs in place, others copied to `out`.
   [[nodiscard]] Taken take(char* out, std::size_t size) noexcept;
 
-  /// Starts on a new link, with positions on the wire. `at`: what the peer has received; `window`: its credit beyond that.
+  /// Starts on a new link. `at`: what the peer has received, on the wire; `window`: its credit beyond that.
   [[nodiscard]] Violation resume(std::uint64_t taken, std::uint64_t at, std::uint64_t window) noexcept;
   /// The link that carried the lane has ended.
   void stop() noexcept { allowed_ = 0; }

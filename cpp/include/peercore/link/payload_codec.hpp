@@ -18,8 +18,8 @@ namespace peercore::link {
 /// Detects encrypted or compressed data by its number of distinct bytes: 0.1 us for 4 KB, where zstd needs 10.
 [[nodiscard]] bool looks_random(std::string_view bytes) noexcept;
 
-/// Compresses a payload, or the bytes of a data frame, as one zstd frame (RFC 8878). Shared by a thread's links, because zstd's state is about 1 MB
-/// and slow to set up. Not thread-safe.
+/// Compresses a payload, or the bytes of a data frame, as one zstd frame (RFC 8878). Shared by a thread's links,
+/// because zstd's state is about 1 MB and slow to set up. Not thread-safe.
 class PayloadCodec {
  public:
   /// The limit in both directions: a larger payload would block the loop for more than a few milliseconds.
