@@ -269,7 +269,7 @@ sanitize-python: $(STAMPS)/asan-package
 	  || { cat build/log/sanitize-failed; exit 1; }
 
 # Components that know threads; the others are deciders, which tests/python/project/test_shape.py keeps free of them.
-THREADED := base crypto net storage
+THREADED := base crypto dht net storage
 space := $(subst ,, )
 sanitize-thread: | deps-check
 	$(call step,C++ tests under TSAN)
