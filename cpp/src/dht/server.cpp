@@ -43,6 +43,16 @@ SocketAddress address_of(const Endpoint& endpoint, bool ipv6) {
   return address;
 }
 
+template <class Info>
+void write_control(msghdr& header, int level, int type, const Info& info) {
+  header.msg_controllen = CMSG_SPACE(sizeof info);
+  cmsghdr* const control = CMSG_FIRSTHDR(&header);
+  control->cmsg_len = CMSG_LEN(sizeof info);
+  control->cmsg_level = level;
+  control->cmsg_type = type;
+  std::memcpy(CMSG_DATA(control), &info, sizeof info);
+}
+
 }  // namespace
 
 struct Server::Buffers {
@@ -50,7 +60,8 @@ struct Server::Buffers {
   std::array<iovec, kBatch> pieces;
   std::array<SocketAddress, kBatch> addresses;
   std::array<std::array<char, kDatagramBytes>, kBatch> received;
-  alignas(cmsghdr) std::array<std::array<char, 128>, kBatch> errors;
+  alignas(cmsghdr) std::array<std::array<char, 128>, kBatch> controls;
+  std::vector<Endpoint> sources;  ///< the own address for each outgoing datagram; missing or empty: the system's choice
 
   void point(std::size_t i, char* bytes, std::size_t size) {
     pieces[i] = {bytes, size};
@@ -59,15 +70,13 @@ struct Server::Buffers {
     headers[i].msg_hdr.msg_namelen = sizeof(SocketAddress);
     headers[i].msg_hdr.msg_iov = &pieces[i];
     headers[i].msg_hdr.msg_iovlen = 1;
+    headers[i].msg_hdr.msg_control = controls[i].data();
   }
 
   std::size_t receive(int socket, int flags) {
     for (std::size_t i = 0; i < kBatch; ++i) {
       point(i, received[i].data(), kDatagramBytes);
-      if (flags == MSG_ERRQUEUE) {
-        headers[i].msg_hdr.msg_control = errors[i].data();
-        headers[i].msg_hdr.msg_controllen = errors[i].size();
-      }
+      headers[i].msg_hdr.msg_controllen = controls[i].size();
     }
     return static_cast<std::size_t>(
         std::max(0, ::recvmmsg(socket, headers.data(), kBatch, flags | MSG_DONTWAIT, nullptr)));
@@ -75,13 +84,43 @@ struct Server::Buffers {
 
   [[nodiscard]] std::string_view datagram(std::size_t i) const { return {received[i].data(), headers[i].msg_len}; }
 
-  // Other errors, such as a smaller MTU on the path, say nothing about the node.
-  [[nodiscard]] bool says_unreachable(std::size_t i) const {
-    sock_extended_err error{};
-    if (headers[i].msg_hdr.msg_controllen >= CMSG_LEN(sizeof error)) {
-      std::memcpy(&error, &errors[i][CMSG_LEN(0)], sizeof error);
+  // Zeros if the datagram came without it.
+  template <class Info>
+  [[nodiscard]] Info read_control(std::size_t i, int level, int type) {
+    Info info{};
+    msghdr* const header = &headers[i].msg_hdr;
+    for (cmsghdr* each = CMSG_FIRSTHDR(header); each != nullptr; each = CMSG_NXTHDR(header, each)) {
+      if (each->cmsg_level == level && each->cmsg_type == type && each->cmsg_len >= CMSG_LEN(sizeof info)) {
+        std::memcpy(&info, CMSG_DATA(each), sizeof info);
+      }
     }
+    return info;
+  }
+
+  // Other errors, such as a smaller MTU on the path, say nothing about the node.
+  [[nodiscard]] bool says_unreachable(std::size_t i, bool ipv6) {
+    const auto error = ipv6 ? read_control<sock_extended_err>(i, IPPROTO_IPV6, IPV6_RECVERR)
+                            : read_control<sock_extended_err>(i, IPPROTO_IP, IP_RECVERR);
     return error.ee_errno == ECONNREFUSED || error.ee_errno == EHOSTUNREACH;
+  }
+
+  [[nodiscard]] Endpoint destination(std::size_t i, bool ipv6) {
+    SocketAddress address{};
+    if (ipv6) {
+      address.v6.sin6_addr = read_control<in6_pktinfo>(i, IPPROTO_IPV6, IPV6_PKTINFO).ipi6_addr;
+    } else {
+      address.v4 = {AF_INET, 0, read_control<in_pktinfo>(i, IPPROTO_IP, IP_PKTINFO).ipi_spec_dst, {}};
+    }
+    return endpoint_of(address, ipv6);
+  }
+
+  void send_from(std::size_t i, const Endpoint& source, bool ipv6) {
+    const SocketAddress address = address_of(source, ipv6);
+    if (!ipv6) {
+      write_control(headers[i].msg_hdr, IPPROTO_IP, IP_PKTINFO, in_pktinfo{0, address.v4.sin_addr, {}});
+    } else if (!IN6_IS_ADDR_LINKLOCAL(&address.v6.sin6_addr)) {  // which would need its interface too
+      write_control(headers[i].msg_hdr, IPPROTO_IPV6, IPV6_PKTINFO, in6_pktinfo{address.v6.sin6_addr, 0});
+    }
   }
 };
 
@@ -105,6 +144,7 @@ Result<void> Server::listen() {
   if (ipv6_) {
     ::setsockopt(socket_.get(), IPPROTO_IPV6, IPV6_RECVERR, &on, sizeof on);
   }
+  ::setsockopt(socket_.get(), ipv6_ ? IPPROTO_IPV6 : IPPROTO_IP, ipv6_ ? IPV6_RECVPKTINFO : IP_PKTINFO, &on, sizeof on);
   perform();
   return loop_.poller().add(socket_.get(), EPOLLIN, *this);
 }
@@ -124,13 +164,18 @@ void Server::on_ready(std::uint32_t events) {
   Buffers& in = *buffers_;
   if ((events & EPOLLERR) != 0) {
     for (std::size_t i = 0, count = in.receive(socket_.get(), MSG_ERRQUEUE); i < count; ++i) {
-      if (in.says_unreachable(i)) {
+      if (in.says_unreachable(i, ipv6_)) {
         node_.on_refused(in.datagram(i), time);
       }
     }
   }
   for (std::size_t i = 0, count = in.receive(socket_.get(), 0); i < count; ++i) {
-    node_.on_datagram(endpoint_of(in.addresses[i], ipv6_), in.datagram(i), time);
+    const Endpoint from = endpoint_of(in.addresses[i], ipv6_);
+    node_.on_datagram(from, in.datagram(i), time);
+    // On a host with several addresses, the asker's NAT or firewall admits only a response from the one that it asked.
+    for (std::size_t at = in.sources.size(); at < node_.outgoing().size(); ++at) {
+      in.sources.push_back(node_.outgoing()[at].to == from ? in.destination(i, ipv6_) : Endpoint{});
+    }
   }
   perform();
 }
@@ -147,6 +192,9 @@ void Server::perform() {
     for (std::size_t i = 0; i < count; ++i) {
       buffers_->addresses[i] = address_of(outgoing[at + i].to, ipv6_);
       buffers_->point(i, outgoing[at + i].bytes.data(), outgoing[at + i].bytes.size());
+      if (at + i < buffers_->sources.size() && buffers_->sources[at + i] != Endpoint{}) {
+        buffers_->send_from(i, buffers_->sources[at + i], ipv6_);
+      }
     }
     const int sent = ::sendmmsg(socket_.get(), buffers_->headers.data(), static_cast<unsigned>(count), MSG_DONTWAIT);
     // A failure may only report an ICMP error for an earlier datagram. After the second it is lost, as on the way.
@@ -156,6 +204,7 @@ void Server::perform() {
     }
   }
   outgoing.clear();
+  buffers_->sources.clear();
   if (!node_.outcomes().empty()) {
     on_outcomes_(std::exchange(node_.outcomes(), {}));
   }

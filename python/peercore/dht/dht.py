@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.dht.addresses import Address, bind, read_address, resolve
@@ -69,6 +70,7 @@ class Dht:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ipv4 = self._ipv6 = False
         self._joins = 0
+        reset_after_fork(self, Dht._forget_loop)
 
     @property
     def address(self) -> str:
@@ -191,6 +193,10 @@ class Dht:
 
     def __repr__(self) -> str:
         return f"<Dht {self.address}{'' if self._core else ', stopped'}>"
+
+    def _forget_loop(self) -> None:
+        """A forked child shares the loop's epoll set: if it removed the reader, the parent's calls would never end."""
+        self._loop = None
 
     def _started(self) -> _core.Dht:
         if self._core is None:

@@ -1,6 +1,7 @@
 """`Dht` on real sockets, beside the `kademlia` package. The protocol's logic is tested in tests/cpp/dht."""
 
 import asyncio
+import contextlib
 import ctypes
 import logging
 import os
@@ -15,7 +16,7 @@ from typing import Any
 import pytest
 import umsgpack
 from dht_nodes import ANY_PORT, network
-from waiting import until
+from waiting import SAFETY_S, until
 
 from benchmarks.namespaces import hosts
 from peercore.dht import Dht
@@ -60,6 +61,28 @@ async def main():
 asyncio.run(main())
 """
     with hosts(1) as (host,):
+        host.run(f"{sys.executable} -W error -", code)
+
+
+def test_a_response_comes_from_the_address_that_was_asked(namespaces: None) -> None:
+    code = """
+import asyncio, socket
+from peercore.dht import Dht
+
+async def main():
+    for listen, own, asked in [
+        ("0.0.0.0", "127.0.0.1", "127.0.0.2"), ("[::]", "127.0.0.1", "127.0.0.2"), ("[::]", "::1", "fd00::2")
+    ]:
+        async with Dht(f"udp://{listen}:8468"):
+            with socket.socket(socket.AF_INET6 if ":" in own else socket.AF_INET, socket.SOCK_DGRAM) as asker:
+                asker.settimeout(60)
+                asker.bind((own, 0))
+                asker.sendto(bytes(21) + b"\\x92\\xa4stun\\x90", (asked, 8468))
+                assert asker.recvfrom(99)[1][0] == asked
+asyncio.run(main())
+"""
+    with hosts(1) as (host,):
+        host.run("ip address add fd00::2 dev lo nodad")
         host.run(f"{sys.executable} -W error -", code)
 
 
@@ -174,11 +197,15 @@ async def test_a_forked_child_gets_an_error_and_leaves_the_parent_alone() -> Non
             try:
                 node.get_stats()
             except RuntimeError:
+                with contextlib.suppress(StopIteration):
+                    node.stop().send(None)  # as when the child leaves `async with`
                 os._exit(0)
             finally:
                 os._exit(1)
         assert (await asyncio.to_thread(os.waitpid, child, 0))[1] == 0
-        assert await (await net.ours()).set("k", 1)
+        await net.ours()
+        await until(lambda: node.get_stats()["contacts"])
+        assert await asyncio.wait_for(node.set("k", 1), SAFETY_S)
 
 
 @pytest.mark.parametrize(
