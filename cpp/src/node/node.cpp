@@ -20,6 +20,21 @@ std::string with_last_error(std::string_view text, const Peer& peer) {
   return std::string(text) + (peer.last_error ? ": " + peer.last_error->message() : "");
 }
 
+// A node does not tell a stranger why it is turned away.
+std::string_view likely_cause(Connection& connection, bool has_network_key) {
+  if (connection.link().reason() == link::Reason::refused) {
+    return "; its `allow` may exclude this node, or it has too many links";
+  }
+  if (connection.peer != nullptr || connection.error().code != Errc::link_handshake) {
+    return "";
+  }
+  if (has_network_key) {
+    return "; the other node may have another network_key, or none";
+  }
+  const bool was_silent = connection.dialled && connection.relay.empty() && !connection.link().error();
+  return was_silent ? "; the other node may require a network_key" : "";
+}
+
 }  // namespace
 
 Result<std::unique_ptr<Node>> Node::create(net::Scheduler& scheduler, std::unique_ptr<Transport> transport,
@@ -491,8 +506,8 @@ void Node::on_closed(Connection& connection) {
   const link::Reason reason = connection.link().reason();
   Error error = connection.error();
   Peer* const peer = connection.peer;
-  if (config_.network_key && peer == nullptr && error.code == Errc::link_handshake && connection.refusal.empty()) {
-    error.detail += "; the other node may have another network_key, or none";  // it does not say
+  if (connection.refusal.empty()) {
+    error.detail += likely_cause(connection, config_.network_key.has_value());
   }
   const std::string peer_id = peer != nullptr ? peer->id : std::string();
   const bool was_current = peer != nullptr && peer->connection == &connection;

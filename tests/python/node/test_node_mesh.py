@@ -38,7 +38,7 @@ async def test_only_allowed_peers_get_a_link_whoever_dials(allow: Any) -> None:
 @pytest.mark.parametrize("allow", [[], lambda _: 1 / 0])
 async def test_an_empty_list_or_a_failing_function_allows_nobody(allow: Any) -> None:
     async with Node(identity(1), allow=allow) as node, Node(identity(2)) as other:
-        with pytest.raises(ConnectionError, match="refused"):
+        with pytest.raises(ConnectionError, match="refused; its `allow`"):
             await other.dial(node.addresses[0])
         assert (node.get_stats()["peers_refused"], node.get_stats()["peers"]) == (1, 0)
 
@@ -55,7 +55,7 @@ def test_a_bad_option_is_refused_at_once(option: dict[str, Any]) -> None:
 @pytest.mark.parametrize(("ours", "theirs"), [(KEY, OTHER_KEY), (KEY, None), (None, KEY)])
 async def test_nodes_with_different_keys_do_not_link(ours: bytes | None, theirs: bytes | None) -> None:
     async with Node(identity(1), network_key=ours) as left, Node(identity(2), network_key=theirs) as right:
-        with pytest.raises(HandshakeError, match="network_key" if ours else "closed"):
+        with pytest.raises(HandshakeError, match="network_key"):
             await left.dial(right.addresses[0])
         assert (left.network_key, right.get_stats()["bytes_sent"]) == (ours, 0)
 
