@@ -33,6 +33,7 @@ _POLL_S = 0.25
 _REPEATS_S = (0.25, 1.5, 8.0, 40.0, 300.0)
 """Between publications. The early ones repair a page that two providers wrote to a plain node at the same moment."""
 _WITHDRAW_S = 2.0
+_PEER_ID = re.compile("[0-9a-f]{64}")
 
 
 @monitored
@@ -81,7 +82,7 @@ class Discovery(Protocol):
         self._lan = lan
         self._publisher = records.Publisher(self.dht, node.identity)
         self._addresses: list[str] = []
-        self._services: dict[str, str] = {}
+        self._services: dict[str, tuple[str, str]] = {}  # name -> its URL in the registry, and in the node
         self._exit = AsyncExitStack()
         self._counters = dict.fromkeys(("searches", "peers_found", "peers_not_found", "publications"), 0)
 
@@ -106,6 +107,16 @@ class Discovery(Protocol):
     async def __aexit__(self, *exception: object) -> None:
         await self._exit.aclose()
 
+    def on_start(self) -> None:
+        """Let the node send to the registry's v1.2 services."""
+        if self._registry is not None:
+            self.node._before_send.append(self._add_service)
+
+    def on_stop(self) -> None:
+        """Undo `on_start`."""
+        if self._registry is not None:
+            self.node._before_send.remove(self._add_service)
+
     async def find(self, capability: str) -> list[Record]:
         """Return the records of the other nodes that have a capability: the registry's first, each peer once.
 
@@ -120,8 +131,6 @@ class Discovery(Protocol):
         self._counters["searches"] += 1
         entries = self._registry.find_by_capability(capability) if self._registry is not None else []
         found = {entry.entity_id: Record(entry.entity_id, [], list(entry.capabilities)) for entry in entries}
-        for entry in entries:
-            self._add_service(entry.entity_id, entry.endpoint)
         for record in in_dht:
             known = found.get(record.peer_id, record).capabilities
             found[record.peer_id] = Record(record.peer_id, record.addresses, _unique(known + record.capabilities))
@@ -133,8 +142,8 @@ class Discovery(Protocol):
 
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return where a peer is: by the registry, then by the DHT. The node calls it."""
-        record = await records.find_record(self.dht, peer_id)
-        addresses = _unique(self._registered(peer_id) + (record.addresses if record else []))
+        registered, record = await asyncio.gather(self._listeners(peer_id), records.find_record(self.dht, peer_id))
+        addresses = _unique(registered + (record.addresses if record else []))
         self._counters["peers_found" if addresses else "peers_not_found"] += 1
         return addresses
 
@@ -146,14 +155,27 @@ class Discovery(Protocol):
         entry = self._registry.get_entry(peer_id) if self._registry is not None else None
         return [entry.endpoint] if entry is not None and entry.endpoint else []
 
-    def _add_service(self, name: str, url: str) -> None:
-        """Make a v1.2 service a peer, unless the application has. Never a node: HTTP would not prove its id."""
-        is_service = scheme_of(url) in HTTP_SCHEMES and not re.fullmatch("[0-9a-f]{64}", name)
-        added = self._services.get(name)
-        if is_service and added != url and self.node.peers.get(name) in (None, added):
-            with suppress(ValueError):
+    async def _listeners(self, peer_id: str) -> list[str]:
+        """Return where the registry's node takes links. An HTTP endpoint is only asked: it would not prove the id."""
+        endpoints = self._registered(peer_id)
+        if not endpoints or scheme_of(endpoints[0]) not in HTTP_SCHEMES:
+            return endpoints
+        timeout = self.node.transport_host.connection_timeout / 2  # the DHT's addresses must still be in time
+        try:
+            return await wait_for(self.node._http.ask_for_addresses(peer_id, endpoints[0]), timeout)
+        except (asyncio.TimeoutError, ImportError, ValueError) as error:
+            logger.warning("The registry's endpoint of %s is skipped: %r", peer_id, error)
+            return []
+
+    def _add_service(self, name: str) -> None:
+        """Make a v1.2 service in the registry a peer at its present endpoint, unless the application has added it."""
+        if _PEER_ID.fullmatch(name):
+            return
+        peer, (registered, added) = self.node._http.peers.get(name), self._services.get(name, ("", ""))
+        for url in self._registered(name):
+            if scheme_of(url) in HTTP_SCHEMES and (peer is None or (peer.url == added and url != registered)):
                 self.node.add_peer(name, url)
-                self._services[name] = self.node.peers[name]
+                self._services[name] = url, self.node.peers[name]
 
     def _state(self) -> tuple[list[str], list[str], int]:
         """Return the addresses and capabilities to publish, and what else calls for publishing when it changes."""

@@ -113,6 +113,13 @@ class HttpPeers:
             peer.searches += 1
             return found
 
+    async def ask_for_addresses(self, peer_id: str, url: str) -> list[str]:
+        """Return where the node behind a URL takes links, without making it an HTTP peer."""
+        if peer_id in self.peers:  # `linked` asks at the URL that the application gave
+            return []
+        self._register(self._connections(), peer_id, url)
+        return [_from_here(address, url) for address in await self._query_addresses(peer_id, _Peer(url)) or ()]
+
     async def _look_for_link(self, core: _core.Node, peer_id: str, peer: _Peer) -> bool:
         """Whether there is a link now. A peer that had one and is silent may be restarting, so wait for it."""
         give_up_at = time.monotonic() + self._give_up_after

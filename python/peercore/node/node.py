@@ -189,6 +189,7 @@ class Node(_core.NodeCalls):
         self._starting: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
+        self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
         host = Host(identity.peer_id, connection_timeout, os.fspath(tls_certificate or ""))
         self._addresses = host._addresses  # which transports change
         self._ways = Ways(host, allow, self._protocols)
@@ -730,13 +731,15 @@ class Node(_core.NodeCalls):
         linked = self._core.peers() if self._core is not None else {key: all_[0] for key, all_ in self._added.items()}
         return {**self._http.addresses(), **linked} if self._http.peers else linked
 
-    def _running(self, peer_id: object = "", message_type: object = "") -> _core.Node:
+    def _running(self, peer_id: Any = "", message_type: object = "") -> _core.Node:
         if not (isinstance(peer_id, str) and isinstance(message_type, str)):
             check_text(peer_id=peer_id, message_type=message_type)
         if self._core is None:
             raise NodeClosed("the node is not running: use `async with node`, or await node.start()")
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("this node belongs to another event loop, the one on which it was started")
+        for callback in self._before_send:
+            callback(peer_id)
         return self._core
 
     def __repr__(self) -> str:

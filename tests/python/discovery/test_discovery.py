@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from dht_nodes import ANY_PORT, network
 from kademlia.utils import digest
-from node_pairs import identity
+from node_pairs import identity, serving
 from waiting import SAFETY_S, until
 
 from peercore import Identity, Node, _core, cbor
@@ -134,13 +134,38 @@ async def test_hybrid_finds_each_once_and_dials_in_order() -> None:
                 Record(peer_id, listed.addresses + both.node.addresses, ["ocr"]),
                 Record("agent-a", ["http://127.0.0.1:1"], ["ocr"]),
             ]
-            assert seeker.node.peers["agent-a"] == "http://127.0.0.1:1"
             assert await seeker.node.request(peer_id, "where") == listed.addresses
             other = await net.add_agent(registry=registry)
             other.node.add_peer(peer_id, added.addresses[0])
             assert await other.node.request(peer_id, "where") == added.addresses
         await until(lambda: not seeker.node.links)
         assert await seeker.node.request(peer_id, "where") == both.node.addresses
+
+
+async def test_a_service_in_the_registry_needs_only_its_name_and_is_followed() -> None:
+    registry = DistributedRegistry("here")
+    async with network() as net:
+        node, urls = (await net.add_agent(registry=registry)).node, []
+        for number in (1, 2):
+            service = await net.stack.enter_async_context(Node(identity(number), None))
+            service.on("which", lambda _, number=number: number)
+            urls.append(await net.stack.enter_async_context(serving(service.asgi_app())))
+            await registry.register_local("agent-a", "A v1.2 service", urls[-1], [])
+            assert await node.request("agent-a", "which") == number
+        node.add_peer("agent-a", urls[0])
+        assert await node.request("agent-a", "which") == 1
+
+
+async def test_a_nodes_http_endpoint_in_the_registry_leads_to_a_link_and_gets_no_message() -> None:
+    registry = DistributedRegistry("here")
+    async with network() as net, Node(identity(1), TCP) as other, serving(other.asgi_app()) as url:
+        node = (await net.add_agent(registry=registry)).node
+        other.on("verified", lambda message: message.verified)
+        for owner in (other, identity(2)):
+            await registry.register_local(owner.peer_id, "A node", url, [])
+        assert await node.request(other.peer_id, "verified") is True
+        with pytest.raises(UnknownPeer):
+            await node.request(identity(2).peer_id, "verified")
 
 
 async def test_a_private_mesh_answers_no_stranger_and_tells_a_public_dht_nothing() -> None:
