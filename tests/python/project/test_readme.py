@@ -19,6 +19,7 @@ ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
 PAGES = [ROOT / "README.md", ROOT / "benchmarks/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PYTHON_BLOCKS = [block for page in PAGES for block in re.findall(r"```python\n(.*?)```", page.read_text(), re.S)]
+TWO_PROCESSES = [block for block in PYTHON_BLOCKS if block.startswith(("# workers.py", "# client.py"))]
 GUIDE, MIGRATION = (ROOT / "docs" / name for name in ("guide.md", "migration.md"))
 COMMANDS = re.findall(r"^python -m peercore .*", README + GUIDE.read_text(), re.M)
 SERVES = re.compile(r"peercore (run|node --|onion --)")
@@ -30,12 +31,29 @@ def test_the_pages_have_python_examples() -> None:
     assert len(PYTHON_BLOCKS) >= 8
 
 
-@pytest.mark.parametrize("block", PYTHON_BLOCKS, ids=lambda block: block.split("\n")[0])
+@pytest.mark.parametrize(
+    "block", [each for each in PYTHON_BLOCKS if each not in TWO_PROCESSES], ids=lambda block: block.split("\n")[0]
+)
 def test_a_python_example_runs_without_a_warning(block: str, tmp_path: Path) -> None:
     command = [sys.executable, "-W", "error", "-c", block]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
     assert result.returncode == 0, result.stderr
     assert result.stderr == ""
+
+
+def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as free:
+        free.bind(("127.0.0.1", 0))
+        port = str(free.getsockname()[1])
+    workers, client = ([sys.executable, "-W", "error", "-c", block.replace("8468", port)] for block in TWO_PROCESSES)
+    with subprocess.Popen(workers, stdout=subprocess.PIPE, text=True) as running:
+        try:
+            assert running.stdout is not None
+            assert running.stdout.readline() == "ready\n"
+            result = subprocess.run(client, capture_output=True, text=True, timeout=60, check=True)
+        finally:
+            running.kill()
+    assert result.stdout == "3.0\n"
 
 
 def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
