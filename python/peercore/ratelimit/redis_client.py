@@ -168,8 +168,8 @@ class RedisClient:
                     threading.Thread(target=_probe, args=arguments, name="peercore-redis-probe", daemon=True).start()
                     self._probing = True
         if is_news:
-            log = logger.error if refused else logger.warning
-            log("Rate limiter store %s is unavailable, on_store_error applies: %s", self.shown_url, reason)
+            log, state = (logger.error, "refused the login") if refused else (logger.warning, "is unavailable")
+            log("Rate limiter store %s %s, on_store_error applies: %s", self.shown_url, state, reason)
 
     async def probe(self, attempt: int) -> bool:
         """Try every limiter that has an outage, each time through another node. Return whether any outage is left."""

@@ -167,6 +167,7 @@ class Pipeline:
 
     def __init__(self, connections: Connections, address: Address, loop: asyncio.AbstractEventLoop) -> None:
         self._connections, self._address, self._loop = connections, address, loop
+        self._added: list[tuple[bytes, OnResponse]] = []  # not flushed, so the server owes no response yet
         self._waiting: deque[OnResponse] = deque()
         self._unsent = bytearray()
         self._received = b""
@@ -178,11 +179,14 @@ class Pipeline:
 
     def add(self, command: bytes, on_response: OnResponse) -> None:
         """Queue a command for the next `flush`."""
-        self._unsent += command
-        self._waiting.append(on_response)
+        self._added.append((command, on_response))
 
     def flush(self) -> None:
         """Send what is queued, in one write."""
+        for command, on_response in self._added:
+            self._unsent += command
+            self._waiting.append(on_response)
+        self._added.clear()
         if not self._unsent or self._attempt is not None:
             return
         if self._connection is not None:
@@ -279,13 +283,14 @@ class Pipeline:
 
     def _on_timer(self) -> None:
         self._timer = None
+        now = time.monotonic()  # before the read: a pause of this process after it is no silence of the server
         if self._connection is not None:
             self._read()
         if not self._waiting:
             return
-        left = self._heard_at + self._connections.timeout - time.monotonic()
+        left = self._heard_at + self._connections.timeout - now
         if left > 0:
-            self._set_timer(left)
+            self._set_timer(min(left, self._connections.timeout))
         else:
             self._fail(TimeoutError(f"no response within {self._connections.timeout:g} s"))
 

@@ -15,7 +15,7 @@ from waiting import until
 
 from benchmarks import servers
 from peercore.metrics import Monitor
-from peercore.ratelimit.redis_pipeline import Connections, pack, parse
+from peercore.ratelimit.redis_pipeline import Connections, Pipeline, pack, parse
 from peercore.services.rate_limiter import RateLimitConfig
 
 
@@ -82,6 +82,28 @@ async def test_a_busy_loop_is_not_taken_for_an_outage(server, caplog):
     command(server, "BLPOP", "nothing", 0.6)  # blocks the loop
     assert await check
     assert complaints(caplog) == []
+
+
+@pytest.mark.parametrize("pause", ["after a response", "before a flush"])
+async def test_a_pause_of_this_process_is_not_taken_for_silence(server, pause):
+    connections = Connections(server.url, 0.5)
+    pipeline, responses = Pipeline(connections, connections.first, asyncio.get_running_loop()), []
+
+    def on_first(response):
+        pipeline.add(pack(b"PING"), responses.append)
+        if pause == "after a response":
+            pipeline.flush()
+        command(server, "BLPOP", "nothing", 0.6)  # blocks the loop
+        responses.append(response)
+
+    connections.idle[connections.first] = [connections.connect(connections.first)]
+    pipeline.add(pack(b"PING"), on_first)
+    pipeline.flush()
+    command(server, "BLPOP", "nothing", 0.1)
+    pipeline._on_timer()
+    pipeline.flush()
+    await until(lambda: len(responses) == 2)
+    assert responses == [b"PONG"] * 2
 
 
 async def test_an_acquire_that_is_cancelled_on_its_way_gives_its_tokens_back(server):
