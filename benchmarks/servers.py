@@ -167,11 +167,17 @@ def postgres(*options: str, password: str = "") -> Iterator[Server]:
         create = [program("initdb", *folders), "--pgdata=data", "--username=postgres", "--pwfile=password", "--no-sync"]
         create += ["--encoding=UTF8", "--locale=C", f"--auth={'scram-sha-256' if password else 'trust'}"]
         subprocess.run(create, cwd=folder, env=without_preload(), user=user, check=True, stdout=subprocess.DEVNULL)
-        command = [program("postgres", *folders), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", "", *options]
+        command = [program("postgres", *folders), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", ""]
+        command += ["--dynamic_shared_memory_type=mmap", *options]  # in its folder: a kill leaves none in /dev/shm
         probe = [program("pg_isready", *folders), "--quiet", "--host=127.0.0.1", f"--port={port}", "--user=postgres"]
 
         def is_ready() -> bool:
-            return subprocess.run(probe, env=without_preload(), check=False).returncode == 0
+            if subprocess.run(probe, env=without_preload(), check=False).returncode != 0:
+                return False
+            # Marked for removal, its System V segment ends with its processes, however they end.
+            _, segment = (folder / "data/postmaster.pid").read_text().splitlines()[6].split()
+            subprocess.run([program("ipcrm"), "--shmem-id", segment], env=without_preload(), check=True)
+            return True
 
         url = f"postgresql://postgres{password and ':'}{password}@127.0.0.1:{port}/postgres"
         with Server(command, folder, port, url, user=user, is_ready=is_ready) as server:
