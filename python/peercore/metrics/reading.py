@@ -39,6 +39,7 @@ def rate_limiter(limiter: Any) -> Figures:
         "evicted": inner.evicted,
         "buckets": inner._bucket_count(),
         "memory_bytes": inner.memory_bytes,
+        "shared_memory": inner._store_label.startswith(" store=shm:"),
         "waiting": inner._waiting,
         "max_waiters": inner.max_waiters,
         "store_error": inner._remote and inner._remote.error,

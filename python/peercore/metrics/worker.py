@@ -18,7 +18,7 @@ from peercore.metrics.components import kinds_of
 from peercore.metrics.health import HEALTHY
 from peercore.metrics.monitor import Watched
 
-_CONSTRUCTORS = ("__init__", "construct_and_report")
+_CONSTRUCTORS = ("__init__", "construct_and_report", "decorator")  # the last is that of `rate_limit`
 
 
 class _Reporter:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import httpx
 import pytest
+from limiter_stores import shared_memory
 from prometheus_client.parser import text_string_to_metric_families
 from stack_process import python
 
@@ -119,6 +120,27 @@ def test_a_forked_worker_does_not_count_again_what_its_parent_did_and_a_frozen_o
     port = free_port()
     done = python("-m", "peercore", "run", f"--metrics=localhost:{port}", "-c", code, port)
     assert done.stdout.split() == ["[2]", "True"], done.stderr
+
+
+def test_buckets_in_shared_memory_count_once_and_a_decorator_is_named_after_its_line():
+    code = """if True:
+        import os, signal, sys, urllib.request
+        from services.rate_limiter import rate_limit
+        limited = rate_limit(store=sys.argv[2])(lambda: None)
+        limited.rate_limiter.allow_now("key")
+        reader, writer = os.pipe()
+        if (child := os.fork()) == 0:
+            os.write(writer, b".")
+            signal.pause()
+        os.read(reader, 1)
+        try:
+            print(urllib.request.urlopen(f"http://127.0.0.1:{sys.argv[1]}/metrics").read().decode())
+        finally:
+            os.kill(child, signal.SIGKILL)
+    """
+    with shared_memory() as store:
+        done = python("-m", "peercore", "run", f"--metrics={(port := free_port())}", "-c", code, port, store)
+    assert 'peercore_rate_limiter_buckets{limiter="__main__:4"} 1.0' in done.stdout, done.stderr
 
 
 def test_a_port_that_is_taken_or_none_is_refused_before_the_program_runs():
