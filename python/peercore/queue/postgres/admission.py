@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -16,6 +17,7 @@ from peercore.queue.postgres.session import Session
 
 _EXACT_LIMIT = 100_000
 """Up to this limit on rows, writers take turns and count. Beyond it they may exceed it by their concurrent batches."""
+_RECOUNT_S = 10.0  # or one recipient that is full would make every batch count all rows
 _MAX_EXPIRED = 1000  # deleted at once to make room
 _FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload", "priority", "max_retries")
 _ID, _RECIPIENT, _PAYLOAD = 0, 2, 4
@@ -94,12 +96,14 @@ async def _insert_far_from_limits(db: Session, messages: list[Message], at: int 
         return stored
     first, last = await db.connection.fetchrow(_ID_SPAN)
     room = min(in_all, for_one) - (last - first + 1)
-    if room < _EXACT_LIMIT:
+    if room < _EXACT_LIMIT and time.monotonic() >= db.recount_at:
         total, largest = await db.connection.fetchrow(
             """SELECT coalesce(sum(count), 0)::bigint, coalesce(max(count), 0)
             FROM (SELECT count(*) FROM peercore_messages WHERE status = 'pending' GROUP BY recipient_id) each"""
         )
         room = min(in_all - total, for_one - largest)
+        if room < _EXACT_LIMIT:
+            db.recount_at = time.monotonic() + _RECOUNT_S
     db.last_free_id = last + room
     return await _insert(db, messages, at, db.last_free_id - len(messages)) or set()
 

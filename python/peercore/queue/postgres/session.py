@@ -68,6 +68,7 @@ class Session:
         self.counted: Counter[str] = Counter()  # by the current operation
         self.unreadable: dict[int, str] = {}  # message ids by row id
         self.last_free_id = 0  # no limit is reached before this row id is
+        self.recount_at = 0.0  # no sooner are all pending rows counted again
         self.clock_offset = time.time() - time.monotonic()
         self._last_contact: datetime | None = None
         self._outage_since: datetime | None = None
@@ -101,7 +102,8 @@ class Session:
         except asyncpg.InvalidAuthorizationSpecificationError as error:
             failure: Exception = LoginRefused(f"{self.url} refused the login: {error}; check user and password")
         except (ValueError, IndexError, OverflowError) as error:  # its text may quote the password
-            wrong = error if isinstance(error, OSError) else "check the URL's host, port and parameters"
+            is_safe = isinstance(error, (OSError, asyncpg.ClientConfigurationError))  # about certificates and options
+            wrong = error if is_safe else "check the URL's host, port and parameters"
             failure = Unavailable(f"cannot connect to {self.url}: {wrong}")
         except Exception as error:
             reason = str(error) or f"no response within {_CONNECT_TIMEOUT_S:g} s"
