@@ -223,7 +223,8 @@ py::tuple enqueue(Engine& engine, LoopIo& io, const MaybeTime& at, std::int64_t 
   return engine.write(io, std::move(store), stored_id, blocks);
 }
 
-py::tuple import_records(Engine& engine, LoopIo& io, std::vector<std::string> columns, const py::list& rows) {
+py::tuple import_records(Engine& engine, LoopIo& io, std::vector<std::string> columns, const py::list& rows,
+                         Queue::History history) {
   std::vector<queue::Record> records;
   for (const py::handle row : rows) {
     queue::Record& record = records.emplace_back();
@@ -231,9 +232,8 @@ py::tuple import_records(Engine& engine, LoopIo& io, std::vector<std::string> co
       record.push_back(raw_value_of(value));
     }
   }
-  return engine.write(io, [columns = std::move(columns), records = std::move(records)](Queue& queue) {
-    return queue.import(columns, records);
-  });
+  return engine.write(io, [columns = std::move(columns), records = std::move(records), history = std::move(history)](
+                              Queue& queue) { return queue.import(columns, records, history); });
 }
 
 py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& rules) {
@@ -378,6 +378,15 @@ void define_reads(Class& type) {
           return queue.store().records(filter, after, limit);
         },
         columns);
+  });
+  type.def("attempt_records",
+           [](Engine& engine, LoopIo& io, const py::tuple& columns, std::int64_t after, std::size_t limit) {
+             return engine.read(
+                 io, [=](Queue& queue) { return queue.store().attempt_records(after, limit); }, columns);
+           });
+  type.def("peer_records", [](Engine& engine, LoopIo& io, const py::tuple& columns) {
+    return engine.read(
+        io, [](Queue& queue) { return queue.store().peer_records(); }, columns);
   });
   type.def("count", [](Engine& engine, LoopIo& io, const py::dict& filter) {
     return engine.read(io, [filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter); });

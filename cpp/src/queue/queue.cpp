@@ -430,7 +430,8 @@ Result<std::int64_t> Queue::purge(const Filter& filter, std::size_t limit) {
 }
 
 Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<std::string>& columns,
-                                                            const std::vector<Record>& records) {
+                                                            const std::vector<Record>& records,
+                                                            const History& history) {
   usage_.forget();
   expired_until_.clear();
   const auto id = position_of(columns, "message_id");
@@ -445,11 +446,18 @@ Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<st
     if (!inserted) {
       return inserted.error();
     }
+    const std::string& message_id = record[id.value_or(0)].bytes;
     if (inserted.value()) {
+      if (const auto attempts = history.find(message_id); attempts != history.end()) {
+        for (const auto& [at, error] : attempts->second) {
+          if (const auto added = store_.add_attempt(message_id, at, error); !added) {
+            return added.error();
+          }
+        }
+      }
       ++counts.first;
       continue;
     }
-    const std::string& message_id = record[id.value_or(0)].bytes;
     const auto there = store_.find(message_id);
     if (!there) {
       return there.error();

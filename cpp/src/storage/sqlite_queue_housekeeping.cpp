@@ -29,6 +29,15 @@ std::string where(const Filter& filter) {
   return sql;
 }
 
+auto append_to(std::vector<queue::Record>& records) {
+  return [&records](Statement& row) {
+    queue::Record& record = records.emplace_back();
+    for (int column = 0; column < row.columns(); ++column) {
+      record.push_back(row.raw(column));
+    }
+  };
+}
+
 // Calls `run(message_id)` once, or for each id that the filter names.
 template <class Run>
 Result<void> for_each_id(const Filter& filter, Run&& run) {
@@ -118,14 +127,8 @@ Result<std::vector<queue::Record>> SqliteQueueStore::records(const Filter& filte
   sql += where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
   std::vector<queue::Record> found;
   const auto ran = for_each_id(filter, [&](const std::string& message_id) {
-    return done(statement(sql).for_each(
-        [&](Statement& row) {
-          queue::Record& record = found.emplace_back();
-          for (int column = 0; column < row.columns(); ++column) {
-            record.push_back(row.raw(column));
-          }
-        },
-        filter.status, filter.recipient, filter.created_before, message_id, after_row, sql_limit(limit)));
+    return done(statement(sql).for_each(append_to(found), filter.status, filter.recipient, filter.created_before,
+                                        message_id, after_row, sql_limit(limit)));
   });
   if (!filter.message_ids.empty()) {  // each was looked for by itself
     std::sort(found.begin(), found.end(), [](const queue::Record& left, const queue::Record& right) {
@@ -133,6 +136,21 @@ Result<std::vector<queue::Record>> SqliteQueueStore::records(const Filter& filte
     });
     found.resize(std::min(found.size(), limit));
   }
+  return ran ? Result<std::vector<queue::Record>>(std::move(found)) : ran.error();
+}
+
+Result<std::vector<queue::Record>> SqliteQueueStore::attempt_records(std::int64_t after_row, std::size_t limit) {
+  std::vector<queue::Record> found;
+  const auto ran = statement(
+                       "SELECT rowid, message_id, attempted_at, error_message FROM delivery_attempts "
+                       "WHERE rowid > ? AND NOT coalesce(success, 0) ORDER BY rowid LIMIT ?")
+                       .for_each(append_to(found), after_row, sql_limit(limit));
+  return ran ? Result<std::vector<queue::Record>>(std::move(found)) : ran.error();
+}
+
+Result<std::vector<queue::Record>> SqliteQueueStore::peer_records() {
+  std::vector<queue::Record> found;
+  const auto ran = statement("SELECT peer_id, status FROM peers").for_each(append_to(found));
   return ran ? Result<std::vector<queue::Record>>(std::move(found)) : ran.error();
 }
 

@@ -114,11 +114,19 @@ def export(
     """Write messages as lines of JSON, for import.
 
     Every column as the file stores it, to standard output. Messages put in while it runs may be left out.
+    A line also has the message's failed "attempts" and "recipient_offline": true, where they apply.
     A damaged row gets "verbatim": true, so that import copies it instead of refusing it.
     """
     file, wanted = located(where), Filter(status, recipient, moment_before(older_than), limit)
     with reported("queue export", *_EXPECTED):
-        asyncio.run(_each(file, wanted, lambda record: _print_json(queue_lines.exported(record))))
+        asyncio.run(_export(file, wanted))
+
+
+async def _export(file: Location, wanted: Filter) -> None:
+    async with opened(file, read_only=True) as source:
+        with_history = await source._history()
+        async for record in stream(source, wanted):
+            _print_json(with_history(queue_lines.exported(record)))
 
 
 def _print_json(record: dict[str, Any]) -> None:

@@ -25,7 +25,7 @@ _CONTENT = ("sender_id", "recipient_id", "message_type", "payload")  # what make
 def exported(record: Record) -> Record:
     """Return a record as `export` writes it: marked if it is a damaged or foreign row, which `import` would refuse.
 
-    The row id goes last. That tells the record from one of release 0.5, which marked nothing, and 0.5 still reads it.
+    The row id goes after the other columns. That tells the record from one of release 0.5, which marked nothing.
     """
     record = dict(record)
     record["id"] = record.pop("id")
@@ -84,10 +84,10 @@ async def _stage(
 
 
 async def _copy(staged: PersistentOfflineQueue, target: PersistentOfflineQueue) -> int:
-    added = 0
+    added, with_history = 0, await staged._history()
     try:
         async for page in pages(staged, max_rows=_BATCH_ROWS):
-            added += (await target._insert(page))[0]
+            added += (await target._insert([*map(with_history, page)]))[0]
     except BaseException:  # a full disk, a lock, Ctrl-C
         complain("queue import", f"stopped after at least {added} messages; run it again to add the rest")
         raise

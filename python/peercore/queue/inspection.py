@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import suppress
 from datetime import datetime, timezone
 from typing import Any
 
@@ -10,9 +12,11 @@ from peercore import _core
 from peercore.queue.codec import US_PER_HOUR, text
 from peercore.queue.handle import QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
-from peercore.queue.records import IMPORTED, Record, normalized
+from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, Record, attempt, normalized
 
 _REPLAY_US = 72 * US_PER_HOUR
+_ATTEMPT_COLUMNS = ("id", "message_id", "attempted_at", "error_message")
+_ATTEMPTS_PAGE = 20_000
 
 
 class QueueInspection(QueueHandle):
@@ -131,14 +135,49 @@ class QueueInspection(QueueHandle):
         return counts
 
     async def _insert(self, rows: list[Record]) -> tuple[int, int]:
-        """Store normalized records in one transaction."""
+        """Store normalized records with their attempts in one transaction."""
         if not rows:
             return 0, 0
+        if offline := {row["recipient_id"] for row in rows if row.get(OFFLINE)}:
+            # First, so that no worker sends to them. A mark that this queue has is taken to be the later one.
+            unknown = offline - (await self._peers()).keys()
+            await asyncio.gather(*(self._write("set_peer", peer, False, self._now()) for peer in unknown))
+        attempts = {
+            row["message_id"]: [(each["attempted_at"], each["error_message"]) for each in row[ATTEMPTS]]
+            for row in rows
+            if ATTEMPTS in row
+        }
         values = [[row[name] for name in IMPORTED] for row in rows]
-        added, there = await self._write("import_records", list(IMPORTED), values)
+        added, there = await self._write("import_records", list(IMPORTED), values, attempts)
         if added:
             self._notify(None, False)
         return added, there
+
+    async def _peers(self) -> dict[str, str]:
+        """Return the status of every peer that has one."""
+        return {peer["id"]: peer["status"] for peer in await self._read("peer_records", ("id", "status"))}
+
+    async def _history(self) -> Callable[[Record], Record]:
+        """Return a function that adds to a record its failed attempts and its recipient's offline mark.
+
+        All are read at once, since a file has no index on the attempts of a message.
+        """
+        peers, after_id = await self._peers(), 0
+        attempts: dict[str, list[Record]] = {}
+        while page := await self._read("attempt_records", _ATTEMPT_COLUMNS, after_id, _ATTEMPTS_PAGE):
+            after_id = page[-1]["id"]
+            for row in page:
+                with suppress(TypeError, ValueError, OverflowError):  # another program's row
+                    attempts.setdefault(row["message_id"], []).append(attempt(row))
+
+        def with_history(record: Record) -> Record:
+            history = {
+                ATTEMPTS: attempts.get(record["message_id"]),
+                OFFLINE: peers.get(record["recipient_id"]) == "offline",
+            }
+            return record | {name: value for name, value in history.items() if value}
+
+        return with_history
 
     async def compact(self) -> None:
         """Give the space of deleted rows back to the file system (VACUUM).

@@ -16,13 +16,15 @@ Record = dict[str, Any]
 
 VERBATIM = "verbatim"
 """Key of a record that is stored as it is, though no reader could use it: a copy of a damaged or foreign row."""
+ATTEMPTS, OFFLINE = "attempts", "recipient_offline"
+"""Keys of an exported record whose message has failed attempts, or whose recipient is marked offline."""
 STATUSES = {"pending": "pending", "delivered": "delivered", "failed": "failed", "dead": "failed"}
 """The words for each status. The metrics call failed messages dead."""
 
 _PAGE_ROWS = 500  # few enough to hold the file's read lock only briefly
 _PAGE_BYTES = 2**22
 _REQUIRED = ("message_id", "sender_id", "recipient_id", "message_type", "payload")
-_KNOWN = {*_core.RECORD_COLUMNS, VERBATIM}
+_KNOWN = {*_core.RECORD_COLUMNS, VERBATIM, ATTEMPTS, OFFLINE}
 _DEFAULTS = {"priority": 5, "status": "pending", "retry_count": 0, "max_retries": 5}
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _STORED_TIME = re.compile(r"\d{4}-\d\d-\d\d (?!24)\d\d:\d\d:\d\d(?:(?:\.\d{6})?\+00:00)?", re.ASCII)
@@ -76,7 +78,32 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
                     raise ValueError(fault) from None
                 damage.append(f"in message {result['message_id']!r}, {fault}")
             result[name] = value
+    for name, read in ((ATTEMPTS, _attempts), (OFFLINE, _flag)):
+        try:
+            if record.get(name) is not None:
+                result[name] = read(record[name])
+        except (TypeError, ValueError, OverflowError) as error:
+            raise ValueError(f"{name} is {reprlib.repr(record[name])}: {error}") from None
     return result
+
+
+def attempt(record: Any) -> Record:
+    """Return a normalized failed attempt. Raises TypeError, ValueError and OverflowError."""
+    if not isinstance(record, Mapping) or not (at := _time(record.get("attempted_at", ""))):
+        raise ValueError("expected objects with attempted_at and error_message")
+    return {"attempted_at": at, "error_message": _text(record.get("error_message") or "")}
+
+
+def _attempts(value: Any) -> list[Record]:
+    if not isinstance(value, list):
+        raise TypeError("expected an array")
+    return [attempt(each) for each in value]
+
+
+def _flag(value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise TypeError("expected true or false")
+    return value
 
 
 def _is_tolerated(name: str, value: Any) -> bool:

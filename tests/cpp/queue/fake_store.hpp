@@ -313,6 +313,12 @@ class FakeStore final : public QueueStore, public FakeTable {
     return found;
   }
 
+  // No rule of the queue reads these two.
+  Result<std::vector<Record>> attempt_records(std::int64_t /*after_row*/, std::size_t /*limit*/) override {
+    return std::vector<Record>();
+  }
+  Result<std::vector<Record>> peer_records() override { return std::vector<Record>(); }
+
   Result<bool> insert_record(std::span<const std::string> columns, const Record& record) override {
     const auto value = [&](std::string_view name) {
       const auto found = std::find(columns.begin(), columns.end(), name);

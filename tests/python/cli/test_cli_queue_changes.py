@@ -305,6 +305,13 @@ def test_import_takes_whatever_export_writes(capsys, tmp_path, odd, of_0_5):
     assert rows(tmp_path / "copy.db", "*") == rows(path, "*")
 
 
+@pytest.mark.parametrize("odd", [{"attempts": 3}, {"attempts": [{}]}, {"recipient_offline": "no"}], ids=str)
+def test_import_refuses_a_history_that_it_cannot_read(capsys, tmp_path, odd):
+    (tmp_path / "lines").write_text(json.dumps(TYPED | odd))
+    assert call("import", tmp_path / "queue.db", tmp_path / "lines") == 1
+    assert f"line 1: {next(iter(odd))} is" in capsys.readouterr().err
+
+
 def test_import_refuses_an_export_that_was_edited_wrongly(capsys, file, tmp_path):
     source = tmp_path / "lines.jsonl"
     source.write_text(exported(capsys, file).replace('"pending"', '"pendign"'))

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import json
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -19,6 +20,8 @@ from queue_files import TIMEOUT_S, pending, put
 from queue_servers import new_schema, records_of, sql
 from waiting import until
 
+from benchmarks import servers
+from peercore.bench.certificates import Authority
 from peercore.queue.delivery import DeliveryWorker
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue, QueueFull, SchemaVersionError
 
@@ -136,6 +139,7 @@ async def test_a_large_limit_holds_too(open_queue):
         await asyncio.gather(*(put(queue) for _ in range(1000)))
     results = await asyncio.gather(*(put(queue) for _ in range(1000)), return_exceptions=True)
     assert [type(each) for each in results] == [str] * 500 + [QueueFull] * 500
+    await put(queue, "another")
 
 
 async def test_the_clock_of_a_host_does_not_count(queue, open_queue, monkeypatch):
@@ -207,6 +211,43 @@ async def test_a_queue_that_nobody_closes_is_collected(queue_url):
     await put(PersistentOfflineQueue(queue_url))
     gc.collect()
     await until(lambda: set(threading.enumerate()) <= before)
+
+
+async def test_a_move_there_and_back_keeps_attempts_and_offline_marks(open_queue, queue_url, tmp_path, capsys):
+    def move(source, target):
+        capsys.readouterr()
+        assert queue_command.call("export", source) == 0
+        (lines := tmp_path / "lines").write_text(capsys.readouterr().out)
+        assert queue_command.call("import", target, lines) == queue_command.call("import", target, lines) == 0
+
+    first, server, last = open_queue(tmp_path / "first.db"), open_queue(), open_queue(tmp_path / "last.db")
+    for name in ("away\0", "back"):
+        await first.enqueue("alice", name, "note", 1, message_id=name)
+        await first.mark_failed(name, "busy\0")
+        await first.mark_failed(name, "")
+        await first.mark_peer_offline(name)
+    await server.mark_peer_online("back")
+    await asyncio.to_thread(move, first.db_path, queue_url)
+    await asyncio.to_thread(move, queue_url, last.db_path)
+    for queue in (server, last):
+        assert await queue.attempts("away\0") == await first.attempts("away\0") != []
+    assert await last._peers() == {"away\0": "offline"}
+
+
+@pytest.mark.slow
+async def test_tls_is_verified_as_the_url_asks(open_queue, authority):
+    certificate, user = authority.issue("postgres"), "postgres" if os.geteuid() == 0 else None
+    with servers.temporary_folder(user) as folder:
+        for name, file in (("crt", certificate.certificate_file), ("key", certificate.key_file)):
+            shutil.copy(file, folder / name)
+            (folder / name).chmod(0o600)
+            os.chown(folder / name, folder.stat().st_uid, -1)
+        with servers.postgres("--ssl=on", f"--ssl_cert_file={folder}/crt", f"--ssl_key_file={folder}/key") as server:
+            url = f"{server.url}?sslmode=verify-full"
+            await put(open_queue(f"{url}&sslrootcert={authority.ca_file}"))
+            for doubting in (url, f"{url}&sslrootcert={Authority(folder).ca_file}"):
+                with pytest.raises(sqlite3.OperationalError, match="certificate"):
+                    await put(open_queue(doubting))
 
 
 def test_the_commands_move_a_queue_whole_and_work_on_it(postgres_server, tmp_path, capsys):

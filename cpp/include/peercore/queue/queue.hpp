@@ -109,10 +109,13 @@ class Queue {
   /// Deletes attempts and leases that the two have left behind, if any, going through `limit` attempts; call again
   /// while it returns true.
   [[nodiscard]] Result<bool> sweep_orphans(std::size_t limit);
+  /// Failed attempts as (time, error), by message id.
+  using History = std::map<std::string, std::vector<std::pair<std::string, std::string>>>;
   /// Adds rows as they were exported. Numbers of those added and of those that were there already; a row that is there
   /// with other content is Errc::message_id_conflict, and then the driver rolls everything back.
   [[nodiscard]] Result<std::pair<std::int64_t, std::int64_t>> import(const std::vector<std::string>& columns,
-                                                                     const std::vector<Record>& records);
+                                                                     const std::vector<Record>& records,
+                                                                     const History& history = {});
 
   // -- delivery
   [[nodiscard]] Result<Claim> claim(const ClaimRequest& request, Instant now);

@@ -116,6 +116,10 @@ class QueueStore {
 
   // -- raw rows
   virtual Result<std::vector<Record>> records(const Filter& filter, std::int64_t after_row, std::size_t limit) = 0;
+  /// The failed attempts of all messages by row, as (row, message id, time, error).
+  virtual Result<std::vector<Record>> attempt_records(std::int64_t after_row, std::size_t limit) = 0;
+  /// All peers, as (peer id, status).
+  virtual Result<std::vector<Record>> peer_records() = 0;
   /// False, and no change, when the message id is there already. `columns` name the values.
   virtual Result<bool> insert_record(std::span<const std::string> columns, const Record& record) = 0;
   virtual Result<std::vector<std::pair<std::string, std::int64_t>>> count(const Filter& filter) = 0;

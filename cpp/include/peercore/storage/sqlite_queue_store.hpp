@@ -69,6 +69,8 @@ class SqliteQueueStore final : public queue::QueueStore {
 
   Result<std::vector<queue::Record>> records(const queue::Filter& filter, std::int64_t after_row,
                                              std::size_t limit) override;
+  Result<std::vector<queue::Record>> attempt_records(std::int64_t after_row, std::size_t limit) override;
+  Result<std::vector<queue::Record>> peer_records() override;
   Result<bool> insert_record(std::span<const std::string> columns, const queue::Record& record) override;
   Result<std::vector<std::pair<std::string, std::int64_t>>> count(const queue::Filter& filter) override;
   Result<std::int64_t> erase(const queue::Filter& filter, std::size_t limit) override;

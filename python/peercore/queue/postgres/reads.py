@@ -127,6 +127,24 @@ async def records(db: Session, _columns: object, filter_: Filter, after_id: int,
     return [*map(rows.to_record, found)]
 
 
+async def attempt_records(db: Session, _columns: object, after_id: int, limit: int) -> list[Record]:
+    sql = """SELECT a.id, message_id, originals, attempted_at, a.error_message FROM peercore_attempts a
+        JOIN peercore_messages m ON m.id = a.message WHERE a.id > $1 ORDER BY a.id LIMIT $2"""
+    return [
+        {**row, "message_id": rows.text_of(row, "message_id"), "error_message": row["error_message"].decode()}
+        for row in await db.connection.fetch(sql, after_id, limit)
+    ]
+
+
+async def peer_records(db: Session, _columns: object) -> list[Record]:
+    sql = f"""SELECT peer_id, status, (SELECT originals FROM peercore_messages
+        WHERE length(peer_id) > {rows.MAX_KEY} AND recipient_id = peer_id LIMIT 1) FROM peercore_peers"""
+    return [
+        {"id": rows.originals_in(originals).get("recipient_id", peer), "status": status}
+        for peer, status, originals in await db.connection.fetch(sql)
+    ]
+
+
 async def count(db: Session, filter_: Filter) -> dict[str, int]:
     condition, values = where(filter_)
     sql = f"SELECT status, count(*) FROM peercore_messages WHERE {condition} GROUP BY status ORDER BY status"

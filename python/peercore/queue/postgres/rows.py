@@ -67,7 +67,8 @@ def _priority_tie(value: Any) -> bytes:
     return b"" if value is None else _text(value)[:MAX_KEY].encode()
 
 
-def _time(value: Any) -> datetime | None:
+def time_of(value: Any) -> datetime | None:
+    """Return the time of a stored value; None if it is none."""
     try:
         return datetime.fromisoformat(IMPORTED["created_at"](value)).replace(tzinfo=timezone.utc)
     except (TypeError, ValueError, OverflowError):
@@ -77,7 +78,7 @@ def _time(value: Any) -> datetime | None:
 COLUMNS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     **dict.fromkeys(("message_id", "recipient_id", "status"), ("text", key)),
     **dict.fromkeys(("sender_id", "message_type", "payload"), ("text", _text)),
-    **dict.fromkeys(_TIMES, ("timestamptz", _time)),
+    **dict.fromkeys(_TIMES, ("timestamptz", time_of)),
     "priority": ("float8", _priority),
     "max_retries": ("float8", lambda value: float(value) if isinstance(value, (int, float)) else 5.0),
     "retry_count": ("bigint", lambda value: int(value) if isinstance(value, int) else 0),

@@ -15,9 +15,8 @@ ALONE = "/alone"
 MAX_DELAY_S = 300.0
 
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
-_FAILED = f"""
-WITH noted AS (INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3))
-UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"""
+_ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
+_FAILED = f"WITH noted AS ({_ADD_ATTEMPT}) UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"
 _RETRY = _FAILED.format("retry_count = retry_count + 1, next_retry_at = $4")
 _GIVE_UP = _FAILED.format("status = 'failed', failed_at = $2, error_message = $3")
 
@@ -132,14 +131,23 @@ async def replay(db: Session, filter_: reads.Filter, expires_us: int, at: int | 
         return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
 
 
-async def import_records(db: Session, names: list[str], values: list[list[Any]]) -> tuple[int, int]:
+async def import_records(
+    db: Session, names: list[str], values: list[list[Any]], attempts: dict[str, list[tuple[str, str]]]
+) -> tuple[int, int]:
     new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
     arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))
     sql = f"INSERT INTO peercore_messages ({', '.join(types)}) SELECT * FROM unnest({arrays}) ON CONFLICT DO NOTHING"
     async with db.connection.transaction():
-        added = changed(await db.connection.execute(sql, *([row[name] for row in new] for name in types)))
-        if added < len(new):
+        added = await db.connection.fetch(
+            f"{sql} RETURNING id, message_id", *([row[name] for row in new] for name in types)
+        )
+        by_key = {rows.key(message_id): each for message_id, each in attempts.items()}
+        await db.connection.executemany(
+            _ADD_ATTEMPT,
+            [(row_id, rows.time_of(at), error.encode()) for row_id, key in added for at, error in by_key.get(key, ())],
+        )
+        if len(added) < len(new):
             sql = "SELECT * FROM peercore_messages WHERE message_id = ANY($1)"
             known = {row["message_id"]: row for row in await db.connection.fetch(sql, [r["message_id"] for r in new])}
             for row in new:
@@ -149,7 +157,7 @@ async def import_records(db: Session, names: list[str], values: list[list[Any]])
                         taken = rows.text_of(row, "message_id")
                         raise MessageIdConflict(f"message id {taken} is taken by another message")
         await db.announce(None)
-    return added, len(new) - added
+    return len(added), len(new) - len(added)
 
 
 async def compact(db: Session) -> None:
