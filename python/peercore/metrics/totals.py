@@ -86,7 +86,7 @@ def _counters(kind: str, figures: Figures) -> Figures:
 def _combined(kind: str, left: Figures, right: Figures, operation: Callable[[Any, Any], Any]) -> Figures:
     """Apply `operation` to the figures that add up over workers. Of the others, such as limits, the larger stays."""
     summed = _sources(each for each in COMPONENTS[kind].metrics if each.summed)
-    if left.get("shared_memory") is True:  # every worker sees the same table
+    if str(left.get("store")).startswith("shm:"):  # every worker sees the same table
         summed -= {"buckets", "memory_bytes"}
 
     def combine(left: Figures, right: Figures) -> Figures:

@@ -90,7 +90,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         "_owner",
         "_path_limits",
         "_remote",
-        "_store_label",
+        "_store_name",
+        "_store_url",
         "_v1_2",
         "_wait_lock",
         "_waiting",
@@ -144,7 +145,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         check_choice("on_store_error", on_error, ("local", "allow", "deny"))
         timeout = check_seconds("store_timeout", seconds("store_timeout", timeout))
         self._remote: RedisStore | None = None
-        self._store_label = ""
+        self._store_url, self._store_name = "memory://", ""
         if url is None:
             return
         if name is None or isinstance(name, Kind):
@@ -157,7 +158,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             self._remote = RedisStore(url, name, on_error, timeout)
             self._use_remote()
             url = self._remote.shown_url
-        self._store_label = f" store={url} name={name!r}"
+        self._store_url, self._store_name = url, name
 
     # -- configuration
 
@@ -332,9 +333,10 @@ class TokenBucketRateLimiter(_core.RateLimiter):
 
     def __repr__(self) -> str:
         bound = "unbounded" if self.max_buckets is None else f"max_buckets={self.max_buckets}"
+        store = self._store_name and f" store={self._store_url} name={self._store_name!r}"
         return (
             f"<{type(self).__name__} buckets={len(self._buckets)} {bound} allowed={self._allowed} denied={self._denied}"
-            f"{' started' if self._cleanup_task is not None else ''}{self._store_label}"
+            f"{' started' if self._cleanup_task is not None else ''}{store}"
             f" default={self.default_config!r}>"
         )
 
