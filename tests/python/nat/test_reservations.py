@@ -165,6 +165,18 @@ def test_a_reservation_replaces_the_last_and_its_calls_are_fetched_once(relay: R
                     assert again.read() == b""
 
 
+async def test_rubbish_from_clients_leaves_a_reservation_alone(relay: Relay) -> None:
+    source = random.Random(1)
+    async with reserved(relay.addresses[0]):
+        for _ in range(300):
+            verb = source.choice(["lease", "fetch", "where", "other", ""])
+            argument = source.choice([BOB.peer_id, source.randbytes(source.randrange(40)).hex()])
+            with client(relay, verb, argument) as stream, contextlib.suppress(OSError):
+                stream.write(source.randbytes(source.choice([0, 1, 127, 128, 5000])))
+        assert await echoes(relay.addresses[0])
+        assert relay.get_stats()["opened"] == 1
+
+
 def test_the_kept_proof_is_the_documented_one() -> None:
     kept = json.loads((Path(__file__).parents[2] / "data/relay/proof.json").read_text())
     made = proof(BOB, kept["challenge"], kept["relay"])
