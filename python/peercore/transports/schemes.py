@@ -27,6 +27,9 @@ BUILT_IN = {
     "pipe": "peercore.transports.pipe:PipeTransport",
     "ws": "peercore.transports.websocket:WebSocketTransport",
     "wss": "peercore.transports.websocket:WebSocketTransport",
+    "redis": "peercore.transports.brokers.redis:RedisTransport",
+    "nats": "peercore.transports.brokers.nats:NatsTransport",
+    "amqp": "peercore.transports.brokers.amqp:AmqpTransport",
 }
 ENTRY_POINTS = "peercore.transports"
 

@@ -16,6 +16,7 @@ from node_pairs import identity
 from stream_proxy import Ledger, proxy_to
 from waiting import until
 
+from benchmarks import servers
 from peercore import Node, Relay
 from peercore.node.errors import WrongPeerError
 from peercore.transports import Host, Stream
@@ -66,6 +67,24 @@ async def wss(folder: Path) -> AsyncIterator[str]:
 @medium
 async def relay(folder: Path) -> AsyncIterator[str]:
     yield "tcp://127.0.0.1:0"
+
+
+@medium
+async def redis(folder: Path) -> AsyncIterator[str]:
+    with servers.redis() as server:
+        yield f"{server.url}/right"
+
+
+@medium
+async def nats(folder: Path) -> AsyncIterator[str]:
+    with servers.nats() as server:
+        yield f"{server.url}/right"
+
+
+@medium
+async def amqp(folder: Path) -> AsyncIterator[str]:
+    with servers.rabbitmq() as server:
+        yield f"{server.url}/right"
 
 
 @dataclass
@@ -120,7 +139,9 @@ async def way(
         yield Way(scheme, left, right, address, cut)
 
 
-pytestmark = pytest.mark.parametrize("scheme", MEDIA)
+pytestmark = pytest.mark.parametrize(
+    "scheme", [pytest.param(each, marks=[pytest.mark.slow] if each == "amqp" else []) for each in MEDIA]
+)
 
 
 async def test_messages_of_any_size_go_both_ways_and_the_scheme_is_reported(way: Way) -> None:

@@ -1,0 +1,77 @@
+"""``amqp://``, by aio-pika."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from types import SimpleNamespace
+from typing import Any
+
+from peercore.base.extras import needs_extra
+from peercore.transports.brokers.address import Broker, Login
+from peercore.transports.brokers.client import Client
+from peercore.transports.brokers.transport import BrokerTransport
+
+with needs_extra("amqp", "amqp://"):
+    import aio_pika
+    from aio_pika.connection import make_url
+    from aio_pika.exceptions import AuthenticationError, ProbableAuthenticationError
+
+_EXCHANGE = "amq.direct"
+_SIZE_LIMIT = re.compile(r"larger than (?:configured )?max size (\d+)")
+
+
+class _AmqpClient(Client):
+    """One exclusive queue, with a binding for each subject."""
+
+    _connection: aio_pika.Connection | None = None
+
+    async def connect(self, broker: Broker, login: Login) -> None:
+        # The socket is our own, since the library has no way to abort one.
+        reader, writer = await asyncio.open_connection(broker.host, broker.port)
+        self.transports.append(writer.transport)
+
+        async def create(*_: object, **__: object) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+            return reader, writer
+
+        user, password = login.user or "guest", login.password or "guest"
+        url = make_url(host=broker.host, port=broker.port, login=user, password=password)
+        self._connection = aio_pika.Connection(url.with_path("/" + broker.virtual_host))
+        self._connection.kwargs["transport_factory"] = SimpleNamespace(create=create)
+        await self._connection.connect()
+        channel = await self._connection.channel(publisher_confirms=False)
+        channel.close_callbacks.add(self._on_closed)
+        self._queue = await channel.declare_queue(exclusive=True)
+        self._channel = await channel.get_underlay_channel()
+        await self._channel.basic_consume(self._queue.name, self._on_delivery, no_ack=True)
+
+    async def subscribe(self, subject: str) -> None:
+        await self._queue.bind(_EXCHANGE, subject)
+
+    async def publish(self, subject: str, message: bytes) -> None:
+        try:
+            await self._channel.basic_publish(message, exchange=_EXCHANGE, routing_key=subject, wait=False)
+        except Exception as error:
+            self._on_closed(None, error)
+            raise
+
+    async def disconnect(self) -> None:
+        if self._connection is not None:
+            await self._connection.close()
+
+    def is_about_login(self, error: BaseException) -> bool:
+        return isinstance(error, AuthenticationError | ProbableAuthenticationError)
+
+    async def _on_delivery(self, message: Any) -> None:
+        self.on_message(message.body)
+
+    def _on_closed(self, _: object, error: BaseException | None) -> None:
+        if limit := _SIZE_LIMIT.search(str(error)):  # RabbitMQ tells it only so
+            self.max_message_bytes = int(limit[1])
+        self.fail(error or ConnectionError("the server closed the channel"))
+
+
+class AmqpTransport(BrokerTransport):
+    """Routing keys of AMQP 0-9-1, as RabbitMQ speaks it."""
+
+    client = _AmqpClient

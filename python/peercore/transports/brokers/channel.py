@@ -1,0 +1,205 @@
+"""One end of an ordered byte stream over messages that may be lost or repeated: go-back-N with a receive window."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from peercore.base.backoff import backoff_delay
+from peercore.transports.brokers.frames import ACK, CLOSE, DATA, OVERHEAD, POLL, RESEND, Frame, encode, inbox_subject
+
+if TYPE_CHECKING:
+    from peercore.transports.brokers.multiplexer import Multiplexer
+    from peercore.transports.stream import Stream
+
+FIRST_WINDOW = 16 << 10
+"""It grows with what is received, so that idle streams hold little of the budget."""
+MAX_WINDOW = 512 << 10
+WINDOW_BUDGET = 4 << 20
+"""Shared by a connection's streams. Redis drops a subscriber that is 8 MiB behind for a minute, or 32 MiB at all."""
+_MAX_DATA_BYTES = 64 << 10
+_MIN_DATA_BYTES = 128
+_FRAMES_IN_FLIGHT = 16
+_POLL_DELAYS_S = 0.1, 1.0
+_MAX_POLLS_WHILE_CLOSING = 5
+
+
+class Channel:
+    """The transport of a `Stream`. Offsets count bytes, so that what is sent again can be cut into smaller frames.
+
+    Only the receiver asks for a repetition. A sender that hears nothing just polls, so nothing piles up in a broker
+    that is frozen.
+    """
+
+    def __init__(self, owner: Multiplexer, stream: Stream, first: Frame) -> None:
+        self.stream = stream
+        self._owner = owner
+        self._peer, self._id, self._subject = first.sender, first.stream, inbox_subject(first.sender)
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_closing = self._has_ended = False
+
+        self._buffer = bytearray()  # from `_acked` on
+        self._acked = self._sent = self._max_sent = self._polled = 0
+        self._limit = first.window
+        self._is_writing = True
+        self._losses = 0  # of the frame at `_acked`
+        self._size = self._max_size = min(_MAX_DATA_BYTES, owner.max_message_bytes - OVERHEAD)
+        self._proven_size = 0  # of the largest frame that has arrived
+        self._trial_size = self._trial_end = 0  # of the largest one in flight
+        self._grow_at = 0  # the offset from which a larger size is tried
+        self._frames_before_growing = 2
+
+        self._received = 0
+        self._granted = FIRST_WINDOW
+        self._reported_gap = -1
+        self._is_reading = True
+
+    # -- called by the stream
+
+    def write(self, data: bytes) -> None:
+        self._buffer += data
+        self._send_data()
+        if self._is_writing and len(self._buffer) > MAX_WINDOW:
+            self._is_writing = False
+            self.stream.pause_writing()
+
+    def pause_reading(self) -> None:
+        self._is_reading = False
+
+    def resume_reading(self) -> None:
+        self._is_reading = True
+        self.send(ACK)
+
+    def close(self) -> None:
+        self._is_closing = True
+        self._send_data()
+
+    def abort(self, error: Exception | None = None) -> None:
+        """End at once, and tell the peer."""
+        if not self._has_ended:
+            self.send(CLOSE)
+            self._end(error)
+
+    # -- called by the multiplexer
+
+    def on_frame(self, frame: Frame) -> None:
+        """Take a frame of this stream."""
+        kind, _, _, offset, received, window, data = frame
+        if received > self._max_sent or offset + len(data) > self._granted:
+            self._owner.counts["broker_foreign_messages"] += 1
+        elif kind == CLOSE:
+            self._end(None)
+        elif received < self._acked or (data and offset + len(data) <= self._received):
+            self._owner.counts["broker_stale_messages"] += 1
+        else:
+            self._limit = max(self._limit, received + window)
+            if received > self._acked:
+                self._on_acknowledged(received)
+            if kind == RESEND:
+                self._go_back()
+            elif kind != ACK:
+                self._on_data(offset, data, kind == POLL)
+            if self._buffer or self._is_closing:
+                self._send_data()
+
+    def send(self, kind: int, data: bytes | bytearray = b"") -> None:
+        """Publish a frame. Each one acknowledges what has arrived, and moves the window on."""
+        owner, received = self._owner, self._received
+        if self._is_reading:
+            share = min(MAX_WINDOW, WINDOW_BUDGET // len(owner.channels), FIRST_WINDOW + received)
+            self._granted = max(self._granted, received + share)
+        message = encode(kind, owner.inbox, self._id, self._sent, received, self._granted - received, data)
+        owner.publish(self._subject, message)
+
+    # -- receiving
+
+    def _on_data(self, offset: int, data: bytes, wants_response: bool) -> None:
+        if offset > self._received:
+            # Once for all that was in flight behind the gap; and for each bare poll, in case that report was lost.
+            if self._reported_gap != self._received or not data:
+                self._reported_gap = self._received
+                self.send(RESEND)
+            return
+        if data := data[self._received - offset :]:
+            self._received += len(data)
+            self.stream.data_received(data)
+        if wants_response and not self._has_ended:
+            self.send(ACK)
+
+    # -- sending
+
+    def _on_acknowledged(self, received: int) -> None:
+        del self._buffer[: received - self._acked]
+        self._acked, self._sent, self._losses = received, max(self._sent, received), 0
+        if received >= self._trial_end:
+            self._proven_size = max(self._proven_size, self._trial_size)
+        if self._size < self._max_size and received >= self._grow_at:  # the losses may have been chance
+            self._resize(min(2 * self._size, self._max_size))
+        if not self._is_writing and len(self._buffer) <= MAX_WINDOW:
+            self._is_writing = True
+            self.stream.resume_writing()
+
+    def _go_back(self) -> None:
+        self._owner.counts["broker_resends"] += 1
+        self._losses += 1
+        lost_size = min(self._size, self._sent - self._acked)
+        if self._losses > 1 and lost_size > max(self._proven_size, _MIN_DATA_BYTES):  # a size limit that nobody told
+            if self._proven_size:
+                self._frames_before_growing *= 4
+            self._resize(max(lost_size // 2, self._proven_size, _MIN_DATA_BYTES))
+        if self._losses % 3 == 0:  # breaks step with a broker that drops every Nth message
+            self.send(ACK)
+        self._sent = self._polled = self._acked
+        self._trial_size = 0
+        self._stop_timer()
+
+    def _resize(self, size: int) -> None:
+        self._size, self._grow_at = size, self._acked + size * self._frames_before_growing
+
+    def _send_data(self) -> None:
+        if self._has_ended:
+            return
+        acked, written = self._acked, self._acked + len(self._buffer)
+        window = min(self._limit - acked, self._size * (1 if self._losses > 1 else _FRAMES_IN_FLIGHT))
+        end = min(written, acked + window)
+        while self._sent < end:
+            stop = min(end, self._sent + self._size)
+            if stop - self._sent > self._trial_size:
+                self._trial_size, self._trial_end = stop - self._sent, stop
+            kind = DATA
+            if stop - max(self._polled, acked) >= window // 4:
+                kind, self._polled = POLL, stop
+            self.send(kind, self._buffer[self._sent - acked : stop - acked])
+            self._sent, self._max_sent = stop, max(self._max_sent, stop)
+        if self._is_closing and self._sent == written:
+            self.abort()
+        elif self._timer is None:
+            self._start_timer(0)
+
+    def _start_timer(self, polls: int) -> None:
+        delay = backoff_delay(polls, *_POLL_DELAYS_S)
+        self._timer = self._loop.call_later(delay, self._on_timer, self._acked, polls)
+
+    def _on_timer(self, acked_before: int, polls: int) -> None:
+        self._timer = None
+        if not self._buffer:
+            return
+        if self._acked > acked_before:
+            self._start_timer(0)
+        elif self._is_closing and polls >= _MAX_POLLS_WHILE_CLOSING:
+            self.abort()
+        else:
+            self._start_timer(polls + 1)
+            self.send(POLL)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _end(self, error: Exception | None) -> None:
+        self._has_ended = True
+        self._stop_timer()
+        del self._owner.channels[self._peer, self._id]
+        self.stream.connection_lost(error)

@@ -1,0 +1,186 @@
+"""A node's connection to one broker, for all its links there: kept up while the node listens, else while it is used."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from contextlib import suppress
+
+from peercore.base.backoff import backoff_delay
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
+from peercore.transports.brokers.address import Broker, Login
+from peercore.transports.brokers.client import Client
+from peercore.transports.brokers.frames import inbox_subject
+from peercore.transports.brokers.multiplexer import Multiplexer
+from peercore.transports.host import Host
+from peercore.transports.stream import Stream
+
+logger = get_logger("peercore.transports")
+
+HEARTBEAT_INTERVAL_S = 10.0
+"""Also how long a connection is kept that nothing uses."""
+_RECONNECT_DELAYS_S = 0.05, 1.0
+_CLOSE_TIMEOUT_S = 1.0
+_MAX_QUEUED = 20_000
+"""Messages that wait for the client. Streams send again what is dropped."""
+
+
+class Connection:
+    """Connects when it is first used. Its streams end when the broker fails, so that links take another way."""
+
+    def __init__(self, host: Host, broker: Broker, login: Login, kind: type[Client], counts: Counter[str]) -> None:
+        self._host, self._broker, self._login, self._kind = host, broker, login, kind
+        self._streams = Multiplexer(host.peer_id, self._publish, counts)
+        self._names: list[str] = []
+        self._queue: deque[tuple[str, bytes]] = deque(maxlen=_MAX_QUEUED)
+        self._has_queued = asyncio.Event()
+        self._client: Client | None = None  # while it works
+        self._attempt: asyncio.Future[Client | OSError] = asyncio.get_running_loop().create_future()
+        self._task: asyncio.Task[None] | None = None
+        self._is_wanted = self._is_subscribing = False
+        self._throttle = LogThrottle(5, 60.0)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it holds nothing and does nothing."""
+        return self._task is not None and self._task.done()
+
+    async def listen(self, subject: str) -> None:
+        """Accept streams at a subject, also after the broker's restarts. Raises OSError."""
+        client = await self._connected()
+        self._streams.accept = lambda stream, source: self._host.accept(stream, self._broker.scheme, source)
+        if subject not in self._names:
+            self._names.append(subject)
+            try:
+                return await self._subscribe(client, subject)
+            except Exception as error:
+                failure = self._explain(client, error)
+            raise failure
+
+    async def dial(self, subject: str, peer_id: str) -> Stream:
+        """Return a stream to the listener at a subject. Raises OSError."""
+        await self._connected()
+        return await self._streams.dial(subject, peer_id)
+
+    async def close(self) -> None:
+        """Let the streams' last frames leave, and disconnect."""
+        if self._task is None:
+            return
+        try:
+            for channel in list(self._streams.channels.values()):
+                channel.abort()
+            if self._client is not None:
+                with suppress(OSError, asyncio.TimeoutError):
+                    await wait_for(self._streams.echo(inbox_subject(self._streams.inbox)), _CLOSE_TIMEOUT_S)
+        finally:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _connected(self) -> Client:
+        if self._client is not None:
+            return self._client
+        self._is_wanted = True
+        if self._task is None or self._task.done():
+            self._task = asyncio.ensure_future(self._run())
+        if isinstance(result := await asyncio.shield(self._attempt), OSError):
+            raise result
+        return result
+
+    async def _run(self) -> None:
+        failures = 0
+        while True:
+            client = self._kind(self._streams.on_message, self._on_refusal)
+            try:
+                client.spawn(self._watch(client))
+                failure = self._explain(client, await asyncio.shield(client.failure))
+                if self._client is None:
+                    failures += 1
+                    self._finish_attempt(failure)
+                elif self._names or self._streams.channels:
+                    failures = 0
+                    self._streams.counts["broker_disconnects"] += 1
+                    self._warn(failure)
+                if self._names and isinstance(failure, PermissionError):
+                    self._warn(failure)
+                self._client = None
+                self._queue.clear()
+                self._streams.abort(failure)  # the peers are told through the next client
+            finally:
+                await self._release(client)
+            if not (self._names or self._is_wanted):
+                return
+            await asyncio.sleep(backoff_delay(failures, *_RECONNECT_DELAYS_S, jitter=0.2))
+
+    async def _write(self, client: Client) -> None:
+        while True:
+            while self._queue:
+                await client.publish(*self._queue.popleft())
+            self._has_queued.clear()
+            await self._has_queued.wait()
+
+    async def _watch(self, client: Client) -> None:
+        """Connect, and then notice a broker that is silent or has forgotten our subscription."""
+        streams, inbox, timeout = self._streams, inbox_subject(self._streams.inbox), self._host.connection_timeout
+        await wait_for(client.connect(self._broker, self._login), timeout)
+        streams.max_message_bytes = client.max_message_bytes or streams.max_message_bytes
+        client.spawn(self._write(client))
+        for subject in (inbox, *self._names):
+            await wait_for(self._subscribe(client, subject), timeout)
+        self._client = client
+        self._finish_attempt(client)
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+            if not (self._names or streams.channels or streams.waiters):
+                return client.fail(ConnectionError("it was idle"))
+            await wait_for(streams.echo(inbox), HEARTBEAT_INTERVAL_S)
+
+    async def _subscribe(self, client: Client, subject: str) -> None:
+        self._is_subscribing = True
+        try:
+            await client.subscribe(subject)
+            await self._streams.echo(subject)
+        finally:
+            self._is_subscribing = False
+
+    async def _release(self, client: Client) -> None:
+        self._streams.max_message_bytes = client.max_message_bytes or self._streams.max_message_bytes
+        releasing = asyncio.ensure_future(client.close())
+        try:
+            await asyncio.shield(releasing)
+        except asyncio.CancelledError:  # the node stops, and must leave nothing behind
+            await releasing
+            raise
+
+    def _finish_attempt(self, result: Client | OSError) -> None:
+        self._attempt.set_result(result)
+        self._attempt, self._is_wanted = asyncio.get_running_loop().create_future(), False
+
+    def _publish(self, subject: str, message: bytes) -> None:
+        self._queue.append((subject, message))
+        self._has_queued.set()
+
+    def _on_refusal(self, error: Exception) -> None:
+        refusal = PermissionError(f"{self._broker} refused: {self._text_of(error)}")
+        if self._is_subscribing:
+            self._streams.fail_waiters(refusal)
+        else:  # it may concern any of the dials, or none
+            self._warn(refusal)
+
+    def _explain(self, client: Client, error: BaseException) -> OSError:
+        """Return an error of ours, which has neither the password nor a chain to the library's."""
+        if isinstance(error, PermissionError):
+            return PermissionError(self._text_of(error))
+        if client.is_about_login(error):
+            reason = f"authentication failed, check the user and password in the address ({self._text_of(error)})"
+            return PermissionError(f"{self._broker}: {reason}")
+        return ConnectionError(f"the broker {self._broker} is unavailable: {self._text_of(error)}")
+
+    def _text_of(self, error: BaseException) -> str:
+        text = str(error) or ("no response" if isinstance(error, asyncio.TimeoutError) else type(error).__name__)
+        return text.replace(self._login.password, "***") if self._login.password else text
+
+    def _warn(self, error: OSError) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning("%s", str(error))

@@ -1,0 +1,72 @@
+"""``nats://``, by nats-py."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peercore.base.extras import needs_extra
+from peercore.transports.brokers.address import Broker, Login
+from peercore.transports.brokers.client import Client
+from peercore.transports.brokers.transport import BrokerTransport
+
+with needs_extra("nats", "nats://"):
+    from nats.aio.client import Client as Library
+    from nats.errors import NoServersError
+
+
+class _NatsClient(Client):
+    async def connect(self, broker: Broker, login: Login) -> None:
+        self._library = library = Library()
+        # Its own method decodes headers and the reply subject, and a stranger's malformed ones would end its reader.
+        library._process_msg = self._process_message  # type: ignore[method-assign]
+        secrets: dict[str, Any] = {"token": login.password or None}
+        if login.user:
+            secrets = {"user": login.user, "password": login.password}
+        try:
+            await library.connect(
+                str(broker),
+                error_cb=self._on_error,
+                closed_cb=self._on_closed,
+                allow_reconnect=False,  # which also keeps the login from the other servers that this one names
+                max_reconnect_attempts=1,
+                reconnect_time_wait=0,
+                connect_timeout=3600,  # the caller has the timeout
+                **secrets,
+            )
+        except NoServersError:
+            raise ConnectionError(library.last_error) from None
+        finally:
+            if writer := getattr(library._transport, "_io_writer", None):
+                self.transports.append(writer.transport)
+        self.max_message_bytes = library.max_payload
+
+    async def subscribe(self, subject: str) -> None:
+        await self._library.subscribe(subject)
+
+    async def publish(self, subject: str, message: bytes) -> None:
+        await self._library.publish(subject, message)
+
+    async def disconnect(self) -> None:
+        self._library._pending_data_size = 0  # or it fails to write them, and leaves the rest undone
+        await self._library.close()
+
+    def is_about_login(self, error: BaseException) -> bool:
+        return "authorization" in str(error).lower()  # at the handshake it has no class of its own
+
+    async def _process_message(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
+        self.on_message(data)
+
+    async def _on_error(self, error: Exception) -> None:
+        if "permissions violation" in str(error):
+            self.on_refusal(error)
+        elif not self._library.is_connecting:
+            self.fail(error)
+
+    async def _on_closed(self) -> None:
+        self.fail(self._library.last_error or ConnectionError("the server closed the connection"))
+
+
+class NatsTransport(BrokerTransport):
+    """Subjects of core NATS."""
+
+    client = _NatsClient

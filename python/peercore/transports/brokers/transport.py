@@ -1,0 +1,70 @@
+"""What the transports of all brokers share: logins, and one connection for each broker."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections import Counter
+from typing import ClassVar
+
+from peercore.transports.brokers.address import Broker, Login, parse
+from peercore.transports.brokers.client import Client
+from peercore.transports.brokers.connection import Connection
+from peercore.transports.host import Host, Transport
+from peercore.transports.stream import Stream
+
+_COUNTERS = ("broker_foreign_messages", "broker_stale_messages", "broker_resends", "broker_disconnects")
+
+_logins: weakref.WeakKeyDictionary[Host, dict[Broker, Login]] = weakref.WeakKeyDictionary()
+"""By node, since a node that is started again has new transports but keeps its peers."""
+
+
+class BrokerTransport(Transport):
+    """An address without a login, as peers publish it, gets the one that this node was given for the same broker."""
+
+    client: ClassVar[type[Client]]
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
+        self._logins = _logins.setdefault(host, {})
+        self._connections: dict[tuple[Broker, Login], Connection] = {}
+        self._counts = Counter(dict.fromkeys(_COUNTERS, 0))
+
+    def check(self, address: str) -> None:
+        broker, login, _ = parse(address)
+        if login != Login():
+            self._logins.setdefault(broker, login)
+
+    def may_dial_learned(self, address: str) -> bool:
+        return True
+
+    async def listen(self, address: str) -> str:
+        broker, login, subject = parse(address)
+        await self._connection(broker, login).listen(subject)
+        self._prefer(broker, login)
+        return address
+
+    async def dial(self, address: str, peer_id: str) -> Stream:
+        broker, login, subject = parse(address)
+        stream = await self._connection(broker, login).dial(subject, peer_id)
+        self._prefer(broker, login)
+        return stream
+
+    def stats(self) -> dict[str, int]:
+        return dict(self._counts)
+
+    async def close(self) -> None:
+        await asyncio.gather(*(connection.close() for connection in self._connections.values()))
+
+    def _prefer(self, broker: Broker, login: Login) -> None:
+        """A login that has worked replaces one that was only given."""
+        if login != Login():
+            self._logins[broker] = login
+
+    def _connection(self, broker: Broker, login: Login) -> Connection:
+        if login == Login():
+            login = self._logins.get(broker, login)
+        if (broker, login) not in self._connections:
+            self._connections = {key: each for key, each in self._connections.items() if not each.is_idle}
+            self._connections[broker, login] = Connection(self.host, broker, login, self.client, self._counts)
+        return self._connections[broker, login]
