@@ -158,6 +158,30 @@ def nats(*options: str) -> Iterator[Server]:
 
 
 @contextmanager
+def rabbitmq(*settings: str) -> Iterator[Server]:
+    """Run RabbitMQ, which takes seconds. `settings` are lines of its ``rabbitmq.conf``."""
+    port, mapper_port = free_port(), free_port()
+    # Without a port mapper of ours it would start one as a daemon, which nobody ends.
+    mapper = [program("epmd"), "-address", "127.0.0.1", "-port", str(mapper_port)]
+    command = [program("rabbitmq-server", Path("/usr/lib/rabbitmq/bin"))]  # the one in /usr/sbin changes the user
+    with temporary_folder() as folder, Server(mapper, folder, mapper_port, ""):
+        (folder / "rabbitmq.conf").write_text("\n".join([f"listeners.tcp.1 = 127.0.0.1:{port}", *settings, ""]))
+        files = {"CONFIG_FILE": "rabbitmq.conf", "CONF_ENV_FILE": "none", "ENABLED_PLUGINS_FILE": "plugins"}
+        files |= {"ADVANCED_CONFIG_FILE": "advanced.config", "MNESIA_BASE": "data", "LOG_BASE": "log"}
+        environment = {f"RABBITMQ_{name}": str(folder / file) for name, file in files.items()} | {
+            "HOME": str(folder),
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "ERL_EPMD_PORT": str(mapper_port),
+            "ERL_FLAGS": "+S 1 +sbwt none -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_DIST_PORT": str(free_port()),
+            "RABBITMQ_NODENAME": "rabbit@localhost",
+            "RABBITMQ_SCHEDULER_BIND_TYPE": "u",
+        }
+        with Server(command, folder, port, f"amqp://127.0.0.1:{port}", environment=environment) as server:
+            yield server
+
+
+@contextmanager
 def postgres(*options: str, password: str = "") -> Iterator[Server]:
     """Run PostgreSQL with an empty database. `options` are its own, such as ``--synchronous_commit=off``."""
     folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
