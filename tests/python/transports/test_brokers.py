@@ -60,15 +60,12 @@ def broker(scheme: str, running: tuple[dict[str, servers.Server], contextlib.Exi
 @pytest.fixture(autouse=True)
 async def _no_task_or_password_is_left(caplog: pytest.LogCaptureFixture) -> AsyncIterator[None]:
     caplog.set_level(logging.DEBUG)
-    caplog.set_level(logging.INFO, "aiormq")  # a line for each frame
     yield
     assert asyncio.all_tasks() == {asyncio.current_task()}
     gc.collect(1)
     records = caplog.get_records("call")
     assert "s3cr" not in "".join(map(logging.Formatter().format, records))
-    assert [
-        record.getMessage() for record in records if record.name == "asyncio" and record.levelno > logging.INFO
-    ] == []
+    assert [record for record in records if record.name == "asyncio" and record.levelno > logging.INFO] == []
 
 
 def at(url: str, name: str = "right", login: str = LOGIN) -> str:
@@ -128,9 +125,11 @@ async def test_start_names_a_missing_extra(scheme: str, library: str, monkeypatc
 
 
 async def test_start_names_a_missing_permission() -> None:
-    with servers.redis("--user", "default", "on", "nopass", "+@all", "resetchannels") as server:
-        with pytest.raises(PermissionError, match=r"refused: .*permissions"):
-            await Node(identity(1), f"{server.url}/right").start()
+    with (
+        servers.redis("--user", "default", "on", "nopass", "+@all", "resetchannels") as server,
+        pytest.raises(PermissionError, match=r"refused: .*permissions"),
+    ):
+        await Node(identity(1), f"{server.url}/right").start()
 
 
 @every_broker
