@@ -195,6 +195,20 @@ def test_a_stream_ends_whose_other_end_is_gone() -> None:
     simulate(scenario)
 
 
+@pytest.mark.parametrize("successor", ["right", "another"])
+def test_a_stream_ends_whose_listener_was_killed_and_started_anew(successor: str) -> None:
+    async def scenario(broker: Broker) -> None:
+        near, _ = await broker.connect()
+        broker.subscribers[frames.inbox_subject(broker.right.inbox)].clear()
+        broker.subscribers["name"] = [anew := broker.join(successor)]
+        anew.accept = broker.right.accept
+        near.channel.write(b"anybody?")
+        await asyncio.sleep(2)
+        assert near.has_ended == (successor == "right")
+
+    simulate(scenario)
+
+
 def test_a_replay_of_everything_everywhere_ends_no_stream() -> None:
     async def scenario(broker: Broker) -> None:
         old, ends = await broker.connect(), await broker.connect()
@@ -220,7 +234,7 @@ def test_well_formed_nonsense_raises_nothing_and_spares_other_streams() -> None:
                 numbers = [chance.choice([0, 1, 100, FIRST_WINDOW, 2**32 - 1]) for _ in range(3)]
                 data = DATA[: chance.choice([0, 1, 20_000])]
                 broker.right.on_message(
-                    frames.encode(chance.randrange(8), broker.left.inbox, near.channel._id, *numbers, data)
+                    frames.encode(chance.randrange(9), broker.left.inbox, near.channel._id, *numbers, data)
                 )
             near.channel.abort()
             await asyncio.sleep(0.01)
@@ -234,4 +248,4 @@ def test_the_frames_of_version_1_are_read_and_written() -> None:
         frame = frames.Frame(kind, b"sender..", b"stream..", 1, 2, 3, b"data")
         assert frames.decode(bytes.fromhex(line)) == frame
         assert frames.encode(*frame).hex() == line
-    assert len(lines) == frames.ECHO + 1
+    assert len(lines) == frames.FIND + 1

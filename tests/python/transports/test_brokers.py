@@ -198,6 +198,19 @@ async def test_a_listener_replaces_a_connection_that_went_silent(
         assert await left.request(right.peer_id, "echo", 1, timeout=60) == 1
 
 
+@every_broker
+async def test_a_dialer_is_told_that_its_listener_lost_the_broker(broker: servers.Server) -> None:
+    async with proxy_to(broker.url) as proxy, echoing(2, at(proxy.address)) as right, Node(identity(1), None) as left:
+
+        def cut_while_responding(message: object) -> bytes:
+            proxy.cut()
+            return os.urandom(1000)
+
+        right.on("cut", cut_while_responding)
+        left.add_peer(right.peer_id, at(broker.url))
+        assert len(await left.request(right.peer_id, "cut", timeout=connection.HEARTBEAT_INTERVAL_S - 1)) == 1000
+
+
 @pytest.mark.parametrize("scheme", ["nats"])
 async def test_a_connection_that_nothing_uses_ends(broker: servers.Server, monkeypatch: pytest.MonkeyPatch) -> None:
     async with proxy_to(broker.url) as proxy, Node(identity(1), None) as left:

@@ -21,6 +21,7 @@ _MAX_DATA_BYTES = 64 << 10
 _MIN_DATA_BYTES = 128
 _FRAMES_IN_FLIGHT = 16
 _POLL_DELAYS_S = 0.1, 1.0
+_POLLS_BEFORE_FINDING = 3
 _MAX_POLLS_WHILE_CLOSING = 5
 
 
@@ -33,6 +34,8 @@ class Channel:
 
     def __init__(self, owner: Multiplexer, stream: Stream, first: Frame) -> None:
         self.stream = stream
+        self.find: tuple[str, bytes] | None = None
+        """A dialer's subject and message that ask whether its listener has been started anew."""
         self._owner = owner
         self._peer, self._id, self._subject = first.sender, first.stream, inbox_subject(first.sender)
         self._loop = asyncio.get_running_loop()
@@ -86,10 +89,10 @@ class Channel:
     def on_frame(self, frame: Frame) -> None:
         """Take a frame of this stream."""
         kind, _, _, offset, received, window, data = frame
-        if received > self._max_sent or offset + len(data) > self._granted:
-            self._owner.counts["broker_foreign_messages"] += 1
-        elif kind == CLOSE:
+        if kind == CLOSE:
             self._end(None)
+        elif received > self._max_sent or offset + len(data) > self._granted:
+            self._owner.counts["broker_foreign_messages"] += 1
         elif received < self._acked or (data and offset + len(data) <= self._received):
             self._owner.counts["broker_stale_messages"] += 1
         else:
@@ -192,6 +195,8 @@ class Channel:
         else:
             self._start_timer(polls + 1)
             self.send(POLL)
+            if polls >= _POLLS_BEFORE_FINDING and self.find:
+                self._owner.publish(*self.find)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:

@@ -12,7 +12,7 @@ from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
 from peercore.transports.brokers.address import Broker, Login
 from peercore.transports.brokers.client import Client
-from peercore.transports.brokers.frames import inbox_subject
+from peercore.transports.brokers.frames import POLL, inbox_subject
 from peercore.transports.brokers.multiplexer import Multiplexer
 from peercore.transports.host import Host
 from peercore.transports.stream import Stream
@@ -95,18 +95,8 @@ class Connection:
             try:
                 client.spawn(self._watch(client))
                 failure = self._explain(client, await asyncio.shield(client.failure))
-                if self._client is None:
-                    failures += 1
-                    self._finish_attempt(failure)
-                elif self._names or self._streams.channels:
-                    failures = 0
-                    self._streams.counts["broker_disconnects"] += 1
-                    self._warn(failure)
-                if self._names and isinstance(failure, PermissionError):
-                    self._warn(failure)
-                self._client = None
-                self._queue.clear()
-                self._streams.abort(failure)  # the peers are told through the next client
+                failures = failures + 1 if self._client is None else 0
+                self._on_failure(failure)
             finally:
                 await self._release(client)
             if not (self._names or self._is_wanted):
@@ -114,11 +104,12 @@ class Connection:
             await asyncio.sleep(backoff_delay(failures, *_RECONNECT_DELAYS_S, jitter=0.2))
 
     async def _write(self, client: Client) -> None:
-        while True:
-            while self._queue:
+        while not client.failure.done():  # from then on, what is queued is for the next client
+            if self._queue:
                 await client.publish(*self._queue.popleft())
-            self._has_queued.clear()
-            await self._has_queued.wait()
+            else:
+                self._has_queued.clear()
+                await self._has_queued.wait()
 
     async def _watch(self, client: Client) -> None:
         """Connect, and then notice a broker that is silent or has forgotten our subscription."""
@@ -134,6 +125,8 @@ class Connection:
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
             if not (self._names or streams.channels or streams.waiters):
                 return client.fail(ConnectionError("it was idle"))
+            for channel in streams.channels.values():
+                channel.send(POLL)  # in case the peer's CLOSE was lost
             await wait_for(streams.echo(inbox), HEARTBEAT_INTERVAL_S)
 
     async def _subscribe(self, client: Client, subject: str) -> None:
@@ -152,6 +145,19 @@ class Connection:
         except asyncio.CancelledError:  # the node stops, and must leave nothing behind
             await releasing
             raise
+
+    def _on_failure(self, failure: OSError) -> None:
+        if self._client is None:
+            self._finish_attempt(failure)
+            if self._names and isinstance(failure, PermissionError):  # the password has changed
+                self._warn(failure)
+        else:
+            self._client = None
+            self._queue.clear()
+            if self._names or self._streams.channels:
+                self._streams.counts["broker_disconnects"] += 1
+                self._warn(failure)
+        self._streams.abort(failure)  # the peers are told through the next client
 
     def _finish_attempt(self, result: Client | OSError) -> None:
         self._attempt.set_result(result)

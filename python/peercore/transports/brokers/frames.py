@@ -7,7 +7,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 from zlib import crc32
 
-OPEN, DATA, POLL, ACK, RESEND, CLOSE, ECHO = range(7)
+OPEN, DATA, POLL, ACK, RESEND, CLOSE, ECHO, FIND = range(8)
 
 ID_BYTES = 8
 _MAGIC = b"pc\x01"
@@ -49,7 +49,7 @@ def decode(message: bytes) -> Frame | None:
     if len(message) < OVERHEAD:
         return None
     magic, kind, sender, stream, offset, received, window = _HEADER.unpack_from(message)
-    if magic != _MAGIC or kind > ECHO or crc32(message) != _CRC_RESIDUE:
+    if magic != _MAGIC or kind > FIND or crc32(message) != _CRC_RESIDUE:
         return None
     return Frame(kind, sender, stream, offset, received, window, message[_HEADER.size : -_CHECKSUM_BYTES])
 

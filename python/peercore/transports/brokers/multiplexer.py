@@ -15,6 +15,7 @@ from peercore.transports.brokers.frames import (
     ACK,
     CLOSE,
     ECHO,
+    FIND,
     ID_BYTES,
     OPEN,
     Frame,
@@ -56,10 +57,13 @@ class Multiplexer:
         """Return a stream to a listener; to `peer_id`, if several have the name. Tries until it is cancelled."""
 
         def request(stream_id: bytes, attempt: int) -> bytes:
-            wanted = _tag(stream_id, peer_id) if peer_id and attempt < _OPENS_FOR_ONE_PEER else b""
+            wanted = _tag(stream_id, peer_id) if attempt < _OPENS_FOR_ONE_PEER else b""
             return encode(OPEN, self.inbox, stream_id, window=FIRST_WINDOW, data=wanted)
 
-        return self._open(await self._ask(subject, request)).stream
+        first = await self._ask(subject, request)
+        channel = self._open(first)
+        channel.find = subject, encode(FIND, self.inbox, first.stream, data=first.sender + _tag(first.stream, peer_id))
+        return channel.stream
 
     async def echo(self, subject: str) -> None:
         """Return when a message of our own has come back, which shows that the subscription works."""
@@ -71,6 +75,8 @@ class Multiplexer:
             self.counts["broker_foreign_messages"] += 1
         elif frame.kind == OPEN:
             self._on_open(frame)
+        elif frame.kind == FIND:
+            self._on_find(frame)
         elif frame.kind == ECHO:
             self._resolve(frame)
         elif channel := self.channels.get((frame.sender, frame.stream)):
@@ -119,10 +125,19 @@ class Multiplexer:
             channel.send(ACK)
         elif self.accept is None:
             self.counts["broker_foreign_messages"] += 1
-        elif frame.sender != self.inbox and frame.data in (b"", _tag(frame.stream, self._peer_id)):
+        elif self._is_meant(frame, frame.data):
             channel = self._open(frame)
             channel.send(ACK)
             self.accept(channel.stream, frame.sender.hex())
+
+    def _on_find(self, frame: Frame) -> None:
+        """End a stream in the name of our predecessor, whose inbox nobody reads since it was killed."""
+        inbox, tag = frame.data[:ID_BYTES], frame.data[ID_BYTES:]
+        if self.accept is not None and inbox != self.inbox and self._is_meant(frame, tag):
+            self.publish(inbox_subject(frame.sender), encode(CLOSE, inbox, frame.stream))
+
+    def _is_meant(self, frame: Frame, tag: bytes) -> bool:
+        return frame.sender != self.inbox and tag in (b"", _tag(frame.stream, self._peer_id))
 
     def _open(self, first: Frame) -> Channel:
         channel = self.channels[first.sender, first.stream] = Channel(self, Stream(), first)
@@ -131,5 +146,5 @@ class Multiplexer:
 
 
 def _tag(stream_id: bytes, peer_id: str) -> bytes:
-    """Names a peer only to those who know its id already."""
-    return hashlib.sha256(stream_id + peer_id.encode()).digest()[:ID_BYTES]
+    """Names a peer only to those who know its id already. Empty for any peer."""
+    return hashlib.sha256(stream_id + peer_id.encode()).digest()[:ID_BYTES] if peer_id else b""
