@@ -195,7 +195,7 @@ class Channel:
         else:
             self._start_timer(polls + 1)
             self.send(POLL)
-            if polls >= _POLLS_BEFORE_FINDING and self.find:
+            if polls >= _POLLS_BEFORE_FINDING and polls % 2 and self.find:
                 self._owner.publish(*self.find)
 
     def _stop_timer(self) -> None:
