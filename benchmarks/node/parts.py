@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from benchmarks.curves import curve_rounds, latency, latency_calls
 from benchmarks.google_benchmark import core_rows
+from benchmarks.node.brokers import broker_rows
 from benchmarks.node.idle_links import idle_row
 from benchmarks.node.large import large_rows
 from benchmarks.node.nat import nat_rows
@@ -91,6 +92,7 @@ PARTS: Parts = {
     **shipped.PARTS,
     "over TCP": tcp_rows,
     "over WebSocket": websocket_rows,
+    "through brokers": broker_rows,
     "spinning": spinning_rows,
     "one core": one_core_rows,
     "small batches": burst_rows,
