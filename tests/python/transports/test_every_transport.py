@@ -70,6 +70,12 @@ async def relay(folder: Path) -> AsyncIterator[str]:
 
 
 @medium
+async def reservation(folder: Path) -> AsyncIterator[str]:
+    with Relay(allow=[identity(2).peer_id]) as started:
+        yield started.addresses[0]
+
+
+@medium
 async def redis(folder: Path) -> AsyncIterator[str]:
     with servers.redis() as server:
         yield f"{server.url}/right"
@@ -123,8 +129,10 @@ async def way(
     folder = tmp_path_factory.mktemp("way")
     monkeypatch.setenv("PEERCORE_PIPE_BASE", str(folder))
     async with contextlib.AsyncExitStack() as stack:
-        right = Node(identity(2), await stack.enter_async_context(MEDIA[scheme](folder)))
+        where = await stack.enter_async_context(MEDIA[scheme](folder))
+        right = Node(identity(2), None, relays=where) if scheme == "reservation" else Node(identity(2), where)
         await stack.enter_async_context(right)
+        await until(lambda: right.addresses)
         right.on("echo", lambda message: message.payload)
         address = right.addresses[0]
         if address.startswith(("tcp:", "tls:", "unix:")):
@@ -149,8 +157,9 @@ async def test_messages_of_any_size_go_both_ways_and_the_scheme_is_reported(way:
     for size in (0, 200, 70_000, 3_000_000):
         payload = os.urandom(size)
         assert await left.request(right.peer_id, "echo", payload) == payload
-    assert left.transports == {right.peer_id: way.scheme}
-    assert right.transports == {left.peer_id: "tcp" if way.scheme == "relay" else way.scheme}
+    scheme = "relay" if way.scheme == "reservation" else way.scheme
+    assert left.transports == {right.peer_id: scheme}
+    assert right.transports == {left.peer_id: "tcp" if way.scheme == "relay" else scheme}
     assert dict(left.peers) == {right.peer_id: way.address}
     await left.stop()
     await until(lambda: not right.get_stats()["connections"])
@@ -167,6 +176,6 @@ async def test_nothing_is_lost_doubled_or_reordered_while_the_way_is_cut(way: Wa
 
 async def test_dial_checks_who_responds(way: Way) -> None:
     assert await way.left.dial(way.address, way.right.peer_id) == way.right.peer_id
-    if way.scheme != "relay":  # which goes by the peer id
+    if not way.address.startswith("relay:"):  # which goes by the peer id
         with pytest.raises(WrongPeerError):
             await asyncio.wait_for(way.left.dial(way.address, identity(3).peer_id), 60)
