@@ -345,6 +345,22 @@ COMPONENTS = {
             ),
             Metric("protocol_violations_total", "Links closed for a protocol violation.", "protocol_violations"),
             Metric("peers_slowed_total", "Times a peer was throttled to max_message_rate.", "peers_slowed"),
+            Metric("peer_rate_bytes_per_second", "Estimated rate of the path to a peer.", "peer_rate", "peer"),
+            Metric("peer_round_trip_seconds", "Smoothed round-trip time to a peer.", "peer_rtt", "peer"),
+            Metric(
+                "peer_congestion",
+                "Congestion towards a peer: 0 none, 1 light, 2 moderate, 3 severe.",
+                "peer_congestion",
+                "peer",
+            ),
+            Metric("peer_sent_bytes_total", "Bytes sent to a peer.", "peer_bytes_sent", "peer"),
+            Metric("peer_received_bytes_total", "Bytes received from a peer.", "peer_bytes_received", "peer"),
+            Metric(
+                "peer_compression_ratio",
+                "Bytes for a peer before compression, divided by those sent.",
+                "peer_compression_ratio",
+                "peer",
+            ),
             Metric("carried_circuits", "Circuits relayed for other nodes.", "circuits_carried"),
             Metric("carried_cells_total", "Cells relayed for other nodes.", "cells_carried"),
         ),
@@ -513,6 +529,7 @@ COMPONENTS = {
         reading.relay,
         (
             Metric("passages", "Links currently relayed.", "passages"),
+            Metric("reservations", "Peers that hold a reservation.", "reservations"),
             Metric("accepted_total", "Connections accepted.", "accepted"),
             Metric("opened_total", "Relayed links opened.", "opened"),
             Metric(
