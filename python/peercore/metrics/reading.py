@@ -41,6 +41,7 @@ def rate_limiter(limiter: Any) -> Figures:
         "memory_bytes": inner.memory_bytes,
         "waiting": inner._waiting,
         "max_waiters": inner.max_waiters,
+        "store": inner._store_url,
         "store_error": inner._remote and inner._remote.error,
         "store_unavailable": int(inner._remote is not None and inner._remote.error is not None),
         "store_fallbacks": 0 if inner._remote is None else inner._remote.fallbacks,
