@@ -33,6 +33,7 @@ peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
 peercore._core.WebSocketServerHandshake
 peercore._core.LoopIo
+peercore._core.Dht
 peercore._core.StreamBuffers
 peercore._core.CircuitCarrier
 peercore._core.ReceiveHook
