@@ -1,6 +1,7 @@
 #include "base/bindings.hpp"
 #include "base/registration.hpp"
 #include "crypto/sealing.hpp"
+#include "dht/routing.hpp"
 
 namespace pc = peercore::bindings;
 
@@ -24,6 +25,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_multi_hop(module);
   pc::register_node(module);
   pc::register_dht(module);
+  pc::register_dht_routing(module);
   pc::register_entry_verifier(module);
   pc::refuse_pickling(module);
 }

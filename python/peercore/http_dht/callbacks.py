@@ -1,0 +1,18 @@
+"""Calling the user's callbacks."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable, Iterable
+from typing import Any
+
+
+async def notify(callbacks: Iterable[Callable[[Any], object]], peer: object, logger: logging.Logger) -> None:
+    """Call each one, plain or async. Its exception is logged."""
+    for callback in list(callbacks):
+        try:
+            if inspect.isawaitable(result := callback(peer)):
+                await result
+        except Exception:
+            logger.exception("A callback for discovered peers has failed")

@@ -1,0 +1,156 @@
+"""A node's dealings with others: who enters its table, who leaves it, and the requests that decide that."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable
+from dataclasses import replace
+from typing import Any
+
+from peercore.base.waiting import end_task
+from peercore.http_dht import wire
+from peercore.http_dht.lookup import Found, look_up
+from peercore.http_dht.records import MALFORMED
+from peercore.http_dht.table import RoutingTable
+from peercore.http_dht.types import K, NodeID, NodeInfo, naive, utc_now
+
+_FRESH_S = 60.0
+"""A contact that was seen within this time is not pinged to make room."""
+_MAX_TASKS = 256
+"""Of background work, which others can cause."""
+
+
+class Contacts:
+    """Sends a node's requests, and keeps its table by their outcome.
+
+    on_new: run in the background for each contact that enters the table.
+    """
+
+    def __init__(self, table: RoutingTable, on_new: Callable[[NodeInfo], Coroutine[Any, Any, None]]) -> None:
+        self.table = table
+        self.listening: wire.Address | None = None
+        """None while the node does not serve: it then tells nobody of itself, and does nothing in the background."""
+        self.lost: deque[wire.Address] = deque(maxlen=K)
+        """The last that were evicted. If all were, the fault may have been this host's."""
+        self._on_new = on_new
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._checking: set[str] = set()
+
+    async def look_up(self, target: NodeID | bytes) -> list[Found]:
+        """Return the nodes around an id, or around a key with their copies."""
+        first = self.table.find_closest(target if isinstance(target, NodeID) else NodeID(target), 3 * K)
+        return await look_up(target, first, self.ask, self._adopt)
+
+    async def ask(self, node: NodeInfo, route: str, query: dict[str, str]) -> dict[str, Any] | None:
+        """Return a node's response, or None. One that does not respond is evicted."""
+        if node.node_id == self.table.node_id:
+            return None
+        # Only a ping's response says who sends it.
+        if not self._has(node) and await self.ping((node.host, node.port)) != node.node_id:
+            return None
+        if route != "store":
+            query = query | await self._introduction(node.host, node.port, "sender_id", "sender_host", "sender_port")
+        response = await self._get((node.host, node.port), route, query)
+        if response is not None and self._has(node):
+            self.note(node)
+        return response
+
+    async def ping(self, address: wire.Address) -> NodeID | None:
+        """Return the id of the node at an address, which becomes a contact; or None."""
+        response = await self._get(address, "ping", await self._introduction(*address, "node_id", "host", "port"))
+        try:
+            node = NodeInfo(NodeID.from_hex((response or {})["node_id"]), *address)
+        except MALFORMED:
+            return None
+        self._evict(address, keep=node.node_id)
+        self.note(node)
+        return node.node_id
+
+    def note(self, node: NodeInfo) -> None:
+        """Note a sign of life. It displaces a contact only after that has failed a ping."""
+        if node.distance_to(self.table.node_id) == 0:
+            return
+        known = self.table.get_node(node.node_id)
+        if known and known.endpoint == node.endpoint:
+            self.table.add_node(replace(known, last_seen=utc_now()))
+        elif known:
+            self._check(known, node)
+        elif self.table.add_node(node):
+            if len(self._at((node.host, node.port))) > 1:  # it has restarted with another id
+                self._check(node, None)
+            self._spawn(self._on_new(node))
+        elif bucket := self.table.get_bucket_for_node(node.node_id):
+            oldest = bucket.nodes[-1]
+            if oldest.last_seen is None or (utc_now() - naive(oldest.last_seen)).total_seconds() > _FRESH_S:
+                self._check(oldest, node)
+
+    async def ping_all(self, addresses: Iterable[wire.Address]) -> bool:
+        """Return whether another node has answered."""
+        found = await asyncio.gather(*map(self.ping, set(addresses)))
+        return any(each and each != self.table.node_id for each in found)
+
+    async def refresh(self, everything: bool) -> None:
+        """Look up the own id, and one in each empty bucket. `everything`: in all buckets, and ping every contact."""
+        own = self.table.node_id
+        await self.look_up(own)
+        for bucket in self.table.buckets:
+            if everything:
+                await self.ping_all((node.host, node.port) for node in bucket.nodes)
+            if bucket.min_distance and (everything or not bucket.nodes):
+                bit = 1 << bucket.min_distance
+                await self.look_up(NodeID(own.int ^ bit ^ NodeID().int % bit))
+
+    async def stop(self) -> None:
+        """End the background work."""
+        self.listening = None
+        await asyncio.gather(*map(end_task, list(self._tasks)))
+
+    def _check(self, doubted: NodeInfo, successor: NodeInfo | None) -> None:
+        async def check() -> None:
+            await self.ping((doubted.host, doubted.port))
+            if successor and not self._has(doubted):
+                self.note(successor)
+
+        if doubted.endpoint not in self._checking and (task := self._spawn(check())):
+            self._checking.add(doubted.endpoint)
+            task.add_done_callback(lambda _: self._checking.discard(doubted.endpoint))
+
+    async def _get(self, address: wire.Address, route: str, query: wire.Query) -> dict[str, Any] | None:
+        try:
+            return await wire.get(address, route, query)
+        except wire.Unreachable as error:
+            wire.logger.debug("No response from %s", error)
+            if self._evict(address) and address not in self.lost:
+                self.lost.append(address)
+            return None
+
+    async def _introduction(self, host: str, port: int, *names: str) -> dict[str, str]:
+        if (own := self.listening) is None:
+            return {}
+        values = self.table.node_id.hex, await wire.own_host(own[0], (host, port)), str(own[1])
+        return dict(zip(names, values, strict=True))
+
+    def _has(self, node: NodeInfo) -> bool:
+        known = self.table.get_node(node.node_id)
+        return known is not None and known.endpoint == node.endpoint
+
+    def _at(self, address: wire.Address) -> list[NodeID]:
+        return [node.node_id for node in self.table.get_all_nodes() if (node.host, node.port) == address]
+
+    def _evict(self, address: wire.Address, keep: NodeID | None = None) -> bool:
+        return sum(self.table.remove_node(each) for each in self._at(address) if each != keep) > 0
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
+        if self.listening is None or len(self._tasks) >= _MAX_TASKS:
+            work.close()
+            return None
+        self._adopt(task := asyncio.create_task(work))
+        return task
+
+    def _adopt(self, task: asyncio.Task[Any]) -> None:
+        """Let a request go on, so that its timeout evicts the node."""
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if self.listening is None:
+            task.cancel()

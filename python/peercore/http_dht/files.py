@@ -1,0 +1,52 @@
+"""The JSON files of nodes and registries. Failures are logged, since a node runs without its file."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from peercore.base.atomic_file import atomic_write
+from peercore.http_dht.records import MALFORMED
+
+
+def save(path: Path, content: dict[str, Any], logger: logging.Logger) -> None:
+    """Write the file atomically."""
+    try:
+        text = json.dumps(content, indent=2).encode()
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with atomic_write(path) as file:
+            file.write(text)
+    except (OSError, *MALFORMED) as error:
+        logger.error("Cannot save %s: %s", path, error)
+
+
+def load(path: Path, readers: Mapping[str, Callable[[Any], object]], logger: logging.Logger) -> None:
+    """Give each item of each section, a list or a dict's values, to that section's reader.
+
+    A file that cannot be read whole is renamed, so that the next save does not destroy it.
+    """
+    problem: Exception | None = None
+    try:
+        content = json.loads(path.read_bytes())
+        for section, read in readers.items():
+            items = content[section]
+            for item in items.values() if isinstance(items, dict) else items:
+                try:
+                    read(item)
+                except MALFORMED as error:
+                    problem = error
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    except (OSError, *MALFORMED) as error:
+        problem = error
+    if problem is not None:
+        aside = f"{path}.damaged-{os.urandom(4).hex()}"
+        try:
+            os.rename(path, aside)
+        except OSError:
+            aside = str(path)
+        logger.warning("Cannot read all of %s (%.200r); it is kept as %s", path, problem, aside)

@@ -1,0 +1,135 @@
+"""v1.2's view of the core's routing table."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peercore import _core
+from peercore.base.options import check_int
+from peercore.http_dht.types import KEY_SIZE, K, NodeID, NodeInfo, padded
+
+
+class KBucket:
+    """Up to `k` contacts, the newest first. The bounds are indices of the highest bit of their distance."""
+
+    _origin = NodeID(0)
+    """Where distances are measured from; a table's buckets have its id."""
+
+    def __init__(self, min_distance: int, max_distance: int, k: int = K) -> None:
+        self.min_distance = min_distance
+        self.max_distance = max_distance
+        self.k = k
+        self.nodes: list[NodeInfo] = []
+
+    def add_node(self, node: NodeInfo) -> bool:
+        """Make a contact the newest. Return False if it is new and the bucket is full."""
+        if not self.remove_node(node.node_id) and self.is_full():
+            return False
+        self.nodes.insert(0, node)
+        return True
+
+    def remove_node(self, node_id: NodeID) -> bool:
+        """Return whether the contact was there."""
+        if found := self.get_node(node_id):
+            self.nodes.remove(found)
+        return found is not None
+
+    def get_node(self, node_id: NodeID) -> NodeInfo | None:
+        """Return the contact with this id, or None."""
+        return next((node for node in self.nodes if node.node_id == node_id), None)
+
+    def get_all_nodes(self) -> list[NodeInfo]:
+        """Return a copy of `nodes`."""
+        return list(self.nodes)
+
+    def get_least_recently_seen(self) -> NodeInfo | None:
+        """Return the oldest contact, or None."""
+        return self.nodes[-1] if self.nodes else None
+
+    def is_full(self) -> bool:
+        """Return whether it has `k` contacts."""
+        return len(self.nodes) >= self.k
+
+    def is_in_range(self, distance: int) -> bool:
+        """Return whether a bit index lies within the bounds."""
+        return self.min_distance <= distance <= self.max_distance
+
+    def split(self) -> tuple[KBucket, KBucket]:
+        """Return new buckets for the nearer and the farther half of the range."""
+        middle = (self.min_distance + self.max_distance) // 2
+        halves = KBucket(self.min_distance, middle, self.k), KBucket(middle + 1, self.max_distance, self.k)
+        halves[0]._origin = halves[1]._origin = self._origin
+        for node in self.nodes:
+            halves[node.distance_to(self._origin).bit_length() - 1 > middle].nodes.append(node)
+        return halves
+
+    def __contains__(self, node: NodeInfo | NodeID) -> bool:
+        return self.get_node(node if isinstance(node, NodeID) else node.node_id) is not None
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} bits={self.min_distance}..{self.max_distance} nodes={len(self.nodes)}>"
+
+
+class RoutingTable:
+    """The contacts of the node `node_id`, in buckets of `k`. The nearest bucket splits when it is full."""
+
+    def __init__(self, node_id: NodeID, k: int = K) -> None:
+        self.node_id = node_id
+        self.k = check_int("k", k)
+        self._ids = _core.DhtTable(padded(node_id), k)
+        self._nodes: dict[bytes, NodeInfo] = {}
+
+    @property
+    def buckets(self) -> list[KBucket]:
+        """Copies of the buckets, the nearest first."""
+        found: list[KBucket] = []
+        levels = self._ids.buckets()
+        for bit, ids in enumerate(reversed(levels), KEY_SIZE - len(levels)):
+            bucket = KBucket(bit if found else 0, bit, self.k)
+            bucket._origin, bucket.nodes = self.node_id, [self._nodes[each] for each in reversed(ids)]
+            found.append(bucket)
+        return found
+
+    def add_node(self, node: NodeInfo) -> bool:
+        """Add or renew a contact. Return False if its bucket is full. The own id is ignored, and gives True."""
+        if added := self._ids.add(padded(node.node_id)):
+            self._nodes[padded(node.node_id)] = node
+        return added or node.distance_to(self.node_id) == 0
+
+    def remove_node(self, node_id: NodeID) -> bool:
+        """Return whether the contact was there."""
+        self._nodes.pop(padded(node_id), None)
+        return self._ids.remove(padded(node_id))
+
+    def get_node(self, node_id: NodeID) -> NodeInfo | None:
+        """Return the contact with this id, or None."""
+        return self._nodes.get(padded(node_id))
+
+    def get_all_nodes(self) -> list[NodeInfo]:
+        """Return all contacts, in the order of `buckets`."""
+        return [node for bucket in self.buckets for node in bucket.nodes]
+
+    def find_closest(self, target_id: NodeID, count: int = K) -> list[NodeInfo]:
+        """Return up to `count` contacts, the closest to `target_id` first."""
+        return [self._nodes[each] for each in self._ids.closest(padded(target_id), max(count, 0))]
+
+    def get_bucket_index(self, distance: int) -> int:
+        """Return the index in `buckets` for a distance from the own id; -1 for 0."""
+        if distance == 0:
+            return -1
+        return self._ids.bucket_index(padded(self.node_id)) - self._ids.bucket_index(
+            padded(NodeID(self.node_id.int ^ distance))
+        )
+
+    def get_bucket_for_node(self, node_id: NodeID) -> KBucket | None:
+        """Return a copy of the bucket that an id belongs in; None for the own id."""
+        index = self.get_bucket_index(self.node_id.distance_to(node_id))
+        return self.buckets[index] if index >= 0 else None
+
+    def get_stats(self) -> dict[str, Any]:
+        """Return ``total_nodes``, the number of ``buckets``, and ``bucket_sizes``."""
+        sizes = [len(bucket.nodes) for bucket in self.buckets]
+        return {"total_nodes": sum(sizes), "buckets": len(sizes), "bucket_sizes": sizes}
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} node_id={self.node_id} nodes={len(self._nodes)}>"

@@ -1,0 +1,87 @@
+"""Which nodes hold a value: publishing, republishing, and the hand-over to nodes that join."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from peercore.http_dht import records
+from peercore.http_dht.contacts import Contacts
+from peercore.http_dht.lookup import Found
+from peercore.http_dht.store import OWN, ValueStore
+from peercore.http_dht.table import RoutingTable
+from peercore.http_dht.types import EXPIRATION_TIME, NodeID, NodeInfo, ValueEntry, naive, utc_now
+
+REPLICATION_FACTOR = 3
+
+
+class Values:
+    """A node's store, and the contacts that it shares values with."""
+
+    def __init__(self, table: RoutingTable) -> None:
+        self.store = ValueStore()
+        self.contacts = Contacts(table, self._hand_over)
+
+    async def copies(self, key: bytes) -> list[ValueEntry]:
+        """Return the copies of a value in the network and here, the most trusted first."""
+        return self._ranked(key, await self.contacts.look_up(key))
+
+    async def publish(self, entry: ValueEntry) -> bool:
+        """Store a value here and on the closest nodes. Return whether there are enough copies."""
+        found = await self.contacts.look_up(entry.key)
+        value = records.successor(entry.key, records.best(entry.key, self._ranked(entry.key, found)), entry.value)
+        return value is not None and await self._spread(replace(entry, value=value), found)
+
+    async def republish(self) -> None:
+        """Renew this node's values, and give those of others to the closest nodes that lack them."""
+        self.store.sweep()
+        for key in list(self.store.entries):
+            found = await self.contacts.look_up(key)
+            if (entry := self.store.get(key)) is None:
+                continue
+            value = records.best(key, self._ranked(key, found))
+            if value is None or (value != entry.value and not records.read_page(key, value)):
+                self.store.remove(key)  # it has missed a newer one
+            elif self.store.is_own(key):
+                await self._spread(replace(entry, value=value), found)
+            else:
+                closest = found[:REPLICATION_FACTOR]
+                await asyncio.gather(*(self._send(each.node, entry, copy=True) for each in closest if not each.entry))
+
+    def _ranked(self, key: bytes, found: list[Found]) -> list[ValueEntry]:
+        """What this node has published is trusted most, then the copy closest to the key: anybody can fill far ones."""
+        place = NodeID(key)
+        copies = [(each.node.distance_to(place), each.entry) for each in found if each.entry]
+        if own := self.store.get(key):
+            copies.append((-1 if self.store.is_own(key) else self.contacts.table.node_id.distance_to(place), own))
+        return [entry for _, entry in sorted(copies, key=lambda copy: copy[0])]
+
+    async def _spread(self, entry: ValueEntry, found: list[Found]) -> bool:
+        entry = ValueEntry(entry.key, entry.value, publisher_id=entry.publisher_id)
+        if not self.store.put(entry, OWN) and self.store.is_own(entry.key):
+            return False  # a newer record has overtaken it
+        # Also where an older copy is, which would otherwise be read there.
+        holders = [each.node for rank, each in enumerate(found) if rank < REPLICATION_FACTOR or each.entry]
+        known = len(self.contacts.table.find_closest(NodeID(entry.key), REPLICATION_FACTOR))
+        stored = await asyncio.gather(*(self._send(node, entry) for node in holders))
+        return 1 + sum(stored) >= min(REPLICATION_FACTOR, known + 1)
+
+    async def _send(self, node: NodeInfo, entry: ValueEntry, copy: bool = False) -> bool:
+        query = {"key": entry.key.hex(), "value": entry.value.hex()}
+        if entry.publisher_id:
+            query["publisher_id"] = entry.publisher_id.hex
+        if copy:  # with its remaining life, or holders would keep each other's copies alive for ever
+            left = (naive(entry.expiration) - utc_now()).total_seconds() if entry.expiration else EXPIRATION_TIME
+            query["copy"] = str(int(left))
+        return await self.contacts.ask(node, "store", query) is not None
+
+    async def _hand_over(self, joiner: NodeInfo) -> None:
+        table = self.contacts.table
+        for count, key in enumerate(list(self.store.entries), 1):
+            if count % 256 == 0:
+                await asyncio.sleep(0)
+            if any(each.node_id == joiner.node_id for each in table.find_closest(NodeID(key), REPLICATION_FACTOR)):
+                # A v1.2 node would let this copy replace a newer one.
+                response = await self.contacts.ask(joiner, "find_value", {"key": key.hex()})
+                if response and "value" not in response and (entry := self.store.get(key)):
+                    await self._send(joiner, entry, copy=True)

@@ -1,0 +1,76 @@
+"""v1.2's `services.dht.discovery`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import Callable
+
+from peercore.base.logs import get_logger
+from peercore.base.waiting import end_task
+from peercore.http_dht import types
+from peercore.http_dht.callbacks import notify
+from peercore.services.dht.node import NodeID, NodeInfo
+from peercore.services.dht.router import DHTRouter
+
+__all__ = ["DHTDiscovery", "DHTRouter", "NodeID", "NodeInfo", "logger"]
+
+logger = get_logger("services.dht.discovery")
+
+_INTERVAL_S = 300.0
+
+
+class DHTDiscovery:
+    """Finds nodes by a random lookup every five minutes. `bootstrap_nodes` are seeds, as ``"host:port"``."""
+
+    def __init__(self, router: DHTRouter, bootstrap_nodes: list[str] | None = None) -> None:
+        self.router = router
+        self.bootstrap_nodes = bootstrap_nodes or []
+        self.discovery_callbacks: list[Callable[[NodeInfo], object]] = []
+        self._running = False
+        self._discovery_task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Join through the seeds, and begin the lookups. Does nothing if it is started."""
+        if not self._running and self.bootstrap_nodes:
+            await self.router.bootstrap(self.bootstrap_nodes)
+        if not self._running:
+            self._running, self._discovery_task = True, asyncio.create_task(self._discovery_loop())
+
+    async def stop(self) -> None:
+        """End the lookups. The router's node keeps running."""
+        task, self._discovery_task, self._running = self._discovery_task, None, False
+        if task and task is not asyncio.current_task():  # a callback may call this
+            await end_task(task)
+
+    def on_peer_discovered(self, callback: Callable[[NodeInfo], object]) -> None:
+        """Have a function, plain or async, called with each node that each lookup finds."""
+        self.discovery_callbacks.append(callback)
+
+    def get_random_peers(self, count: int = 10) -> list[types.NodeInfo]:
+        """Return up to `count` of the router's contacts."""
+        nodes = self.router.routing_table.get_all_nodes()
+        return random.sample(nodes, len(nodes))[:count]
+
+    def get_closest_peers(self, target_id: NodeID | bytes, count: int = 10) -> list[types.NodeInfo]:
+        """Return up to `count` of the router's contacts, the closest to `target_id` first."""
+        target = target_id if isinstance(target_id, NodeID) else NodeID(target_id)
+        return self.router.routing_table.find_closest(target, count)
+
+    async def announce(self, node_info: NodeInfo) -> bool:
+        """Store the JSON of a contact under its id. Returns as `DHTNode.store`."""
+        return await self.router.store(node_info.id_bytes, json.dumps(node_info.to_dict()).encode())
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} running={self._running}>"
+
+    async def _discovery_loop(self) -> None:
+        while self._running:
+            try:
+                for node in await self.router.find_node(NodeID()):
+                    await notify(self.discovery_callbacks, node, logger)
+            except Exception:
+                logger.exception("A random lookup has failed")
+            if self._running:
+                await asyncio.sleep(_INTERVAL_S)

@@ -1,0 +1,352 @@
+"""v1.2's `services.kademlia_dht`: peers by id or capability, on a `DHTNode`. New programs use `peercore.discovery`."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import os
+import random
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timezone
+from pathlib import Path
+from typing import Any
+
+from peercore.base.logs import get_logger
+from peercore.base.options import check_seconds
+from peercore.base.waiting import end_task
+from peercore.http_dht import files, records
+from peercore.http_dht.callbacks import notify
+from peercore.http_dht.types import ValueEntry, naive, read_time, utc_now
+from peercore.identity import Identity
+from peercore.registry.key_manager import signing_identity
+from peercore.services.dht_node import DHTNode, K, NodeID, NodeInfo
+
+__all__ = ["DHTNode", "DHTRegistry", "K", "NodeID", "NodeInfo", "PeerInfo", "create_dht_registry", "logger"]
+
+logger = get_logger("services.kademlia_dht")
+
+_EVERYBODY = ""
+"""The capability that every peer is listed under."""
+_MAX_CACHED = 10_000
+
+
+@dataclass
+class PeerInfo:
+    """A peer's record. `last_seen` is now unless given."""
+
+    peer_id: str
+    endpoint: str
+    public_key: str
+    capabilities: list[str] = field(default_factory=list)
+    last_seen: datetime | None = None
+    metadata: dict[str, Any] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.last_seen = self.last_seen or datetime.now(timezone.utc)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return it as it is stored."""
+        names = "peer_id", "endpoint", "public_key", "capabilities", "last_seen", "metadata"
+        return {name: getattr(self, name) for name in names} | {
+            "last_seen": self.last_seen and self.last_seen.isoformat()
+        }
+
+    @classmethod
+    def from_dict(cls, data: dict[str, Any]) -> PeerInfo:
+        """Undo `to_dict`. Other keys are ignored."""
+        optional = data.get("capabilities", []), read_time(data.get("last_seen")), data.get("metadata", {})
+        return cls(data["peer_id"], data["endpoint"], data["public_key"], *optional)
+
+    def is_stale(self, timeout_seconds: float = 3600) -> bool:
+        """Return whether it was last seen longer ago than that."""
+        return self.last_seen is None or (utc_now() - naive(self.last_seen)).total_seconds() > timeout_seconds
+
+
+class DHTRegistry:
+    """Publishes and finds peers' records. Its methods log a failure, and return False, None or [].
+
+    Parameters
+    ----------
+    entity_id
+        This peer. The node's id is its SHA-1.
+    keypair
+        Signs this peer's record, which then yields only to this key: an `Identity`, an Ed25519 private key, or an
+        object with one as `private_key`.
+    listen_port
+        On all IPv4 addresses.
+    bootstrap_nodes
+        Seeds, as ``(host, port)``.
+    refresh_interval
+        Seconds between renewals of this peer's record.
+    data_dir
+        The folder of its files; by default ``data/dht_registry``.
+    """
+
+    DEFAULT_REFRESH_INTERVAL = 600
+    DEFAULT_TTL = 3600
+
+    def __init__(
+        self,
+        entity_id: str,
+        keypair: Any = None,
+        listen_port: int = 0,
+        bootstrap_nodes: list[tuple[str, int]] | None = None,
+        refresh_interval: float = DEFAULT_REFRESH_INTERVAL,
+        data_dir: str | os.PathLike[str] | None = None,
+    ) -> None:
+        check_seconds("refresh_interval", refresh_interval)
+        self.entity_id = entity_id
+        self.keypair = keypair
+        self.listen_port = listen_port
+        self.bootstrap_nodes = bootstrap_nodes or []
+        self.refresh_interval = refresh_interval
+        self.data_dir = Path(data_dir or "data/dht_registry")
+        self._identity = _identity_of(keypair)
+        self._number = 0
+        self._dht_node: DHTNode | None = None
+        self._refresh_task: asyncio.Task[None] | None = None
+        self._lifecycle = asyncio.Lock()
+        self._own: dict[str, PeerInfo] = {}
+        self._peers: dict[str, PeerInfo] = {}  # the least recently found first
+        self._signed: dict[str, bytes] = {}  # the signed records among them, which pin their keys
+        self._peer_callbacks: list[Callable[[PeerInfo], object]] = []
+        self._started_at: float | None = None
+        self._registrations_sent = self._lookups_performed = 0
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it is started."""
+        return self._dht_node is not None
+
+    @property
+    def node_id(self) -> str:
+        """The id of its node, in hex."""
+        return NodeID(self.entity_id).hex
+
+    async def start(self) -> bool:
+        """Read the saved peers, listen and join. Return False if it cannot listen."""
+        async with self._lifecycle:
+            if self._dht_node is not None:
+                return True
+            try:
+                seeds = [{"host": host, "port": port} for host, port in self.bootstrap_nodes]
+                node = DHTNode("0.0.0.0", self.listen_port, NodeID(self.entity_id), seeds, self.data_dir)
+                await node.start()
+            except (OSError, ImportError, *records.MALFORMED) as error:
+                logger.error("Cannot start the DHT registry on port %r: %s", self.listen_port, error)
+                return False
+            files.load(self.data_dir / "peer_cache.json", {"peers": lambda saved: self._cache(_read(saved))}, logger)
+            self._dht_node, self._started_at = node, time.monotonic()
+            self._refresh_task = asyncio.create_task(self._refresh_loop())
+            return True
+
+    async def stop(self) -> None:
+        """Stop, and save the cached peers. Does nothing unless it is started."""
+        async with self._lifecycle:
+            node, self._dht_node = self._dht_node, None
+            if node is None:
+                return
+            peers = {peer_id: peer.to_dict() for peer_id, peer in self._peers.items()}
+            saved = {"peers": peers, "saved_at": datetime.now(timezone.utc).isoformat()}
+            files.save(self.data_dir / "peer_cache.json", saved, logger)
+            try:
+                if self._refresh_task and self._refresh_task is not asyncio.current_task():  # a callback may call this
+                    await end_task(self._refresh_task)
+            finally:
+                await node.stop()
+
+    async def register_peer(
+        self,
+        peer_id: str,
+        endpoint: str,
+        public_key: str,
+        capabilities: list[str] | None = None,
+        metadata: dict[str, Any] | None = None,
+    ) -> bool:
+        """Publish a record, and list the peer under its capabilities.
+
+        A record with this registry's `entity_id` or public key is signed and renewed. Another is listed for a day.
+
+        Returns
+        -------
+        bool
+            As `DHTNode.store`: False if another key has signed the peer's record, or it has more than 4 KB.
+        """
+        if (node := self._dht_node) is None:
+            return False
+        try:
+            if isinstance(capabilities, str):
+                raise TypeError(f"capabilities must be a list, got {capabilities!r:.80}")
+            given = PeerInfo(peer_id, endpoint, public_key, list(capabilities or ()), None, metadata or {})
+            value = json.dumps(given.to_dict()).encode()
+            peer, key = _read(json.loads(value)), records.peer_key(peer_id)
+        except records.MALFORMED as error:
+            logger.error("Cannot register %.200r: %s", peer_id, error)
+            return False
+        if peer_id == self.entity_id or public_key in self._public_keys():
+            self._own[peer_id] = replace(peer)
+            if self._identity:
+                self._number = max(self._number + 1, time.time_ns() // 1000)
+                lifetime = max(self.DEFAULT_TTL, 3 * self.refresh_interval)
+                value = records.sign(peer.to_dict(), self._identity, self._number, lifetime)
+        if not await node.store(key, value, node.node_id):
+            logger.warning("The record of %.200r is too large, has too few copies, or belongs to another key", peer_id)
+            return False
+        self._cache(peer, value)
+        self._registrations_sent += 1
+        for capability in dict.fromkeys([*peer.capabilities, _EVERYBODY]):
+            await node.store(*records.listing(capability, peer_id))
+        return True
+
+    async def lookup_peer(self, peer_id: str) -> PeerInfo | None:
+        """Return a peer's newest record; if the network has none, a cached one that is not stale; or None."""
+        if (node := self._dht_node) is None:
+            return None
+        self._lookups_performed += 1
+        try:
+            key = records.peer_key(peer_id)
+        except UnicodeError:
+            return None
+        copies = [copy for copy in await node._values.copies(key) if _peer_in(key, copy.value)]
+        if (pinned := self._signed.get(peer_id)) and records.claim_of(key, pinned):
+            copies.insert(0, ValueEntry(key, pinned))
+        value, cached = records.best(key, copies), self._peers.get(peer_id)
+        if value is None or (peer := _peer_in(key, value)) is None:
+            return cached if cached and not cached.is_stale() else None
+        self._cache(peer, value)
+        if cached is None and peer_id != self.entity_id:
+            await notify(self._peer_callbacks, peer, logger)
+        return peer
+
+    async def discover_random_peers(self, count: int = 10) -> list[PeerInfo]:
+        """Return the records of up to `count` other peers."""
+        return await self._search(_EVERYBODY, count, lambda peer: peer.peer_id != self.entity_id)
+
+    async def find_peers_by_capability(self, capability: str, count: int = 10) -> list[PeerInfo]:
+        """Return the records of up to `count` peers with a capability, this one included."""
+        return await self._search(capability, count, lambda peer: capability in peer.capabilities)
+
+    def add_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
+        """Have a function, plain or async, called with each other peer that is found and was not cached."""
+        self._peer_callbacks.append(callback)
+
+    def remove_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
+        """Remove a callback, if it is there."""
+        with suppress(ValueError):
+            self._peer_callbacks.remove(callback)
+
+    def get_cached_peers(self) -> list[PeerInfo]:
+        """Return the peers that were registered here or found."""
+        return list(self._peers.values())
+
+    def get_stats(self) -> dict[str, Any]:
+        """Return counters, and the node's as ``dht``."""
+        return {
+            "running": self.is_running,
+            "entity_id": self.entity_id,
+            "node_id": self.node_id,
+            "uptime_seconds": self._started_at and time.monotonic() - self._started_at,
+            "peers_cached": len(self._peers),
+            "registrations_sent": self._registrations_sent,
+            "lookups_performed": self._lookups_performed,
+            "dht": self._dht_node.get_stats() if self._dht_node else {},
+        }
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.entity_id!r} running={self.is_running} peers={len(self._peers)}>"
+
+    def _public_keys(self) -> tuple[str, ...]:
+        own = self._identity and self._identity.public_key
+        return (own.hex(), base64.b64encode(own).decode()) if own else ()
+
+    def _cache(self, peer: PeerInfo, value: bytes = b"") -> None:
+        self._forget(peer.peer_id)
+        self._peers[peer.peer_id] = peer
+        if records.claim_of(records.peer_key(peer.peer_id), value):
+            self._signed[peer.peer_id] = value
+        if len(self._peers) > _MAX_CACHED:
+            self._forget(next(iter(self._peers)))
+
+    def _forget(self, peer_id: str) -> None:
+        self._peers.pop(peer_id, None)
+        self._signed.pop(peer_id, None)
+
+    async def _search(self, capability: str, count: int, fits: Callable[[PeerInfo], bool]) -> list[PeerInfo]:
+        """Pages are hints that anybody can write, so each peer's record decides."""
+        if (node := self._dht_node) is None:
+            return []
+        found: list[PeerInfo] = []
+        tried: set[str] = set()
+        for page in [*random.sample(range(records.PAGES), records.PAGES), None]:
+            if len(found) >= count:
+                break
+            if page is None:  # v1.2's registries list nobody, but their records may be at hand
+                held = (_peer_in(key, entry.value) for key, entry in node.storage.items())
+                listed = {peer.peer_id for peer in (*self._peers.values(), *held) if peer and fits(peer)}
+            else:
+                key = records.page_key(capability, page)
+                content = records.read_page(key, records.best(key, await node._values.copies(key)) or b"")
+                listed = set(content["peers"] if content else ())
+            for peer_id in random.sample(list(listed - tried), len(listed - tried)):
+                if len(found) < count and (peer := await self.lookup_peer(peer_id)) and fits(peer):
+                    found.append(peer)
+            tried |= listed
+        return found
+
+    async def _refresh_loop(self) -> None:
+        while self.is_running:
+            await asyncio.sleep(self.refresh_interval)
+            try:
+                for peer_id in list(self._own):
+                    own = self._own[peer_id]
+                    await self.register_peer(peer_id, own.endpoint, own.public_key, own.capabilities, own.metadata)
+                for peer in self.get_cached_peers():
+                    if peer.is_stale(max(self.DEFAULT_TTL, 2 * self.refresh_interval)):
+                        self._forget(peer.peer_id)
+                if self._peer_callbacks:
+                    await self.discover_random_peers()
+            except Exception:
+                logger.exception("The refresh of %r has failed", self)
+
+
+async def create_dht_registry(
+    entity_id: str, keypair: Any = None, listen_port: int = 0, bootstrap_nodes: list[tuple[str, int]] | None = None
+) -> DHTRegistry | None:
+    """Return a started registry, or None if it cannot start."""
+    registry = DHTRegistry(entity_id, keypair, listen_port, bootstrap_nodes)
+    return registry if await registry.start() else None
+
+
+def _identity_of(keypair: Any) -> Identity | None:
+    if keypair is None:
+        return None
+    try:
+        return signing_identity(getattr(keypair, "private_key", keypair))
+    except (TypeError, ValueError) as error:  # v1.2 takes any object
+        logger.warning("Records will not be signed, so anybody can replace them: keypair has no private key: %s", error)
+        return None
+
+
+def _read(data: dict[str, Any]) -> PeerInfo:
+    """Return a record whose fields have the right types. Raises one of `records.MALFORMED`."""
+    peer = PeerInfo.from_dict(data)
+    if not isinstance(peer.capabilities, list) or not isinstance(peer.metadata, dict):
+        raise TypeError("capabilities must be a list, and metadata a dict")
+    for text in (peer.peer_id, peer.endpoint, *peer.capabilities):
+        if not isinstance(text, str):
+            raise TypeError(f"the peer id, the endpoint and each capability must be a str, got {text!r:.80}")
+        text.encode()  # raises for half a surrogate pair, of which no key can be made
+    peer.is_stale()  # raises for a time that UTC cannot express
+    return peer
+
+
+def _peer_in(key: bytes, value: bytes) -> PeerInfo | None:
+    """Return the record in a value, if it belongs under `key`."""
+    with suppress(*records.MALFORMED):
+        peer = _read(json.loads(value))
+        return peer if records.peer_key(peer.peer_id) == key else None
+    return None
