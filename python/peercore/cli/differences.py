@@ -6,6 +6,7 @@ import ast
 import importlib
 import os
 from collections.abc import Collection, Iterator
+from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 
@@ -88,8 +89,11 @@ def _patches_in_vain(call: ast.Call, services: Collection[str]) -> bool:
 
 
 def has(module: ModuleType, name: str) -> bool:
-    """Whether a module has a name, though a package may be missing that is needed to use it."""
+    """Whether a module has a name, which may be dotted, though a package may be missing that is needed to use it."""
     try:
-        return hasattr(module, name)
+        attrgetter(name)(module)
+    except AttributeError:
+        return False
     except ImportError:
-        return True
+        pass
+    return True

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
-from peercore.overlay.catalog import GRAFTS, PACKAGE, SERVICES
+from peercore.overlay.catalog import GRAFTS, PACKAGE, SERVICES, SUBMODULES
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -179,6 +179,8 @@ class SourceReader(ast.NodeVisitor):
         """Bind modules."""
         for each in node.names:
             module, top = self._import(each.name), each.name.partition(".")[0]
+            if inside := self._submodule(each.name):
+                self._use(*inside, node.lineno, self._guarded)
             self._values[each.asname or top] = module if each.asname else _Imported(top)
 
     def visit_ImportFrom(self, node: ast.ImportFrom) -> None:
@@ -384,11 +386,19 @@ class SourceReader(ast.NodeVisitor):
         service = _MODULES.get(module.removeprefix(f"{PACKAGE}."))
         return None if service and "." not in module and self._is_other(module) else service
 
+    def _submodule(self, module: str) -> tuple[str, str] | None:
+        """Return the service and the name in it, for a module inside a service that is a package."""
+        package, _, name = module.rpartition(".")
+        service = self._service(package)
+        return (service, name) if service and service in SUBMODULES else None
+
     def _attribute(self, owner: Any, name: str, line: int, guarded: bool = False) -> Any:
         line, guarded = self._calls[0] if self._calls else line, guarded or self._guarded
         if isinstance(owner, _Imported):
             service = self._service(owner.name)
-            if service and _is_of(service, name):
+            if inside := self._submodule(owner.name):
+                return self._use(inside[0], name if name == "*" else f"{inside[1]}.{name}", line, guarded)
+            if service and _is_of(service, name) and name not in SUBMODULES.get(service, ()):
                 return self._use(service, name, line, guarded)
             if service or owner.name == PACKAGE or not is_private(name):
                 return self._import(f"{owner.name}.{name}")

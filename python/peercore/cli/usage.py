@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from peercore.cli.differences import differences, has
 from peercore.cli.source_reader import NAMED_GRAFTS, Function, SourceReader, Use, importing_functions, is_private
-from peercore.overlay.catalog import PACKAGE, SERVICES, modules_in
+from peercore.overlay.catalog import PACKAGE, SERVICES, is_services_folder, modules_in
 
 NOT_READ = "was not looked at"
 CANNOT_TELL = "cannot tell"
@@ -48,7 +48,7 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
     services: v1.2's own modules, name -> file, which are replaced and say what is private to their classes.
     """
     trees, notes = _parse_all(folder)
-    replaced = {name: trees.pop(Path(services.get(name, "")), None) for name in SERVICES}
+    replaced = {name: _take(trees, Path(services[name])) if name in services else None for name in SERVICES}
     hosts = {services.get(graft.host): name for name, graft in NAMED_GRAFTS.items()}
     helpers = {path: importing_functions(tree) for path, tree in trees.items()}
     by_module = {path.stem: found for path, found in helpers.items() if found}
@@ -129,9 +129,15 @@ def _parse(path: Path) -> ast.Module:
         return ast.parse(source, path.name)
 
 
+def _take(trees: dict[Path, ast.Module], file: Path) -> ast.Module:
+    """Remove a module from `trees`, or all modules of a package, and return their code."""
+    own = [path for path in trees if path == file or (file.stem == "__init__" and file.parent in path.parents)]
+    return ast.Module([statement for path in own for statement in trees.pop(path).body], [])
+
+
 def _is_other_module(beside: Iterable[Path], name: str) -> bool:
-    """Whether a folder that is not the services' has a module of a service's name, and no other service."""
-    return any(modules_in(str(folder)).keys() == {name} for folder in beside)
+    """Whether a folder that is not the services' has a module of a service's name, which is not v1.2's."""
+    return any(name in modules_in(folder) and not is_services_folder(folder, name) for folder in map(str, beside))
 
 
 def _fit(service: str, module_name: str, own: ast.Module | None, readers: list[SourceReader], others: set[str]) -> Fit:

@@ -56,9 +56,10 @@ class Contacts:
             self.note(node)
         return response
 
-    async def ping(self, address: wire.Address) -> NodeID | None:
+    async def ping(self, address: wire.Address, introduce: bool = True) -> NodeID | None:
         """Return the id of the node at an address, which becomes a contact; or None."""
-        response = await self._get(address, "ping", await self._introduction(*address, "node_id", "host", "port"))
+        query = await self._introduction(*address, "node_id", "host", "port") if introduce else {}
+        response = await self._get(address, "ping", query)
         try:
             node = NodeInfo(NodeID.from_hex((response or {})["node_id"]), *address)
         except MALFORMED:
@@ -108,7 +109,8 @@ class Contacts:
 
     def _check(self, doubted: NodeInfo, successor: NodeInfo | None) -> None:
         async def check() -> None:
-            await self.ping((doubted.host, doubted.port))
+            # Two nodes that know each other by other names would otherwise check each other without end.
+            await self.ping((doubted.host, doubted.port), introduce=False)
             if successor and not self._has(doubted):
                 self.note(successor)
 

@@ -39,7 +39,7 @@ async def look_up(
     nodes: dict[tuple[bytes, int], NodeInfo] = {}
     requests: dict[asyncio.Task[tuple[Found, list[NodeInfo]] | None], tuple[bytes, int]] = {}
     deadlines: dict[tuple[bytes, int], float] = {}
-    found: list[Found] = []
+    found: dict[NodeID, Found] = {}  # a node may be known by two names
 
     def add(named: Iterable[NodeInfo]) -> None:
         for node in named:
@@ -65,14 +65,14 @@ async def look_up(
                 requests[loop.create_task(visit(nodes[candidate]))] = candidate
                 deadlines[candidate] = loop.time() + LATE_S
             if lookup.done():
-                return sorted(found, key=lambda each: each.node.distance_to(place))
+                return sorted(found.values(), key=lambda each: each.node.distance_to(place))
             timeout = min(deadlines.values()) - loop.time() if deadlines else None
             done, _ = await asyncio.wait(requests, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
             for request in done:
                 deadlines.pop(candidate := requests.pop(request), None)
                 if result := request.result():
                     lookup.answered(candidate)
-                    found.append(result[0])
+                    found.setdefault(result[0].node.node_id, result[0])
                     add(result[1])
                 else:
                     lookup.failed(candidate)

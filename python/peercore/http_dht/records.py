@@ -83,7 +83,8 @@ def read_page(key: bytes, value: bytes) -> dict[str, Any] | None:
         page, now = json.loads(value), time.time()
         if page["version"] != 1 or key != page_key(page["capability"], page["page"]):
             return None
-        peers = {peer: int(at) for peer, at in page["peers"].items() if -_MAX_CLOCK_DRIFT_S < now - at < EXPIRATION_TIME}
+        oldest, newest = now - EXPIRATION_TIME, now + _MAX_CLOCK_DRIFT_S
+        peers = {peer: int(at) for peer, at in page["peers"].items() if oldest < at < newest}
         return {"version": 1, "capability": page["capability"], "page": page["page"], "peers": peers}
     except MALFORMED:
         return None

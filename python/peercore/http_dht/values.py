@@ -62,9 +62,13 @@ class Values:
             return False  # a newer record has overtaken it
         # Also where an older copy is, which would otherwise be read there.
         holders = [each.node for rank, each in enumerate(found) if rank < REPLICATION_FACTOR or each.entry]
-        known = len(self.contacts.table.find_closest(NodeID(entry.key), REPLICATION_FACTOR))
+        table, answered = self.contacts.table, {node.node_id for node in holders}
+        if len(holders) < REPLICATION_FACTOR:  # those that are slow, or have joined during the lookup
+            known = table.find_closest(NodeID(entry.key), REPLICATION_FACTOR)
+            holders += [node for node in known if node.node_id not in answered]
         stored = await asyncio.gather(*(self._send(node, entry) for node in holders))
-        return 1 + sum(stored) >= min(REPLICATION_FACTOR, known + 1)
+        alive = sum(ok or table.get_node(node.node_id) is not None for node, ok in zip(holders, stored, strict=True))
+        return 1 + sum(stored) >= min(REPLICATION_FACTOR, alive + 1)
 
     async def _send(self, node: NodeInfo, entry: ValueEntry, copy: bool = False) -> bool:
         query = {"key": entry.key.hex(), "value": entry.value.hex()}

@@ -104,8 +104,8 @@ async def get(address: Address, route: str, query: Query) -> dict[str, Any] | No
     try:
         # No connection is kept: a node has hundreds of contacts, and seldom asks one twice in a row.
         async with (
-            aiohttp.ClientSession(timeout=timeout, auto_decompress=False, skip_auto_headers=["Accept-Encoding"]) as http,
-            http.get(url, params=query, allow_redirects=False) as response,
+            aiohttp.ClientSession(timeout=timeout, auto_decompress=False) as http,
+            http.get(url, params=query, headers={"Accept-Encoding": "identity"}, allow_redirects=False) as response,
         ):
             if response.status == 400:
                 return None

@@ -34,6 +34,7 @@ class _Before(NamedTuple):
 
     module: Any  # sys.modules entry
     attribute: Any  # attribute of the parent package
+    submodules: dict[str, ModuleType]  # sys.modules entries of a replaced package
 
 
 _ABSENT = object()
@@ -87,7 +88,8 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
             natives_of(graft) if (host, graft) in changed else _target(graft.module)
         _release([each for each in _spellings(names, True) if each not in wanted], _grafts(names, True) - grafts)
         for spelling in new:
-            _before[spelling] = _Before(imported.get(spelling, _ABSENT), _parent_attribute(spelling))
+            submodules = _take_submodules(spelling) if spelling in imported else {}
+            _before[spelling] = _Before(imported.get(spelling, _ABSENT), _parent_attribute(spelling), submodules)
         _finder.targets = {**_finder.targets, **{spelling: targets[_name(spelling)] for spelling in new}}
         _finder.grafts.wanted |= grafts
         if _finder not in sys.meta_path:
@@ -178,7 +180,15 @@ def _is_of_v12(spelling: str, module: ModuleType) -> bool:
     if "." in spelling:
         return True
     file = getattr(module, "__file__", None)
-    return bool(file) and is_services_folder(os.path.dirname(os.path.abspath(str(file))), spelling)
+    folder = os.path.dirname(os.path.abspath(str(file)))
+    if "__path__" in vars(module):
+        folder = os.path.dirname(folder)
+    return bool(file) and is_services_folder(folder, spelling)
+
+
+def _take_submodules(spelling: str) -> dict[str, ModuleType]:
+    """Remove the modules inside a package from ``sys.modules``, and return them."""
+    return {name: sys.modules.pop(name) for name in list(sys.modules) if name.startswith(f"{spelling}.")}
 
 
 def _already_imported(imported: dict[str, ModuleType]) -> str:
@@ -221,6 +231,8 @@ def _restore(spelling: str, before: _Before) -> None:
     native = sys.modules.get(SERVICES[_name(spelling)], _ABSENT)
     # Whatever other code has put there since is not ours to remove.
     if sys.modules.get(spelling) is native:
+        _take_submodules(spelling)
+        sys.modules.update(before.submodules)
         if before.module is _ABSENT:
             del sys.modules[spelling]
         else:

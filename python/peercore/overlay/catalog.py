@@ -24,8 +24,14 @@ SERVICES: dict[str, str] = {
     "binary_protocol": "peercore.services.binary_protocol",
     "websocket_transport": "peercore.services.websocket_transport",
     "chunked_transfer": "peercore.services.chunked_transfer",
+    "dht_node": "peercore.services.dht_node",
+    "dht": "peercore.services.dht",
+    "kademlia_dht": "peercore.services.kademlia_dht",
 }
 """Service name -> the module that replaces it. A new service joins the overlay by its line here."""
+
+SUBMODULES = {"dht": ("discovery", "kbucket", "node", "router", "routing")}
+"""Of the services that are packages."""
 
 
 class Graft(NamedTuple):
@@ -58,9 +64,11 @@ V12_MODULES = frozenset(
         "chunked_transfer",
         "connection_pool",
         "dht",
+        "dht_node",
         "distributed_registry",
         "entry_validator",
         "group_messaging",
+        "kademlia_dht",
         "message_router",
         "multi_hop_router",
         "peer_discovery",
@@ -73,6 +81,7 @@ V12_MODULES = frozenset(
 )
 """Module names of a v1.2 services folder; two of them side by side are what makes a folder one."""
 
+_DHT_MODULES = frozenset({"dht", "dht_node", "kademlia_dht"})
 _INSTALLATION_FOLDERS = ("site-packages", "dist-packages")
 
 
@@ -109,11 +118,17 @@ def is_services_folder(folder: str, name: str) -> bool:
     """Tell whether `folder` holds v1.2 services other than `name`.
 
     A folder that pip fills never counts: two unrelated distributions that happen to be called ``registry`` and
-    ``rate_limiter`` lie side by side there and are no v1.2 stack.
+    ``rate_limiter`` lie side by side there and are no v1.2 stack. Any Kademlia project may have modules named like
+    v1.2's three, so outside a folder called ``services`` they do not count for each other, and ``dht.py`` is not v1.2's
+    package.
     """
-    if os.path.basename(os.path.realpath(folder)) in _INSTALLATION_FOLDERS:
+    own_name, found = os.path.basename(os.path.realpath(folder)), modules_in(folder)
+    if own_name in _INSTALLATION_FOLDERS:
         return False
-    return any(other != name for other in modules_in(folder))
+    if name in _DHT_MODULES and own_name != PACKAGE:
+        is_plain_file = name in SUBMODULES and name in found and not os.path.isdir(os.path.join(folder, name))
+        return not is_plain_file and bool(found.keys() - _DHT_MODULES)
+    return any(other != name for other in found)
 
 
 def folders_of(spec: importlib.machinery.ModuleSpec) -> Iterable[str]:

@@ -9,7 +9,7 @@ from importlib.machinery import ModuleSpec
 from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
-from peercore.overlay.catalog import PACKAGE, folders_of, is_services_folder
+from peercore.overlay.catalog import PACKAGE, SUBMODULES, folders_of, is_services_folder
 from peercore.overlay.grafts import Grafts
 
 
@@ -41,8 +41,13 @@ class OverlayFinder:
         if found is not None:
             if "." not in fullname and not self.takes_bare(fullname):
                 return None
-            loader: Any = OverlayLoader(found)  # not an importlib.abc.Loader: that module takes 8 ms to import
-            return ModuleSpec(fullname, loader, origin=found.spec.origin)
+            return _alias(fullname, found)
+        parent, _, child = fullname.rpartition(".")
+        if (package := self.targets.get(parent)) and child in SUBMODULES.get(parent.rpartition(".")[2], ()):
+            # Left to the other finders, the file would be run a second time under this name.
+            own = f"{package.module}.{child}"
+            if sys.modules.get(parent) is sys.modules.get(package.module) and (spec := self._search(own, path, None)):
+                return _alias(fullname, Target(own, spec))
         if self.grafts.wanted_in(fullname):
             host = self._search(fullname, path, target)
             return None if host is None or not _is_host(host) else self.grafts.wrap(host)
@@ -80,6 +85,13 @@ class OverlayFinder:
         return getattr(getattr(module, "__spec__", None), "loader_state", None) is self._parent_mark
 
 
+def _alias(name: str, target: Target) -> ModuleSpec:
+    loader: Any = OverlayLoader(target)  # not an importlib.abc.Loader: that module takes 8 ms to import
+    spec = ModuleSpec(name, loader, origin=target.spec.origin)
+    spec.submodule_search_locations = target.spec.submodule_search_locations
+    return spec
+
+
 def _is_host(spec: ModuleSpec) -> bool:
     """Tell whether the module of `spec` is the one of a v1.2 stack: by its package, or by its neighbours."""
     return "." in spec.name or any(is_services_folder(folder, spec.name) for folder in folders_of(spec))
@@ -106,8 +118,8 @@ class OverlayLoader:
         module.__spec__ = _own_specs[self._target.module]
 
     def is_package(self, fullname: str) -> bool:
-        """Services are plain modules."""
-        return False
+        """As the replacing module."""
+        return self._target.spec.submodule_search_locations is not None
 
     def get_code(self, fullname: str) -> CodeType | None:
         """Return the code of the replacing module, which is what ``python -m services.<name>`` runs."""

@@ -87,6 +87,9 @@ class CBORCodec:
         self._encode_count = 0
         self._decode_count = 0
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} use_compression={self.use_compression}>"
+
     def encode(self, message: BinaryMessage) -> bytes:
         """Return the frame of a message.
 
@@ -173,6 +176,9 @@ class BinaryProtocolHandler:
         self.codec = CBORCodec()
         self._handlers: dict[MessageType, Callable[[BinaryMessage], Any]] = {}
         self._buffer = bytearray()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} handlers={len(self._handlers)} buffered={len(self._buffer)}>"
 
     def register_handler(self, msg_type: MessageType, handler: Callable[[BinaryMessage], Any]) -> None:
         """Set the handler that `process_message` calls for a type."""

@@ -136,6 +136,9 @@ class ChunkedTransferManager:
         self._callbacks: dict[str, Callable[[str, Any], Any]] = {}
         self._sweeping: asyncio.Task[None] | None = None
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} chunk_size={self.chunk_size} transfers={len(self._transfers)}>"
+
     def start(self) -> None:
         """Drop expired transfers every minute, on the running loop."""
         if self._sweeping is None or self._sweeping.done():
@@ -284,6 +287,9 @@ class ChunkedMessageProtocol:
     def __init__(self, transfer_manager: ChunkedTransferManager) -> None:
         self.transfer_manager = transfer_manager
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self.transfer_manager!r}>"
+
     def create_chunk_message(
         self, chunk: MessageChunk, sender_id: str, session_id: str | None = None
     ) -> dict[str, Any]:
@@ -417,6 +423,9 @@ class ChunkManager:
         )
         self._stats = dict.fromkeys(names, 0)
         self._sweeping: asyncio.Task[None] | None = None
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} pending={len(self._chunks)}>"
 
     async def add_chunk(
         self, chunk_id: str, chunk_index: int, total_chunks: int, data: str, original_msg_type: str, sender_id: str

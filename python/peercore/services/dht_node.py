@@ -118,7 +118,7 @@ class DHTNode:
         self._store.entries = entries
 
     async def start(self) -> None:
-        """Listen, read the file, and join through the seeds and the saved contacts. Raises OSError if it cannot bind."""
+        """Listen, read the file, and join through seeds and saved contacts. Raises OSError if it cannot listen."""
         async with self._lifecycle:
             if self._started:
                 return

@@ -127,7 +127,7 @@ LAYERS = [
     {"transports"},
     {"node"},
     {"bandwidth", "groups", "mailbox", "registry", "topics"},
-    {"discovery", "onion"},
+    {"discovery", "http_dht", "onion"},
     {"agents", "routing"},
     {"overlay", "services"},
     {"metrics"},
