@@ -49,6 +49,9 @@ peercore._core.Pacer
 peercore._core.BaseDelay
 peercore._core.HopForwarding
 peercore._core.RouteLearner
+peercore._core.Dht
+peercore._core.DhtTable
+peercore._core.DhtLookup
 peercore._core.OnionCodec
 peercore._core.ReplyKeys
 peercore._core.ReplyKeys.__init__
