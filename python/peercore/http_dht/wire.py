@@ -11,7 +11,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
@@ -144,9 +144,22 @@ async def serve(
     app.add_routes([web.get(f"/dht/{route}", partial(respond, route)) for route in routes])
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0, max_line_size=_MAX_URL_BYTES)
     await runner.setup()
+    loop = asyncio.get_running_loop()
     try:
-        await web.TCPSite(runner, *address).start()
+        server = await loop.create_server(cast("web.Server", runner.server), *address)
     except BaseException:
         await runner.cleanup()
         raise
-    return runner.addresses[0][1], runner.cleanup
+
+    async def stop() -> None:
+        # asyncio leaks a connection that it has accepted, but not yet set up, when the server closes.
+        try:
+            for listener in server.sockets:
+                loop.remove_reader(listener.fileno())
+            for _ in range(3):
+                await asyncio.sleep(0)
+        finally:
+            server.close()
+        await runner.cleanup()
+
+    return server.sockets[0].getsockname()[1], stop
