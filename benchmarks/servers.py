@@ -158,6 +158,30 @@ def nats(*options: str) -> Iterator[Server]:
 
 
 @contextmanager
+def rabbitmq(*settings: str) -> Iterator[Server]:
+    """Run RabbitMQ, which takes seconds. `settings` are lines of its ``rabbitmq.conf``."""
+    port, mapper_port = free_port(), free_port()
+    # Without a port mapper of ours it would start one as a daemon, which nobody ends.
+    mapper = [program("epmd"), "-address", "127.0.0.1", "-port", str(mapper_port)]
+    command = [program("rabbitmq-server", Path("/usr/lib/rabbitmq/bin"))]  # the one in /usr/sbin changes the user
+    with temporary_folder() as folder, Server(mapper, folder, mapper_port, ""):
+        (folder / "rabbitmq.conf").write_text("\n".join([f"listeners.tcp.1 = 127.0.0.1:{port}", *settings, ""]))
+        files = {"CONFIG_FILE": "rabbitmq.conf", "CONF_ENV_FILE": "none", "ENABLED_PLUGINS_FILE": "plugins"}
+        files |= {"ADVANCED_CONFIG_FILE": "advanced.config", "MNESIA_BASE": "data", "LOG_BASE": "log"}
+        environment = {f"RABBITMQ_{name}": str(folder / file) for name, file in files.items()} | {
+            "HOME": str(folder),
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "ERL_EPMD_PORT": str(mapper_port),
+            "ERL_FLAGS": "+S 1 +sbwt none -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_DIST_PORT": str(free_port()),
+            "RABBITMQ_NODENAME": "rabbit@localhost",
+            "RABBITMQ_SCHEDULER_BIND_TYPE": "u",
+        }
+        with Server(command, folder, port, f"amqp://127.0.0.1:{port}", environment=environment) as server:
+            yield server
+
+
+@contextmanager
 def postgres(*options: str, password: str = "") -> Iterator[Server]:
     """Run PostgreSQL with an empty database. `options` are its own, such as ``--synchronous_commit=off``."""
     folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
@@ -167,11 +191,17 @@ def postgres(*options: str, password: str = "") -> Iterator[Server]:
         create = [program("initdb", *folders), "--pgdata=data", "--username=postgres", "--pwfile=password", "--no-sync"]
         create += ["--encoding=UTF8", "--locale=C", f"--auth={'scram-sha-256' if password else 'trust'}"]
         subprocess.run(create, cwd=folder, env=without_preload(), user=user, check=True, stdout=subprocess.DEVNULL)
-        command = [program("postgres", *folders), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", "", *options]
+        command = [program("postgres", *folders), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", ""]
+        command += ["--dynamic_shared_memory_type=mmap", *options]  # in its folder: a kill leaves none in /dev/shm
         probe = [program("pg_isready", *folders), "--quiet", "--host=127.0.0.1", f"--port={port}", "--user=postgres"]
 
         def is_ready() -> bool:
-            return subprocess.run(probe, env=without_preload(), check=False).returncode == 0
+            if subprocess.run(probe, env=without_preload(), check=False).returncode != 0:
+                return False
+            # Marked for removal, its System V segment ends with its processes, however they end.
+            _, segment = (folder / "data/postmaster.pid").read_text().splitlines()[6].split()
+            subprocess.run([program("ipcrm"), "--shmem-id", segment], env=without_preload(), check=True)
+            return True
 
         url = f"postgresql://postgres{password and ':'}{password}@127.0.0.1:{port}/postgres"
         with Server(command, folder, port, url, user=user, is_ready=is_ready) as server:
