@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ssl as ssl_module
 from collections.abc import Callable
 from typing import Any
@@ -41,12 +42,7 @@ class WebSocketListener:
     async def start(self, host: str | None, port: int, ssl: ssl_module.SSLContext | None = None) -> int:
         """Listen on every address of `host` and return the port; for 0, a free one. Raises OSError."""
         self._server = server = await asyncio.get_running_loop().create_server(
-            lambda: _Handshake(self),
-            host,
-            port,
-            backlog=_BACKLOG,
-            ssl=ssl,
-            ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S if ssl else None,
+            lambda: _Handshake(self, ssl), host, port, backlog=_BACKLOG
         )
         ports: list[int] = [each.getsockname()[1] for each in server.sockets]
         if len(set(ports)) > 1:  # each address got a free port of its own
@@ -64,10 +60,15 @@ class WebSocketListener:
 
 
 class _Handshake(asyncio.Protocol):
-    """Reads a request from a transport, then hands the transport over or refuses."""
+    """Reads a request from a transport, then hands the transport over or refuses.
 
-    def __init__(self, listener: WebSocketListener) -> None:
+    It starts TLS itself, because asyncio's server would neither count nor cut the connections that are still at that.
+    """
+
+    def __init__(self, listener: WebSocketListener, ssl: ssl_module.SSLContext | None) -> None:
         self._listener = listener
+        self._ssl = ssl
+        self._securing: asyncio.Task[None] | None = None
         self._request = Request()
         self._received = bytearray()
         self._refused = False
@@ -77,15 +78,31 @@ class _Handshake(asyncio.Protocol):
         self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self.abort)
         pending = self._listener._pending
         pending[self] = None
+        if self._ssl is not None:
+            transport.pause_reading()
+            self._securing = asyncio.create_task(self._start_tls(self._ssl))
         if self._listener._server is None:
             self.abort()
         elif len(pending) > MAX_PENDING_HANDSHAKES:
             next(iter(pending)).abort()
 
+    async def _start_tls(self, ssl: ssl_module.SSLContext) -> None:
+        secure = None
+        with contextlib.suppress(OSError):
+            secure = await asyncio.get_running_loop().start_tls(self._transport, self, ssl, server_side=True)
+        self._securing = None
+        if secure is None:
+            self.abort()
+        else:
+            self._transport = secure
+            self.data_received(b"")  # the request may have come with the end of the TLS handshake
+
     def data_received(self, data: bytes) -> None:
         if self._refused:
             return
         self._received += data
+        if self._securing is not None:
+            return
         size = 0
         try:
             if not (size := self._request.read(self._received)):
@@ -112,4 +129,6 @@ class _Handshake(asyncio.Protocol):
 
     def _forget(self) -> None:
         self._timeout.cancel()
+        if self._securing is not None:
+            self._securing.cancel()
         self._listener._pending.pop(self, None)

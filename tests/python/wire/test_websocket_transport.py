@@ -5,6 +5,7 @@ import contextlib
 import json
 import socket
 from unittest import mock
+from urllib.parse import urlsplit
 
 import pytest
 from waiting import until
@@ -12,6 +13,7 @@ from websockets.asyncio.client import connect
 from websockets.asyncio.server import basic_auth, serve
 from websockets.exceptions import ConnectionClosed
 
+from peercore import Identity, Node
 from peercore.services import websocket_transport
 from peercore.services.websocket_transport import (
     WebSocketClient,
@@ -137,6 +139,18 @@ async def test_unfinished_handshakes_are_cut(server, monkeypatch, limit, value):
     monkeypatch.setattr(websocket_listener, limit, value)
     (reader, first), (_, second) = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(2)]
     assert await reader.read() == b""
+    first.close()
+    second.close()
+
+
+async def test_unfinished_tls_handshakes_are_cut_by_newer_ones_and_at_the_end(monkeypatch):
+    monkeypatch.setattr(websocket_listener, "MAX_PENDING_HANDSHAKES", 1)
+    monkeypatch.setattr(websocket_listener, "HANDSHAKE_TIMEOUT_S", 1000)
+    async with Node(Identity.create(), "wss://127.0.0.1:0") as node:
+        port = urlsplit(node.addresses[0]).port
+        (oldest, first), (newest, second) = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]
+        assert await oldest.read() == b""
+    assert await newest.read() == b""
     first.close()
     second.close()
 
