@@ -41,8 +41,8 @@ struct Direction {
       put(output.substr(0, kPacket), now);
       from.sent(std::min(output.size(), kPacket));
     }
-    // A TCP upload that keeps the queue between 70 and 100 ms.
-    const double queue = 0.07 + 0.03 * std::fmod(now.count(), 4) / 4;
+    // A TCP upload. As CUBIC, it keeps the queue between 70 and 100 ms.
+    const double queue = short_queue ? 0.008 : 0.07 + 0.03 * std::fmod(now.count(), 4) / 4;
     while (competes && others_in_flight < rate * (delay.count() + queue) / kPacket) {
       put({}, now);
     }
@@ -51,6 +51,7 @@ struct Direction {
   double rate = 0;
   Seconds delay{0};
   bool competes = false;
+  bool short_queue = false;  ///< as BBR
   int others_in_flight = 0;
   Seconds free_at{0};
   std::deque<Packet> packets;
@@ -184,6 +185,16 @@ TEST(BandwidthSimTest, ThePrioritiesShareTheLineByWeight) {
       EXPECT_NEAR(rates[std::to_string(higher)] / rates[std::to_string(higher + 1)], 2, 0.3) << higher << " " << size;
     }
   }
+}
+
+TEST(BandwidthSimTest, TheBackgroundYieldsToAnUploadThatKeepsAShortQueue) {
+  Bottleneck line({1.25e6, 0.001});
+  line.run(1, {});
+  line.up.competes = line.up.short_queue = true;
+  line.run(4, {Priority::background});
+  EXPECT_LT(line.run(6, {Priority::background}).rate, 0.3 * line.up.rate);
+  line.up.competes = false;
+  EXPECT_GT(line.run(3, {Priority::background}).rate, 0.88 * line.up.rate);
 }
 
 TEST(BandwidthSimTest, TheBackgroundDoesNotYieldToADownload) {

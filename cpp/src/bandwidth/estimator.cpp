@@ -25,11 +25,18 @@ Seconds BaseDelay::add(Seconds delay, Seconds now) noexcept {
   return delay - value();
 }
 
-void DelayEstimator::add(Seconds round_trip, std::optional<Seconds> one_way, Seconds now) noexcept {
+Seconds DelayEstimator::add(Seconds round_trip, std::optional<Seconds> one_way, Seconds now) noexcept {
   round_trip_ = round_trip_ ? *round_trip_ + (round_trip - *round_trip_) / 8 : round_trip;
   // The round trip includes the queue on the way back, and the one-way delay the drift between the clocks.
   const Seconds both_ways = base_round_trip_.add(round_trip, now);
-  recent_[samples_++ % recent_.size()] = one_way ? std::min(both_ways, base_one_way_.add(*one_way, now)) : both_ways;
+  Seconds queue = both_ways;
+  if (one_way) {
+    // The base of the way out hides a queue that was there at the first probe; the handshake's round trip may not.
+    const Seconds less_way_back = both_ways - base_way_back_.add(round_trip - *one_way, now);
+    queue = std::min(both_ways, std::max(base_one_way_.add(*one_way, now), less_way_back));
+  }
+  recent_[samples_++ % recent_.size()] = queue;
+  return queue;
 }
 
 void RateEstimator::set_busy(bool busy, Seconds now) noexcept {

@@ -88,7 +88,8 @@ void Path::on_response(std::uint64_t number, std::optional<Seconds> arrived_at, 
   probes_.erase(probes_.begin(), found + 1);
   const auto delivered = static_cast<std::size_t>(probe.sent - std::exchange(delivered_, probe.sent));
   const Seconds round_trip = now - probe.at;
-  delays_.add(round_trip, arrived_at ? std::optional(*arrived_at - probe.at) : std::nullopt, now);
+  const Seconds queue = delays_.add(round_trip, arrived_at ? std::optional(*arrived_at - probe.at) : std::nullopt, now);
+  unloaded_queue_ = probe.alone ? queue : std::min(unloaded_queue_, queue);
   if (delivered > 0) {
     using enum RateEstimator::Strain;
     const bool queued = delays_.queue_delay() > kNoise;
@@ -125,9 +126,15 @@ void Path::update_foreground(const Probe& probe, double delivered, Seconds round
   }
 }
 
+// A sender with BBR keeps a queue below `kBackgroundDelay`, so the queue of others lowers the target.
+Seconds Path::background_target() const noexcept {
+  const Seconds own_segment{kSegment / std::max(rates_.rate(), 1.0)};
+  return std::clamp(kBackgroundDelay - 3 * (unloaded_queue_ - own_segment), kNoise, kBackgroundDelay);
+}
+
 // In a round trip: a quarter more while the queue is empty, else up to one segment more, or down to half.
 void Path::update_background(const Probe& probe, double delivered) noexcept {
-  const double off_target = 1 - delays_.queue_delay() / kBackgroundDelay;
+  const double off_target = 1 - delays_.queue_delay() / background_target();
   if (off_target < 0) {
     background_ = std::max(2 * kSegment, background_ + delivered * std::max(-0.5, off_target / 2));
   } else if (background_ < 2 * probe.in_flight) {

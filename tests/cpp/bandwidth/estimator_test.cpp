@@ -20,6 +20,12 @@ TEST(EstimatorTest, NeitherTheWayBackNorADriftingClockIsAQueue) {
   EXPECT_NEAR(queue.queue_delay().count(), 0.2, 0.005);
 }
 
+TEST(EstimatorTest, AQueueBetweenTheHandshakeAndTheFirstProbeIsSeen) {
+  DelayEstimator delays;
+  delays.add_handshake(Seconds{0.02}, Seconds{0});
+  EXPECT_NEAR(delays.add(Seconds{0.03}, Seconds{-777}, Seconds{1}).count(), 0.01, 1e-6);
+}
+
 TEST(EstimatorTest, TheBaseDelayFollowsALongerRoute) {
   BaseDelay base;
   base.add(Seconds{0.01}, Seconds{0});

@@ -27,7 +27,8 @@ class BaseDelay {
 class DelayEstimator {
  public:
   /// `one_way`: the time of arrival on the peer's clock, less the time of sending on ours, if the peer tells.
-  void add(Seconds round_trip, std::optional<Seconds> one_way, Seconds now) noexcept;
+  /// Returns this sample's wait in queues on the way to the peer.
+  Seconds add(Seconds round_trip, std::optional<Seconds> one_way, Seconds now) noexcept;
 
   /// An upper bound of the base, from before there was any data.
   void add_handshake(Seconds round_trip, Seconds now) noexcept { base_round_trip_.add(round_trip, now); }
@@ -42,6 +43,7 @@ class DelayEstimator {
  private:
   BaseDelay base_round_trip_;
   BaseDelay base_one_way_;
+  BaseDelay base_way_back_;
   std::optional<Seconds> round_trip_;
   std::array<Seconds, 3> recent_{};
   std::size_t samples_ = 0;

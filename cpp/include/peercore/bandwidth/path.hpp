@@ -64,6 +64,7 @@ class Path {
 
   [[nodiscard]] double in_flight() const noexcept { return static_cast<double>(sent_ - delivered_); }
   [[nodiscard]] double window(Priority priority) const noexcept;
+  [[nodiscard]] Seconds background_target() const noexcept;
   void update_unloaded(const Probe& probe, Seconds round_trip, Seconds now) noexcept;
   void update_foreground(const Probe& probe, double delivered, Seconds round_trip) noexcept;
   void update_background(const Probe& probe, double delivered) noexcept;
@@ -81,6 +82,7 @@ class Path {
   double foreground_ = 32 << 10;
   double background_ = 4 * kSegment;
   Seconds unloaded_ = Seconds::max();  ///< the round trip without our own data ahead
+  Seconds unloaded_queue_{0};          ///< the wait in queues on the way out, likewise
   Seconds unloaded_at_{0};
   bool draining_ = false;  ///< to measure that again
   bool drained_ = false;   ///< for the next probe
