@@ -56,6 +56,7 @@ node::Config read_config(const py::kwargs& given) {
   config.give_up_after = seconds("give_up_after");
   config.max_connections_per_peer = given["max_connections_per_peer"].cast<std::size_t>();
   config.link.max_queue_bytes = given["max_queue_bytes"].cast<std::size_t>();
+  config.link.senders_wait = given["senders_wait"].cast<bool>();
   config.max_peers = given["max_peers"].cast<std::size_t>();
   config.max_links_per_source = given["max_links_per_source"].cast<std::size_t>();
   config.max_message_rate = given["max_message_rate"].cast<double>();
@@ -84,8 +85,8 @@ std::unique_ptr<NodeHost> make(std::shared_ptr<LoopIo> driver, const crypto::Key
 
 constexpr auto kNormal = static_cast<std::size_t>(link::Priority::normal);
 
-MessageOptions options_of(std::size_t priority, bool compress) noexcept {
-  return {static_cast<link::Priority>(std::min(priority, bandwidth::kPriorities - 1)), compress};
+MessageOptions options_of(std::size_t priority, bool compress, bool waits = true) noexcept {
+  return {static_cast<link::Priority>(std::min(priority, bandwidth::kPriorities - 1)), compress, waits};
 }
 
 py::object request(NodeHost& host, const std::string& peer_id, std::string_view type, const py::object& payload,
@@ -277,13 +278,13 @@ void register_node(py::module_& module) {
       .def(
           "send_many",
           [](NodeHost& self, const std::string& peer_id, std::string_view type, const py::list& payloads,
-             Py_ssize_t next, std::size_t priority, bool compress) {
-            const py::object futures = checked(
-                self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next, options_of(priority, compress)));
+             Py_ssize_t next, std::size_t priority, bool compress, bool waits) {
+            const py::object futures = checked(self.send_many(peer_of(self, peer_id), type, payloads.ptr(), next,
+                                                              options_of(priority, compress, waits)));
             return py::make_tuple(futures, next);
           },
           py::arg("peer_id"), py::arg("type"), py::arg("payloads"), py::arg("next"), py::arg("priority"),
-          py::arg("compress"),
+          py::arg("compress"), py::arg("waits"),
           "Send those from `next` on as far as there is room. Return futures for all of them, and the new `next`.")
       .def("send_nowait", &send_nowait, py::arg("peer_id"), py::arg("type"), py::arg("payloads"),
            py::arg("undo") = py::none(),

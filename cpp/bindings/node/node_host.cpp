@@ -75,6 +75,14 @@ Ref text_of(std::string_view text) {
   return Ref::steal(PyUnicode_DecodeUTF8(text.data(), static_cast<Py_ssize_t>(text.size()), nullptr));
 }
 
+constexpr MessageOptions kNoWait{.sender_waits = false};
+
+link::Message one_way(const EncodedPayload& payload, std::string_view type, MessageOptions options) noexcept {
+  link::Message message = payload.message(MessageKind::one_way, 0, type, options.priority, options.compress);
+  message.sender_waits = options.sender_waits;
+  return message;
+}
+
 }  // namespace
 
 std::unique_ptr<NodeHost> NodeHost::create(std::shared_ptr<LoopIo> driver, const crypto::KeyPair& identity,
@@ -195,16 +203,12 @@ void NodeHost::learn(node::Peer& peer, node::Ways::Origin origin, const std::vec
 PyObject* NodeHost::send(node::Peer& peer, std::string_view type, PyObject* payload, MessageOptions options,
                          Seconds deadline) {
   EncodedPayload encoded(encode_buffer_);
-  return encoded.write(payload)
-             ? send_one(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress), 0,
-                        deadline)
-             : nullptr;
+  return encoded.write(payload) ? send_one(peer, one_way(encoded, type, options), 0, deadline) : nullptr;
 }
 
 PyObject* NodeHost::post(node::Peer& peer, std::string_view type, PyObject* payload) {
   EncodedPayload encoded(encode_buffer_);
-  Ref future = Ref::steal(
-      encoded.write(payload) ? send_one(peer, encoded.message(MessageKind::one_way, 0, type), kPosted) : nullptr);
+  Ref future = Ref::steal(encoded.write(payload) ? send_one(peer, one_way(encoded, type, kNoWait), kPosted) : nullptr);
   if (future) {
     write_ahead(peer, encoded.size());
   }
@@ -243,8 +247,7 @@ bool NodeHost::send_some(node::Peer& peer, std::string_view type, PyObject* payl
     if (!ok) {
       break;
     }
-    const auto sent =
-        node_->send(peer, encoded.message(MessageKind::one_way, 0, type, options.priority, options.compress));
+    const auto sent = node_->send(peer, one_way(encoded, type, options));
     if (!sent) {
       ok = sent.error().code == Errc::link_queue_full || raise(sent.error()) != nullptr;
       break;
@@ -280,7 +283,7 @@ void NodeHost::write_ahead(node::Peer& peer, std::size_t bytes) {
 bool NodeHost::send_nowait(node::Peer& peer, std::string_view type, PyObject* payloads, Py_ssize_t& next,
                            std::vector<link::Place>* places) {
   Ends ends;
-  if (!send_some(peer, type, payloads, next, {}, ends, places)) {
+  if (!send_some(peer, type, payloads, next, kNoWait, ends, places)) {
     return false;
   }
   node_->hurry(peer);

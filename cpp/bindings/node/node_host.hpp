@@ -22,6 +22,7 @@ class NodeHost;
 struct MessageOptions {
   link::Priority priority = link::Priority::normal;
   bool compress = true;
+  bool sender_waits = true;
 };
 
 /// The native part of a protocol: sees each message before it is decoded, and may handle it without Python.

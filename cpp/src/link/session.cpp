@@ -11,6 +11,8 @@ namespace {
 
 // Larger messages have enough to refer to in themselves.
 constexpr std::size_t kMaxShared = std::size_t{16} << 10U;
+// A queue has a backlog from this fraction of its limit on.
+constexpr std::size_t kBacklogDivisor = 16;
 
 // What stands in for a lane at a peer without it.
 Lane basic_lane(Lane lane) noexcept {
@@ -69,8 +71,7 @@ Result<Place> Session::send(const Message& message, const SendOptions& options) 
     return Errc::link_queue_full;
   }
   const Compress compress = compression_of(message);
-  // Without compressed frames, only a whole payload can be compressed.
-  if (peer_lanes_ == kBasicLanes && compress != Compress::never && message.tail == nullptr) [[unlikely]] {
+  if (compress != Compress::never && message.tail == nullptr && packs_early(message, priority)) [[unlikely]] {
     if (const auto packed = context_.codec_.pack(message.payload)) {
       Message smaller = message;
       smaller.payload = *packed;
@@ -90,6 +91,16 @@ Compress Session::compression_of(const Message& message) const noexcept {
     return Compress::shared;
   }
   return message.payload_bytes() >= settings.compress_from ? Compress::alone : Compress::never;
+}
+
+bool Session::packs_early(const Message& message, Priority priority) const noexcept {
+  if (peer_lanes_ == kBasicLanes) {
+    return true;  // the peer has no compressed frames
+  }
+  const Settings& settings = context_.settings();
+  const std::size_t size = message.payload.size();
+  return !(settings.senders_wait && message.sender_waits) && size >= settings.compress_from &&
+         queued_bytes(size, priority) + size > settings.max_queue_bytes / kBacklogDivisor;
 }
 
 Lane Session::lane_for(std::size_t message_bytes, Priority priority) const noexcept {
@@ -160,12 +171,17 @@ bool Session::needs_urgent_lane(const Message& message, std::size_t payload_byte
          !outgoing_[static_cast<std::size_t>(lane_for(0, message.priority))].allows(payload_bytes);
 }
 
-bool Session::can_take(std::size_t payload_bytes, Priority priority) const noexcept {
+std::size_t Session::queued_bytes(std::size_t payload_bytes, Priority priority) const noexcept {
   const LaneRange lanes = lanes_of(peer_lanes_ == kLanes ? priority : priority_of(lane_for(payload_bytes, priority)));
   std::size_t waiting = 0;
   for (std::size_t lane = lanes.first; lane < lanes.first + lanes.count; ++lane) {
     waiting += outgoing_[lane].waiting();
   }
+  return waiting;
+}
+
+bool Session::can_take(std::size_t payload_bytes, Priority priority) const noexcept {
+  const std::size_t waiting = queued_bytes(payload_bytes, priority);
   return waiting == 0 || waiting + payload_bytes <= context_.settings().max_queue_bytes;
 }
 

@@ -92,6 +92,7 @@ class Node(_core.NodeCalls):
     queue_policy, max_queue_bytes, queue
         When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
         messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
+        Each peer and priority has its own queue, so one peer can take five times `max_queue_bytes`.
     max_handlers, max_message_rate
         Async handlers at a time, and messages a second from each peer (0: no limit). Beyond them peers have to wait.
     keep_alive_interval, answer_timeout
@@ -162,6 +163,7 @@ class Node(_core.NodeCalls):
         self._limits = Limits(max_bandwidth, self._handlers)
         self._options: dict[str, float | str | bytes] = {
             "max_queue_bytes": max_queue_bytes,
+            "senders_wait": queue_policy == BLOCK,
             "connection_timeout": connection_timeout,
             "keep_alive_interval": read_interval("keep_alive_interval", keep_alive_interval),
             "answer_timeout": read_interval("answer_timeout", answer_timeout),

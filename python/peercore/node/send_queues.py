@@ -140,16 +140,16 @@ class Batch:
         peer_id, queues = self._peer_id, self._queues
         if peer_id in queues.waiters:
             raise queues.full(peer_id)
-        if self._attempt():
+        if self._attempt(waits=False):
             return self._futures[0] if len(self._futures) == 1 else queues.in_background(peer_id, self._finish(None))
         waiter = queues.add(peer_id)
         task = queues.in_background(peer_id, self._finish(waiter))
         task.add_done_callback(lambda _: queues.remove(peer_id, waiter))  # it may be cancelled before it starts
         return task
 
-    def _attempt(self) -> bool | None:
+    def _attempt(self, waits: bool = True) -> bool | None:
         futures, self._next = self._core.send_many(
-            self._peer_id, self._type, self._payloads, self._next, *self._options
+            self._peer_id, self._type, self._payloads, self._next, *self._options, waits
         )
         for future in futures:
             future.add_done_callback(_log_failure)

@@ -43,6 +43,26 @@ TEST(SessionTest, TakesAsMuchAsItMayHold) {
   EXPECT_EQ(pair.right.received, static_cast<std::uint64_t>(taken));
 }
 
+TEST(SessionTest, SendersThatCannotWaitHaveTheirBacklogCompressed) {
+  const std::string payload(10'000, 'x');
+  const auto fitting = [&](bool senders_wait, bool sender_waits) {
+    TestPair pair({.max_queue_bytes = 200'000, .senders_wait = senders_wait});
+    pair.run();
+    Message message = one_way("t", payload);
+    message.sender_waits = sender_waits;
+    std::size_t taken = 0;
+    while (taken < 100 && pair.left.session().send(message).ok()) {
+      ++taken;
+    }
+    pair.run();
+    EXPECT_EQ(pair.right.messages, std::vector<Kept>(taken, Kept(message)));
+    return taken;
+  };
+  EXPECT_EQ(fitting(true, true), 19U);
+  EXPECT_EQ(fitting(false, true), 100U);
+  EXPECT_EQ(fitting(true, false), 100U);
+}
+
 const Message kCharge{MessageKind::request, 7, "charge", "once"};
 
 bool is_withdrawn(const Kept& message) { return message.kind == MessageKind::failure && message.request_id == 0; }

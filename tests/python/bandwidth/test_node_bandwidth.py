@@ -118,6 +118,16 @@ async def test_a_full_queue_holds_up_no_other_priority() -> None:
         assert "never" not in got
 
 
+@pytest.mark.parametrize("policy", ["block", "error"])
+async def test_text_counts_compressed_in_the_queue_of_a_sender_that_cannot_wait(policy: str) -> None:
+    async with pair(max_queue_bytes=5 * len(TEXT), queue_policy=policy) as (left, right):
+        got = collect(right)
+        sends = [left.post(right.peer_id, "text", *[TEXT] * count) for count in (1, 2) * 8]
+        sends += [left.send(right.peer_id, "text", TEXT) for _ in range(8)]
+        assert all(await asyncio.gather(*sends))
+        assert len(got) == 32
+
+
 async def test_a_late_message_never_arrives_and_takes_none_of_the_line() -> None:
     async with pair() as (left, right):
         got = collect(right)

@@ -36,6 +36,8 @@ struct Message {
   bool compress = true;
   /// An uncompressed continuation of `payload`. A received message has one only with a `TailAllocator`.
   const Tail* tail = nullptr;
+  /// False if the sender fails on a full queue. See `Settings::senders_wait`.
+  bool sender_waits = true;
 
   [[nodiscard]] std::size_t payload_bytes() const noexcept {
     return payload.size() + (tail != nullptr ? tail->bytes.size() : 0);

@@ -124,6 +124,10 @@ class Session {
   [[nodiscard]] Result<Place> enqueue(const MessageHead& head, Priority priority, const SendOptions& options,
                                       Compress compress);
   [[nodiscard]] Compress compression_of(const Message& message) const noexcept;
+  /// Whether to compress the whole payload before it is queued.
+  [[nodiscard]] bool packs_early(const Message& message, Priority priority) const noexcept;
+  /// What counts against the priority's limit.
+  [[nodiscard]] std::size_t queued_bytes(std::size_t payload_bytes, Priority priority) const noexcept;
   [[nodiscard]] Lane lane_for(std::size_t message_bytes, Priority priority) const noexcept;
   [[nodiscard]] bool needs_urgent_lane(const Message& message, std::size_t payload_bytes) const noexcept;
 

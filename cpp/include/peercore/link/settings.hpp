@@ -13,6 +13,9 @@ namespace peercore::link {
 struct Settings {
   /// The send queue's limit for each session and priority. An empty queue accepts any message.
   std::size_t max_queue_bytes = std::size_t{64} << 20U;
+  /// Whether senders wait for room in a full queue. The messages of those that cannot are compressed as they join a
+  /// backlog, and not as they leave, so that more of them fit.
+  bool senders_wait = true;
   /// The limit on partly received large messages, over all peers. Beyond it, senders wait.
   std::size_t max_unfinished_bytes = std::size_t{256} << 20U;
   /// The flow-control window of each lane.
