@@ -11,11 +11,25 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from rich.console import Console
+from rich.markup import escape
 from rich.table import Table
 
 from peercore.bench.baseline import NoBaseline, find
 from peercore.bench.queue_disk import on_disk
-from peercore.demo import calls, cluster, network, night, privacy, relay, traffic, versus, versus_queue, view
+from peercore.demo import (
+    calls,
+    cluster,
+    network,
+    night,
+    privacy,
+    relay,
+    switch,
+    team,
+    traffic,
+    versus,
+    versus_queue,
+    view,
+)
 from peercore.demo.stage import Stage
 
 
@@ -58,8 +72,10 @@ class Act(NamedTuple):
 
 
 def program(seconds: float) -> tuple[Act, ...]:
-    """Return all acts; the clients of the first run for `seconds`."""
+    """Return all acts; the clients of `abuse` run for `seconds`."""
     return (
+        Act("switch", "switch", "a stack runs unchanged", switch.play),
+        Act("team", "team", "agents outlive a kill -9", team.play),
         Act(
             "abuse",
             "",
@@ -104,20 +120,20 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
     outcome: dict[str, Any] = {}
     summary: dict[str, dict[str, Any]] = {}
     say = _printer(console)
-    compare = compare and _has_baseline(say)
+    side_by_side = compare and any(act.comparison for act in acts) and _has_baseline(say)
     for number, act in enumerate(acts, 1):
         title = f"Act {number} of {len(acts)}, {act.name}: {act.promise}"
-        result = _play_live(act.play, act.table, title, console, act.folder)
+        result = _play_live(act.play, act.table, title, console, compare, act.folder)
         problems = result.problems()
         for problem in problems:
-            say(f"[red]FAILED[/] {problem}")
+            say(f"[red]FAILED[/] {escape(problem)}")
         if not problems:
             say(f"[green]OK[/] {result.success()}")
         entry = {"ok": not problems, **result.as_dict()}
         summary[act.name] = {"ok": not problems, "promised": act.promise, "seen": dict(result.figures())}
         if act.comparison is not None:
             title = f"Act {number} of {len(acts)}, {act.name}: beside plain Python"
-            measured = _play_live(*act.comparison, title, console) if compare else None
+            measured = _play_live(*act.comparison, title, console, compare) if side_by_side else None
             entry["side_by_side"] = measured.as_dict() if measured else None
             summary[act.name]["against_plain_python"] = measured.ratios() if measured else None
         outcome |= {act.key: entry} if act.key else entry
@@ -149,12 +165,14 @@ def _play_live(
     table: Callable[[Any], Table] | None,
     title: str,
     console: Console,
+    compare: bool,
     folder: Folder = tempfile.TemporaryDirectory,
 ) -> Any:
     """Play on a new stage with a live view; print the outcome's table, and return the outcome."""
+    console.print(title, style="bold")
     with folder() as path:
-        stage = Stage(Path(path), _printer(console), console.is_interactive and not console.quiet)
-        with view.live(stage, title, console):
+        stage = Stage(Path(path), _printer(console), console.is_interactive and not console.quiet, compare=compare)
+        with view.live(stage, console):
             result = play(stage)
     if table is not None:
         console.print(table(result))

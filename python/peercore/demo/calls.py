@@ -1,4 +1,4 @@
-"""The demonstration's fourth act: agents call each other through connection pools; one is killed, and comes back."""
+"""The act `calls`: agents call each other through connection pools; one is killed, and comes back."""
 
 from __future__ import annotations
 

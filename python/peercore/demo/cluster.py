@@ -1,4 +1,4 @@
-"""The demonstration's third act: three nodes gossip, one is killed, the others notice and keep serving."""
+"""The act `gossip`: three nodes gossip, one is killed, the others notice and keep serving."""
 
 from __future__ import annotations
 

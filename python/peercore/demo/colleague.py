@@ -1,4 +1,4 @@
-"""An agent of the fourth act: ``python -m peercore.demo.colleague TASK``, a process of its own; TASK is JSON: `Task`.
+"""An agent of the act `calls`: ``python -m peercore.demo.colleague TASK``, a process of its own; TASK is JSON: `Task`.
 
 It serves HTTP, and calls the other agents through a connection pool until it reads a line. It prints each agent's first
 response, that it has stopped calling, and, when its standard input ends, its tallies as a line of JSON.

@@ -9,10 +9,11 @@ _TIMEOUT_S = 30.0
 
 
 class Response(NamedTuple):
-    """status: int. headers: names in lower case."""
+    """status: int. headers: names in lower case. body: as long as Content-Length says."""
 
     status: int
     headers: dict[str, str]
+    body: bytes = b""
 
 
 class Connection:
@@ -45,10 +46,10 @@ class Connection:
             writer.write(request)
             head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
             headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in head[1:])}
-            await reader.readexactly(int(headers.get("content-length", "0")))
+            body = await reader.readexactly(int(headers.get("content-length", "0")))
         except BaseException:
             await self.close()
             raise
         if headers.get("connection") == "close":
             await self.close()
-        return Response(int(head[0].split(" ", 2)[1]), headers)
+        return Response(int(head[0].split(" ", 2)[1]), headers, body)

@@ -1,4 +1,4 @@
-"""An agent of the sixth act: ``python -m peercore.demo.linked_agent TASK``, a process of its own; TASK is JSON: `Task`.
+"""An agent of the act `links`: ``python -m peercore.demo.linked_agent TASK``, a process; TASK is JSON: `Task`.
 
 It has a node that accepts links and HTTP, a registry that gossips over that node, and one capability. The agent with
 work to distribute finds workers in its registry and files their results.

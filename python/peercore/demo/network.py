@@ -1,4 +1,4 @@
-"""The demonstration's sixth act: agents over encrypted links, and among them one that speaks HTTP only."""
+"""The act `links`: agents over encrypted links, and among them one that speaks HTTP only."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The demonstration's second act: an agent sleeps, messages for it are stored, a sender is killed, the agent wakes."""
+"""The act `sleep`: an agent sleeps, messages for it are stored, a sender is killed, the agent wakes."""
 
 from __future__ import annotations
 

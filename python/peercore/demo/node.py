@@ -1,4 +1,4 @@
-"""A node of the third act: ``python -m peercore.demo.node TASK``, a process of its own; TASK is JSON, see `Task`.
+"""A node of the act `gossip`: ``python -m peercore.demo.node TASK``, a process of its own; TASK is JSON, see `Task`.
 
 It keeps a distributed registry, gossips over HTTP on loopback, and lists which agents have a capability. It ends when
 its standard input does; or at any moment, by SIGKILL.

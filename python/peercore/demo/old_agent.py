@@ -1,4 +1,4 @@
-"""The v1.2 service of the sixth act: ``python -m peercore.demo.old_agent FD URL COUNT``, a process of its own.
+"""The v1.2 service of the act `links`: ``python -m peercore.demo.old_agent FD URL COUNT``, a process of its own.
 
 A service as v1.2 stacks have them: FastAPI that takes messages at `/message` as v1.2's API server does, without its
 limit of one a second, and posts its own with a plain HTTP client. It knows nothing of links. It sends COUNT requests

@@ -1,4 +1,4 @@
-"""The demonstration's seventh act: requests over onion relays, none of which knows both ends; one is killed."""
+"""The act `privacy`: requests over onion relays, none of which knows both ends; one is killed."""
 
 from __future__ import annotations
 

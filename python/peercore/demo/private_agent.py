@@ -1,4 +1,4 @@
-"""An agent of the seventh act: ``python -m peercore.demo.private_agent``, a process of its own.
+"""An agent of the act `privacy`: ``python -m peercore.demo.private_agent``, a process of its own.
 
 It prints its id and card as JSON, then reads the other agents' cards and how many requests to send to whom.
 """

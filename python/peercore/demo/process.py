@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
+import os
 import re
 import signal
 import subprocess
@@ -13,7 +15,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 from peercore.demo.stage import Figures, Stage
 
@@ -33,8 +35,8 @@ class Process:
 
     state: a word for the live view while it runs; the act may change it."""
 
-    def __init__(self, process: subprocess.Popen[bytes], output: Path, errors: IO[bytes], state: str) -> None:
-        self.state = state
+    def __init__(self, process: subprocess.Popen[bytes], output: Path, errors: IO[bytes]) -> None:
+        self.state = "running"
         self._process = process
         self._output = output
         self._errors = errors
@@ -53,10 +55,13 @@ class Process:
             state = self.state if status or self.output() else "starts"
         return {"state": state, **(json.loads(status[-1]) if status else {})}
 
-    def wait_for(self, text: str) -> None:
-        """Wait until the process has written `text`. Raises ProcessFailed when it ends before."""
+    def wait_for(self, text: str, timeout: float = math.inf) -> None:
+        """Wait until the process has written `text`. Raises ProcessFailed when it ends before, or the time is up."""
+        deadline = time.monotonic() + timeout
         while text not in self.output():
             self.check()
+            if time.monotonic() > deadline:
+                raise ProcessFailed(f"{self._output.stem} did not print {text!r} within {timeout:g} s\n{self.log()}")
             time.sleep(_POLL_S)
 
     def check(self) -> None:
@@ -98,28 +103,34 @@ class Process:
 def spawned(
     stage: Stage, name: str, module: str, *arguments: str | Path, pass_fds: Sequence[int] = ()
 ) -> Iterator[Process]:
-    """Run ``peercore.demo.<module>`` while the context lasts, in a session of its own: Ctrl-C reaches only this one.
+    """Run ``peercore.demo.<module>`` while the context lasts.
 
     It is on the stage under its name; a name that was there before is shown as back."""
-    output = stage.folder / f"{name}.out"
-    with output.open("wb") as lines, tempfile.TemporaryFile() as errors, ExitStack() as stack:
-        with deferred_interrupt():
-            child = subprocess.Popen(
-                [sys.executable, "-m", f"peercore.demo.{module}", *map(str, arguments)],
-                stdin=subprocess.PIPE,
-                stdout=lines,
-                stderr=errors,
-                start_new_session=True,
-                pass_fds=pass_fds,
-            )
-            stack.callback(_end, child)
-        process = Process(child, output, errors, "back" if name in stage.cast else "running")
+    command = [sys.executable, "-m", f"peercore.demo.{module}", *map(str, arguments)]
+    with started(stage.folder / f"{name}.out", command, pass_fds=pass_fds) as process:
+        if name in stage.cast:
+            process.state = "back"
         stage.cast[name] = process.figures
         yield process
 
 
+@contextmanager
+def started(output: Path, command: Sequence[str], **options: Any) -> Iterator[Process]:
+    """Run a command while the context lasts, in a session of its own: Ctrl-C reaches only this process.
+
+    options: those of `subprocess.Popen`."""
+    with output.open("wb") as lines, tempfile.TemporaryFile() as errors, ExitStack() as stack:
+        with deferred_interrupt():
+            child = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=lines, stderr=errors, start_new_session=True, **options
+            )
+            stack.callback(_end, child)
+        yield Process(child, output, errors)
+
+
 def _end(child: subprocess.Popen[bytes]) -> None:
-    child.kill()
+    if child.poll() is None:
+        os.killpg(child.pid, signal.SIGKILL)  # with its workers
     child.communicate()
 
 

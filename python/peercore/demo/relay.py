@@ -1,4 +1,4 @@
-"""The demonstration's fifth act: messages over three processes, the middle one killed while it has some of them."""
+"""The act `relays`: messages over three processes, the middle one killed while it has some of them."""
 
 from __future__ import annotations
 

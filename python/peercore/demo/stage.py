@@ -14,9 +14,10 @@ Figures = Mapping[str, object]
 class Stage:
     """folder: for the act's files. say: prints a line. watched: whether the live view is shown, which makes progress
     lines unnecessary. cast: name -> a function that returns the participant's figures; called a few times a second from
-    the live view's thread."""
+    the live view's thread. compare: whether plain Python is to be measured too."""
 
     folder: Path
     say: Callable[[str], object]
     watched: bool = False
     cast: dict[str, Callable[[], Figures]] = field(default_factory=dict)
+    compare: bool = True

@@ -1,4 +1,4 @@
-"""The demonstration's first act: clients of a web application, who they are, what they do, and what they should get."""
+"""The act `abuse`: clients of a web application, who they are, what they do, and what they should get."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from rich.console import Console, Group
+from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
@@ -40,12 +40,12 @@ def people(cast: dict[str, Callable[[], Figures]], title: str = "") -> Table:
     return table
 
 
-def live(stage: Stage, title: str, console: Console) -> AbstractContextManager[object]:
+def live(stage: Stage, console: Console) -> AbstractContextManager[object]:
     """Show the participants while the context lasts, redrawn in place, on a terminal."""
     if not stage.watched:
         return nullcontext()
     return Live(
-        get_renderable=lambda: Group(title, people(stage.cast) if stage.cast else ""),
+        get_renderable=lambda: people(stage.cast) if stage.cast else "",
         console=console,
         refresh_per_second=_PER_SECOND,
         transient=True,
@@ -53,7 +53,7 @@ def live(stage: Stage, title: str, console: Console) -> AbstractContextManager[o
 
 
 def clients(traffic: Traffic) -> Table:
-    """Return the table of the first act: what each client sent, got, and what its bucket allows."""
+    """Return the table of the act `abuse`: what each client sent, got, and what its bucket allows."""
     cast = {client.name: client.figures for client in traffic.clients}
     return people(cast, "What the native rate limiter admitted and refused")
 
@@ -87,7 +87,7 @@ def side_by_side(versus: Versus) -> Table:
 
 
 def morning(night: Night) -> Table:
-    """Return the table of the second act: what each sender was promised, and what the agent received."""
+    """Return the table of the act `sleep`: what each sender was promised, and what the agent received."""
     rows = []
     for sender in sorted(night.senders, key=lambda one: one.priority):
         places = [place for place, one in enumerate(night.received, 1) if one["from"] == sender.name]
@@ -111,7 +111,7 @@ def queues_side_by_side(versus: QueueVersus) -> Table:
 
 
 def capabilities(cluster: Cluster) -> Table:
-    """Return the table of the third act: the agents that the surviving nodes list, before the kill and after it."""
+    """Return the table of the act `gossip`: the agents that the surviving nodes list, before the kill and after it."""
     listings = (cluster.before[survivors()[0]], *(cluster.after[node] for node in survivors()))
     rows = [(capability, *(", ".join(each[capability]) for each in listings)) for capability in CAPABILITIES]
     seconds = (f"{cluster.noticed_s[node]:.1f} s" for node in survivors())
@@ -121,7 +121,7 @@ def capabilities(cluster: Cluster) -> Table:
 
 
 def calls(result: Calls) -> Table:
-    """Return the table of the fourth act: the outcome of each pair's calls."""
+    """Return the table of the act `calls`: the outcome of each pair's calls."""
     rows = [
         (f"{caller}, {called}", *(f"{count:,}" for count in (tally.answered, tally.failed, tally.refused, tally.since)))
         for caller, others in result.tallies.items()

@@ -43,7 +43,7 @@ def playing(act: str, folder: Path) -> subprocess.Popen[str]:
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
 def test_demo_leaves_no_process_behind(how):
     with subprocess.Popen(
-        [*COMMAND, "--seconds", "60", "--no-compare"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        [*COMMAND, "abuse", "--seconds", "60"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
         until(lambda: "admitted+refused" in process.stdout.readline(), "traffic")
         (server,) = children(process.pid)
@@ -62,10 +62,11 @@ def test_the_demonstration_needs_no_other_package_than_it_asks_for():
                 needed |= {each.name.partition(".")[0] for each in node.names}
             elif isinstance(node, ast.ImportFrom):
                 needed.add((node.module or "").partition(".")[0])
-    assert needed - sys.stdlib_module_names <= {"peercore", "rich", "fastapi", "uvicorn"}
+    optional = {"mcp", "services"}  # used if it is there; supplied by `run`
+    assert needed - sys.stdlib_module_names - optional <= {"peercore", "rich", "fastapi", "uvicorn"}
 
 
-@pytest.mark.parametrize("arguments", [["--seconds", "1"], ["--seconds", "3600"], ["--nonsense"]])
+@pytest.mark.parametrize("arguments", [["--seconds", "1"], ["--seconds", "3600"], ["--nonsense"], ["team", "no"]])
 def test_wrong_usage(arguments):
     with pytest.raises(SystemExit) as ended:
         main(["demo", *arguments])
@@ -161,7 +162,7 @@ def test_side_by_side(monkeypatch, tmp_path):
     assert "…" not in screen.file.getvalue()
 
 
-# -- the second act
+# -- the act `sleep`
 
 
 def a_night(**changes) -> night.Night:
@@ -201,7 +202,7 @@ def swap(received, a, b):
         ({"alter": lambda senders, received: received[1].update(number=-1)}, "alarm: its messages were not received"),
     ],
 )
-def test_the_second_act_checks_itself(changes, says):
+def test_the_sleep_act_checks_itself(changes, says):
     problems = a_night(**changes).problems()
     assert problems == [] if says is None else says in " ".join(problems)
 
@@ -220,7 +221,7 @@ def test_a_process_that_fails_is_noticed(tmp_path):
 
 
 @pytest.mark.slow
-def test_no_process_of_the_second_act_outlives_the_demonstration(tmp_path):
+def test_no_process_of_the_sleep_act_outlives_the_demonstration(tmp_path):
     with playing("night", tmp_path) as process:
         until(lambda: "asleep" in process.stdout.readline(), "the agent's sleep")
         started = until(lambda: found if len(found := children(process.pid)) == 4 else None, "all four")
@@ -246,7 +247,7 @@ def test_queues_side_by_side(monkeypatch, tmp_path):
     assert "…" not in screen.file.getvalue()
 
 
-# -- the third act
+# -- the act `gossip`
 
 
 def a_cluster(**changes) -> cluster.Cluster:
@@ -279,14 +280,14 @@ def test_what_the_nodes_should_list():
         ({"noticed_s": {"south": 1.0}}, "south expired the agents of west after only 40 s"),
     ],
 )
-def test_the_third_act_checks_itself(changes, says):
+def test_the_gossip_act_checks_itself(changes, says):
     problems = a_cluster(**changes).problems()
     assert problems == [] if says is None else says in " ".join(problems)
     json.dumps(a_cluster(**changes).as_dict())
     assert "noticed within 2.9 s (116 s of their clocks)" in a_cluster().success()
 
 
-def test_the_third_act_s_table_fits():
+def test_the_gossip_act_s_table_fits():
     screen = Console(file=io.StringIO(), width=80)
     screen.print(view.capabilities(a_cluster()))
     assert "nora, sven, willa" in screen.file.getvalue()
@@ -314,7 +315,7 @@ def test_a_node_that_fails_is_noticed(tmp_path):
         node.wait_for("ready")
 
 
-# -- the fourth act
+# -- the act `calls`
 
 
 def the_calls(called: str = "clara", **changes) -> calls.Calls:
@@ -338,13 +339,13 @@ def the_calls(called: str = "clara", **changes) -> calls.Calls:
         ({"states": ["closed", "open"]}, "no responses at the end"),
     ],
 )
-def test_the_fourth_act_checks_itself(changes, says):
+def test_the_calls_act_checks_itself(changes, says):
     problems = the_calls(**changes).problems()
     assert problems == [] if says is None else says in " ".join(problems)
     json.dumps(the_calls(**changes).as_dict())
 
 
-def test_the_fourth_act_s_table_fits():
+def test_the_calls_act_s_table_fits():
     screen = Console(file=io.StringIO(), width=80)
     screen.print(view.calls(the_calls()))
     assert "anna, clara" in screen.file.getvalue()

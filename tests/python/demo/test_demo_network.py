@@ -1,4 +1,4 @@
-"""The demonstration's sixth act: it checks itself, and says what went wrong."""
+"""The act `links`: it checks itself, and says what went wrong."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def an_act(ways: dict[str, str] = WAYS, filed: int = network.PIECES, **changes: 
     ],
     ids=["fine", "way", "refused", "lost", "twice", "unanswered"],
 )
-def test_the_sixth_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
+def test_the_links_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
     act = an_act(**changes)
     assert act.problems() == [] if says is None else says in " ".join(act.problems())
     assert json.loads(json.dumps(act.as_dict()))["problems"] == act.problems()

@@ -1,4 +1,4 @@
-"""The demonstration's seventh act: it checks itself, and says what went wrong."""
+"""The act `privacy`: it checks itself, and says what went wrong."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HEARD = {str(number): 1 for number in range(1, privacy.REQUESTS + 1)}
     ],
     ids=["fine", "unanswered", "twice", "known", "met"],
 )
-def test_the_seventh_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
+def test_the_privacy_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
     whole = {"answered": privacy.REQUESTS, "heard": HEARD, "senders": [""], "met": False, "seconds": 1.0}
     act = privacy.Privacy(**{**whole, **changes})
     assert act.problems() == [] if says is None else says in " ".join(act.problems())

@@ -1,4 +1,4 @@
-"""The demonstration's fifth act: it checks itself, and says what went wrong."""
+"""The act `relays`: it checks itself, and says what went wrong."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def an_act(**changes: Any) -> relay.Relay:
         ({"received": [*ALL, 5]}, "1 messages came twice"),
     ],
 )
-def test_the_fifth_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
+def test_the_relays_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:
     act = an_act(**changes)
     assert act.problems() == ([says] if says else [])
     assert json.loads(json.dumps(act.as_dict()))["problems"] == act.problems()

@@ -32,22 +32,21 @@ def test_a_terminal_sees_changes_as_they_happen(tmp_path: Path) -> None:
     console, shown = screen(force_terminal=True)
     stage = Stage(tmp_path, console.print, watched=True)
     figures: dict[str, object] = {"state": "asleep"}
-    with view.live(stage, "Act 2", console):
+    with view.live(stage, console):
         stage.cast["sleeper"] = lambda: figures
         until(lambda: "asleep" in shown.getvalue(), "the first state")
         figures = {"state": "awake", "received": 1234}
         until(lambda: "1,234" in shown.getvalue(), "the next one")
-    assert "Act 2" in shown.getvalue()
 
 
 def test_without_a_terminal_there_is_no_live_view(tmp_path: Path) -> None:
     console, shown = screen()
-    with view.live(Stage(tmp_path, console.print), "Act 2", console):
+    with view.live(Stage(tmp_path, console.print), console):
         pass
     assert shown.getvalue() == ""
 
 
-def test_the_first_act_s_table_fits() -> None:
+def test_the_abuse_act_s_table_fits() -> None:
     clients = traffic.cast()
     for client in clients:
         client.sent = client.refused = 5400  # the most that a run of 90 s comes to
@@ -107,15 +106,16 @@ def test_json_takes_the_place_of_what_is_shown(
     assert json.loads(printed)["summary"]["sleep"]["ok"] is True
 
 
-ONE_ACT = """
-import sys
-from peercore.cli import main
-from peercore.demo import acts
-
-name, every = sys.argv.pop(), acts.program
-acts.program = lambda seconds: tuple(act for act in every(seconds) if act.name == name)
-sys.exit(main(["demo", "--seconds", "3", "--no-compare"]))
-"""
+@pytest.mark.parametrize(("names", "played"), [([], ["one", "two"]), (["two", "one", "two"], ["two", "one"])])
+def test_acts_are_chosen_by_name(
+    names: list[str], played: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    program = tuple(acts.Act(name, name, "nothing", lambda stage: Played([])) for name in ("one", "two"))
+    monkeypatch.setattr(acts, "program", lambda seconds: program)
+    with pytest.raises(SystemExit):
+        main(["demo", *names])
+    titles = [line for line in capsys.readouterr().out.splitlines() if line.startswith("Act ")]
+    assert titles == [f"Act {number} of 2, {name}: nothing" for number, name in enumerate(played, 1)]
 
 
 @pytest.mark.slow
@@ -123,7 +123,7 @@ sys.exit(main(["demo", "--seconds", "3", "--no-compare"]))
 def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
     terminal, end = pty.openpty()
     environment = {**os.environ, "TERM": "xterm", "COLUMNS": "80", "LINES": "40"}
-    command = [sys.executable, "-c", ONE_ACT, act]
+    command = [sys.executable, "-m", "peercore", "demo", act, "--seconds", "3", "--no-compare"]
     with subprocess.Popen(command, stdin=end, stdout=end, stderr=end, env=environment) as process:
         os.close(end)
         shown = b""

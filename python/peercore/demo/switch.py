@@ -1,0 +1,188 @@
+"""The act `switch`: one unchanged stack on plain Python and on peercore, then with workers that share a limit."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import socket
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from peercore.bench import baseline
+from peercore.bench.child_environment import without_leak_check
+from peercore.bench.serving import tcp_listener
+from peercore.demo.http import Connection
+from peercore.demo.process import ProcessFailed, started
+from peercore.demo.stage import Stage
+from peercore.ratelimit.stores import SHM_FOLDER
+
+PLAIN, NATIVE = "plain Python", "peercore"
+WORKERS = 3
+LIMIT = 10
+"""Logins that the stack admits at once."""
+_LOGINS = 2 * LIMIT  # at each worker
+_PATHS = (*(f"/agents/agent-{number}" for number in range(29)), "/agents/nobody", *["/login"] * _LOGINS)
+_STATUSES = [200, 404, 429]
+_ROUNDS, _REQUESTS = 10, 100
+_TIMEOUT_S = 60.0
+_RUN, _SERVE = "-m peercore run", "-m uvicorn server:app"
+# The shell kills its own process group when the server or standard input ends, so no worker outlives the demonstration.
+_TIED_TO_STDIN = ("sh", "-c", '("$@"; kill -9 0) & read line; kill -9 0', "sh")
+
+
+@dataclass(frozen=True)
+class Switch:
+    """The outcome. limiter: side -> the module that its limiter came from. request_us: side -> median microseconds of
+    a request. statuses: of the responses. different: paths at which the sides' responses differ; None without plain
+    Python. admitted_apart, admitted_shared: logins that the workers admitted without a store, and with one."""
+
+    limiter: dict[str, str]
+    request_us: dict[str, float]
+    statuses: list[int]
+    different: list[str] | None
+    admitted_apart: int
+    admitted_shared: int
+
+    def problems(self) -> list[str]:
+        found = [f"the responses to {path} differ" for path in self.different or ()]
+        if self.statuses != _STATUSES:
+            found.append(f"the responses have the statuses {self.statuses}, not {_STATUSES}")
+        for side, module in self.limiter.items():
+            if module.startswith("peercore.") != (side == NATIVE):
+                found.append(f"on {side} the limiter came from {module}")
+        if self.admitted_apart != WORKERS * LIMIT:
+            found.append(f"without a store {self.admitted_apart} logins were admitted, not {WORKERS * LIMIT}")
+        if self.admitted_shared != LIMIT:
+            found.append(f"with a store {self.admitted_shared} logins were admitted, not {LIMIT}")
+        return found
+
+    def success(self) -> str:
+        same = "the stack runs on peercore" if self.different is None else "the same responses"
+        return f"{same} with no line changed, and one limit for all workers."
+
+    def figures(self) -> Mapping[str, float]:
+        figures: dict[str, float] = {"logins_over_the_limit": self.admitted_shared - LIMIT}
+        if self.different is None:
+            return figures
+        ratio = round(self.request_us[PLAIN] / self.request_us[NATIVE], 1)
+        return {"equal_responses": len(_PATHS) - len(self.different), "times_as_fast": ratio, **figures}
+
+    def as_dict(self) -> dict[str, Any]:
+        return {**asdict(self), "workers": WORKERS, "limit": LIMIT, "problems": self.problems()}
+
+
+def play(stage: Stage) -> Switch:
+    """Play the act. Raises ProcessFailed, OSError, EOFError."""
+    shutil.copy(Path(__file__).with_name("stack.py"), stage.folder / "server.py")
+    stage.say("server.py is a FastAPI app on services.rate_limiter and services.registry.")
+    sides = {NATIVE: f"{_RUN} {_SERVE}"}
+    if not stage.compare:
+        stage.say("It runs on peercore only, because of --no-compare:")
+    elif baseline.checkout() is None:
+        stage.say("It runs on peercore only, because the plain-Python services come with a checkout:")
+    else:
+        shutil.copytree(baseline.find().folder, stage.folder / "services")
+        stage.say("It runs on plain Python, and then unchanged on peercore:")
+        sides = {PLAIN: _SERVE, **sides}
+    with ExitStack() as stack:
+        ports = {side: stack.enter_context(_serving(stage, arguments)) for side, arguments in sides.items()}
+        limiter, request_us, statuses, different = asyncio.run(_compare(ports))
+    if different is not None:
+        same = len(_PATHS) - len(different)
+        stage.say(f"{same} of {len(_PATHS)} responses are the same (statuses {', '.join(map(str, statuses))}).")
+    stage.say(f"A request takes {', '.join(f'{us:,.0f} µs on {side}' for side, us in request_us.items())}.")
+
+    stage.say(f"\nIt allows {LIMIT} logins. But each of {WORKERS} workers counts for itself:")
+    apart = _admitted(stage, _RUN)
+    stage.say("One option gives them one count, in shared memory:")
+    store = f"demo-{os.urandom(3).hex()}"
+    try:
+        shared = _admitted(stage, f"{_RUN} --limiter-store shm://{store}")
+    finally:
+        for file in Path(SHM_FOLDER).glob(f"peercore-{store}.*"):
+            file.unlink()
+    return Switch(limiter, request_us, statuses, different, apart, shared)
+
+
+@contextmanager
+def _serving(stage: Stage, arguments: str) -> Iterator[int]:
+    """Show and run ``python ARGUMENTS`` in the act's folder; yield the server's port."""
+    shown = arguments if len(arguments) < 70 else arguments.replace(_SERVE, f"\\\n      {_SERVE}")
+    stage.say(f"  [cyan]$ python {shown}[/]")
+    # The user's own settings could name a real store, or other numbers of workers.
+    settings = ("PEERCORE_", "UVICORN_", "WEB_CONCURRENCY")
+    env = {name: value for name, value in without_leak_check().items() if not name.startswith(settings)}
+    with tcp_listener() as listener:
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvicorn does not, on an inherited socket
+        fd, port = listener.fileno(), listener.getsockname()[1]
+        env |= {"UVICORN_FD": str(fd), "UVICORN_LOG_LEVEL": "warning", "UVICORN_TIMEOUT_KEEP_ALIVE": "600"}
+        command = [*_TIED_TO_STDIN, sys.executable, *arguments.split()]
+        with started(stage.folder / f"server-{port}.out", command, pass_fds=[fd], cwd=stage.folder, env=env) as server:
+            listener.close()  # or this process would keep the port of a dead server open
+            server.wait_for("loaded", _TIMEOUT_S)
+            try:
+                yield port
+            except (OSError, EOFError):
+                server.check()  # its log says more
+                raise
+
+
+async def _connect(stack: AsyncExitStack, port: int) -> tuple[Connection, dict[str, Any]]:
+    """Return a new connection, and the health of the worker that took it."""
+    connection = Connection("127.0.0.1", port)
+    stack.push_async_callback(connection.close)
+    return connection, json.loads((await connection.get("/health")).body)
+
+
+async def _compare(ports: dict[str, int]) -> tuple[dict[str, str], dict[str, float], list[int], list[str] | None]:
+    """Return the first four fields of `Switch`."""
+    connections, limiter, statuses, different = {}, {}, set(), []
+    taken: dict[str, list[float]] = {side: [] for side in ports}
+    async with AsyncExitStack() as stack:
+        for side, port in ports.items():
+            connections[side], health = await _connect(stack, port)
+            limiter[side] = health["limiter"]
+        for path in _PATHS:
+            responses = [await connection.get(path) for connection in connections.values()]
+            statuses |= {each.status for each in responses}
+            if len({(each.status, each.body, each.headers.get("x-ratelimit-limit")) for each in responses}) > 1:
+                different.append(path)
+        for _ in range(_ROUNDS):  # in turn, so that a busy moment slows both sides
+            for side, connection in connections.items():
+                for _ in range(_REQUESTS):
+                    start = time.perf_counter()
+                    await connection.get(_PATHS[0])
+                    taken[side].append(time.perf_counter() - start)
+    request_us = {side: 1e6 * median(each) for side, each in taken.items()}
+    return limiter, request_us, sorted(statuses), different if PLAIN in ports else None
+
+
+def _admitted(stage: Stage, run: str) -> int:
+    """Start the workers, and return how many logins they admit together."""
+    with _serving(stage, f"{run} {_SERVE} --workers {WORKERS}") as port:
+        admitted = asyncio.run(_log_in(port))
+    color = "green" if admitted == LIMIT else "yellow"
+    stage.say(f"  [{color}]{admitted}[/] of {WORKERS * _LOGINS} logins are admitted.")
+    return admitted
+
+
+async def _log_in(port: int) -> int:
+    workers: dict[int, Connection] = {}
+    deadline = time.monotonic() + _TIMEOUT_S
+    async with AsyncExitStack() as stack:
+        while len(workers) < WORKERS:  # the kernel chooses which worker takes a connection
+            if time.monotonic() > deadline:
+                raise ProcessFailed(f"only {len(workers)} of {WORKERS} workers responded within {_TIMEOUT_S:g} s")
+            connection, health = await _connect(stack, port)
+            if workers.setdefault(health["worker"], connection) is not connection:
+                await connection.close()
+                await asyncio.sleep(0.01)
+        return sum([(await each.get("/login")).status == 200 for each in workers.values() for _ in range(_LOGINS)])

@@ -1,0 +1,84 @@
+"""The act `switch`: it plays, checks itself, and leaves nothing behind."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from demo_processes import alive, children, until
+
+from peercore.bench import baseline
+from peercore.demo import switch
+from peercore.demo.stage import Stage
+from peercore.demo.switch import NATIVE, PLAIN
+
+LIMITERS = {PLAIN: "services.rate_limiter", NATIVE: "peercore.services.rate_limiter"}
+
+
+def files_of_the_store(said: str) -> list[Path]:
+    (store,) = re.findall(r"shm://([\w-]+)", said)
+    return list(Path("/dev/shm").glob(f"peercore-{store}.*"))
+
+
+def descendants(pid: int) -> list[int]:
+    return [each for child in children(pid) for each in (child, *descendants(child))]
+
+
+def test_the_stack_is_switched_whatever_the_user_has_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PEERCORE_LIMITER_STORE", "nonsense")
+    said: list[str] = []
+    result = switch.play(Stage(tmp_path, said.append))
+    assert result.problems() == []
+    assert (result.different, result.admitted_apart, result.admitted_shared) == ([], 30, 10)
+    assert json.loads(json.dumps(result.as_dict()))["request_us"].keys() == {PLAIN, NATIVE}
+    assert "$ python -m uvicorn server:app" in "".join(said)
+    assert "$ python -m peercore run -m uvicorn server:app" in "".join(said)
+    assert files_of_the_store("".join(said)) == []
+
+
+@pytest.mark.slow
+def test_without_a_checkout_the_second_half_plays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(baseline, "checkout", lambda: None)
+    said: list[str] = []
+    result = switch.play(Stage(tmp_path, said.append))
+    assert (result.problems(), result.different, list(result.request_us)) == ([], None, [NATIVE])
+    assert "come with a checkout" in said[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("how", "sight"), [(signal.SIGINT, "shm://"), (signal.SIGKILL, "--workers")])
+def test_no_worker_outlives_the_demonstration(how: signal.Signals, sight: str) -> None:
+    command = [sys.executable, "-m", "peercore", "demo", "switch", "--no-compare"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        line = until(lambda: found if sight in (found := process.stdout.readline()) else None, "the command")
+        if how is signal.SIGINT:
+            until(lambda: files_of_the_store(line), "the store")
+        started = until(lambda: found if len(found := descendants(process.pid)) > 5 else None, "the workers")
+        process.send_signal(how)
+        process.wait()
+    until(lambda: not any(map(alive, started)), "the end of every process")
+    assert how is signal.SIGKILL or files_of_the_store(line) == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "says"),
+    [
+        ({"different": ["/login"]}, "the responses to /login differ"),
+        ({"limiter": dict.fromkeys(LIMITERS, LIMITERS[PLAIN])}, "on peercore the limiter came from services."),
+        ({"limiter": dict.fromkeys(LIMITERS, LIMITERS[NATIVE])}, "on plain Python the limiter came from peercore."),
+        ({"statuses": [500]}, "the statuses [500]"),
+        ({"admitted_apart": 10}, "without a store 10 logins"),
+        ({"admitted_shared": 11}, "with a store 11 logins"),
+    ],
+)
+def test_the_act_checks_itself(changes: dict[str, Any], says: str) -> None:
+    fine = switch.Switch(LIMITERS, {PLAIN: 2.0, NATIVE: 1.0}, [200, 404, 429], [], 30, 10)
+    (problem,) = replace(fine, **changes).problems()
+    assert says in problem
