@@ -116,9 +116,10 @@ endef
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
 
-demo: package  ## all services at work: abuse, sleep, killed processes, private messages
+DEMO_ACTS ?= switch team
+demo: package  ## a stack switched over, then a team of agents; with DEMO_ACTS= every act
 	$(call step,Demo)
-	$(VENV_PYTHON) -m peercore demo $(DEMO_ARGS)
+	$(VENV_PYTHON) -m peercore demo $(DEMO_ACTS) $(DEMO_ARGS)
 
 # pip has work for one core only: it installs what pytest needs while the C++ tests run.
 test:  ## every component, in a few minutes: test-cpp, then test-python
