@@ -204,6 +204,13 @@ def peer_id_of(public_key: bytes) -> str:
     return _core.sha256(raw).hex()
 
 
+def check_peer_id(peer_id: str) -> None:
+    """Raise TypeError or ValueError unless this is a peer id."""
+    if not isinstance(peer_id, str):
+        raise TypeError(f"a node is named by its peer id, such as node.peer_id, not by a {type(peer_id).__name__}")
+    _core.Node.check_peer_id(peer_id[:200])  # the error quotes it, and it may be a peer's text
+
+
 def _pem_of(seed: bytes) -> bytes:
     body = base64.b64encode(_PKCS8_HEAD + seed).decode("ascii")
     return f"{_PEM_BEGIN}\n{body}\n{_PEM_END}\n".encode("ascii")

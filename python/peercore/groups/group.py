@@ -8,10 +8,10 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base.options import check_choice, check_seconds
-from peercore.groups.history import check_peer_id
 from peercore.groups.invitation import write_token
 from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
 from peercore.groups.session import Session
+from peercore.identity import check_peer_id
 from peercore.node import Protocol
 from peercore.node.errors import MessageTooLarge
 from peercore.roles import MEMBER, ROLES

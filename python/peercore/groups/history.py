@@ -4,7 +4,7 @@ The list is a function of the set of changes alone, so members that have the sam
 author was allowed to make it in the list that its parents give. Of valid changes that did not know of each other:
 
 1. One whose author was removed or demoted meanwhile is void, and so is all that rests on a role that it gave.
-   Back-dating a change therefore gains nothing.
+   Back-dating a change therefore gains nothing. One who was only demoted still leaves, but that voids nothing.
 2. Removals that would void each other all count, so nobody returns by removing their remover.
 3. Of several roles for one peer the lowest counts, but an admin cannot undo the making of an owner.
 4. If no owner is left, the member who has had the highest remaining role the longest is one.
@@ -13,7 +13,6 @@ author was allowed to make it in the list that its parents give. Of valid change
 from __future__ import annotations
 
 import os
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -21,7 +20,7 @@ from typing import Any
 
 from peercore.groups import records
 from peercore.groups.errors import GroupError, NotAMember, NotPermitted
-from peercore.identity import Identity
+from peercore.identity import Identity, check_peer_id
 from peercore.roles import OWNER, RANK, leaves_no_owner, needed_role
 
 MAX_CHANGES = 10_000
@@ -57,7 +56,14 @@ class Change:
             return False
         if other.author_role == OWNER and self.is_by_admin:
             return False
-        return RANK[self.role] < RANK[needed_role(other.old_role, other.role, own=other.author == other.target)]
+        # A leave voids its author's changes, so it takes the role that it gives up. `_counts` still lets anybody go.
+        needed = other.old_role if other.is_leave else needed_role(other.old_role, other.role, own=False)
+        return RANK[self.role] < RANK[needed]
+
+    @property
+    def is_leave(self) -> bool:
+        """Whether its author removes itself."""
+        return self.role is None and self.author == self.target
 
     @property
     def is_by_admin(self) -> bool:
@@ -203,14 +209,6 @@ class History:
         return view
 
 
-def check_peer_id(peer_id: str) -> None:
-    """Raise TypeError or ValueError unless this is a peer id."""
-    if not isinstance(peer_id, str):
-        raise TypeError(f"a member is named by its peer id, such as node.peer_id, not by a {type(peer_id).__name__}")
-    if not re.fullmatch("[0-9a-f]{64}", peer_id):
-        raise ValueError(f"{peer_id[:80]!r} is not a peer id: expected 64 hexadecimal digits, in lower case")
-
-
 def _read(record: bytes) -> tuple[str, list[Any]]:
     author, content = records.verify(record, "change", [bytes], str, (str, type(None)), [bytes])
     parents, target, role, _ = content
@@ -241,12 +239,17 @@ def _merge(changes: list[Change]) -> dict[str, Change]:
 
     newest: dict[str, list[Change]] = defaultdict(list)
     for change in changes:
-        if change in upheld or threats[change].isdisjoint(upheld):
+        if change in upheld or _counts(change, threats[change] & upheld):
             newest[change.target] = [*(each for each in newest[change.target] if not each.bit & change.past), change]
     return {peer: _lowest(rivals) for peer, rivals in newest.items()}
+
+
+def _counts(change: Change, against: set[Change]) -> bool:
+    """Whether a change counts in spite of these revocations: only a leave does, and only against a demotion."""
+    return all(change.is_leave and each.target == change.author and each.role is not None for each in against)
 
 
 def _lowest(rivals: list[Change]) -> Change:
     if any(change.role == OWNER for change in rivals):
         rivals = [change for change in rivals if not change.is_by_admin]
-    return min(rivals, key=lambda change: (RANK[change.role], change.id))
+    return min(rivals, key=lambda change: (RANK[change.role], change.is_leave, change.id))

@@ -33,7 +33,7 @@ class Invitation(NamedTuple):
         changes, known = history.changes.values(), history.past_of(self.heads)
         holders = {joiner} | {change.target for change in changes if change.notes == [self.id]}
         for change in changes:
-            is_removal = change.role is None and change.author != change.target
+            is_removal = change.role is None and not change.is_leave
             if is_removal and change.target in holders and not change.bit & known:
                 raise InvalidToken("the invitation ended when one of its holders was removed: ask for a new one")
 

@@ -20,13 +20,14 @@ from peercore.groups.channel import Channel
 from peercore.groups.delivery import Delivery
 from peercore.groups.errors import GroupError, InvalidToken
 from peercore.groups.group import Group, GroupMessage
-from peercore.groups.history import MAX_MEMBERS, History, check_peer_id
+from peercore.groups.history import MAX_MEMBERS, History
 from peercore.groups.invitation import read_token
 from peercore.groups.records import Request
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import SendLog
 from peercore.groups.session import SETTLE_S, Session
 from peercore.groups.store import Saved, Store
+from peercore.identity import check_peer_id
 from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
@@ -341,7 +342,7 @@ class Groups(Protocol):
         latest = group._replica.history.view.latest
         if target not in latest or sender not in latest:
             return False
-        return latest[sender].role is not None or latest[sender].author == sender  # one that left may still owe some
+        return latest[sender].role is not None or latest[sender].is_leave  # one that left may still owe some
 
     def _has_room_for_parts(self) -> bool:
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]

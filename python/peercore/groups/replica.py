@@ -13,7 +13,7 @@ from peercore.groups.cards import Cards
 from peercore.groups.errors import GroupError, NotAMember
 from peercore.groups.history import MAX_PARTING_BATCHES, History
 from peercore.groups.receiving import Inbox, Incoming
-from peercore.groups.records import Piece, Request, Response
+from peercore.groups.records import Request, Response
 from peercore.groups.sending import PIECE_BYTES, Batch, SendLog
 from peercore.identity import Identity, peer_id_of
 from peercore.roles import MEMBER, RANK
@@ -67,9 +67,7 @@ class Replica:
         if sender in self.roles:
             return RANK[self.roles[sender]] >= RANK[MEMBER]
         last = self.history.view.latest.get(sender)
-        return (
-            last is not None and last.author == sender and RANK[last.old_role] >= RANK[MEMBER] and batch in last.notes
-        )
+        return last is not None and last.is_leave and RANK[last.old_role] >= RANK[MEMBER] and batch in last.notes
 
     def _merge(self, peer: str, changes: Iterable[bytes], cards: Sequence[bytes]) -> None:
         vouched = peer in self.roles or self.me not in self.roles  # a former member's list is out of date
@@ -89,7 +87,7 @@ class Replica:
         self.roles = view.roles
         if self.me in self.roles:
             recipients = [peer for peer in self.roles if peer != self.me]
-        elif self.me in view.latest and view.latest[self.me].author == self.me:  # it has left, and still owes them
+        elif self.me in view.latest and view.latest[self.me].is_leave:  # it has left, and still owes them
             recipients = [peer for peer in self.log.cursors if peer in self.roles]
         else:
             recipients = []
@@ -103,20 +101,23 @@ class Replica:
         state, room = self._peers[peer], PIECE_BYTES
         chosen: list[tuple[Batch, int]] = []
         for batch in self.log.due(peer) if state.run and not state.busy else ():
-            if chosen and batch.size > room:
-                break
-            chosen.append((batch, state.next_piece if not chosen and state.next_piece < batch.piece_count else 0))
             room -= batch.size
+            if not chosen:
+                chosen.append((batch, state.next_piece if state.next_piece < batch.piece_count else 0))
+            elif room >= 0:
+                chosen.append((batch, 0))
+            else:
+                break
         return chosen
 
-    def request(self, peer: str, pieces: Iterable[tuple[Batch, int, bytes]]) -> Request:
-        """Return the request for a peer. pieces: `next_pieces`, each with its data."""
+    def request(self, peer: str, pieces: list[tuple[Batch, int]], contents: list[bytes]) -> Request:
+        """Return the request for a peer, with its `next_pieces` and their data."""
         state, cursor, sent = self._peers[peer], self.log.cursor_of(peer), []
-        for batch, number, data in pieces:
+        for (batch, number), data in zip(pieces, contents, strict=False):
             if batch.last > cursor:  # it may have been removed while they were read
                 if batch.key != state.key:
                     state.key, state.sealed_key = batch.key, seal(state.public_key, batch.key)
-                sent.append(Piece(batch.header, state.sealed_key, number, data))
+                sent.append((batch.header, state.sealed_key, number, data))  # a Piece, which is slow to make
         return Request(
             group=self.history.id,
             heads=self._heads,
@@ -150,7 +151,7 @@ class Replica:
         if was_due and not response.busy and before == (log.cursor_of(peer), state.next_piece):
             raise GroupError("it has no room for the message now")
         if self.me not in self.roles and response.in_sync and request.heads == self._heads:  # it will tell the others
-            for other in [other for other in log.cursors if not any(log.after(log.cursors[other]))]:
+            for other in [other for other in log.cursors if not any(log.between(log.cursors[other], log.last))]:
                 log.drop(other)
         return not response.in_sync or state.wants_cards or any(log.due(peer))
 

@@ -13,6 +13,7 @@ import math
 import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from peercore import _core, cbor
 from peercore.base.options import check_seconds
@@ -24,6 +25,7 @@ PIECE_BYTES = 1 << 20
 MAX_MESSAGE_BYTES = 256 << 20
 BATCH_OVERHEAD = 1000
 """What a batch counts for beside its messages: its header and its place in memory."""
+_FIRST, _LAST = attrgetter("first"), attrgetter("last")
 
 
 @dataclass(eq=False, slots=True)
@@ -116,14 +118,14 @@ class SendLog:
         batch.piece_count = len(batch.pieces)
         self._prune()
 
-    def after(self, number: int) -> Iterator[Batch]:
-        """Yield the batches with messages after this one. The log must not change meanwhile."""
-        start = bisect.bisect_right(self.batches, number, key=lambda batch: batch.last)
-        return map(self.batches.__getitem__, range(start, len(self.batches)))
+    def between(self, after: int, last: int) -> Iterator[Batch]:
+        """Yield the batches with messages after one number and up to another. The log must not change meanwhile."""
+        start, end = bisect.bisect(self.batches, after, key=_LAST), bisect.bisect(self.batches, last, key=_FIRST)
+        return map(self.batches.__getitem__, range(start, end))
 
     def due(self, peer: str) -> Iterator[Batch]:
         """Yield the released batches that a peer is owed, in order."""
-        return itertools.takewhile(lambda batch: batch.last <= self.released, self.after(self.cursor_of(peer)))
+        return self.between(self.cursor_of(peer), self.released)
 
     def cursor_of(self, peer: str) -> int:
         """Return a peer's cursor; nothing is owed to one that has none."""
@@ -133,16 +135,21 @@ class SendLog:
         """Record that a recipient has the messages up to `number`, or will never get them."""
         if number <= (cursor := self.cursor_of(peer)):
             return
-        for batch in itertools.takewhile(lambda batch: batch.first <= number, self.after(cursor)):
-            count = min(batch.last, number) - max(batch.first - 1, cursor)
+        count = 0
+        for batch in self.between(cursor, number):
+            count += batch.last - (cursor if cursor >= batch.first else batch.first - 1)
             if failed:
                 batch.failed[peer] = cursor + 1
-                self.failed += count
+            if batch.last > number:
+                count -= batch.last - number
             else:
-                self.delivered += count
-            batch.waiting -= batch.last <= number
-            if not batch.waiting and batch.done is not None:
-                batch.done.set()
+                batch.waiting -= 1
+                if not batch.waiting and batch.done is not None:
+                    batch.done.set()
+        if failed:
+            self.failed += count
+        else:
+            self.delivered += count
         self.cursors[peer] = number
         self._prune()
 

@@ -187,7 +187,7 @@ class Session:
             data = [batch.pieces[number] for batch, number in wanted if batch.pieces is not None]
             if len(data) < len(wanted) and self._host._store is not None:
                 data = await self._host._store.read_pieces(self._id, [(batch.last, number) for batch, number in wanted])
-            request = replica.request(peer, [(*each, piece) for each, piece in zip(wanted, data, strict=False)])
+            request = replica.request(peer, wanted, data)
             payload = await self._host._channel.request(self._id, peer, request, replica.roles)
             if type(payload) is str:
                 raise GroupError(payload)
@@ -353,7 +353,7 @@ class Session:
         count, self._is_dirty = len(history.changes), False
         cards = None if cards_digest == self._saved_cards else replica.cards.records()
         changes = history.records_from(self._saved_changes)
-        batches = list(log.after(log.stored))
+        batches = list(log.between(log.stored, last))
         cursors = dict(log.cursors)
         new_cursors = None if cursors == self._saved_cursors else cursors
         try:

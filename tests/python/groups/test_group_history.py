@@ -87,6 +87,16 @@ def test_nobody_returns_by_removing_their_remover(team, attack):
     assert merged(fork(team, (BEN, ANN, None)), back_dated) == {OWNER: "owner", CAT: "member"}
 
 
+def test_a_demoted_admin_can_leave_but_undoes_nothing_by_back_dating_that(team):
+    honest = fork(team, (ANN, DAN, "member"), (ANN, CAT, None), (OWNER, ANN, "viewer"))
+    assert merged(honest, fork(team, (ANN, ANN, None))) == {OWNER: "owner", BEN: "admin", DAN: "member"}
+
+
+def test_a_demoted_admin_gets_no_appointee_in_by_voiding_its_demoter(team):
+    honest = fork(team, (ANN, DAN, "admin"), (DAN, ANN, "viewer"))
+    assert EVE not in merged(honest, fork(team, (ANN, EVE, "admin"), (ANN, ANN, None)))
+
+
 def test_an_admin_cannot_back_date_the_removal_of_one_who_is_an_owner_now(team):
     honest = fork(team, (OWNER, BEN, "owner"), (BEN, DAN, "member"))
     assert merged(honest, fork(team, (ANN, BEN, None))) == merged(honest, honest)

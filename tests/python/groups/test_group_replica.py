@@ -36,8 +36,9 @@ class Member:
         return receipt
 
     def request(self, other):
-        pieces = [(batch, number, batch.pieces[number]) for batch, number in self.replica.next_pieces(other.id)]
-        return self.replica.request(other.id, pieces)
+        pieces = self.replica.next_pieces(other.id)
+        request = self.replica.request(other.id, pieces, [batch.pieces[number] for batch, number in pieces])
+        return Request.read(cbor.decode(cbor.encode(request)))
 
     def respond(self, peer, request):
         request = Request.read(cbor.decode(cbor.encode(request)))
