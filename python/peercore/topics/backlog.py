@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 STUCK_S = 2.0
-_HIGH_BYTES = 4 << 20
 _STEP_BYTES = 1 << 20
 
 
 class Backlog:
     """The bytes that wait for a neighbour or a handler.
 
-    Above a high-water mark it applies backpressure to the streams that feed it, but only while the consumer takes a
+    Above `high_water` it applies backpressure to the streams that feed it, but only while the consumer takes a
     step's worth of bytes within every `STUCK_S`. Nobody waits for a slower one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, high_water: int = 4 << 20) -> None:
         self.size = 0
+        self._high_water = high_water
         self._streams: set[bytes] = set()  # empty unless it is congested
         self._step_left = 0
         self._step_due = 0.0
@@ -26,7 +26,7 @@ class Backlog:
         if not self.size:
             self._step_left, self._step_due, self._too_slow = _STEP_BYTES, now + STUCK_S, False
         self.size += size
-        if self._streams or self.size > _HIGH_BYTES:
+        if self._streams or self.size > self._high_water:
             self._streams.add(stream)
 
     def consumed(self, size: int, now: float) -> None:
@@ -40,7 +40,7 @@ class Backlog:
     def discarded(self, size: int) -> None:
         """Count bytes that it will not get."""
         self.size -= size
-        if self.size <= _HIGH_BYTES - _STEP_BYTES:
+        if self.size <= self._high_water - _STEP_BYTES:
             self._streams.clear()
 
     def streams_to_pause(self, now: float) -> set[bytes]:

@@ -7,7 +7,6 @@ when many join at once. Neighbours also hold each other's wills.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -15,6 +14,7 @@ from random import Random
 from typing import Any, Protocol
 
 from peercore.base.backoff import backoff_delay
+from peercore.identity import check_peer_id
 from peercore.topics.wire import SESSION_BYTES, Batch, Frame, InvalidFrame, check_fields
 
 MAX_NEIGHBOURS = 12
@@ -31,7 +31,7 @@ _MAX_FIRST_GREETINGS = 64  # at a time, while there is no neighbour: most of a n
 _MAX_WILLS = 1000
 _PING_S, _SILENCE_S, _WILL_GRACE_S, _REFUSED_S, _SHUFFLE_S, _MAX_RETRY_S = 4.0, 20.0, 10.0, 5.0, 15.0, 60.0
 _BRIDGE_S = 5.0  # until both parts have found other ways to each other
-_PEER_ID = re.compile("[0-9a-f]{64}")
+_QUIET_S = 6.0  # a ping is overdue
 
 
 class Observer(Protocol):
@@ -163,8 +163,9 @@ class Membership:
         self._forget_if_unused(peer_id)
         self._seek(now)
 
-    def set_stuck(self, count: int, now: float) -> None:
-        """So many neighbours acknowledge nothing. Others are sought in their place, long before they count as lost."""
+    def set_stuck(self, stuck: set[str], now: float) -> None:
+        """These acknowledge nothing. Others are sought for them and for quiet ones, long before they count as lost."""
+        count = sum(each.heard + _QUIET_S < now or peer_id in stuck for peer_id, each in self.neighbours.items())
         if count != self._stuck:
             self._stuck = count
             self._seek(now)
@@ -175,7 +176,7 @@ class Membership:
             neighbour.heard = now
 
     def on_frame(self, peer_id: str, kind: Any, fields: list[Any], now: float) -> bool:
-        """Act on a frame; False if it is of another kind. Raises InvalidFrame."""
+        """Act on a frame; False if it is of another kind. Raises ValueError."""
         self.on_heard(peer_id, now)
         if kind in ("hello", "welcome"):
             self._on_greeting(peer_id, kind == "hello", fields, now)
@@ -351,8 +352,7 @@ class Membership:
         """Take another node's sample as candidates, and return their ids."""
         for entry in sample[:_SAMPLE]:
             check_fields(entry, str, list)
-            if not _PEER_ID.fullmatch(entry[0]):
-                raise InvalidFrame("a sample has something else than a peer id")
+            check_peer_id(entry[0])
             if entry[0] != self._own_id:
                 self._add_hint(entry[0], _addresses_in(entry[1]))
         return [peer_id for peer_id, _ in sample[:_SAMPLE] if peer_id != self._own_id]

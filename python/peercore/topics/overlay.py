@@ -134,7 +134,7 @@ class Overlay:
 
     def flush(self, now: float, backlogs: Iterable[Backlog] = ()) -> None:
         """Send what the windows allow, and apply backpressure, also for the `backlogs` of local subscriptions."""
-        self.membership.set_stuck(sum(each.is_stuck(now) for each in self.channels.values()), now)
+        self.membership.set_stuck({peer_id for peer_id, each in self.channels.items() if each.is_stuck(now)}, now)
         congested: set[bytes] = set()
         for channel in self.channels.values():
             channel.send_batches(now)

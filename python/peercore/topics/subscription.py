@@ -20,6 +20,7 @@ from peercore.topics.overlay import Delivery
 logger = get_logger("peercore.topics")
 
 _MAX_QUEUE_BYTES = 64 << 20
+_HIGH_WATER_BYTES = 32 << 20  # a slow handler holds up nobody until then; the rest is for what is on its way
 _MESSAGE_BYTES = 200  # what the objects of a queued message take
 _MAX_CACHED_TOPICS, _MAX_CACHED_LENGTH = 10_000, 500
 _TIME_SLICE_S = 0.01
@@ -45,7 +46,7 @@ class Subscription:
         self._levels = filter.split("/")
         self._began = monotonic()
         self._queue: deque[tuple[list[TopicMessage], int]] = deque()
-        self._backlog = Backlog()
+        self._backlog = Backlog(_HIGH_WATER_BYTES)
         self._is_cancelled = False
 
     async def cancel(self) -> None:
@@ -74,7 +75,7 @@ class Subscription:
 
     def _discard_queue(self) -> None:
         self._queue.clear()
-        self._backlog = Backlog()
+        self._backlog = Backlog(_HIGH_WATER_BYTES)
 
     async def _run(self) -> None:
         handler, counts, pause_at = self._handler, self._owner.counts, monotonic() + _TIME_SLICE_S

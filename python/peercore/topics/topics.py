@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
 from peercore.base.log_throttle import LogThrottle
+from peercore.base.monitored import monitored
 from peercore.node.arguments import check_handler, read_flag
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
 from peercore.node.protocol import Protocol, Timer
@@ -37,6 +38,7 @@ _MAX_UNSENT = 5000  # link messages; far more than a window, so only a peer that
 _COUNTERS = "published delivered dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
 
 
+@monitored
 class Topics(Protocol):
     """Publish and subscribe among all nodes that are linked, directly or through others. Use ``async with``.
 
@@ -290,6 +292,8 @@ class Topics(Protocol):
                 if position > overlay.position or (can_confirm and now < timeout):
                     return
                 self._counts["unconfirmed"] += 1
+                if self._counts["unconfirmed"] == 1 and self.node.peers:
+                    logger.warning("No peer with topics has confirmed a message; more are only counted, as unconfirmed")
             self._unconfirmed.popleft()
             _resolve(future, None)
 

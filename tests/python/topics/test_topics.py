@@ -215,6 +215,14 @@ async def test_peers_without_topics_or_out_of_reach_delay_nothing():
         await until(lambda: got)
 
 
+async def test_a_message_that_no_peer_confirms_is_counted_and_logged_once(caplog):
+    async with member() as topics:
+        topics.node.add_peer(Identity.create().peer_id, "unix:///nonexistent/socket")
+        for number in range(2):
+            await topics.publish("t", number, qos=1)
+        assert (topics.get_stats()["unconfirmed"], caplog.text.count("has confirmed")) == (2, 1)
+
+
 async def test_invalid_pieces_are_counted_and_change_nothing():
     async with member() as topics, Node(Identity.create()) as stranger:
         await stranger.dial(topics.node.addresses[0])

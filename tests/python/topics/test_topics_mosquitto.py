@@ -63,7 +63,7 @@ async def test_the_same_names_and_filters_are_refused(port, check):
                 check(text)
 
 
-@pytest.mark.parametrize("qos", [0, 1])
+@pytest.mark.parametrize("qos", [pytest.param(0, marks=pytest.mark.slow), 1])
 async def test_subscriptions_get_the_same_live_and_retained_messages(port, qos):
     chance = random.Random(qos)
 

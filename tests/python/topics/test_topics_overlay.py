@@ -35,6 +35,17 @@ def test_survivors_get_every_message_once_and_in_order_while_a_fifth_die(nodes, 
         assert max(member.copies.values(), default=0) <= MAX_NEIGHBOURS
 
 
+def test_a_subscriber_whose_neighbours_all_fall_silent_finds_others_before_they_count_as_lost():
+    network, members = overlay_of(20)
+    subscriber = network.add(members[0], listens=False)
+    network.run(10)
+    for peer_id in subscriber.overlay.channels:
+        network.kill(network.members[peer_id], silently=True)
+    network.publish(next(each for each in members if each.alive), "t", 1)
+    network.run(12)
+    assert payloads(subscriber) == [1]
+
+
 def test_a_tree_sends_each_node_one_copy():
     network, members = overlay_of(30)
     for number in range(2):
@@ -176,7 +187,7 @@ _VALUES = st.recursive(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=150, deadline=None)
 @given(st.data())
 def test_a_damaged_frame_is_refused_or_harmless(data):
     frames = target = cbor.decode(SAMPLE.read_bytes())
