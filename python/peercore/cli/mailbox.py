@@ -7,11 +7,12 @@ from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore import Node, _core
+from peercore import Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import reported
 from peercore.cli.node import KeyFile, identity_in, print_json, run_async, termination
+from peercore.identity import check_peer_id
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
@@ -47,7 +48,7 @@ def serve(
     """Run a mailbox. The first line has its peer id and its addresses. Ctrl-C or SIGTERM ends it."""
     for peer_id in allow:
         try:
-            _core.Node.check_peer_id(peer_id)
+            check_peer_id(peer_id)
         except ValueError as error:
             raise typer.BadParameter(str(error), param_hint="--allow") from None
     node = Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"])

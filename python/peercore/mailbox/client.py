@@ -11,13 +11,15 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from peercore import _core, cbor
+from peercore import cbor
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
+from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
 from peercore.base.waiting import wait_for
-from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
+from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.envelope import (
+    LEAVE_TIMEOUT_S,
     MAX_SEALED_BYTES,
     REQUEST_TYPE,
     Letter,
@@ -43,6 +45,7 @@ _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no wa
 _RETRY_DELAYS_S = (1.0, 4.0)  # for a handler that fails or is missing
 
 
+@monitored
 class MailboxClient(Protocol):
     """Registers at a mailbox, and passes what waits there to the node's handlers, one at a time. Use ``async with``.
 
@@ -63,8 +66,7 @@ class MailboxClient(Protocol):
 
     def __init__(self, node: Node, mailbox_peer_id: str, *, directory: str | os.PathLike[str] | None = None) -> None:
         super().__init__(node)
-        check_text(mailbox_peer_id=mailbox_peer_id)
-        _core.Node.check_peer_id(mailbox_peer_id)
+        check_peer_id(mailbox_peer_id)
         self.mailbox_peer_id = mailbox_peer_id
         name = f"mailbox-{mailbox_peer_id[:16]}-{node.peer_id[:16]}.cbor"
         self._guard = ReplayGuard(None if directory is None else Path(directory, name))
@@ -90,8 +92,8 @@ class MailboxClient(Protocol):
         MailboxError, LinkLost, TimeoutError
             The mailbox has failed, and may have stored it.
         """
-        check_text(peer_id=peer_id, message_type=message_type)
-        _core.Node.check_peer_id(peer_id)
+        check_text(message_type=message_type)
+        check_peer_id(peer_id)
         wanted_ttl = float("inf") if ttl is None else check_seconds("ttl", ttl)
         encoded = cbor.encode(payload)
         if not self.running:
@@ -115,9 +117,19 @@ class MailboxClient(Protocol):
         try:
             await self._register()
         except BaseException:
-            await self.__aexit__()
+            await super().__aexit__()
             raise
         return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            if self.running and self.mailbox_peer_id in self.node.links:
+                self._registering.cancel()
+                # Until the response, deliveries may come, which the node would report as unhandled.
+                with contextlib.suppress(NodeError, OSError, asyncio.TimeoutError):
+                    await self.node.request(self.mailbox_peer_id, REQUEST_TYPE, ["leave"], timeout=LEAVE_TIMEOUT_S)
+        finally:
+            await super().__aexit__(*exception)
 
     def on_start(self) -> None:
         """Stay registered."""
@@ -197,14 +209,12 @@ class MailboxClient(Protocol):
                 self._counts["replayed"] += 1
                 logger.warning("The mailbox delivered %.300r again or out of order; it is dropped", message)
                 return ["ok"]
-            if not await self._handle(message):
-                self._counts["unhandled"] += 1
-                return ["refused", "its handler failed or is missing"]
-            self._counts["received"] += 1
-            self._guard.add(sender, letter, time.time())
+            handled = await self._handle(message)
+            self._counts["received" if handled else "unhandled"] += 1
+            self._guard.add(sender, letter, time.time(), handled=handled)
             if self._guard.is_persistent:
                 await asyncio.to_thread(self._guard.save)
-        return ["ok"]
+        return ["ok"] if handled else ["refused", "its handler failed or is missing"]
 
     async def _handle(self, message: MailMessage) -> bool:
         """Call the handler until it succeeds, or has failed too often."""

@@ -11,6 +11,7 @@ from peercore.sealing import seal, unseal
 
 REQUEST_TYPE = "peercore.mailbox.1"
 MAX_SEALED_BYTES = 10 << 20  # in base64 it fits a queue's default limit
+LEAVE_TIMEOUT_S = 1.0  # for the delivery that is under way
 _CONTEXT = b"peercore mailbox 1"
 
 

@@ -32,13 +32,16 @@ class ReplayGuard:
                 raise ValueError(f"{path} cannot be read ({error}): restore it, or delete it to start anew") from None
 
     def has_seen(self, sender: str, letter: Letter) -> bool:
-        """Whether this letter, or a later one of its session, was handled."""
-        return letter.number <= self._last.get(_key(sender, letter), (-1, 0.0))[0]
+        """Whether this letter was handled, or has come out of order."""
+        session, own = _keys(sender, letter)
+        return own not in self._last and letter.number <= self._last.get(session, (-1, 0.0))[0]
 
-    def add(self, sender: str, letter: Letter, now: float) -> None:
-        """Note a letter as handled."""
-        _, expires = self._last.pop(key := _key(sender, letter), (0, 0.0))
-        self._last[key] = letter.number, max(expires, letter.expires)
+    def add(self, sender: str, letter: Letter, now: float, *, handled: bool) -> None:
+        """Note a letter. One that was not handled may come again at any time, as a dead letter that is replayed."""
+        session, own = _keys(sender, letter)
+        self._last.pop(own, None)
+        number, expires = self._last.pop(key := session if handled else own, (0, 0.0))
+        self._last[key] = max(number, letter.number), max(expires, letter.expires)
         while (oldest := next(iter(self._last))) != key:
             if len(self._last) <= _MAX_SESSIONS and now <= self._last[oldest][1] + CLOCK_SKEW_S:
                 break
@@ -56,5 +59,7 @@ class ReplayGuard:
                 file.write(cbor.encode((_VERSION, self._last)))
 
 
-def _key(sender: str, letter: Letter) -> str:
-    return f"{sender}/{letter.session.hex()}"
+def _keys(sender: str, letter: Letter) -> tuple[str, str]:
+    """Return the key of a letter's session, and its own."""
+    session = f"{sender}/{letter.session.hex()}"
+    return session, f"{session}/{letter.number}"

@@ -10,14 +10,14 @@ import uuid
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from peercore import _core
+from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
-from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
-from peercore.mailbox.envelope import MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
+from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
+from peercore.mailbox.envelope import LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
-from peercore.node.arguments import check_text
 from peercore.node.errors import MessageTooLarge, NodeError
 from peercore.node.protocol import Protocol
 from peercore.outbox.sender import Undeliverable
@@ -51,8 +51,10 @@ class _Box:
     bytes: int = 0
     counted: float | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    delivery: asyncio.Future[None] | None = None  # done when the last one has ended
 
 
+@monitored
 class Mailbox(Protocol):
     """Keeps messages for its clients until they collect them. It can neither read nor forge them. Use ``async with``.
 
@@ -88,8 +90,7 @@ class Mailbox(Protocol):
             raise TypeError(f"allow must be the peer ids that the mailbox serves, not {type(allow).__name__}")
         self._boxes: dict[str, _Box] = {}
         for peer_id in [allow] if isinstance(allow, str) else allow:
-            check_text(allow=peer_id)
-            _core.Node.check_peer_id(peer_id)
+            check_peer_id(peer_id)
             self._boxes[peer_id] = _Box()
         self._max_messages, self._max_bytes = check_int("max_messages", max_messages), check_int("max_bytes", max_bytes)
         self._ttl = min(check_seconds("ttl", ttl), _MAX_TTL_S)
@@ -140,6 +141,10 @@ class Mailbox(Protocol):
             await super().__aexit__(*exception)
         await self._purge()
 
+    def on_start(self) -> None:
+        """Apply the TTL to dead letters too: the queue would keep them, and their share of the quota, for a week."""
+        self.every(_CLEANUP_S, self._purge_dead_letters)
+
     def on_link(self, peer_id: str, up: bool) -> None:
         """Take a client for away until it registers again."""
         if not up and peer_id in self._boxes:
@@ -167,6 +172,8 @@ class Mailbox(Protocol):
                     raise
             case ["leave"]:
                 box.registration = None
+                if box.delivery is not None:  # so that nothing follows the response
+                    await asyncio.wait([box.delivery], timeout=LEAVE_TIMEOUT_S)
             case ["key", str(recipient)]:
                 return [self._key(recipient), self._ttl]
             case ["put", str(recipient), bytes(sealed), float(ttl)] if ttl > 0:
@@ -242,12 +249,15 @@ class Mailbox(Protocol):
             sealed = base64.b64decode(message.payload["sealed"])
         except (KeyError, TypeError, ValueError):
             raise Undeliverable("it is not a message of a mailbox") from None
+        box.delivery = delivery = asyncio.get_running_loop().create_future()
         try:
             response = await self.node.request(
                 message.recipient_id, delivery_type(self.node.peer_id), sealed, timeout=None
             )
         except (NodeError, OSError):
             response = None
+        finally:
+            delivery.set_result(None)
         match response:
             case ["ok"]:
                 return True
@@ -275,3 +285,6 @@ class Mailbox(Protocol):
         recipients, self._to_purge = self._to_purge, set()
         for recipient in recipients:
             await self._queue.purge(status="delivered", recipient_id=recipient)
+
+    async def _purge_dead_letters(self) -> None:
+        await self._queue.purge(status="failed", older_than=datetime.now(timezone.utc) - timedelta(seconds=self._ttl))

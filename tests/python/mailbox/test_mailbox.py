@@ -117,18 +117,43 @@ async def test_a_message_whose_handler_was_cut_off_comes_again_and_holds_up_no_o
             await until(lambda: post.payloads == ["for alice", "for bob"])
 
 
-async def test_a_message_whose_handler_keeps_failing_becomes_a_dead_letter(post, monkeypatch):
+async def test_a_message_whose_handler_keeps_failing_becomes_a_dead_letter_that_can_be_replayed(post, monkeypatch):
     monkeypatch.setattr(client_module, "_RETRY_DELAYS_S", (0, 0))
 
     def handler(message):
         post.got.append(message)
-        return 1 / message.payload
+        return 1 / (len(post.got) > 3)
 
     async with post.mailbox(), post.client(ALICE) as alice, post.client(BOB, handler):
         for number in (0, 1):
             await alice.send(BOB.peer_id, "note", number)
         await until(lambda: post.payloads == [0, 0, 0, 1])
-        assert len(await post.queue.dead_letters()) == 1
+        (dead,) = await post.queue.dead_letters()
+        await post.queue.replay(message_ids=[dead.message_id])
+        await until(lambda: post.payloads == [0, 0, 0, 1, 0])
+
+
+async def test_a_dead_letter_is_deleted_after_the_ttl(post, monkeypatch):
+    monkeypatch.setattr(server_module, "_CLEANUP_S", 0.01)
+    async with post.mailbox(ttl=60):
+        row = {"sender_id": "a", "message_type": "x", "payload": {}, "status": "failed"}
+        old = {**row, "message_id": "old", "recipient_id": BOB.peer_id, "created_at": time.time() - 70}
+        await post.queue.import_records([old, {**row, "message_id": "new", "recipient_id": CAROL.peer_id}])
+        await post.until_empty()
+        assert [each.message_id for each in await post.queue.dead_letters()] == ["new"]
+
+
+async def test_a_client_may_leave_while_its_mail_is_arriving(post):
+    async with post.mailbox(), post.client(ALICE) as alice, Node(BOB, None) as bob:
+        bob.add_peer(MAILBOX.peer_id, post.address)
+        bob.on("*", post.got.append)
+        await post.register(BOB)
+        for number in range(40):
+            await alice.send(BOB.peer_id, "note", number)
+        while (count := len(post.got)) < 40:
+            async with MailboxClient(bob, MAILBOX.peer_id):
+                await until(lambda: len(post.got) > count)
+    assert post.payloads == list(range(40))
 
 
 async def test_each_refusal_has_its_name(post):
