@@ -1,0 +1,1 @@
+"""``redis://``, ``nats://`` and ``amqp://``: streams over publish and subscribe (docs/formats/brokers.md)."""
