@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl as ssl_module
 from collections.abc import Callable
 from typing import Any
@@ -37,12 +38,12 @@ class WebSocketListener:
         self._accept = accept
         self._subprotocol = subprotocol
         self._server: asyncio.Server | None = None
-        self._pending: dict[_Handshake, None] = {}  # oldest first
+        self._pending: dict[_Handshake | _TlsHandshake, asyncio.TimerHandle] = {}  # oldest first
 
     async def start(self, host: str | None, port: int, ssl: ssl_module.SSLContext | None = None) -> int:
         """Listen on every address of `host` and return the port; for 0, a free one. Raises OSError."""
         self._server = server = await asyncio.get_running_loop().create_server(
-            lambda: _Handshake(self, ssl), host, port, backlog=_BACKLOG
+            lambda: _TlsHandshake(self, ssl) if ssl else _Handshake(self), host, port, backlog=_BACKLOG
         )
         ports: list[int] = [each.getsockname()[1] for each in server.sockets]
         if len(set(ports)) > 1:  # each address got a free port of its own
@@ -56,53 +57,71 @@ class WebSocketListener:
         if server is not None:
             server.close()
         for handshake in list(self._pending):
-            handshake.abort()
+            self._cut(handshake)
+
+    def _add(self, handshake: _Handshake | _TlsHandshake) -> None:
+        self._pending[handshake] = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self._cut, handshake)
+        if self._server is None or len(self._pending) > MAX_PENDING_HANDSHAKES:
+            self._cut(next(iter(self._pending)))
+
+    def _remove(self, handshake: _Handshake | _TlsHandshake) -> None:
+        if (timeout := self._pending.pop(handshake, None)) is not None:
+            timeout.cancel()
+
+    def _cut(self, handshake: _Handshake | _TlsHandshake) -> None:
+        self._remove(handshake)
+        handshake.abort()
+
+
+class _TlsHandshake(asyncio.Protocol):
+    """Runs TLS on an accepted socket, then hands it to a `_Handshake`.
+
+    A server with `ssl` would neither count nor cut such connections, and `start_tls` can lose the client's first bytes.
+    So this takes the socket from the plain transport before that has read anything.
+    """
+
+    def __init__(self, listener: WebSocketListener, ssl: ssl_module.SSLContext) -> None:
+        self._listener = listener
+        self._ssl = ssl
+
+    def connection_made(self, transport: Any) -> None:
+        try:
+            self._socket: socket.socket = transport.get_extra_info("socket").dup()
+        except OSError:  # no descriptor is left
+            return
+        finally:
+            transport.abort()
+        self._task = asyncio.create_task(self._run())
+        self._listener._add(self)
+
+    def abort(self) -> None:
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)  # the handshake fails, which closes it
+
+    async def _run(self) -> None:
+        loop = asyncio.get_running_loop()
+        with contextlib.suppress(OSError):
+            await loop.connect_accepted_socket(lambda: _Handshake(self._listener), self._socket, ssl=self._ssl)
+        self._listener._remove(self)
 
 
 class _Handshake(asyncio.Protocol):
-    """Reads a request from a transport, then hands the transport over or refuses.
+    """Reads a request from a transport, then hands the transport over or refuses."""
 
-    It starts TLS itself, because asyncio's server would neither count nor cut the connections that are still at that.
-    """
-
-    def __init__(self, listener: WebSocketListener, ssl: ssl_module.SSLContext | None) -> None:
+    def __init__(self, listener: WebSocketListener) -> None:
         self._listener = listener
-        self._ssl = ssl
-        self._securing: asyncio.Task[None] | None = None
         self._request = Request()
         self._received = bytearray()
         self._refused = False
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
-        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self.abort)
-        pending = self._listener._pending
-        pending[self] = None
-        if self._ssl is not None:
-            transport.pause_reading()
-            self._securing = asyncio.create_task(self._start_tls(self._ssl))
-        if self._listener._server is None:
-            self.abort()
-        elif len(pending) > MAX_PENDING_HANDSHAKES:
-            next(iter(pending)).abort()
-
-    async def _start_tls(self, ssl: ssl_module.SSLContext) -> None:
-        secure = None
-        with contextlib.suppress(OSError):
-            secure = await asyncio.get_running_loop().start_tls(self._transport, self, ssl, server_side=True)
-        self._securing = None
-        if secure is None:
-            self.abort()
-        else:
-            self._transport = secure
-            self.data_received(b"")  # the request may have come with the end of the TLS handshake
+        self._listener._add(self)
 
     def data_received(self, data: bytes) -> None:
         if self._refused:
             return
         self._received += data
-        if self._securing is not None:
-            return
         size = 0
         try:
             if not (size := self._request.read(self._received)):
@@ -111,24 +130,17 @@ class _Handshake(asyncio.Protocol):
         except HandshakeError as error:
             self._refuse(403 if size else self._request.refusal_status, str(error))
             return
-        self._forget()
+        self._listener._remove(self)
         self._transport.write(self._request.acceptance(self._listener._subprotocol))
         connection.begin(self._transport, bytes(self._received[size:]))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._forget()
+        self._listener._remove(self)
 
     def abort(self) -> None:
-        self._forget()
         self._transport.abort()
 
     def _refuse(self, status: int, reason: str) -> None:
         self._refused = True
         self._transport.write(Request.refusal(status, reason))
         self._transport.close()
-
-    def _forget(self) -> None:
-        self._timeout.cancel()
-        if self._securing is not None:
-            self._securing.cancel()
-        self._listener._pending.pop(self, None)
