@@ -1,8 +1,9 @@
-"""A node's dealings with others: who enters its table, who leaves it, and the requests that decide that."""
+"""A node's requests, and the upkeep of its routing table by their outcome."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
@@ -10,13 +11,15 @@ from typing import Any
 
 from peercore.base.waiting import end_task
 from peercore.http_dht import wire
-from peercore.http_dht.lookup import Found, look_up
+from peercore.http_dht.lookup import LATE_S, Found, look_up
 from peercore.http_dht.records import MALFORMED
 from peercore.http_dht.table import RoutingTable
 from peercore.http_dht.types import K, NodeID, NodeInfo, naive, utc_now
 
 _FRESH_S = 60.0
 """A contact that was seen within this time is not pinged to make room."""
+_SKIP_SILENT_S = 60.0
+"""After a timeout. Others still name the address, and each lookup would wait for it again."""
 _MAX_TASKS = 256
 """Of background work, which others can cause."""
 
@@ -32,7 +35,8 @@ class Contacts:
         self.listening: wire.Address | None = None
         """None while the node does not serve: it then tells nobody of itself, and does nothing in the background."""
         self.lost: deque[wire.Address] = deque(maxlen=K)
-        """The last that were evicted. If all were, the fault may have been this host's."""
+        """The last that were evicted, to rejoin through: the outage may have been this host's."""
+        self._silent: deque[tuple[wire.Address, float]] = deque(maxlen=3 * K)  # and until when it is skipped
         self._on_new = on_new
         self._tasks: set[asyncio.Task[Any]] = set()
         self._checking: set[str] = set()
@@ -46,19 +50,21 @@ class Contacts:
         """Return a node's response, or None. One that does not respond is evicted."""
         if node.node_id == self.table.node_id:
             return None
-        # Only a ping's response says who sends it.
-        if not self._has(node) and await self.ping((node.host, node.port)) != node.node_id:
-            return None
+        address = node.host, node.port
+        if not self._has(node):
+            is_silent = any(each == address and time.monotonic() < until for each, until in self._silent)
+            if is_silent or await self.ping(address) != node.node_id:  # only a ping's response says who sends it
+                return None
         if route != "store":
-            query = query | await self._introduction(node.host, node.port, "sender_id", "sender_host", "sender_port")
-        response = await self._get((node.host, node.port), route, query)
+            query = query | await self._introduction(address, "sender_id", "sender_host", "sender_port")
+        response = await self._get(address, route, query)
         if response is not None and self._has(node):
             self.note(node)
         return response
 
     async def ping(self, address: wire.Address, introduce: bool = True) -> NodeID | None:
         """Return the id of the node at an address, which becomes a contact; or None."""
-        query = await self._introduction(*address, "node_id", "host", "port") if introduce else {}
+        query = await self._introduction(address, "node_id", "host", "port") if introduce else {}
         response = await self._get(address, "ping", query)
         try:
             node = NodeInfo(NodeID.from_hex((response or {})["node_id"]), *address)
@@ -107,30 +113,35 @@ class Contacts:
         self.listening = None
         await asyncio.gather(*map(end_task, list(self._tasks)))
 
-    def _check(self, doubted: NodeInfo, successor: NodeInfo | None) -> None:
+    def _check(self, contact: NodeInfo, replacement: NodeInfo | None) -> None:
+        """Ping a contact in the background, and add `replacement` if it is gone."""
+
         async def check() -> None:
             # Two nodes that know each other by other names would otherwise check each other without end.
-            await self.ping((doubted.host, doubted.port), introduce=False)
-            if successor and not self._has(doubted):
-                self.note(successor)
+            await self.ping((contact.host, contact.port), introduce=False)
+            if replacement and not self._has(contact):
+                self.note(replacement)
 
-        if doubted.endpoint not in self._checking and (task := self._spawn(check())):
-            self._checking.add(doubted.endpoint)
-            task.add_done_callback(lambda _: self._checking.discard(doubted.endpoint))
+        if contact.endpoint not in self._checking and (task := self._spawn(check())):
+            self._checking.add(contact.endpoint)
+            task.add_done_callback(lambda _: self._checking.discard(contact.endpoint))
 
     async def _get(self, address: wire.Address, route: str, query: wire.Query) -> dict[str, Any] | None:
+        began = time.monotonic()
         try:
             return await wire.get(address, route, query)
         except wire.Unreachable as error:
             wire.logger.debug("No response from %s", error)
+            if time.monotonic() - began > LATE_S:
+                self._silent.append((address, time.monotonic() + _SKIP_SILENT_S))
             if self._evict(address) and address not in self.lost:
                 self.lost.append(address)
             return None
 
-    async def _introduction(self, host: str, port: int, *names: str) -> dict[str, str]:
+    async def _introduction(self, peer: wire.Address, *names: str) -> dict[str, str]:
         if (own := self.listening) is None:
             return {}
-        values = self.table.node_id.hex, await wire.own_host(own[0], (host, port)), str(own[1])
+        values = self.table.node_id.hex, await wire.own_host(own[0], peer), str(own[1])
         return dict(zip(names, values, strict=True))
 
     def _has(self, node: NodeInfo) -> bool:

@@ -33,12 +33,12 @@ class Claim(NamedTuple):
 
 def peer_key(peer_id: str) -> bytes:
     """Return the key of a peer's record."""
-    return hashlib.sha256(f"peer:{peer_id}".encode()).digest()
+    return hashlib.sha256(f"peer:{peer_id}".encode(errors="surrogatepass")).digest()
 
 
 def page_key(capability: str, page: int) -> bytes:
     """Return the key of one page of a capability."""
-    return hashlib.sha256(f"cap:{page}:{capability}".encode()).digest()
+    return hashlib.sha256(f"cap:{page}:{capability}".encode(errors="surrogatepass")).digest()
 
 
 def sign(record: dict[str, Any], owner: Identity, number: int, lifetime_s: float) -> bytes:

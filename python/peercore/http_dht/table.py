@@ -6,7 +6,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.options import check_int
-from peercore.http_dht.types import KEY_SIZE, K, NodeID, NodeInfo, padded
+from peercore.http_dht.types import KEY_SIZE, K, NodeID, NodeInfo, padded, utc_now
 
 
 class KBucket:
@@ -20,12 +20,14 @@ class KBucket:
         self.max_distance = max_distance
         self.k = k
         self.nodes: list[NodeInfo] = []
+        self.last_updated = utc_now()
 
     def add_node(self, node: NodeInfo) -> bool:
         """Make a contact the newest. Return False if it is new and the bucket is full."""
         if not self.remove_node(node.node_id) and self.is_full():
             return False
         self.nodes.insert(0, node)
+        self.last_updated = utc_now()
         return True
 
     def remove_node(self, node_id: NodeID) -> bool:
@@ -87,6 +89,8 @@ class RoutingTable:
         for bit, ids in enumerate(reversed(levels), KEY_SIZE - len(levels)):
             bucket = KBucket(bit if found else 0, bit, self.k)
             bucket._origin, bucket.nodes = self.node_id, [self._nodes[each] for each in reversed(ids)]
+            if bucket.nodes and (seen := bucket.nodes[0].last_seen):
+                bucket.last_updated = seen
             found.append(bucket)
         return found
 
@@ -117,9 +121,9 @@ class RoutingTable:
         """Return the index in `buckets` for a distance from the own id; -1 for 0."""
         if distance == 0:
             return -1
-        return self._ids.bucket_index(padded(self.node_id)) - self._ids.bucket_index(
-            padded(NodeID(self.node_id.int ^ distance))
-        )
+        # The core counts from the farthest bucket.
+        nearest = self._ids.bucket_index(padded(self.node_id))
+        return nearest - self._ids.bucket_index(padded(NodeID(self.node_id.int ^ distance)))
 
     def get_bucket_for_node(self, node_id: NodeID) -> KBucket | None:
         """Return a copy of the bucket that an id belongs in; None for the own id."""

@@ -97,9 +97,11 @@ async def own_host(listening: str, peer: Address) -> str:
 
 
 async def get(address: Address, route: str, query: Query) -> dict[str, Any] | None:
-    """Return the response to ``GET /dht/ROUTE``; None if the request was refused. Raises Unreachable."""
+    """Return the response to ``GET /dht/ROUTE``; None if it is refused or too long. Raises Unreachable."""
     with needs_extra("http-dht", "v1.2's DHT"):
         import aiohttp
+    if sum(map(len, query.values())) > _MAX_URL_BYTES:  # a server may reset the connection, and so seem dead
+        return None
     url, timeout = f"{endpoint_of(*address)}/dht/{route}", aiohttp.ClientTimeout(total=TIMEOUT_S, ceil_threshold=60)
     try:
         # No connection is kept: a node has hundreds of contacts, and seldom asks one twice in a row.

@@ -10,7 +10,7 @@ import random
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,7 @@ from typing import Any
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
 from peercore.base.waiting import end_task
-from peercore.http_dht import files, records
+from peercore.http_dht import files, records, wire
 from peercore.http_dht.callbacks import notify
 from peercore.http_dht.types import ValueEntry, naive, read_time, utc_now
 from peercore.identity import Identity
@@ -32,6 +32,7 @@ logger = get_logger("services.kademlia_dht")
 _EVERYBODY = ""
 """The capability that every peer is listed under."""
 _MAX_CACHED = 10_000
+_MAX_PARALLEL_LOOKUPS = 16
 
 
 @dataclass
@@ -50,10 +51,7 @@ class PeerInfo:
 
     def to_dict(self) -> dict[str, Any]:
         """Return it as it is stored."""
-        names = "peer_id", "endpoint", "public_key", "capabilities", "last_seen", "metadata"
-        return {name: getattr(self, name) for name in names} | {
-            "last_seen": self.last_seen and self.last_seen.isoformat()
-        }
+        return asdict(self) | {"last_seen": self.last_seen and self.last_seen.isoformat()}
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> PeerInfo:
@@ -88,6 +86,8 @@ class DHTRegistry:
 
     DEFAULT_REFRESH_INTERVAL = 600
     DEFAULT_TTL = 3600
+    PEER_KEY_PREFIX = "peer:"
+    CAPABILITY_KEY_PREFIX = "cap:"
 
     def __init__(
         self,
@@ -113,6 +113,7 @@ class DHTRegistry:
         self._own: dict[str, PeerInfo] = {}
         self._peers: dict[str, PeerInfo] = {}  # the least recently found first
         self._signed: dict[str, bytes] = {}  # the signed records among them, which pin their keys
+        self._reported: set[str] = set()  # those that the callbacks were given
         self._peer_callbacks: list[Callable[[PeerInfo], object]] = []
         self._started_at: float | None = None
         self._registrations_sent = self._lookups_performed = 0
@@ -154,7 +155,7 @@ class DHTRegistry:
             saved = {"peers": peers, "saved_at": datetime.now(timezone.utc).isoformat()}
             files.save(self.data_dir / "peer_cache.json", saved, logger)
             try:
-                if self._refresh_task and self._refresh_task is not asyncio.current_task():  # a callback may call this
+                if self._refresh_task:
                     await end_task(self._refresh_task)
             finally:
                 await node.stop()
@@ -184,22 +185,26 @@ class DHTRegistry:
             given = PeerInfo(peer_id, endpoint, public_key, list(capabilities or ()), None, metadata or {})
             value = json.dumps(given.to_dict()).encode()
             peer, key = _read(json.loads(value)), records.peer_key(peer_id)
-        except records.MALFORMED as error:
-            logger.error("Cannot register %.200r: %s", peer_id, error)
-            return False
-        if peer_id == self.entity_id or public_key in self._public_keys():
-            self._own[peer_id] = replace(peer)
-            if self._identity:
+            is_own = peer_id == self.entity_id or public_key in self._public_keys()
+            if is_own and self._identity:
                 self._number = max(self._number + 1, time.time_ns() // 1000)
                 lifetime = max(self.DEFAULT_TTL, 3 * self.refresh_interval)
                 value = records.sign(peer.to_dict(), self._identity, self._number, lifetime)
+            if len(value) > (limit := wire.MAX_STORE_BYTES - len(key)):
+                raise ValueError(f"its record has {len(value)} bytes, above the maximum of {limit}; shorten metadata")
+        except records.MALFORMED as error:
+            logger.error("Cannot register %.200r: %s", peer_id, error)
+            return False
+        if is_own:
+            self._own[peer_id] = replace(peer)
         if not await node.store(key, value, node.node_id):
-            logger.warning("The record of %.200r is too large, has too few copies, or belongs to another key", peer_id)
+            logger.warning("The record of %.200r has too few copies, or belongs to another key", peer_id)
             return False
         self._cache(peer, value)
         self._registrations_sent += 1
-        for capability in dict.fromkeys([*peer.capabilities, _EVERYBODY]):
-            await node.store(*records.listing(capability, peer_id))
+        await asyncio.gather(
+            *(node.store(*records.listing(each, peer_id)) for each in {*peer.capabilities, _EVERYBODY})
+        )
         return True
 
     async def lookup_peer(self, peer_id: str) -> PeerInfo | None:
@@ -207,18 +212,17 @@ class DHTRegistry:
         if (node := self._dht_node) is None:
             return None
         self._lookups_performed += 1
-        try:
-            key = records.peer_key(peer_id)
-        except UnicodeError:
-            return None
+        key = records.peer_key(peer_id)
         copies = [copy for copy in await node._values.copies(key) if _peer_in(key, copy.value)]
         if (pinned := self._signed.get(peer_id)) and records.claim_of(key, pinned):
             copies.insert(0, ValueEntry(key, pinned))
-        value, cached = records.best(key, copies), self._peers.get(peer_id)
-        if value is None or (peer := _peer_in(key, value)) is None:
-            return cached if cached and not cached.is_stale() else None
-        self._cache(peer, value)
-        if cached is None and peer_id != self.entity_id:
+        value = records.best(key, copies)
+        if value is not None and (peer := _peer_in(key, value)):
+            self._cache(peer, value)
+        elif (peer := self._peers.get(peer_id)) is None or peer.is_stale():
+            return None
+        if peer_id != self.entity_id and peer_id not in self._reported:
+            self._reported.add(peer_id)
             await notify(self._peer_callbacks, peer, logger)
         return peer
 
@@ -231,7 +235,7 @@ class DHTRegistry:
         return await self._search(capability, count, lambda peer: capability in peer.capabilities)
 
     def add_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
-        """Have a function, plain or async, called with each other peer that is found and was not cached."""
+        """Have a function, plain or async, called with each other peer when it is first found."""
         self._peer_callbacks.append(callback)
 
     def remove_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
@@ -264,7 +268,7 @@ class DHTRegistry:
         return (own.hex(), base64.b64encode(own).decode()) if own else ()
 
     def _cache(self, peer: PeerInfo, value: bytes = b"") -> None:
-        self._forget(peer.peer_id)
+        self._peers.pop(peer.peer_id, None)
         self._peers[peer.peer_id] = peer
         if records.claim_of(records.peer_key(peer.peer_id), value):
             self._signed[peer.peer_id] = value
@@ -274,27 +278,24 @@ class DHTRegistry:
     def _forget(self, peer_id: str) -> None:
         self._peers.pop(peer_id, None)
         self._signed.pop(peer_id, None)
+        self._reported.discard(peer_id)
 
     async def _search(self, capability: str, count: int, fits: Callable[[PeerInfo], bool]) -> list[PeerInfo]:
         """Pages are hints that anybody can write, so each peer's record decides."""
         if (node := self._dht_node) is None:
             return []
+        keys = [records.page_key(capability, page) for page in range(records.PAGES)]
+        # v1.2's registries list nobody, but their records may be at hand.
+        held = (_peer_in(key, entry.value) for key, entry in node.storage.items())
+        listed = {peer.peer_id for peer in (*self._peers.values(), *held) if peer and fits(peer)}
+        for key, copies in zip(keys, await asyncio.gather(*map(node._values.copies, keys)), strict=True):
+            if page := records.read_page(key, records.best(key, copies) or b""):
+                listed.update(page["peers"])
+        untried = random.sample(list(listed), len(listed))
         found: list[PeerInfo] = []
-        tried: set[str] = set()
-        for page in [*random.sample(range(records.PAGES), records.PAGES), None]:
-            if len(found) >= count:
-                break
-            if page is None:  # v1.2's registries list nobody, but their records may be at hand
-                held = (_peer_in(key, entry.value) for key, entry in node.storage.items())
-                listed = {peer.peer_id for peer in (*self._peers.values(), *held) if peer and fits(peer)}
-            else:
-                key = records.page_key(capability, page)
-                content = records.read_page(key, records.best(key, await node._values.copies(key)) or b"")
-                listed = set(content["peers"] if content else ())
-            for peer_id in random.sample(list(listed - tried), len(listed - tried)):
-                if len(found) < count and (peer := await self.lookup_peer(peer_id)) and fits(peer):
-                    found.append(peer)
-            tried |= listed
+        while untried and len(found) < count:
+            batch = [untried.pop() for _ in range(min(len(untried), count - len(found), _MAX_PARALLEL_LOOKUPS))]
+            found += [peer for peer in await asyncio.gather(*map(self.lookup_peer, batch)) if peer and fits(peer)]
         return found
 
     async def _refresh_loop(self) -> None:
@@ -339,7 +340,6 @@ def _read(data: dict[str, Any]) -> PeerInfo:
     for text in (peer.peer_id, peer.endpoint, *peer.capabilities):
         if not isinstance(text, str):
             raise TypeError(f"the peer id, the endpoint and each capability must be a str, got {text!r:.80}")
-        text.encode()  # raises for half a surrogate pair, of which no key can be made
     peer.is_stale()  # raises for a time that UTC cannot express
     return peer
 

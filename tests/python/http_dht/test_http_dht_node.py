@@ -12,7 +12,7 @@ from aiohttp import web
 from stack_process import python
 from v12_dht import OldNode, request
 
-from peercore.http_dht import lookup, wire
+from peercore.http_dht import contacts, lookup, wire
 from peercore.services import dht, dht_node
 from peercore.services.dht_node import DHTClient, DHTNode, NodeID, NodeInfo, ValueEntry
 
@@ -100,6 +100,8 @@ async def test_what_the_wire_cannot_carry_stays_here(network, caplog):
     one, two = await network.nodes(2)
     assert [await one.store(*each) for each in ((b"k", b""), (b"", b"v"), (b"k", bytes(4057)))] == [False] * 3
     assert (two.storage, known(one), "4057" in caplog.text) == ({}, {two.port}, True)
+    assert await one.find_value(bytes(100_000)) is None
+    assert [each for each in caplog.records if each.name.startswith("aiohttp")] == []
     with pytest.raises(TypeError, match="value must be bytes, got str"):
         await one.store(b"k", "text")
 
@@ -176,6 +178,25 @@ async def test_a_silent_node_is_passed_over_and_evicted(network, monkeypatch):
     monkeypatch.setattr(wire, "TIMEOUT_S", 0.05)
     assert not await one.ping(NodeInfo(NodeID.from_hex(silent.id), "127.0.0.1", silent.port))
     assert known(one) == {two.port}
+
+
+async def test_a_silent_node_that_others_still_name_is_not_asked_again(network, monkeypatch):
+    asked = []
+
+    class Silent(OldNode):
+        async def respond(self, request):
+            asked.append(request.path)
+            await asyncio.Event().wait()
+
+    old, node = await network.old(), await network.node()
+    silent = await network.old(Silent)
+    assert silent.id in old.contacts
+    with monkeypatch.context() as patch:
+        patch.setattr(contacts, "LATE_S", 0)
+        patch.setattr(wire, "TIMEOUT_S", 0.05)
+        assert not await node.ping(NodeInfo(NodeID.from_hex(silent.id), "127.0.0.1", silent.port))
+    assert [each.port for each in await node.find_node(NodeID())] == [old.port]
+    assert len(asked) <= 1
 
 
 async def test_a_contact_moves_only_when_its_old_address_is_dead(network):

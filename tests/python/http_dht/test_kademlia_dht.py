@@ -79,6 +79,7 @@ async def test_a_refresh_keeps_the_record_and_finds_peers(network):
     reader.add_peer_discovered_callback(seen.append)
     alice = await network.registry("alice", Identity.create(), refresh_interval=0.05)
     await alice.register_peer("alice", "http://x", "key", ["c"], {"m": 1})
+    assert not await alice.register_peer("alice", "http://too-large", "key", metadata={"m": "x" * 5000})
     first = alice.get_cached_peers()[0].last_seen
     await network.until(lambda: alice.get_stats()["registrations_sent"] > 2 and seen)
     found = await reader.lookup_peer("alice")
@@ -91,14 +92,23 @@ async def test_a_refresh_keeps_the_record_and_finds_peers(network):
     assert found.last_seen > first
 
 
+async def test_a_callback_may_stop_the_registry(network):
+    reader, alice = await network.registry("reader", refresh_interval=0.05), await network.registry("alice")
+    node = reader._dht_node
+    reader.add_peer_discovered_callback(lambda peer: reader.stop())
+    await alice.register_peer("alice", "http://x", "key")
+    await network.until(lambda: reader._refresh_task.done() and not node._started)
+
+
 async def test_the_cache_is_read_at_the_start(network, tmp_path):
     registry = await network.registry("a")
     await registry.register_peer("b", "http://x", "key", ["c"])
     await registry.stop()
     assert list(json.loads((tmp_path / "a/peer_cache.json").read_text())) == ["peers", "saved_at"]
     next(tmp_path.glob("a/node_*")).unlink()
-    again = await network.registry("a")
-    assert again.get_cached_peers() == registry.get_cached_peers() == await again.find_peers_by_capability("c")
+    again, seen = await network.registry("a"), []
+    again.add_peer_discovered_callback(seen.append)
+    assert again.get_cached_peers() == registry.get_cached_peers() == await again.find_peers_by_capability("c") == seen
 
 
 @pytest.mark.parametrize("value", [b"\xff", b"[]", b'{"peer_id": "bob", "endpoint": "e", "public_key": "k"}'])
@@ -116,4 +126,5 @@ async def test_failure_is_false_none_or_empty(network, caplog):
     assert "will not be signed" in caplog.text
     for capabilities, metadata in (("text", None), ([1], None), (None, {"m": object()}), (None, {"m": "x" * 5000})):
         assert await registry.register_peer("a", "e", "k", capabilities, metadata) is False
+    assert (await registry.lookup_peer("\ud800"), await registry.find_peers_by_capability("\ud800")) == (None, [])
     assert await create_dht_registry("b", listen_port=network.ports[0]) is None
