@@ -168,7 +168,6 @@ class Groups(Protocol):
 
     def get_stats(self) -> dict[str, int]:
         """Return gauges and counters. `delivered` and `failed` count a message once for each recipient."""
-        self._check_running()
         logs = [session.log for session in self._sessions()]
         return {
             "groups": len(self.all()),

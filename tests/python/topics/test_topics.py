@@ -123,6 +123,18 @@ async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
         await stuck.cancel()
 
 
+async def test_nobody_waits_for_a_slow_handler_whose_queue_has_room(monkeypatch):
+    monkeypatch.setattr(backlog, "STUCK_S", 3600.0)
+    go_on = asyncio.Event()
+    async with member() as topics:
+        slow, got = await topics.subscribe("t", lambda _: go_on.wait()), await collect(topics)
+        for _ in range(20):
+            await asyncio.wait_for(topics.publish("t", bytes(1 << 20)), 4)  # a held call goes on after 5 s
+        go_on.set()
+        await until(lambda: len(got) == 20)
+        assert slow.dropped == 0
+
+
 @pytest.mark.slow
 async def test_a_burst_survives_when_one_neighbour_of_its_publisher_freezes_and_the_other_dies():
     count, got = 1500, []
