@@ -456,6 +456,8 @@ def test_method_of_an_unknown_operation_or_function():
 
 def test_called_with_another_self_it_runs_the_python_function():
     class Stranger:
+        _remote = None
+
         def allow_now(self, key, cost):
             return key, cost
 

@@ -63,6 +63,16 @@ def each(kinds: dict[str, str], *words: str, code: int = 1) -> list[tuple[list[s
 
 # Command -> words behind it, exit code, part of the last line on stderr.
 REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
+    "agent": [(["nonsense"], 2, "nonsense")],
+    "agent call": [
+        *each(NO_KEY, "a:b", "m", "--bootstrap", NOWHERE, "--identity", "FILE", code=2),
+        (["a:b", "m"], 2, "--bootstrap"),
+        (["a:b", "m", "{", "--bootstrap", NOWHERE], 2, "not JSON"),
+    ],
+    "agent connect": [([], 2, "NODE:NAME"), (["a:b"], 2, "--bootstrap")],
+    "agent id": [([], 2, "--identity"), *each(NO_KEY, "--identity", "FILE", code=2)],
+    "agent ls": [([], 2, "--bootstrap"), (["--bootstrap", "nonsense"], 1, "nonsense")],
+    "agent serve": [(["name"], 2, "COMMAND"), (["name", "--", "nonsense"], 2, "no such program")],
     "bench": [
         (["nonsense"], 2, "no benchmark"),
         (["--against", "missing"], 2, "does not exist"),
@@ -74,6 +84,11 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     ],
     "dashboard": [(["word"], 2, "word")],
     "demo": [(["--seconds", "1"], 2, "--seconds"), (["word"], 2, "word")],
+    "dht": [([], 2, ""), (["nonsense"], 2, "nonsense")],
+    "dht find": [([], 2, "capability"), (["sum"], 2, "no seed")],
+    "dht get": [(["key"], 2, "no seed"), (["key", "--bootstrap", NOWHERE], 2, "udp://")],
+    "dht serve": [(["--listen", "nonsense"], 2, "nonsense")],
+    "dht set": [(["key"], 2, "value"), (["key", "value"], 2, "no seed")],
     "doctor": [(["missing"], 2, "does not exist"), (["file"], 2, "is a file"), (["folder", "folder"], 2, "unexpected")],
     "node": [
         *each(NO_KEY, "--identity", "FILE", code=2),
@@ -179,6 +194,10 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
 
 # Command -> words with which it prints something, without a terminal and a network.
 PRINTING = {
+    **{f"agent {name}".strip(): ["--help"] for name in ("", "call", "connect", "ls", "serve")},
+    "agent id": ["--identity", "new.pem"],
+    **{f"dht {name}".strip(): ["--help"] for name in ("", "find", "get", "set")},
+    "dht serve": ["--listen", "udp://127.0.0.1:0"],
     "bench": ["--json", "-"],
     "dashboard": [],
     "demo": ["--help"],
@@ -210,7 +229,7 @@ PRINTING = {
     "status": ["--help"],
 }
 
-ENDLESS = ("node", "node relay", "onion", "registry watch", "topic sub")
+ENDLESS = ("dht serve", "node", "node relay", "onion", "registry watch", "topic sub")
 
 
 def commands() -> set[str]:

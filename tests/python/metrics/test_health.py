@@ -30,7 +30,7 @@ async def test_all_is_well(tmp_path: Path) -> None:
         monitor = metrics.Monitor(**components)
         health = monitor.health()
         assert (health["status"], health["reasons"]) == ("healthy", [])
-        assert set(health["components"]) == {*components, "node.onion"}
+        assert set(health["components"]) == {*components, "node.onion", "discovery.counters"}
     assert monitor.health()["status"] == "unhealthy"
 
 

@@ -20,6 +20,7 @@ README = (ROOT / "README.md").read_text()
 PAGES = [ROOT / "README.md", ROOT / "benchmarks/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PYTHON_BLOCKS = [block for page in PAGES for block in re.findall(r"```python\n(.*?)```", page.read_text(), re.S)]
 TWO_PROCESSES = [block for block in PYTHON_BLOCKS if block.startswith(("# workers.py", "# client.py"))]
+PYTHON_BLOCKS = [block for block in PYTHON_BLOCKS if sys.version_info >= (3, 11) or "from mcp" not in block]
 GUIDE, MIGRATION = (ROOT / "docs" / name for name in ("guide.md", "migration.md"))
 COMMANDS = re.findall(r"^python -m peercore .*", README + GUIDE.read_text(), re.M)
 SERVES = re.compile(r"peercore (run|node --|onion --)")
@@ -67,10 +68,9 @@ def test_mypy_accepts_the_python_examples(tmp_path: Path) -> None:
 
 
 def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None:
-    text = "".join(page.read_text() for page in PAGES if page.name != "changelog.md")
+    text = "".join(page.read_text() for page in PAGES if page.name != "changelog.md" and page.parent.name != "formats")
     names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
-    names -= {"peercore.json", "peercore.onion.lost", "peercore.peer_messaging"}  # a file, a message type, a logger
-    names -= {"peercore.punch"}  # a message type
+    names -= {"peercore.json", "peercore.peer_messaging"}  # a file, a logger
     assert "peercore.cbor" in names
     code = f"""
 import peercore
