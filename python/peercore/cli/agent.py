@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 import shutil
 import sys
 import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import CancelledError
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
@@ -24,8 +25,8 @@ from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
-from peercore.cli.failures import complain
-from peercore.cli.node import KeyFile, payload_in, print_json, run_async, termination
+from peercore.cli.failures import complain, reported
+from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, termination
 
 _EPILOG = f"""\b
 A seed is the address of any node of the mesh, or PEER_ID=ADDRESS.
@@ -41,6 +42,7 @@ Examples:
 """
 _LAST_RESPONSES_S = 10.0
 """How long `connect` waits for responses once its input has ended."""
+_Guest = AbstractAsyncContextManager[P2PNode]
 
 app = new_app("Put a stdio MCP server on the mesh, and reach it from anywhere.", _EPILOG)
 
@@ -53,6 +55,7 @@ def _several(text: str) -> Any:
 Seeds = Annotated[Optional[list[str]], _several("A seed")]  # noqa: UP045
 Listen = Annotated[Optional[list[str]], _several("Where to listen, by default on loopback")]  # noqa: UP045
 Allowed = Annotated[Optional[list[str]], _several("Peer id that may call, by default this user here")]  # noqa: UP045
+NetworkKey = Annotated[Optional[Path], typer.Option(help="File with a private mesh's key, in hex.")]  # noqa: UP045
 Target = Annotated[str, typer.Argument(metavar="NODE:NAME", help="The agent, as `ls` shows it.", show_default=False)]
 
 
@@ -64,6 +67,7 @@ def serve(
     allow: Allowed = None,
     identity: KeyFile = None,
     bootstrap: Seeds = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Put a stdio MCP server on the mesh.
 
@@ -71,22 +75,34 @@ def serve(
     """
     if shutil.which(command[0]) is None:
         raise typer.BadParameter(f"no such program: {command[0]!r}", param_hint="COMMAND")
-    if not allow and not all(map(is_local, listen or ())):
+    if not allow and network_key is None and not all(map(is_local, listen or ())):
         complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
         raise typer.Exit(2)
-    run_async(_serve(name, command, listen or ["tcp://127.0.0.1:0"], allow or None, identity, bootstrap))
+    logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
+
+    async def run() -> None:
+        end, addresses, key = termination(), listen or ["tcp://127.0.0.1:0"], _network_key(network_key)
+        node = P2PNode(identity_in(identity), addresses, _seeds(bootstrap), allow=allow or None, network_key=key)
+        node.register_agent(name, command)
+        async with node:
+            await node.find_agents(name)  # which waits for the server's tools
+            addresses = node.peer_registry.advertised_addresses()
+            print_json({"peer_id": node.node_id, "addresses": addresses, "agent": f"{node.node_id}:{name}"})
+            await end.wait()
+
+    run_async(run())
 
 
 @app.command()
-def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None) -> None:
+def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
     """Be the agent's MCP server on stdin and stdout, for an MCP host's configuration file."""
-    run_async(_connect(target, identity, bootstrap))
+    run_async(_connect(_guest(identity, bootstrap, network_key), target))
 
 
 @app.command()
-def ls(identity: KeyFile = None, bootstrap: Seeds = None) -> None:
+def ls(identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
     """List the agents of the mesh, with their capabilities."""
-    run_async(_list(identity, bootstrap))
+    run_async(_list(_guest(identity, bootstrap, network_key)))
 
 
 @app.command()
@@ -96,22 +112,31 @@ def call(
     params: Annotated[str, typer.Argument(metavar="JSON", help="The params.")] = "{}",
     identity: KeyFile = None,
     bootstrap: Seeds = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Call an agent and print the result as JSON; or the error, with exit code 1."""
-    run_async(_call(target, method, payload_in(params), identity, bootstrap))
+    run_async(_call(_guest(identity, bootstrap, network_key), target, method, payload_in(params)))
 
 
 @app.command("id")
 def show_id(identity: Annotated[Path, typer.Option(help="File of the key, made if there is none.")]) -> None:
     """Print a key's peer id, for --allow."""
-    typer.echo(_identity(identity).peer_id)
+    with reported("agent id"):
+        typer.echo(identity_in(identity).peer_id)
 
 
-def _identity(path: Path | None) -> Identity:
+def _network_key(path: Path | None) -> bytes | None:
+    if path is None:
+        return None
     try:
-        return Identity.create() if path is None else Identity.load_or_create(path)
-    except (OSError, ValueError) as error:
-        raise typer.BadParameter(str(error), param_hint="--identity") from None
+        with path.open(encoding="utf-8-sig", errors="replace") as file:
+            digits = file.read(1024).strip()
+    except OSError as error:
+        raise typer.BadParameter(str(error), param_hint="--network-key") from None
+    if not re.fullmatch("[0-9a-fA-F]{64}", digits):
+        text = f"{path} must hold 64 hex digits, as from `openssl rand -hex 32`"
+        raise typer.BadParameter(text, param_hint="--network-key")
+    return bytes.fromhex(digits)
 
 
 def _seeds(given: list[str] | None) -> list[str | Peer]:
@@ -119,42 +144,28 @@ def _seeds(given: list[str] | None) -> list[str | Peer]:
 
 
 @asynccontextmanager
-async def _guest(path: Path | None, seeds: list[str] | None) -> AsyncIterator[P2PNode]:
+async def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> AsyncIterator[P2PNode]:
     """Yield a node that calls in the name of a key, which any number of commands may do at once."""
     if not seeds:
         raise typer.BadParameter("give the address of a node of the mesh", param_hint="--bootstrap")
-    node = P2PNode(Identity.create(), None, _seeds(seeds), allow=())
+    node = P2PNode(Identity.create(), None, _seeds(seeds), allow=(), network_key=_network_key(network_key))
     if path is not None:
-        node._client.delegation = delegate(_identity(path), node.node_id)
+        node._client.delegation = delegate(identity_in(path), node.node_id)
     async with node:
         if not node.peer_registry.list_peers():
-            raise ConnectionError("no seed responds: check --bootstrap")
+            raise ConnectionError("no seed responds: check --bootstrap and --network-key")
         yield node
 
 
-async def _serve(
-    name: str, command: list[str], listen: list[str], allow: list[str] | None, key: Path | None, seeds: list[str] | None
-) -> None:
-    logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
-    end = termination()
-    node = P2PNode(_identity(key), listen, _seeds(seeds), allow=allow)
-    node.register_agent(name, command)
-    async with node:
-        await node.find_agents(name)  # which waits for the server's tools
-        addresses = node.peer_registry.advertised_addresses()
-        print_json({"peer_id": node.node_id, "addresses": addresses, "agent": f"{node.node_id}:{name}"})
-        await end.wait()
-
-
-async def _list(key: Path | None, seeds: list[str] | None) -> None:
-    async with _guest(key, seeds) as node:
+async def _list(guest: _Guest) -> None:
+    async with guest as node:
         for peer in sorted(node.peer_registry.list_peers(), key=lambda peer: peer.node_id):
             for name, capabilities in sorted(peer.agents.items()):
                 typer.echo(printable(f"{peer.node_id}:{name}  {' '.join(capabilities)}".rstrip()))
 
 
-async def _call(target: str, method: str, params: Any, key: Path | None, seeds: list[str] | None) -> None:
-    async with _guest(key, seeds) as node:
+async def _call(guest: _Guest, target: str, method: str, params: Any) -> None:
+    async with guest as node:
         response = await node.call_agent(target, method, params)
     if "error" in response:
         typer.echo(json.dumps(response["error"]), err=True)
@@ -162,9 +173,9 @@ async def _call(target: str, method: str, params: Any, key: Path | None, seeds: 
     typer.echo(json.dumps(response["result"]))
 
 
-async def _connect(target: str, key: Path | None, seeds: list[str] | None) -> None:
+async def _connect(guest: _Guest, target: str) -> None:
     end = termination()
-    async with _guest(key, seeds) as node:
+    async with guest as node:
         try:
             bridge = _Bridge(await node._open_session(target), end)
         except RpcError as error:

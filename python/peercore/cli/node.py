@@ -164,12 +164,8 @@ def run_async(work: Coroutine[Any, Any, None]) -> None:
 
 def identity_in(path: Path | None) -> Identity:
     """Return the identity in a file, which is made if there is none; without a path a new one."""
-    if path is None:
-        return Identity.create()
-    if not path.exists():
-        Identity.create().save(path)
     try:
-        return Identity.load(path)
+        return Identity.create() if path is None else Identity.load_or_create(path)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="--identity") from None
 

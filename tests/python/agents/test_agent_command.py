@@ -43,11 +43,14 @@ async def test_a_stdio_server_is_served_listed_called_and_connected(tmp_path, st
         assert await server.wait() == 0
 
 
-async def test_connect_waits_for_the_responses_to_its_input(start_node):
-    far = await start_node(agents={"a": Probe()})
+async def test_connect_calls_in_the_name_of_its_key_and_waits_for_the_responses(start_node, tmp_path):
+    peer_id, network_key = Identity.load_or_create(tmp_path / "key.pem").peer_id, bytes(range(32))
+    (tmp_path / "mesh.key").write_text(f"{network_key.hex()}\r\n", encoding="utf-8-sig")
+    far = await start_node(agents={"a": Probe()}, allow=lambda asking: asking == peer_id, network_key=network_key)
     seed, line = f"{far.node_id}={far.address}", b'{"jsonrpc": "2.0", "id": 1, "method": "m"}\n'
-    code, output, errors = await run("connect", f"{far.node_id}:a", "--bootstrap", seed, stdin=line)
-    assert (code, json.loads(output)["id"], errors) == (0, 1, "")
+    keys = ["--identity", tmp_path / "key.pem", "--network-key", tmp_path / "mesh.key"]
+    code, output, errors = await run("connect", f"{far.node_id}:a", "--bootstrap", seed, *keys, stdin=line)
+    assert (code, json.loads(output)["result"]["caller"], errors) == (0, peer_id, "")
 
 
 async def test_mistakes_get_a_line_and_an_exit_code(start_node):
@@ -55,6 +58,7 @@ async def test_mistakes_get_a_line_and_an_exit_code(start_node):
     cases = [
         (["connect", f"{far.node_id}:nobody", "--bootstrap", far.address], 1, "nobody"),
         (["serve", "a", "--listen", "redis://127.0.0.1:1/a", "--", "cat"], 2, "--allow"),
+        (["ls", "--bootstrap", far.address, "--network-key", __file__], 2, "hex"),
         (["serve", "a", "--", "/no/such/program"], 2, "no such program"),
     ]
     for words, expected, text in cases:
