@@ -6,6 +6,8 @@ import json
 import math
 from typing import Any
 
+from peercore import _core
+
 VERSION = 1
 HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
 RESULT, ERROR, REFUSED, STALE = range(4)
@@ -15,7 +17,6 @@ PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR =
 MAX_MESSAGE_BYTES = 16 << 20
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")).encode
-_decode = json.JSONDecoder().decode
 
 
 class RpcError(Exception):
@@ -54,6 +55,9 @@ class Interrupted(RpcError):
 
 def encode(value: Any) -> bytes:
     """Return JSON of at most 16 MiB. Raises ValueError."""
+    text = _core.plain_json(value, True)
+    if text is not None and len(text) <= MAX_MESSAGE_BYTES:  # it escapes all but ASCII, so UTF-8 may still fit
+        return text.encode()
     try:
         data = _encode(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate
     except (TypeError, RecursionError) as error:
@@ -68,9 +72,16 @@ def decode(data: bytes) -> Any:
     if len(data) > MAX_MESSAGE_BYTES:
         raise ValueError(too_large(len(data)))
     try:
-        return _decode(data.decode())
+        return _core.read_json(data)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
+
+
+def mcp_params(params: Any) -> dict[str, Any]:
+    """Return the params of a request to an MCP server. Raises Refused."""
+    if not isinstance(params, dict):
+        raise Refused(INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}")
+    return params
 
 
 def too_large(size: int) -> str:
@@ -111,7 +122,7 @@ def unpack(response: Any, node_id: str) -> Any:
     try:
         status, body = response
         value = decode(body)
-    except (TypeError, ValueError, AttributeError):
+    except (TypeError, ValueError):
         raise Interrupted(f"the node {node_id} sent a malformed response") from None
     if status == RESULT:
         return value

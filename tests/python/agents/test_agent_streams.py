@@ -67,3 +67,8 @@ async def test_malformed_messages_fail_no_handler(start_node):
             payload = choose.choices(values, k=choose.randrange(6)) or choose.choice(values)
             await near.request(far.node_id, choose.choice(types), payload)
     assert far.node.get_stats()["handlers_failed"] == 0
+
+
+def test_the_limit_counts_text_as_utf8():
+    text = "é" * (7 << 20)
+    assert rpc.decode(rpc.encode([text])) == [text]
