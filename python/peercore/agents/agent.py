@@ -25,13 +25,21 @@ class Agent:
         self.tools: list[str] = []
         self.started = asyncio.Event()
         """Set once `tools` is known, or the start has failed."""
+        self.on_change: Callable[[], object] = lambda: None
         self.work: set[asyncio.Task[Any]] = set()
         """Its calls."""
         self.sessions: set[asyncio.Task[Any]] = set()
 
     async def run(self) -> None:
         """Hold what the agent needs, until cancelled."""
+        self.set_tools([])
+
+    def set_tools(self, tools: list[str]) -> None:
+        """Note the names of the agent's tools, and that it has started."""
         self.started.set()
+        if tools != self.tools:
+            self.tools = tools
+            self.on_change()
 
     async def call(self, method: str, params: Any) -> Any:
         """Return the result of a request outside a session. Raises RpcError."""

@@ -188,7 +188,6 @@ class Directory(Protocol):
     def on_stop(self) -> None:
         """Withdraw this node, and forget the others."""
         self._sign([], None)
-        self._flood()
         for key in list(self._seeds):
             self.remove_seed(key)
         self._records, self._announced = Records(), None
@@ -209,10 +208,10 @@ class Directory(Protocol):
     # -- records
 
     def announce_soon(self) -> None:
-        """As `announce`, once for many changes."""
-        if not self._is_due:
+        """As `announce`, once for all changes in this turn of the loop, and ahead of any response of a new agent."""
+        if self.running and not self._is_due:
             self._is_due = True
-            self.call_later(_BATCH_S, self.announce)
+            self.call_later(0, self.announce)
 
     def announce(self) -> None:
         """Sign and spread this node's record, if it has changed or is due."""
@@ -229,7 +228,8 @@ class Directory(Protocol):
             logger.error("No agent is announced: their names and capabilities have %d bytes, over 1 MiB", len(signed))
             signed = sign(self.node.identity, self._version, addresses, {})
         self._signed, self._signed_at = signed, time.monotonic()
-        self._note(self.node.peer_id)
+        self._news.add(self.node.peer_id)
+        self._flood()
 
     def _merge(self, source: str, entries: Any) -> None:
         if not isinstance(entries, list):

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
+from weakref import WeakValueDictionary
 
 from peercore.agents import rpc
-from peercore.agents.access import logger
+from peercore.agents.access import caller, logger
 from peercore.agents.agent import Agent
 from peercore.agents.rpc import Refused, RpcError
-from peercore.agents.session import Session
+from peercore.agents.session import MAX_CALLS, Session
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.extras import needs_extra
 
 with needs_extra("mcp", "MCP"):
-    import anyio
+    import anyio.to_thread
     import mcp_types as types
-    from mcp.server import MCPServer
+    from mcp.server import MCPServer, Server
     from mcp.server.connection import Connection
     from mcp.server.runner import modern_error_data, serve_dual_era_loop, serve_one
     from mcp.shared.exceptions import MCPError, NoBackChannelError
@@ -30,39 +32,69 @@ _TOOLS_POLL_S = 1.0  # `add_tool` tells nobody
 _RESPONSES = (types.JSONRPCResponse, types.JSONRPCError)
 
 
+class _Lifespan:
+    """One run of a server's lifespan, shared by the agents that it is registered as."""
+
+    def __init__(self, server: MCPServer[Any], previous: _Lifespan | None) -> None:
+        self.agents = 0
+        self.state: Any = None
+        self.failure: str | None = None
+        self.started = asyncio.Event()
+        self.task = asyncio.create_task(self._run(server._lowlevel_server, previous))
+
+    async def _run(self, server: Server[Any], previous: _Lifespan | None) -> None:
+        try:
+            if previous is not None:  # its clean-up would close what this run opens
+                await asyncio.wait([previous.task])
+            async with server.lifespan(server) as self.state:
+                self.started.set()
+                with suppress(asyncio.CancelledError):  # a lifespan's code after `yield` runs only on a normal exit
+                    await asyncio.Event().wait()
+        except Exception as error:
+            logger.exception("The lifespan of the MCP server %r failed", server.name)
+            self.failure = f"{type(error).__name__}: {error}"
+        finally:
+            self.started.set()
+
+
+_lifespans: WeakValueDictionary[object, _Lifespan] = WeakValueDictionary()  # by server and event loop
+
+
 class McpAgent(Agent):
     """An `MCPServer` in this process. Its calls and sessions share one run of its lifespan."""
+
+    _lifespan: _Lifespan
 
     def __init__(self, name: str, server: MCPServer[Any]) -> None:
         super().__init__(name)
         self._server, self._lowlevel = server, server._lowlevel_server
-        self._state: Any = None
-        self._failure: str | None = None
+        self._work_by_caller: Counter[str | None] = Counter()
 
     async def run(self) -> None:
         """Hold the lifespan, and follow the server's tools."""
+        lifespan = _lifespans.get(key := (self._server, asyncio.get_running_loop()))
+        if lifespan is None or not lifespan.agents:
+            lifespan = _lifespans[key] = _Lifespan(self._server, lifespan)
+        self._lifespan = lifespan
+        lifespan.agents += 1
         try:
-            async with self._lowlevel.lifespan(self._lowlevel) as self._state:
-                self._failure = None
-                with suppress(asyncio.CancelledError):  # a lifespan's code after `yield` runs only on a normal exit
-                    while True:
-                        self.tools = [tool.name for tool in await self._server.list_tools()]
-                        self.started.set()
-                        await asyncio.sleep(_TOOLS_POLL_S)
-        except Exception as error:
-            logger.exception("The lifespan of the agent %r failed", self.name)
-            self._failure = f"the lifespan of the agent {self.name!r} failed: {type(error).__name__}: {error}"
+            await lifespan.started.wait()
+            while not lifespan.task.done():
+                with suppress(Exception):  # a subclass's; `tools/list` reports it
+                    self.set_tools([tool.name for tool in await self._server.list_tools()])
+                self.started.set()
+                await asyncio.sleep(_TOOLS_POLL_S)
         finally:
-            self.tools = []
-            self.started.set()
+            self.set_tools([])
+            lifespan.agents -= 1
+            if not lifespan.agents:
+                lifespan.task.cancel()
+                await lifespan.task
 
     async def call(self, method: str, params: Any) -> Any:
         """Run a request in the last protocol with a handshake, unless it has the envelope of a later one."""
-        await self._wait_until_started()
-        if not isinstance(params, dict):
-            raise Refused(
-                rpc.INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}"
-            )
+        state = await self._lifespan_state()
+        params = rpc.mcp_params(params)
         meta = params["_meta"] if isinstance(params.get("_meta"), dict) else {}
         version = meta.get(types.PROTOCOL_VERSION_META_KEY)
         connection = Connection.from_envelope(
@@ -72,9 +104,10 @@ class McpAgent(Agent):
         )
         context: Any = _CallContext()
         try:
-            return await serve_one(
-                self._lowlevel, context, method, params, connection=connection, lifespan_state=self._state
-            )
+            with self._worker_threads():
+                return await serve_one(
+                    self._lowlevel, context, method, params, connection=connection, lifespan_state=state
+                )
         except Exception as error:
             failure = modern_error_data(error)
             raise RpcError(failure.code, failure.message, failure.data) from None
@@ -91,14 +124,30 @@ class McpAgent(Agent):
                     if "method" in message and "id" in message:
                         await session.send_error(message["id"], Refused(rpc.INVALID_REQUEST, "not a request of MCP"))
 
-        await self._wait_until_started()
-        streams = _Messages(receive, session.send)
-        await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=self._state)
+        state, streams = await self._lifespan_state(), _Messages(receive, session.send)
+        with self._worker_threads():
+            await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=state)
 
-    async def _wait_until_started(self) -> None:
+    async def _lifespan_state(self) -> Any:
         await self.started.wait()
-        if self._failure:
-            raise Refused(rpc.INTERNAL_ERROR, self._failure)
+        if failure := self._lifespan.failure:
+            raise Refused(rpc.INTERNAL_ERROR, f"the lifespan of the agent {self.name!r} failed: {failure}")
+        return self._lifespan.state
+
+    @contextmanager
+    def _worker_threads(self) -> Iterator[None]:
+        """Add threads for the caller: tools that are not async share anyio's 40, which one peer could use up."""
+        limiter, peer_id = anyio.to_thread.current_default_thread_limiter(), caller()
+        if peer_id not in self._work_by_caller:
+            limiter.total_tokens += MAX_CALLS
+        self._work_by_caller[peer_id] += 1
+        try:
+            yield
+        finally:
+            self._work_by_caller[peer_id] -= 1
+            if not self._work_by_caller[peer_id]:
+                del self._work_by_caller[peer_id]
+                limiter.total_tokens = max(limiter.total_tokens - MAX_CALLS, 1)
 
 
 class _CallContext:

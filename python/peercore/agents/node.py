@@ -213,6 +213,7 @@ class P2PNode:
             raise TypeError(f"capabilities must be printable strings, not {offered!r}")
         made = _make_agent(name, agent, self.node_id)
         made.capabilities, made.allow = offered, _read_allow(allow)
+        made.on_change = self.peer_registry.announce_soon
         self._agents[name] = made
         if self._server.is_open:
             self._run(made)
@@ -312,9 +313,10 @@ class P2PNode:
         """
         try:
             node_id, name = self._split(target)
-            return rpc.result_response(next(self._ids), await self._call(node_id, name, method, _body(method, params)))
+            result = await self._call(node_id, name, method, _body(method, params))
         except RpcError as error:
             return rpc.error_response(next(self._ids), error)
+        return rpc.result_response(next(self._ids), result)
 
     async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
         """As `call_agent`, to the providers in turn. It tries the next one only if the call cannot have run."""
@@ -435,7 +437,7 @@ def _body(method: object, params: object) -> bytes:
     """Return the JSON of a call's params. Raises Refused."""
     if not isinstance(method, str) or not method or not method.isprintable():
         raise Refused(rpc.INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
-    if params is not None and not isinstance(params, dict | list | tuple):
+    if params is not None and not isinstance(params, (dict, list, tuple)):
         raise Refused(rpc.INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
     try:
         return b"{}" if params is None else rpc.encode(params)

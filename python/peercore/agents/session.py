@@ -62,6 +62,7 @@ class Session:
                         self._check()
                         await self._admit(request_id)
                     case {"method": "notifications/cancelled", "params": {"requestId": cancelled}}:
+                        self._check()
                         self._release(cancelled)
                     case dict() if "method" not in message or "id" not in message:
                         self._check()

@@ -142,9 +142,8 @@ class StdioAgent(Agent):
             except (OSError, RpcError, asyncio.TimeoutError) as error:
                 reason = str(error) or f"no response to initialize within {_START_TIMEOUT_S:g} s"
                 logger.error("The agent %r cannot start: %s", self.name, reason)
-                self.tools = []
                 self._wake(f"the agent {self.name!r} cannot start: {reason}")
-                self.started.set()
+                self.set_tools([])
             failures = failures + 1 if time.monotonic() - began < _STABLE_S else 0
             with suppress(asyncio.TimeoutError):
                 await wait_for(self._wanted.wait(), backoff_delay(failures, 0.1, 30.0))
@@ -167,8 +166,7 @@ class StdioAgent(Agent):
     async def _follow_tools(self, client: _Client) -> None:
         while True:
             client.tools_changed.clear()
-            self.tools = await client.list_tools()
-            self.started.set()
+            self.set_tools(await client.list_tools())
             await client.tools_changed.wait()
 
     def _wake(self, outcome: _Client | str) -> None:
@@ -179,10 +177,7 @@ class StdioAgent(Agent):
 
     async def call(self, method: str, params: Any) -> Any:
         """Send a request to the shared process; if that has ended, to its successor."""
-        if not isinstance(params, dict):
-            raise Refused(
-                rpc.INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}"
-            )
+        params = rpc.mcp_params(params)
         if self._client is not None:
             with suppress(_NotSent):
                 return await self._client.request(method, params)

@@ -29,6 +29,8 @@ async def test_allow_limits_callers_but_not_whom_the_node_finds_and_calls(start_
     assert "result" in await friend.call_agent(f"{guarded.node_id}:a", "first")
     allowed.clear()
     await session.send(b'{"id": 1, "method": "m"}')
+    await session.send(b'{"method": "notifications/cancelled", "params": {"requestId": 1}}')
+    assert is_denied(rpc.decode(await session.receive()))
     assert is_denied(rpc.decode(await session.receive()))
     assert is_denied(await friend.call_agent(f"{guarded.node_id}:a", "m"))
     assert probe.calls == ["first"]

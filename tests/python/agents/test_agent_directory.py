@@ -135,3 +135,11 @@ async def test_peers_are_connected_and_disconnected(start_node):
         assert await near.disconnect_from_peer(far.node_id)
         assert near.peer_registry.list_peers() == await near.find_agents("any") == []
         assert "disconnected" in (await near.call_agent(f"{far.node_id}:a", "m"))["error"]["message"]
+
+
+async def test_a_neighbour_finds_a_new_agent_once_it_has_responded(start_node):
+    far = await start_node()
+    near = await start_node(far)
+    far.register_agent("a", Probe(), ["new"])
+    assert "result" in await near.call_agent(f"{far.node_id}:a", "m")
+    assert await near.find_agents("new") == [f"{far.node_id}:a"]

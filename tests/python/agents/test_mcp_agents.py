@@ -2,8 +2,10 @@
 
 import asyncio
 import sys
+import threading
 from contextlib import asynccontextmanager
 
+import anyio.to_thread
 import mcp
 import mcp_example
 import pytest
@@ -81,6 +83,34 @@ async def test_calls_need_no_initialize_and_the_lifespan_runs_once(pair, events)
         assert await text_of(client, "history") == "start"
     await far.stop()
     assert events == ["start", "end"]
+
+
+async def test_a_server_has_one_lifespan_at_a_time_under_any_number_of_names(start_node, events):
+    server = mcp_example.make_server(events)
+    node = await start_node(agents={"a": server, "b": server})
+    assert len(await node.find_agents("add")) == 2
+    node.unregister_agent("a")
+    node.unregister_agent("b")
+    node.register_agent("a", server)
+    assert "result" in await node.call_agent("a", "ping")
+    assert events == ["start"]
+    await node.stop()
+    await node.start()
+    assert "result" in await node.call_agent("a", "ping")
+    assert events == ["start", "end", "start"]
+
+
+async def test_one_peers_blocking_tools_leave_threads_for_the_others(start_node):
+    server, blocked, release = MCPServer("a"), [], threading.Event()
+    server.add_tool(lambda: blocked.append(1) or release.wait(60), "block")
+    server.add_tool(lambda: release.set(), "release")
+    far = await start_node(agents={"a": server})
+    one, other, target = await start_node(far), await start_node(far), f"{far.node_id}:a"
+    calls = asyncio.gather(*(one.call_agent(target, "tools/call", {"name": "block"}) for _ in range(100)))
+    await until(lambda: len(blocked) == 100)
+    await other.call_agent(target, "tools/call", {"name": "release"})
+    await calls
+    assert anyio.to_thread.current_default_thread_limiter().total_tokens == 40
 
 
 async def test_a_tool_that_is_added_becomes_a_capability(start_node, monkeypatch):
