@@ -92,6 +92,7 @@ class Node(_core.NodeCalls):
     queue_policy, max_queue_bytes, queue
         When a peer's send queue is full, "block" makes senders wait, "error" raises SendQueueFull, and "spill" stores
         messages, also those for absent peers, in `queue`: a PersistentOfflineQueue for this node alone.
+        Each peer and priority has its own queue, so one peer can take five times `max_queue_bytes`.
     max_handlers, max_message_rate
         Async handlers at a time, and messages a second from each peer (0: no limit). Beyond them peers have to wait.
     keep_alive_interval, answer_timeout
@@ -162,6 +163,7 @@ class Node(_core.NodeCalls):
         self._limits = Limits(max_bandwidth, self._handlers)
         self._options: dict[str, float | str | bytes] = {
             "max_queue_bytes": max_queue_bytes,
+            "senders_wait": queue_policy == BLOCK,
             "connection_timeout": connection_timeout,
             "keep_alive_interval": read_interval("keep_alive_interval", keep_alive_interval),
             "answer_timeout": read_interval("answer_timeout", answer_timeout),
@@ -189,6 +191,7 @@ class Node(_core.NodeCalls):
         self._starting: asyncio.Future[None] | None = None
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
+        self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
         host = Host(identity.peer_id, connection_timeout, os.fspath(tls_certificate or ""))
         self._addresses = host._addresses  # which transports change
         self._ways = Ways(host, allow, self._protocols)
@@ -730,13 +733,15 @@ class Node(_core.NodeCalls):
         linked = self._core.peers() if self._core is not None else {key: all_[0] for key, all_ in self._added.items()}
         return {**self._http.addresses(), **linked} if self._http.peers else linked
 
-    def _running(self, peer_id: object = "", message_type: object = "") -> _core.Node:
+    def _running(self, peer_id: Any = "", message_type: object = "") -> _core.Node:
         if not (isinstance(peer_id, str) and isinstance(message_type, str)):
             check_text(peer_id=peer_id, message_type=message_type)
         if self._core is None:
             raise NodeClosed("the node is not running: use `async with node`, or await node.start()")
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("this node belongs to another event loop, the one on which it was started")
+        for callback in self._before_send:
+            callback(peer_id)
         return self._core
 
     def __repr__(self) -> str:
