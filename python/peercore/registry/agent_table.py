@@ -6,7 +6,7 @@ import contextlib
 import json
 import logging
 import operator
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
@@ -166,14 +166,16 @@ class AgentTable:
                 self.put(after)
                 self._note_journaled(after)
 
-    def _add_journal(self, found: Document) -> None:
-        """Complete a version of the file. Needs `lock`, so that no change of this process is missing."""
-        for entity_id, info in replay(self._journal.read()[0], found.services).items():
+    def _add_journal(self, found: Document) -> Container[str]:
+        """Complete a version of the file; return the ids that this affects. Needs `lock`, to miss no own change."""
+        after = replay(self._journal.read()[0], found.services)
+        for entity_id, info in after.items():
             if info is None:
                 found.services.pop(entity_id, None)
                 found.entries.pop(entity_id, None)
             else:
                 found.services[entity_id], found.entries[entity_id] = info, info.to_dict()
+        return after
 
     def remove(self, entity_id: str, until: datetime) -> bool:
         """Remove an agent; False if there is none. A heartbeat after `until` in the file is of a new registration."""
@@ -286,7 +288,7 @@ class AgentTable:
         with self.lock:
             if self._seen != seen or self._writing:
                 return False
-            self._add_journal(theirs)
+            in_journal = self._add_journal(theirs)
             if self._file.has_changed(theirs.stamp):  # lines may have moved to a version that was not read
                 theirs.merged = None
             changes = merge(self._base, self.services, theirs, self._removed)
@@ -303,7 +305,12 @@ class AgentTable:
             else:
                 self._know(theirs)
             if theirs.merged:  # or a worker that never saves would collect the removals of the others
-                self._removed = {each: until for each, until in self._removed.items() if each in theirs.services}
+                # A registration that is still in the journal may be read again, without our own line that undoes it.
+                self._removed = {
+                    each: until
+                    for each, until in self._removed.items()
+                    if each in theirs.services or each in in_journal
+                }
         for level, what, names in (
             (logging.INFO, "taken over from another process", changes.adopted),
             (logging.INFO, "removed by another process", changes.dropped),

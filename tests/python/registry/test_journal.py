@@ -10,6 +10,7 @@ import pytest
 from agents import Clock, add, at, ids, made, stored_ids
 
 from peercore.cli import registry_source
+from peercore.registry.journal import HEARTBEAT, Change
 from peercore.registry.registry_file import RegistryFile
 
 DATA = Path(__file__).parents[2] / "data/registry"
@@ -49,6 +50,33 @@ def test_a_journal_that_a_killed_worker_left_is_taken_in_but_for_its_damaged_lin
     saved = json.loads((tmp_path / "registry.json").read_bytes())["services"][0]
     assert saved["last_heartbeat"] == "2026-01-02T03:10:01+00:00"
     assert not (tmp_path / "registry.journal").exists()
+
+
+async def test_an_agent_that_comes_and_goes_during_a_save_stays_gone(tmp_path, monkeypatch):
+    saver, one, other = made(tmp_path, "a"), made(tmp_path), made(tmp_path)
+    assert saver.flush()
+    table, seen = saver._table, []
+    replace, discard = table._file.replace, table._journal.discard
+
+    def change_and_replace(*arguments):
+        monkeypatch.setattr(table._file, "replace", replace)
+        add(one, "brief")
+        assert other.unregister("brief")
+        return replace(*arguments)
+
+    def discard_between_queries(position):
+        seen.append(ids(other.list_all()))
+        discard(position)  # which moves the newer lines, so that they are read again
+        seen.append(ids(other.list_all()))
+
+    assert table._journal.append(Change(HEARTBEAT, "a", at(0)), create=True)
+    monkeypatch.setattr(table._file, "replace", change_and_replace)
+    monkeypatch.setattr(table._journal, "discard", discard_between_queries)
+    table.save()
+    assert other.flush()
+    assert one.flush()
+    assert seen == [["a"], ["a"]]
+    assert stored_ids(tmp_path) == ["a"]
 
 
 def work(folder, number, rounds, to_next, from_previous):
