@@ -14,7 +14,7 @@ _Class = TypeVar("_Class", bound=type[Any])
 
 def monitored(component: _Class) -> _Class:
     """Have the objects of a class reported below ``run --metrics``. Elsewhere the class stays as it is."""
-    if os.environ.get(COLLECTOR):
+    if collector := os.environ.get(COLLECTOR):
         construct = component.__init__
 
         @functools.wraps(construct)
@@ -22,7 +22,7 @@ def monitored(component: _Class) -> _Class:
             construct(self, *arguments, **options)
             from peercore.metrics.worker import report
 
-            report(self)
+            report(self, collector)
 
         component.__init__ = construct_and_report
     return component

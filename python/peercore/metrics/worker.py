@@ -13,7 +13,6 @@ from types import FrameType
 from typing import Any
 
 from peercore import cbor
-from peercore.base.monitored import COLLECTOR
 from peercore.metrics.components import kinds_of
 from peercore.metrics.health import HEALTHY
 from peercore.metrics.monitor import Watched
@@ -23,7 +22,7 @@ _CONSTRUCTORS = ("__init__", "construct_and_report", "decorator")  # the last is
 
 class _Reporter:
     def __init__(self) -> None:
-        self._collector = os.environ[COLLECTOR]
+        self._collector = ""
         self._watched: dict[int, Watched] = {}
         self._inherited: dict[int, dict[str, Any]] = {}
         self._numbers = itertools.count()
@@ -31,8 +30,9 @@ class _Reporter:
         self._connection: Connection | None = None
         os.register_at_fork(after_in_child=self._after_fork)
 
-    def add(self, component: object, place: str) -> None:
+    def add(self, component: object, place: str, collector: str) -> None:
         with self._lock:
+            self._collector = collector
             self._watched = {number: each for number, each in self._watched.items() if not each.is_gone}
             taken = {each.name for each in self._watched.values()}
             names = itertools.chain([place], (f"{place}#{n}" for n in itertools.count(2)))
@@ -66,8 +66,9 @@ class _Reporter:
 
     def _after_fork(self) -> None:
         self._lock = threading.RLock()
-        if self._connection is not None:
-            self._connection.close()
+        if self._connection is None:
+            return
+        self._connection.close()
         for number, watched in self._watched.items():  # the parent reports what was counted so far
             with suppress(Exception):
                 self._inherited[number] = watched.component.read(watched.thing)
@@ -77,10 +78,11 @@ class _Reporter:
 _reporter = _Reporter()
 
 
-def report(component: object) -> None:
+def report(component: object, collector: str) -> None:
     """Report a new component. It is named after the line that made it, which is the same in every worker."""
     frame: FrameType = sys._getframe(1)
     while frame.f_code.co_name in _CONSTRUCTORS and frame.f_back is not None:
         frame = frame.f_back
     module = str(frame.f_globals.get("__name__")).replace("__mp_main__", "__main__")
-    _reporter.add(component, f"{module}:{frame.f_code.co_name if module.startswith('peercore.') else frame.f_lineno}")
+    where = frame.f_code.co_name if module.startswith("peercore.") else frame.f_lineno
+    _reporter.add(component, f"{module}:{where}", collector)

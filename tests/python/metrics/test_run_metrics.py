@@ -99,6 +99,7 @@ def test_a_forked_worker_does_not_count_again_what_its_parent_did_and_a_frozen_o
     code = """if True:
         import asyncio, json, os, signal, sys, urllib.request
         from services.rate_limiter import TokenBucketRateLimiter
+        os.environ.clear()  # the collector is known by now
         limiter = TokenBucketRateLimiter()
         asyncio.run(limiter.check_rate_limit("key"))
         reader, writer = os.pipe()
