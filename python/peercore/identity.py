@@ -130,7 +130,8 @@ class Identity:
             As `load` and `save`. A file that cannot be read is never replaced.
         """
         if not os.path.lexists(path):
-            os.makedirs(os.path.dirname(path) or os.curdir, 0o700, exist_ok=True)
+            with contextlib.suppress(FileExistsError):  # if that is no folder, `save` says so
+                os.makedirs(os.path.dirname(path) or os.curdir, 0o700)
             with contextlib.suppress(FileExistsError):  # another process was first
                 cls.create().save(path)
         return cls.load(path)
