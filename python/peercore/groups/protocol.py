@@ -132,7 +132,7 @@ class Groups(Protocol):
         ------
         InvalidToken
             It is damaged or has expired, or the inviter refuses it. The text says why.
-        LinkLost, TimeoutError
+        LinkLost, asyncio.TimeoutError
             The inviter cannot be reached within `timeout` seconds.
         """
         invitation, end = read_token(token), time.monotonic() + check_seconds("timeout", timeout)

@@ -89,7 +89,7 @@ class MailboxClient(Protocol):
         ------
         NotAllowed, UnknownRecipient, MailboxFull, MessageTooLarge, TypeError, ValueError
             Nothing was stored.
-        MailboxError, LinkLost, TimeoutError
+        MailboxError, LinkLost, asyncio.TimeoutError
             The mailbox has failed, and may have stored it.
         """
         check_text(message_type=message_type)
