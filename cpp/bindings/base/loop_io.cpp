@@ -16,6 +16,8 @@ constexpr std::size_t kMaxEvents = 64;
 // How long a nested run of the loop may wait for output that the enclosing batch defers. A busy loop pays one empty
 // iteration in this time.
 constexpr Seconds kNestingDelay{5e-3};
+// How long `drain` goes on with what is ready in shared memory, while the loop's other work waits.
+constexpr Seconds kMaxMemoryTurnsTime{50e-6};
 
 // Python functions, imported on first use.
 PyObject* get_running_loop_ = nullptr;
@@ -193,7 +195,14 @@ bool LoopIo::drain() {
   const ContextCopy context;
   awake_.emplace(*driver_);
   std::size_t done = 0;
-  const bool fine = run_once(done, kMaxEvents) && (linger_ <= Seconds{0} || linger());
+  bool fine = run_once(done, kMaxEvents);
+  // Between two nodes of this loop the next message is there already. Taking it now saves a wake-up.
+  if (driver_->has_memory_input()) {
+    for (const Seconds end = now() + kMaxMemoryTurnsTime; fine && driver_->has_memory_input() && now() < end;) {
+      fine = run_once(done, net::LoopDriver::kMemoryOnly);
+    }
+  }
+  fine = fine && (linger_ <= Seconds{0} || linger());
   awake_.reset();
   return fine;
 }

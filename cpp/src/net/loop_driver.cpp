@@ -99,6 +99,10 @@ std::size_t LoopDriver::turn(std::size_t max) {
   return done;
 }
 
+bool LoopDriver::has_memory_input() const noexcept {
+  return doorbell_ != nullptr && !guard_.forked() && doorbell_->is_ready();
+}
+
 bool LoopDriver::poll_briefly() noexcept {
   constexpr int kMaxPolls = 8;
   constexpr Seconds kMaxSpin{10e-6};  // another thread may keep the core for long

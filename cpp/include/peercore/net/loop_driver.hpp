@@ -52,6 +52,8 @@ class LoopDriver final : public Scheduler, private Poller::Handler {
   /// One step of busy polling: yields the core and polls shared memory for a few microseconds. True if that is ready,
   /// so the next turn may be `kMemoryOnly`.
   [[nodiscard]] bool poll_briefly() noexcept;
+  /// Whether `turn(kMemoryOnly)` has something to do.
+  [[nodiscard]] bool has_memory_input() const noexcept;
 
   /// Marks a run of consecutive turns. Peers are asked to ring the doorbell once at its end, not after every turn.
   class Awake {
