@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from peercore.transports.addresses import public_form
+
 if TYPE_CHECKING:
     from peercore.node.node import Node
 
@@ -17,7 +19,9 @@ class Peers(Mapping[str, str]):
 
     def __getitem__(self, peer_id: str) -> str:
         known = self._node._known()
-        return "" if peer_id not in known and peer_id in self else known[peer_id]  # without a link for the moment
+        if peer_id not in known and peer_id in self:  # without a link for the moment
+            return ""
+        return _shown(known[peer_id])
 
     def __contains__(self, peer_id: object) -> bool:
         core = self._node._core
@@ -32,4 +36,10 @@ class Peers(Mapping[str, str]):
         return len(self._node._known())
 
     def __repr__(self) -> str:
-        return f"<Peers {self._node._known()}>"
+        shown = {peer_id: _shown(address) for peer_id, address in self._node._known().items()}
+        return f"<Peers {shown}>"
+
+
+def _shown(address: str) -> str:
+    """An HTTP peer's URL is kept as it was given, with its password."""
+    return public_form(address) if "@" in address else address

@@ -8,6 +8,8 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any
 
+from peercore.transports.addresses import public_form
+
 if TYPE_CHECKING:
     from peercore.node.node import Node
 
@@ -28,7 +30,7 @@ def follow(node: Node, peer_id: str, address: str) -> bool:
     if before == address:
         return False
     known = node.peers.get(peer_id)
-    if not known or known == before:
+    if not known or known == public_form(before or ""):
         try:
             node.add_peer(peer_id, address)
         except ValueError:  # registry entries are untrusted
@@ -42,7 +44,7 @@ def follow(node: Node, peer_id: str, address: str) -> bool:
 def unfollow(node: Node, peer_id: str) -> str | None:
     """Remove a peer from `node` if its address is still the one that `follow` gave it, and return that address."""
     address = _listed.get(node, {}).pop(peer_id, None)
-    if address is None or node.peers.get(peer_id) != address:
+    if address is None or node.peers.get(peer_id) != public_form(address):
         return None
     node.remove_peer(peer_id)
     return address

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote
 
-from peercore.base.url import parse_url, scheme_of, without_credentials
+from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
 
 _WILDCARD = re.compile(r"(\w+://)(0\.0\.0\.0|\[::\])([:/].*|)", re.DOTALL)
 _SIOCGIFCONF = 0x8912
@@ -26,7 +26,7 @@ def public_form(address: str) -> str:
     """Return an address without user and password, and with its scheme in lower case."""
     scheme = scheme_of(address)
     address = scheme + address[len(scheme) :]
-    if scheme in ("ws", "wss"):  # whose path may have an "@"
+    if scheme in ("ws", "wss", *HTTP_SCHEMES):  # whose path may have an "@"
         with suppress(ValueError):
             if not parse_url(address).userinfo and "password=" not in address.lower():
                 return address

@@ -127,6 +127,14 @@ def test_every_form_of_password_is_removed(address: str, public: str) -> None:
     assert "cret" not in str(clean)
 
 
+def test_peers_shows_no_password_of_an_http_peer() -> None:
+    node = Node(identity(1), None)
+    node.add_peer("guarded", "https://agent:s3cret@host/api")
+    node.add_peer("open", "http://host/@agent")
+    assert node.peers == {"guarded": "https://host/api", "open": "http://host/@agent"}
+    assert "s3cret" not in repr(node.peers)
+
+
 async def test_a_broken_plug_in_fails_alone(caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(RuntimeError, match="half installed"):
         await Node(identity(1), ["memory://a", "broken://a"]).start()
