@@ -363,6 +363,14 @@ COMPONENTS = {
             ),
             Metric("carried_circuits", "Circuits relayed for other nodes.", "circuits_carried"),
             Metric("carried_cells_total", "Cells relayed for other nodes.", "cells_carried"),
+            Metric(
+                "broker_ignored_messages_total",
+                "Messages from brokers that were ignored.",
+                {"broker_foreign_messages": "foreign", "broker_stale_messages": "stale"},
+                "reason",
+            ),
+            Metric("broker_resends_total", "Times bytes that a broker lost were sent again.", "broker_resends"),
+            Metric("broker_disconnects_total", "Connections to brokers that were lost.", "broker_disconnects"),
         ),
     ),
     "onion": Component(

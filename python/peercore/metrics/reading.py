@@ -15,6 +15,7 @@ from typing import Any
 
 from peercore.metrics.queue_file import FileCounts, server_bytes, write_error
 from peercore.pool.pool_metrics import SupportsSnapshot
+from peercore.transports.brokers.transport import BROKER_COUNTERS
 
 Figures = dict[str, Any]
 
@@ -147,7 +148,7 @@ def multi_hop_router(router: Any) -> Figures:
 
 def node(node: Any) -> Figures:
     """Of a Node. `round_trip_seconds`: of its links, by quantile. `links`: as `Node.links`, the hundred slowest."""
-    stats = node.get_stats()
+    stats = dict.fromkeys(BROKER_COUNTERS, 0) | node.get_stats()  # which has them once a broker is used
     round_trips = {"0.5": stats["round_trip_us"] / 1e6, "1": stats["longest_round_trip_us"] / 1e6}
     links = dict(heapq.nlargest(_MAX_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
     figures = {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}

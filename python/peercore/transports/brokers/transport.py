@@ -13,7 +13,7 @@ from peercore.transports.brokers.connection import Connection
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream
 
-_COUNTERS = ("broker_foreign_messages", "broker_stale_messages", "broker_resends", "broker_disconnects")
+BROKER_COUNTERS = ("broker_foreign_messages", "broker_stale_messages", "broker_resends", "broker_disconnects")
 
 _logins: weakref.WeakKeyDictionary[Host, dict[Broker, Login]] = weakref.WeakKeyDictionary()
 """By node, since a node that is started again has new transports but keeps its peers."""
@@ -28,7 +28,7 @@ class BrokerTransport(Transport):
         super().__init__(host)
         self._logins = _logins.setdefault(host, {})
         self._connections: dict[tuple[Broker, Login], Connection] = {}
-        self._counts = Counter(dict.fromkeys(_COUNTERS, 0))
+        self._counts = Counter(dict.fromkeys(BROKER_COUNTERS, 0))
 
     def check(self, address: str) -> None:
         broker, login, _ = parse(address)
