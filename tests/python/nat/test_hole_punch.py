@@ -105,6 +105,18 @@ def test_a_host_without_a_nat_gets_a_direct_link_even_through_a_symmetric_one(ne
         pair.settle()
 
 
+def test_the_relay_carries_on_between_two_nodes_behind_one_nat(
+    net: Internet, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hole_punch, "_OPEN_TIMEOUT_S", 0.2)
+    caplog.set_level("DEBUG", "peercore.node")
+    with contextlib.ExitStack() as stack:
+        pair = Pair(stack, net, (net.hosts[0], net.hosts[0]))
+        wait(lambda: "stays on its relay" in caplog.text)
+        pair.runs_over("relay")
+        pair.settle()
+
+
 def test_the_relay_carries_on_through_a_symmetric_nat(
     net: Internet, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
