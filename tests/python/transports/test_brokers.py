@@ -108,6 +108,22 @@ async def test_start_names_a_wrong_password_and_does_not_show_it(broker: servers
     assert caught.value.__context__ is None
 
 
+@pytest.mark.parametrize("scheme", ["redis"])
+async def test_a_peers_wrong_password_is_logged_while_messages_still_wait(
+    broker: servers.Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with Node(identity(1), None, give_up_after=3600) as node:
+        node.add_peer(identity(2).peer_id, at(broker.url, login="agent:s3cr-other@"))
+        node.post(identity(2).peer_id, "echo", 1)
+        await until(lambda: "authentication failed" in caplog.text)
+
+
+@pytest.mark.parametrize("scheme", ["amqp"])
+async def test_start_names_a_wrong_virtual_host(broker: servers.Server) -> None:
+    with pytest.raises(PermissionError, match='the virtual host "other" does not exist'):
+        await Node(identity(1), at(broker.url) + "?vhost=other").start()
+
+
 @pytest.mark.parametrize("scheme", ["redis", "nats", "amqp"])
 async def test_start_names_a_broker_that_is_away(scheme: str) -> None:
     url = f"{scheme}://127.0.0.1:{servers.free_port()}"

@@ -15,7 +15,7 @@ from peercore.transports.brokers.transport import BrokerTransport
 with needs_extra("amqp", "amqp://"):
     import aio_pika
     from aio_pika.connection import make_url
-    from aio_pika.exceptions import AuthenticationError, ProbableAuthenticationError
+    from aio_pika.exceptions import AuthenticationError, InvalidFrameError, ProbableAuthenticationError
 
 _EXCHANGE = "amq.direct"
 _SIZE_LIMIT = re.compile(r"larger than (?:configured )?max size (\d+)")
@@ -38,7 +38,13 @@ class _AmqpClient(Client):
         url = make_url(host=broker.host, port=broker.port, login=user, password=password)
         self._connection = aio_pika.Connection(url.with_path("/" + broker.virtual_host))
         self._connection.kwargs["transport_factory"] = SimpleNamespace(create=create)
-        await self._connection.connect()
+        try:
+            await self._connection.connect()
+        except InvalidFrameError as error:
+            if "OpenOk" not in str(error):  # the library drops the server's reason
+                raise
+            reason = "does not exist, or this user has no access to it: check ?vhost= in the address"
+            raise PermissionError(f'{broker}: the virtual host "{broker.virtual_host}" {reason}') from None
         channel = await self._connection.channel(publisher_confirms=False)
         channel.close_callbacks.add(self._on_closed)
         self._queue = await channel.declare_queue(exclusive=True)

@@ -37,7 +37,8 @@ class Connection:
         self._queue: deque[tuple[str, bytes]] = deque(maxlen=_MAX_QUEUED)
         self._has_queued = asyncio.Event()
         self._client: Client | None = None  # while it works
-        self._attempt: asyncio.Future[Client | OSError] = asyncio.get_running_loop().create_future()
+        self._loop = asyncio.get_running_loop()
+        self._attempt: asyncio.Future[Client | OSError] = self._loop.create_future()
         self._task: asyncio.Task[None] | None = None
         self._is_wanted = self._is_subscribing = False
         self._throttle = LogThrottle(5, 60.0)
@@ -61,12 +62,17 @@ class Connection:
 
     async def dial(self, subject: str, peer_id: str) -> Stream:
         """Return a stream to the listener at a subject. Raises OSError."""
-        await self._connected()
+        try:
+            await self._connected()
+        except PermissionError as error:
+            if self._login != Login():  # messages for the peer fail with it only after `give_up_after`
+                self._warn(error)
+            raise
         return await self._streams.dial(subject, peer_id)
 
     async def close(self) -> None:
         """Let the streams' last frames leave, and disconnect."""
-        if self._task is None:
+        if self._task is None or self._loop.is_closed():
             return
         try:
             for channel in list(self._streams.channels.values()):
@@ -98,7 +104,8 @@ class Connection:
                 failures = failures + 1 if self._client is None else 0
                 self._on_failure(failure)
             finally:
-                await self._release(client)
+                if not self._loop.is_closed():
+                    await self._release(client)
             if not (self._names or self._is_wanted):
                 return
             await asyncio.sleep(backoff_delay(failures, *_RECONNECT_DELAYS_S, jitter=0.2))
@@ -161,7 +168,7 @@ class Connection:
 
     def _finish_attempt(self, result: Client | OSError) -> None:
         self._attempt.set_result(result)
-        self._attempt, self._is_wanted = asyncio.get_running_loop().create_future(), False
+        self._attempt, self._is_wanted = self._loop.create_future(), False
 
     def _publish(self, subject: str, message: bytes) -> None:
         self._queue.append((subject, message))

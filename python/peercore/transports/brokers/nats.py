@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from peercore.base.extras import needs_extra
@@ -36,12 +37,12 @@ class _NatsClient(Client):
         except NoServersError:
             raise ConnectionError(library.last_error) from None
         finally:
-            if writer := getattr(library._transport, "_io_writer", None):
-                self.transports.append(writer.transport)
+            with suppress(AttributeError):  # no socket yet
+                self.transports.append(library._transport._io_writer.transport)  # type: ignore[union-attr]
         self.max_message_bytes = library.max_payload
 
     async def subscribe(self, subject: str) -> None:
-        await self._library.subscribe(subject)
+        await self._library.subscribe(subject, cb=self._on_delivery)
 
     async def publish(self, subject: str, message: bytes) -> None:
         await self._library.publish(subject, message)
@@ -55,6 +56,10 @@ class _NatsClient(Client):
 
     async def _process_message(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
         self.on_message(data)
+
+    async def _on_delivery(self, message: Any) -> None:
+        """Called only by a version of the library that has no `_process_msg`."""
+        self.on_message(message.data)
 
     async def _on_error(self, error: Exception) -> None:
         if "permissions violation" in str(error):

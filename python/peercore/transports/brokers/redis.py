@@ -32,7 +32,7 @@ class _RedisClient(Client):
         )
         for connection in self._sockets:
             await connection.connect()  # type: ignore[no-untyped-call]
-            if writer := connection._writer:
+            if writer := getattr(connection, "_writer", None):
                 self.transports.append(writer.transport)
             self.spawn(self._read(connection))
 
