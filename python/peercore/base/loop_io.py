@@ -14,6 +14,7 @@ import threading
 import weakref
 
 from peercore import _core
+from peercore.base.abandoned_tasks import silence_tasks
 
 _Key = weakref.ref[asyncio.AbstractEventLoop]
 
@@ -63,8 +64,14 @@ def sweep() -> None:
     with _lock:
         for known in list(_drivers):
             loop = known()
-            if loop is None or loop.is_closed():
-                _drivers.pop(known).close()
+            if (loop is None or loop.is_closed()) and (driver := _drivers.pop(known, None)) is not None:
+                _close(driver, loop)
+
+
+def _close(driver: _core.LoopIo, loop: asyncio.AbstractEventLoop | None) -> None:
+    if loop is not None:
+        silence_tasks(loop)  # first: the driver keeps the nodes alive, and they their tasks
+    driver.close()
 
 
 _prepared = False
@@ -86,7 +93,7 @@ def _finish() -> None:
     for known in list(_drivers):
         loop = known()
         if (loop is None or not loop.is_running()) and (driver := _drivers.pop(known, None)) is not None:
-            driver.close()
+            _close(driver, loop)
     if not _drivers:
         _core.close_io_threads()
 

@@ -36,6 +36,9 @@ ENTRY_POINTS = "peercore.transports"
 _MAX_LEARNED_LENGTH = 512
 _CLOSE_TIMEOUT_S = 5.0
 
+_listening: dict[Transports, asyncio.AbstractEventLoop] = {}
+"""Until they are closed: a node that outlives its loop has to give its names and ports to the next one."""
+
 
 def is_native(address: str) -> bool:
     """Return whether the native node listens on and dials the address itself, or refuses it for having no scheme."""
@@ -91,6 +94,10 @@ class Transports:
     async def listen(self, address: str) -> str:
         """Listen on an address that is not native; return the public form of where."""
         self.check(address)
+        for other, loop in _listening.copy().items():
+            if loop.is_closed():
+                await other.close()
+        _listening[self] = asyncio.get_running_loop()
         return public_form(await self._call(address, lambda transport: transport.listen(address)))
 
     async def dial(self, public: str, peer_id: str) -> Stream | socket.socket:
@@ -113,6 +120,7 @@ class Transports:
     async def close(self) -> None:
         """Close all transports; a failure is logged."""
         loaded, self._loaded = self._loaded, {}
+        _listening.pop(self, None)
         if not loaded:
             return
         closing = (wait_for(transport.close(), _CLOSE_TIMEOUT_S) for transport in loaded.values())

@@ -11,6 +11,7 @@ from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any
 
 from peercore import _core
+from peercore.base.loop_io import io_of
 from peercore.base.url import parse_url
 from peercore.transports.addresses import public_form
 from peercore.transports.host import Host, Transport
@@ -85,6 +86,8 @@ class WebSocketTransport(Transport):
     async def close(self) -> None:
         for listener in self._listeners:
             listener.close()
+        if any(each._loop.is_closed() for each in self._connections):
+            return
         try:
             # The links are closing them, after their last bytes.
             if ends := [asyncio.ensure_future(each.wait_closed()) for each in self._connections]:
@@ -116,11 +119,21 @@ class _Connection(WebSocketConnection):
         )
         self.owner = owner
         self.stream = Stream()
+        self._driver = io_of(self._loop)
 
     def begin(self, transport: asyncio.Transport, received: bytes) -> None:
         self.owner._connections.add(self)
         self.stream.connection_made(_Writer(self, transport))
         super().begin(transport, received)
+
+    def buffer_updated(self, nbytes: int, /) -> None:
+        super().buffer_updated(nbytes)
+        # Let the link read and respond now, instead of in the loop's next two iterations.
+        try:
+            self._driver.drain()
+        except (KeyboardInterrupt, SystemExit) as error:  # from here, uvloop would only log it
+            self._loop.call_soon(_raise, error)
+        self.stream._serve()
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -156,6 +169,10 @@ class _Writer:
 
     def close(self) -> None:
         self._connection.owner._spawn(self._connection.close())
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 def split(data: bytes) -> Iterator[bytes]:

@@ -5,6 +5,8 @@ import contextlib
 import os
 import socket
 import ssl
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -209,3 +211,24 @@ def test_sources_are_addresses_and_ipv6_networks():
     keys = [websocket.source_of((host, 1)) for host in hosts]
     assert [keys.index(key) for key in keys] == [0, 0, 2, 3, 3, 5, 6]
     assert keys[-1] == websocket.source_of(None) == ""
+
+
+@pytest.mark.parametrize("loop_module", ["asyncio", "uvloop"])
+def test_a_task_that_a_response_wakes_can_end_the_program(loop_module: str) -> None:
+    program = f"""
+import sys, {loop_module}
+from peercore import Identity, Node
+
+async def ask(node, address):
+    await node.request(await node.dial(address), "echo")
+    sys.exit(7)
+
+async def main():
+    import asyncio
+    async with Node(Identity.create(), "ws://127.0.0.1:0") as right, Node(Identity.create(), None) as left:
+        right.on("echo", lambda message: None)
+        await asyncio.wait([asyncio.create_task(ask(left, right.addresses[0]))])
+
+{loop_module}.run(main())
+"""
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60, check=False).returncode == 7
