@@ -11,7 +11,7 @@ from peercore.agents.rpc import Refused
 
 _PROBE_S = 1.0
 _SUSPECT_S = 15.0
-"""A node that did not respond within `_PROBE_S` is the last choice for so long."""
+"""A node that did not respond within `_PROBE_S` is the last choice for so long, or until it links again."""
 _MAX_CAPABILITIES = 10_000
 
 
@@ -25,6 +25,11 @@ class Balancer:
         self._responds = responds
         self._turns: dict[str, int] = {}
         self._suspects: dict[str, float] = {}  # until when
+
+    def on_link(self, node_id: str, up: bool) -> None:
+        """For `Node.on_link`."""
+        if up:
+            self._suspects.pop(node_id, None)
 
     async def call(
         self, capability: str, providers: list[tuple[str, str]], call: Callable[[str, str], Awaitable[Any]]

@@ -106,6 +106,7 @@ class P2PNode:
         self._starts_until = 0.0
         self._ids = itertools.count(1)
         self._balancer = Balancer(self._client.responds)
+        self.node.on_link(self._balancer.on_link)
 
     # -- lifecycle
 

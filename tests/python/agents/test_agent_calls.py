@@ -12,6 +12,7 @@ from waiting import until
 
 from peercore import Identity, Node
 from peercore.agents import P2PNode, Peer, caller, rpc
+from peercore.agents.balancer import Balancer
 
 
 @pytest.fixture
@@ -183,6 +184,24 @@ async def test_a_capability_is_spread_and_skips_only_who_refuses(start_node):
     nodes[0].unregister_agent("a")
     responses = await asyncio.gather(*(near.call_capability("any", "m") for _ in range(4)))
     assert Counter("result" in response for response in responses) == {True: 4}
+
+
+async def test_a_silent_provider_is_the_last_choice_until_it_links_again():
+    silent = {"b"}
+
+    async def responds(node_id, timeout):
+        return node_id not in silent
+
+    async def chosen():
+        both = [("a", "agent"), ("b", "agent")]
+        return {await balancer.call("any", both, lambda node_id, _: asyncio.sleep(0, node_id)) for _ in range(4)}
+
+    balancer = Balancer(responds)
+    assert await chosen() == {"a"}
+    silent.clear()
+    assert await chosen() == {"a"}
+    balancer.on_link("b", True)
+    assert await chosen() == {"a", "b"}
 
 
 async def test_stop_lets_calls_finish_and_ends_those_that_do_not(pair, probe, monkeypatch):
