@@ -33,6 +33,7 @@ peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
 peercore._core.WebSocketServerHandshake
 peercore._core.LoopIo
+peercore._core.Dht
 peercore._core.StreamBuffers
 peercore._core.CircuitCarrier
 peercore._core.ReceiveHook
@@ -49,6 +50,9 @@ peercore._core.Pacer
 peercore._core.BaseDelay
 peercore._core.HopForwarding
 peercore._core.RouteLearner
+peercore._core.Dht
+peercore._core.DhtTable
+peercore._core.DhtLookup
 peercore._core.OnionCodec
 peercore._core.ReplyKeys
 peercore._core.ReplyKeys.__init__

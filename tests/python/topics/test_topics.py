@@ -123,6 +123,18 @@ async def test_stuck_subscribers_lose_messages_and_hold_up_nobody(qos):
         await stuck.cancel()
 
 
+async def test_nobody_waits_for_a_slow_handler_whose_queue_has_room(monkeypatch):
+    monkeypatch.setattr(backlog, "STUCK_S", 3600.0)
+    go_on = asyncio.Event()
+    async with member() as topics:
+        slow, got = await topics.subscribe("t", lambda _: go_on.wait()), await collect(topics)
+        for _ in range(20):
+            await asyncio.wait_for(topics.publish("t", bytes(1 << 20)), 4)  # a held call goes on after 5 s
+        go_on.set()
+        await until(lambda: len(got) == 20)
+        assert slow.dropped == 0
+
+
 @pytest.mark.slow
 async def test_a_burst_survives_when_one_neighbour_of_its_publisher_freezes_and_the_other_dies():
     count, got = 1500, []
@@ -213,6 +225,14 @@ async def test_peers_without_topics_or_out_of_reach_delay_nothing():
             await topics.publish("t", 1, qos=1)
             assert topics.neighbours == [subscriber.node.peer_id]
         await until(lambda: got)
+
+
+async def test_a_message_that_no_peer_confirms_is_counted_and_logged_once(caplog):
+    async with member() as topics:
+        topics.node.add_peer(Identity.create().peer_id, "unix:///nonexistent/socket")
+        for number in range(2):
+            await topics.publish("t", number, qos=1)
+        assert (topics.get_stats()["unconfirmed"], caplog.text.count("has confirmed")) == (2, 1)
 
 
 async def test_invalid_pieces_are_counted_and_change_nothing():
