@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any
 
-from peercore.transports.addresses import public_form
+from peercore.base.url import without_credentials
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -17,6 +17,11 @@ LINK_SCHEMES = ("tcp://", "tls://", "unix://", "relay://")
 
 _listed: weakref.WeakKeyDictionary[Node, dict[str, str]] = weakref.WeakKeyDictionary()
 """For each node: peer id -> the address that a registry listed last."""
+
+
+def _is_shown_as(address: str | None, shown: str | None) -> bool:
+    """`Node.peers` leaves passwords out."""
+    return address is not None and shown in (address, without_credentials(address))
 
 
 def follow(node: Node, peer_id: str, address: str) -> bool:
@@ -30,7 +35,7 @@ def follow(node: Node, peer_id: str, address: str) -> bool:
     if before == address:
         return False
     known = node.peers.get(peer_id)
-    if not known or known == public_form(before or ""):
+    if not known or _is_shown_as(before, known):
         try:
             node.add_peer(peer_id, address)
         except ValueError:  # registry entries are untrusted
@@ -44,7 +49,7 @@ def follow(node: Node, peer_id: str, address: str) -> bool:
 def unfollow(node: Node, peer_id: str) -> str | None:
     """Remove a peer from `node` if its address is still the one that `follow` gave it, and return that address."""
     address = _listed.get(node, {}).pop(peer_id, None)
-    if address is None or node.peers.get(peer_id) != public_form(address):
+    if not _is_shown_as(address, node.peers.get(peer_id)):
         return None
     node.remove_peer(peer_id)
     return address
