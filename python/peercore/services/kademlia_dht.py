@@ -202,9 +202,9 @@ class DHTRegistry:
             return False
         self._cache(peer, value)
         self._registrations_sent += 1
-        await asyncio.gather(
-            *(node.store(*records.listing(each, peer_id)) for each in {*peer.capabilities, _EVERYBODY})
-        )
+        pages = [records.listing(capability, peer_id) for capability in {*peer.capabilities, _EVERYBODY}]
+        for first in range(0, len(pages), _MAX_PARALLEL_LOOKUPS):
+            await asyncio.gather(*(node.store(*page) for page in pages[first : first + _MAX_PARALLEL_LOOKUPS]))
         return True
 
     async def lookup_peer(self, peer_id: str) -> PeerInfo | None:
