@@ -61,7 +61,7 @@ class BinaryMessage:
     """One message. `timestamp` defaults to now; `signature` is carried and never checked."""
 
     message_type: MessageType
-    payload: dict[str, Any]
+    payload: Any
     version: ProtocolVersion = ProtocolVersion.V1_2
     message_id: str | None = None
     sender_id: str | None = None
@@ -187,7 +187,7 @@ class BinaryProtocolHandler:
     def encode_message(
         self,
         msg_type: MessageType,
-        payload: dict[str, Any],
+        payload: Any,
         sender_id: str | None = None,
         message_id: str | None = None,
     ) -> bytes:
@@ -235,7 +235,7 @@ def create_binary_protocol_handler() -> BinaryProtocolHandler:
     return BinaryProtocolHandler()
 
 
-def encode_simple(msg_type: MessageType, payload: dict[str, Any], sender_id: str | None = None) -> bytes:
+def encode_simple(msg_type: MessageType, payload: Any, sender_id: str | None = None) -> bytes:
     """Return the CBOR frame of a new message. Raises as `CBORCodec.encode` does."""
     return CBORCodec().encode(BinaryMessage(msg_type, payload, sender_id=sender_id))
 

@@ -100,6 +100,7 @@ class ChunkedTransfer:
     metadata: dict[str, Any] = field(default_factory=dict)
 
     _received_bytes = 0
+    _is_outgoing = False
 
     def is_complete(self) -> bool:
         """Whether every chunk is there."""
@@ -128,6 +129,10 @@ class ChunkedTransferManager:
         Age at which a transfer is dropped, complete or not.
     """
 
+    DEFAULT_CHUNK_SIZE = 32768
+    DEFAULT_MAX_TRANSFER_SIZE = 10485760
+    DEFAULT_EXPIRY_MINUTES = 30
+
     def __init__(self, chunk_size: int = 32768, max_transfer_size: int = 10485760, expiry_minutes: int = 30) -> None:
         self.chunk_size = check_int("chunk_size", chunk_size)
         self.max_transfer_size = max_transfer_size
@@ -153,7 +158,9 @@ class ChunkedTransferManager:
     def create_transfer(
         self, sender_id: str, recipient_id: str, msg_type: str, message: Any, metadata: dict[str, Any] | None = None
     ) -> list[MessageChunk]:
-        """Return the chunks of a message's compact JSON, under a random transfer id. Nothing is kept.
+        """Return the chunks of a message's compact JSON, under a random transfer id.
+
+        The transfer is kept as PENDING, without its chunks, while there is room for it.
 
         Raises
         ------
@@ -166,6 +173,9 @@ class ChunkedTransferManager:
         starts = range(0, len(body), self.chunk_size)
         self._check_total(len(starts))
         transfer_id = os.urandom(16).hex()
+        if self._make_room():
+            transfer = self.initialize_transfer(transfer_id, sender_id, recipient_id, msg_type, len(starts), metadata)
+            transfer._is_outgoing = True
         pieces = (body[start : start + self.chunk_size] for start in starts)
         return [MessageChunk(transfer_id, i, len(starts), piece, _checksum(piece)) for i, piece in enumerate(pieces)]
 
@@ -178,7 +188,7 @@ class ChunkedTransferManager:
         total_chunks: int,
         metadata: dict[str, Any] | None = None,
     ) -> ChunkedTransfer:
-        """Expect a transfer, and return it. One that is known stays as it is, unless it has failed.
+        """Expect a transfer, and return it. One that is known stays, unless it has failed or was made here.
 
         Raises
         ------
@@ -186,11 +196,11 @@ class ChunkedTransferManager:
             If `total_chunks` is below 1 or beyond what a message can have, or 10,000 transfers are incomplete.
         """
         known = self._transfers.get(transfer_id)
-        if known is not None and known.status is not ChunkStatus.FAILED:
+        if known is not None and known.status is not ChunkStatus.FAILED and not known._is_outgoing:
             return known
         self._check_total(total_chunks)
-        if len(self._transfers) >= MAX_TRANSFERS:
-            self._make_room()
+        if known is None and not self._make_room():
+            raise ValueError(f"{MAX_TRANSFERS} transfers are incomplete, which is the maximum; try again later")
         transfer = ChunkedTransfer(
             transfer_id, sender_id, recipient_id, msg_type, total_chunks, metadata=metadata or {}
         )
@@ -219,7 +229,7 @@ class ChunkedTransferManager:
             _log_refusal(chunk.transfer_id, f"the transfer exceeds max_transfer_size, {self.max_transfer_size} bytes")
             return None
         transfer.chunks[chunk.chunk_index] = chunk
-        transfer.status = ChunkStatus.IN_PROGRESS
+        transfer.status, transfer._is_outgoing = ChunkStatus.IN_PROGRESS, False
         if transfer.is_complete():
             transfer.status = ChunkStatus.FAILED if transfer.assemble_message() is None else ChunkStatus.COMPLETED
         return transfer
@@ -244,9 +254,10 @@ class ChunkedTransferManager:
 
     def get_stats(self) -> dict[str, Any]:
         """Return how many transfers are kept, also by status, and the settings."""
+        counts = Counter(each.status for each in self._transfers.values())
         return {
             "active_transfers": len(self._transfers),
-            "by_status": dict(Counter(each.status.value for each in self._transfers.values())),
+            "by_status": {status.value: counts[status] for status in ChunkStatus},
             "chunk_size": self.chunk_size,
             "max_transfer_size": self.max_transfer_size,
             "expiry_minutes": self.expiry_minutes,
@@ -257,28 +268,32 @@ class ChunkedTransferManager:
         if check_int("total_chunks", total_chunks) > limit:
             raise ValueError(f"total_chunks {total_chunks} exceeds maximum {limit}; use a larger chunk_size")
 
-    def _make_room(self) -> None:
-        """Drop the oldest transfer that has expired, or is over and has no callback waiting."""
+    def _make_room(self) -> bool:
+        """Return whether one more fits. At the maximum, drop the oldest that is outgoing, done with or expired."""
+        if len(self._transfers) < MAX_TRANSFERS:
+            return True
         for key, each in self._transfers.items():
-            if (each.status not in _OPEN and key not in self._callbacks) or self._is_expired(each):
+            is_done = each.status not in _OPEN and key not in self._callbacks
+            if each._is_outgoing or is_done or self._is_expired(each):
                 self._drop(key)
-                return
-        raise ValueError(f"{MAX_TRANSFERS} transfers are incomplete, which is the maximum; try again later")
+                return True
+        return False
 
     def _is_expired(self, transfer: ChunkedTransfer) -> bool:
         return (_now() - transfer.received_at).total_seconds() > self.expiry_minutes * 60
 
     def _drop(self, transfer_id: str) -> None:
-        transfer = self._transfers.pop(transfer_id)
+        self._transfers.pop(transfer_id).status = ChunkStatus.EXPIRED
         self._callbacks.pop(transfer_id, None)
-        if transfer.status in _OPEN:
-            transfer.status = ChunkStatus.EXPIRED
+
+    def _cleanup_expired(self) -> None:
+        for key in [key for key, each in self._transfers.items() if self._is_expired(each)]:
+            self._drop(key)
 
     async def _sweep(self) -> None:
         while True:
             await asyncio.sleep(_SWEEP_INTERVAL_S)
-            for key in [key for key, each in self._transfers.items() if self._is_expired(each)]:
-                self._drop(key)
+            self._cleanup_expired()
 
 
 class ChunkedMessageProtocol:
@@ -391,10 +406,12 @@ class ChunkInfo:
         return "".join(self.received_chunks[i] for i in range(self.total_chunks)) if self.is_complete() else None
 
     def get_payload(self) -> Any:
-        """Return the message; None if it is incomplete or no JSON in base64. Slices may have padding of their own."""
+        """Return the message, from JSON or its base64, whose slices may have padding of their own; or None."""
+        text = self.get_reconstructed_data() or ""
         try:
-            padded = re.findall("[^=]+=*", self.get_reconstructed_data() or "")
-            return _from_json(b"".join(map(base64.b64decode, padded)))
+            if text.startswith(("{", "[")):  # which base64 does not have
+                return _from_json(text.encode())
+            return _from_json(b"".join(map(base64.b64decode, re.findall("[^=]+=*", text))))
         except ValueError:
             return None
 
@@ -403,7 +420,7 @@ class ChunkInfo:
         digest = hashlib.sha256(data.encode() if isinstance(data, str) else data)
         return not self.checksum or digest.hexdigest() == self.checksum
 
-    def is_expired(self, timeout_seconds: int = 300) -> bool:
+    def is_expired(self, timeout_seconds: float = 300) -> bool:
         """Whether it is older than `timeout_seconds`."""
         return (_now() - self.created_at).total_seconds() > timeout_seconds
 
@@ -411,7 +428,10 @@ class ChunkInfo:
 class ChunkManager:
     """Joins the slices of messages, apart for each sender. Incomplete ones expire after `timeout_seconds`."""
 
-    def __init__(self, timeout_seconds: int = 300) -> None:
+    DEFAULT_TIMEOUT_SECONDS = 300
+    CLEANUP_INTERVAL_SECONDS = 60
+
+    def __init__(self, timeout_seconds: float = DEFAULT_TIMEOUT_SECONDS) -> None:
         self.timeout_seconds = timeout_seconds
         self._chunks: dict[tuple[str, str], ChunkInfo] = {}  # by sender and chunk id, oldest first
         names = (
@@ -494,7 +514,7 @@ class ChunkManager:
 
     async def _sweep(self) -> None:
         while True:
-            await asyncio.sleep(_SWEEP_INTERVAL_S)
+            await asyncio.sleep(self.CLEANUP_INTERVAL_SECONDS)
             await self.cleanup_expired()
 
 

@@ -58,7 +58,7 @@ class WSMessage:
     """One message. `timestamp` defaults to now."""
 
     message_type: str
-    payload: dict[str, Any]
+    payload: Any
     sender_id: str | None = None
     timestamp: datetime | None = None
 

@@ -59,7 +59,27 @@ async def test_chunks_in_any_order_with_repeats_give_the_message_to_the_callback
         assert manager.receive_chunk(each) is transfer
         await manager.handle_completed_transfer(transfer)
     callback.assert_awaited_once_with(transfer_id, message)
-    assert (transfer.get_progress(), manager.get_stats()["by_status"]) == (1, {"completed": 1})
+    counts = {"pending": 0, "in_progress": 0, "completed": 1, "failed": 0, "expired": 0}
+    assert (transfer.get_progress(), manager.get_stats()["by_status"]) == (1, counts)
+
+
+def test_a_created_transfer_is_kept_and_takes_its_own_chunks():
+    manager = ChunkedTransferManager(chunk_size=50)
+    first, *others = manager.create_transfer("a", "b", "task", MESSAGE, {"name": "n"})
+    transfer = manager.get_transfer(first.transfer_id)
+    assert (transfer.status, transfer.chunks, transfer.metadata) == (ChunkStatus.PENDING, {}, {"name": "n"})
+    assert manager.receive_chunk(first) is transfer
+    assert manager.initialize_transfer(first.transfer_id, "a", "b", "task", 3) is transfer
+    assert [manager.receive_chunk(each).assemble_message() for each in others] == [None, MESSAGE]
+
+
+def test_sending_neither_meets_the_bound_nor_takes_room_from_receiving(monkeypatch):
+    monkeypatch.setattr(chunked_transfer, "MAX_TRANSFERS", 1)
+    manager = ChunkedTransferManager()
+    assert all(manager.create_transfer("a", "b", "task", {}) for _ in range(2))
+    manager.initialize_transfer("t", "a", "b", "task", 1)
+    assert manager.create_transfer("a", "b", "task", {})
+    assert list(manager._transfers) == ["t"]
 
 
 def test_chunks_that_do_not_fit_are_refused():
@@ -107,6 +127,7 @@ async def test_the_number_of_incomplete_transfers_is_bounded(monkeypatch):
 
 async def test_sweeps_drop_what_has_expired(monkeypatch):
     monkeypatch.setattr(chunked_transfer, "_SWEEP_INTERVAL_S", 0.001)
+    monkeypatch.setattr(ChunkManager, "CLEANUP_INTERVAL_SECONDS", 0.001)
     (manager, transfer), slices = expecting(2), ChunkManager(timeout_seconds=0)
     manager.initialize_transfer("young", "a", "b", "task", 2)
     transfer.received_at -= timedelta(minutes=31)
@@ -142,6 +163,11 @@ async def test_bad_slices_leave_nothing(bad):
     manager = ChunkManager()
     assert await manager.add_chunk("c", *bad, "task", "a") == (False, None)
     assert manager.get_pending_count() == 0
+
+
+def test_slices_of_plain_json_are_joined_too():
+    info = ChunkInfo("c", 2)
+    assert [info.add_chunk(0, '{"a": "='), info.add_chunk(1, 'é"}'), info.get_payload()] == [True, True, {"a": "=é"}]
 
 
 def test_chunk_info():
