@@ -213,7 +213,7 @@ $(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | $(STAMPS)/package
 	build/bench/venv/bin/python -m pip install --disable-pip-version-check "peercore[bench]"
 	@touch $@
 
-bench: deps-bench $(STAMPS)/package $(STAMPS)/bench-venv  ## the benchmark; report.md, .json and .png in build/bench/
+bench: deps-bench released $(STAMPS)/package $(STAMPS)/bench-venv  ## the benchmark; its reports in build/bench/
 	$(call step,Building the C++ benchmarks)
 	@$(call cmake_configure,build/bench,-DPEERCORE_PYTHON=OFF -DPEERCORE_TESTS=OFF -DPEERCORE_BENCHMARKS=ON)
 	@cmake --build build/bench

@@ -1,6 +1,6 @@
 """Writes the README's table and docs/measurements.md from one recorded run, benchmarks/figures.json.
 
-python -m benchmarks.figures record       measure the headline rows, record them, write the documents
+python -m benchmarks.figures record       measure the main rows, record them, write the documents
 python -m benchmarks.figures REPORT.json  record a whole run of `make bench`, write the documents
 python -m benchmarks.figures              write the documents
 """
@@ -23,7 +23,6 @@ from peercore.bench import components
 from peercore.bench.baseline import OURS, V1_2
 from peercore.bench.connection_pool import CONCURRENT, SINGLE
 from peercore.bench.harness import installed
-from peercore.bench.node import REQUEST
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Spread
@@ -39,38 +38,60 @@ START, END = "<!-- figures -->", "<!-- /figures -->"
 
 
 class Headline(NamedTuple):
-    """Rows of the README, one for each opponent. part: that measures them. row: their name, if not the part's."""
+    """Rows of the README, one for each opponent. row: their name in the report."""
 
     label: str
     component: str
-    part: str
-    row: str = ""
+    row: str
     opponents: tuple[str, ...] = (OURS,)
 
 
 _LIMITER, _QUEUE, _REGISTRY, _POOL, _ROUTER, _HOPS = components.SERVICES
 _FIND = "find_by_capability, 10,000 entries, 200 hits"
-_FILE = "ServiceRegistry, 1,000 agents"
-_ONE_WAY = "one-way messages, 200 B, shared memory, one batch"
+_VETH = "TCP between network namespaces"
 HEADLINES = (
-    Headline("a whole FastAPI server, per request", _LIMITER, "whole server", server.NAME),
+    Headline("a whole FastAPI server, per request", _LIMITER, server.NAME),
     Headline("`await check_rate_limit(key)`", _LIMITER, "check_rate_limit, all admitted"),
+    Headline("the same on Redis, 100 in flight", _LIMITER, "check_rate_limit on Redis, 100 in flight", ("limits",)),
     Headline("`enqueue`, synced to disk, 100 waiting", _QUEUE, "durable enqueue, 100 waiting, rollback journal"),
     Headline("`enqueue`, synced to disk, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
-    Headline("`find_by_capability`, 10,000 entries, 200 hits", _REGISTRY, "find_by_capability", _FIND),
-    Headline("`on_gossip`, 100 newer entries", _REGISTRY, "on_gossip", "on_gossip, 100 newer entries"),
-    Headline("`merge_entry` of a newer entry", _REGISTRY, "merge_entry", "merge_entry of a newer entry"),
-    Headline("`ServiceRegistry`: load 1,000 agents", _REGISTRY, "ServiceRegistry", f"{_FILE}: load"),
-    Headline("`ServiceRegistry`: `list_all` of 1,000", _REGISTRY, "ServiceRegistry", f"{_FILE}: list_all"),
-    Headline("HTTP `get`, 50 in flight", _POOL, CONCURRENT.name, f"{CONCURRENT.name}, epoll server", (OURS, "aiohttp")),
-    Headline("HTTP `get`, one in flight", _POOL, SINGLE.name, f"{SINGLE.name}, epoll server"),
+    Headline("`find_by_capability`, 10,000 entries, 200 hits", _REGISTRY, _FIND),
+    Headline("`ServiceRegistry`: load 1,000 agents", _REGISTRY, "ServiceRegistry, 1,000 agents: load"),
+    Headline("HTTP `get`, 50 in flight", _POOL, f"{CONCURRENT.name}, epoll server", (OURS, "aiohttp")),
+    Headline("HTTP `get`, one in flight", _POOL, f"{SINGLE.name}, epoll server"),
     Headline("`route_message` to a peer", _ROUTER, "route_message to a peer"),
-    Headline("multi-hop `send_message`, queued", _HOPS, "send_message, 200 B, queued"),
-    Headline("`node.request` over TCP", "node", "over TCP", TCP_REQUEST, (V1_2, ZENOH)),
-    Headline("`node.post` over TCP, one call a message", "node", "over TCP", POST, (V1_2, ZENOH)),
-    Headline("`node.request` over shared memory", "node", "requests", REQUEST, (V1_2,)),
-    Headline("`node.send_many` over shared memory, one batch, per message", "node", "one way", _ONE_WAY, (V1_2,)),
+    Headline("`node.request` over TCP", "node", TCP_REQUEST, (V1_2, ZENOH)),
+    Headline("`node.post` over TCP", "node", POST, (ZENOH,)),
+    Headline("DHT `set`, then `get`", "dht", "set, then get from a node without a copy, 32 nodes", ("kademlia",)),
+    Headline(
+        "a topic's message over TCP",
+        "topics",
+        f"topic, 200 B, QoS 0, one subscriber, {_VETH}",
+        ("nats-py through nats-server",),
+    ),
+    Headline(
+        "an MCP tool over TCP, by `mcp.Client`",
+        "agents",
+        f"tools/call, mcp.Client over a link, {_VETH}, p50",
+        ("Streamable HTTP",),
+    ),
 )
+RECORDED = {
+    _LIMITER: ("whole server", "check_rate_limit, all admitted", "shared memory", "Redis"),
+    _QUEUE: (
+        "durable enqueue, 100 waiting, rollback journal",
+        "durable enqueue, one at a time, rollback journal",
+        "PostgreSQL",
+    ),
+    _REGISTRY: ("find_by_capability", "on_gossip", "merge_entry", "ServiceRegistry"),
+    _POOL: (CONCURRENT.name, SINGLE.name),
+    _ROUTER: ("route_message to a peer",),
+    _HOPS: ("send_message, 200 B, queued",),
+    "node": ("over TCP", "requests", "one way", "over WebSocket", "through brokers", "through NATs"),
+    "cbor": ("frames",),
+    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents"), ()),
+}
+"""What `record` measures: component -> its parts, or none for all."""
 _INTRODUCTION = """# Measurements
 
 Generated by `python -m benchmarks.figures` from one recorded run. A ratio is how many times as long the other side
@@ -83,19 +104,21 @@ _NOTES = {
     _ROUTER: "Both sides send through the same peer service in Python, whose time is included.",
     "node": "Two processes on one machine. Our links are encrypted; v1.2's and zenoh's are not. Where ours use shared\n"
     "memory, the other sides use loopback. TCP runs over a veth pair between two network namespaces.",
+    "topics": "The other sides are not encrypted. Times are per message.",
+    "groups": "The other side only encrypts and signs for each member; it sends nothing.",
+    "dht": "The simulation runs the real node's logic in virtual time. Its costs grow with the logarithm of the size,\n"
+    "which gives the rows for a million.",
+    "bandwidth": "The line is three network namespaces with a token bucket filter on the router, and CUBIC.",
 }
 
 
 def record() -> Report:
-    """Measure the parts that have a headline. Raises ValueError when something that they need is missing."""
+    """Measure `RECORDED`. Raises ValueError when something that they need is missing."""
     if epoll_server.find() is None:
         raise ValueError("build/bench/epoll_server is missing: `make bench` builds it")
     if installed("zenoh") is None:
         raise ValueError("zenoh is missing: pip install eclipse-zenoh")
-    wanted: dict[str, list[str]] = {}
-    for component, part in dict.fromkeys((each.component, each.part) for each in HEADLINES):
-        wanted.setdefault(component, []).append(part)
-    return components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
+    return components.run(RECORDED, None, None, FULL, lambda part: print(part, file=sys.stderr))
 
 
 def load(path: Path) -> Report:
@@ -116,7 +139,7 @@ def headline_rows(report: Report) -> list[Row]:
     rows = []
     for headline in HEADLINES:
         for opponent in headline.opponents:
-            key = (headline.component, headline.row or headline.part, opponent)
+            key = (headline.component, headline.row, opponent)
             if key not in found:
                 raise ValueError(f"the report has no figure for {key}: see its rows' notes for what to install")
             rows.append(replace(found[key], name=headline.label))

@@ -28,8 +28,8 @@ from peercore.node.nat import check as nat
 from peercore.node.nat.relay_client import Observation, check_address
 
 _EPILOG = f"""\b
-Addresses are tcp://host:port (port 0: any that is free), tls://host:port and unix:///path; relay://host:port to reach
-a peer by a relay, which needs its --peer-id.
+Addresses are tcp://host:port (port 0: any that is free), tls://, ws://, wss://, unix:///path, pipe://NAMESPACE/NAME,
+or a broker's redis://, nats:// or amqp://HOST/NAME. relay://host:port reaches a peer by a relay, and needs --peer-id.
 SIGTERM shuts a node or relay down gracefully.
 Exit codes: 0 done, 1 the peer could not be reached or refused, 2 wrong usage, 130 interrupted.
 
