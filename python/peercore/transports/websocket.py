@@ -8,6 +8,7 @@ import os
 import re
 import ssl
 from collections.abc import Coroutine, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from peercore import _core
@@ -205,7 +206,17 @@ def _server_tls(certificate: str) -> ssl.SSLContext:
         except OSError as error:
             raise ValueError(f"tls_certificate {certificate!r} is no PEM file with chain and key: {error}") from None
         return context
-    with open(os.memfd_create("certificate"), "wb", buffering=0) as file:  # the key reaches no disk
-        file.write(_core.ephemeral_certificate())
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    pem = _core.ephemeral_certificate()
+    with _in_pipe(pem) as chain, _in_pipe(pem) as key:
+        context.load_cert_chain(chain, key)
     return context
+
+
+@contextmanager
+def _in_pipe(data: bytes) -> Iterator[str]:
+    """Yield a path at which up to 4 KB can be read once, and reach no disk. conda's Python has no `os.memfd_create`."""
+    reader, writer = os.pipe()
+    with open(reader, "rb"):
+        with open(writer, "wb") as file:
+            file.write(data)
+        yield f"/proc/self/fd/{reader}"
