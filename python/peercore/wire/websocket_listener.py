@@ -11,7 +11,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.wire.errors import HandshakeError
-from peercore.wire.websocket_connection import WebSocketConnection
+from peercore.wire.websocket_connection import WebSocketConnection, close_lost
 
 HANDSHAKE_TIMEOUT_S = 10.0
 MAX_PENDING_HANDSHAKES = 512
@@ -136,6 +136,7 @@ class _Handshake(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._listener._remove(self)
+        close_lost(self._transport)
 
     def abort(self) -> None:
         self._transport.abort()
