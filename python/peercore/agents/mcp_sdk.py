@@ -17,7 +17,7 @@ from peercore.agents.session import MAX_CALLS, Session
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.extras import needs_extra
 
-with needs_extra("mcp", "MCP"):
+with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     import anyio.to_thread
     import mcp_types as types
     from mcp.server import MCPServer, Server
