@@ -15,7 +15,7 @@ from peercore.transports.brokers.transport import BrokerTransport
 with needs_extra("amqp", "amqp://"):
     import aio_pika
     from aio_pika.connection import make_url
-    from aio_pika.exceptions import AuthenticationError, InvalidFrameError, ProbableAuthenticationError
+    from aio_pika.exceptions import AuthenticationError, ProbableAuthenticationError
 
 _EXCHANGE = "amq.direct"
 _SIZE_LIMIT = re.compile(r"larger than (?:configured )?max size (\d+)")
@@ -40,7 +40,7 @@ class _AmqpClient(Client):
         self._connection.kwargs["transport_factory"] = SimpleNamespace(create=create)
         try:
             await self._connection.connect()
-        except InvalidFrameError as error:
+        except Exception as error:  # its class depends on the version of aiormq
             if "OpenOk" not in str(error):  # the library drops the server's reason
                 raise
             reason = "does not exist, or this user has no access to it: check ?vhost= in the address"
