@@ -338,6 +338,8 @@ CTRL_C = {
     "many waiting for a lock": "await asyncio.gather(*(put() for _ in range(500)))",
     "reading in a loop": "while True: await queue.get_stats()",
 }
+if sys.version_info < (3, 11):  # Ctrl-C can strike inside a busy loop's own code, after which asyncio.run hangs
+    del CTRL_C["reading in a loop"]
 
 
 @pytest.mark.parametrize("what", CTRL_C)
