@@ -122,8 +122,9 @@ def record() -> Report:
 
 
 def load(path: Path) -> Report:
-    """Read a report, without its curves and the rows that were not measured."""
+    """Read a report, without its curves, the rows that were not measured, and its machine's paths."""
     data = json.loads(path.read_text(encoding="utf-8"))
+    data["environment"].pop("python_executable", None)
     rows: dict[str, list[Row]] = {component: [] for component in data["rounds"]}
     for row in data["rows"]:
         component = row.pop("component")
