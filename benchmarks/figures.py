@@ -102,8 +102,8 @@ _NOTES = {
     _QUEUE: "A message is acknowledged when it is synced to disk, on every side that has a ratio.",
     _POOL: "Client and server have a core each, on loopback. Times are per request.",
     _ROUTER: "Both sides send through the same peer service in Python, whose time is included.",
-    "node": "Two processes, but for memory://. Our links are encrypted; the other sides are not. Where ours use shared\n"
-    "memory, the other sides use loopback. TCP runs over a veth pair between two network namespaces.",
+    "node": "Two processes, but for memory://. Our links are encrypted; the other sides are not. Where ours use\n"
+    "shared memory, the other sides use loopback. TCP runs over a veth pair between two network namespaces.",
     "topics": "The other sides are not encrypted. Times are per message.",
     "groups": "The other side only encrypts and signs for each member; it sends nothing.",
     "dht": "The simulation runs the real node's logic in virtual time. Its costs grow with the logarithm of the size,\n"

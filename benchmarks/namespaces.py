@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
+from peercore.bench.child_environment import without_preload
+
 _numbers = itertools.count()
 
 
@@ -31,7 +33,8 @@ class Host:
 
     def run(self, line: str, stdin: str = "") -> str:
         """Run a command, split at blanks, and return its output. Raises RuntimeError if it fails."""
-        done = subprocess.run(self.command(*line.split()), input=stdin, capture_output=True, text=True)
+        command = self.command(*line.split())
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, env=without_preload())
         if done.returncode:
             raise RuntimeError(f"{line}: {done.stderr.strip()}")
         return done.stdout
@@ -71,7 +74,8 @@ def pair() -> Iterator[tuple[Host, Host]]:
 
 def _netns(verb: str, host: Host) -> None:
     try:
-        subprocess.run(["ip", "netns", verb, host.namespace], capture_output=True, text=True, check=True)
+        command = ["ip", "netns", verb, host.namespace]
+        subprocess.run(command, capture_output=True, text=True, check=True, env=without_preload())
     except FileNotFoundError:
         raise NoNamespaces("apt-get install iproute2") from None
     except subprocess.CalledProcessError as error:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from agents import Clock, add, at, ids, made, stored_ids
 
+from peercore.bench.child_environment import without_leak_check
 from peercore.cli import registry_source
 from peercore.registry.journal import HEARTBEAT, Change
 from peercore.registry.registry_file import RegistryFile
@@ -98,6 +99,7 @@ def work(folder, number, rounds, to_next, from_previous):
 @pytest.mark.parametrize("rounds", [200, pytest.param(3000, marks=pytest.mark.slow)])
 def test_workers_that_all_change_and_save_lose_nothing(tmp_path, rounds, monkeypatch):
     monkeypatch.syspath_prepend(Path(__file__).parent)
+    monkeypatch.setenv("ASAN_OPTIONS", without_leak_check()["ASAN_OPTIONS"])  # CPython leaks an ending thread
     context = multiprocessing.get_context("spawn")
     pipes = [context.Pipe() for _ in range(3)]
     workers = [context.Process(target=work, args=(tmp_path, n, rounds, pipes[n][0], pipes[n - 1][1])) for n in range(3)]
