@@ -22,6 +22,7 @@ from waiting import until
 
 from benchmarks import servers
 from peercore.bench.certificates import Authority
+from peercore.bench.child_environment import without_leak_check
 from peercore.queue.delivery import DeliveryWorker
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue, QueueFull, SchemaVersionError
 
@@ -202,7 +203,10 @@ async def test_a_forked_child_leaves_the_parents_connections_alone(queue, queue_
             sys.exit()
         os.wait()
         put(queue)"""
-    await asyncio.to_thread(subprocess.run, [sys.executable, "-c", code], check=True, timeout=TIMEOUT_S)
+    environment = without_leak_check()  # CPython leaks its locks in a fork
+    await asyncio.to_thread(
+        subprocess.run, [sys.executable, "-c", code], check=True, timeout=TIMEOUT_S, env=environment
+    )
     assert len(await pending(queue)) == 3
 
 
