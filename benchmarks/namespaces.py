@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from peercore.bench.child_environment import without_preload
+from peercore.bench.child_environment import without_leak_check
 
 _numbers = itertools.count()
 
@@ -34,7 +34,7 @@ class Host:
     def run(self, line: str, stdin: str = "") -> str:
         """Run a command, split at blanks, and return its output. Raises RuntimeError if it fails."""
         command = self.command(*line.split())
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, env=without_preload())
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, env=without_leak_check())
         if done.returncode:
             raise RuntimeError(f"{line}: {done.stderr.strip()}")
         return done.stdout
@@ -75,7 +75,7 @@ def pair() -> Iterator[tuple[Host, Host]]:
 def _netns(verb: str, host: Host) -> None:
     try:
         command = ["ip", "netns", verb, host.namespace]
-        subprocess.run(command, capture_output=True, text=True, check=True, env=without_preload())
+        subprocess.run(command, capture_output=True, text=True, check=True, env=without_leak_check())
     except FileNotFoundError:
         raise NoNamespaces("apt-get install iproute2") from None
     except subprocess.CalledProcessError as error:

@@ -44,7 +44,7 @@ def slow_line() -> Iterator[Line]:
             host.run(f"ip link set dev {device} gso_max_segs 1")  # so that every packet's headers are counted
         router.run("tee /proc/sys/net/ipv4/ip_forward", stdin="1")
         line = Line(near, router, far)
-        subprocess.run(line.shaping(10), check=True)
+        subprocess.run(line.shaping(10), check=True, env=without_leak_check())
         yield line
 
 

@@ -21,7 +21,6 @@ from queue_servers import new_schema, records_of, sql
 from waiting import until
 
 from benchmarks import servers
-from peercore.bench.certificates import Authority
 from peercore.bench.child_environment import without_leak_check
 from peercore.queue.delivery import DeliveryWorker
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue, QueueFull, SchemaVersionError
@@ -249,7 +248,7 @@ async def test_tls_is_verified_as_the_url_asks(open_queue, authority):
         with servers.postgres("--ssl=on", f"--ssl_cert_file={folder}/crt", f"--ssl_key_file={folder}/key") as server:
             url = f"{server.url}?sslmode=verify-full"
             await put(open_queue(f"{url}&sslrootcert={authority.ca_file}"))
-            for doubting in (url, f"{url}&sslrootcert={Authority(folder).ca_file}"):
+            for doubting in (url, f"{url}&sslrootcert={type(authority)(folder).ca_file}"):
                 with pytest.raises(sqlite3.OperationalError, match="certificate"):
                     await put(open_queue(doubting))
 
