@@ -252,20 +252,23 @@ sanitize-address: | deps-check
 # because cffi and pyo3 leave memory behind at the end of the process.
 NOT_SANITIZED := -m "not rss and not slow and not soak" -k "not no_file_descriptor_left"
 sanitized_pytest = LD_PRELOAD=$$(clang-$(CLANG) -print-file-name=libclang_rt.asan-$$(uname -m).so) PYTHONMALLOC=malloc \
-  ASAN_OPTIONS=detect_leaks=1 UBSAN_OPTIONS=print_stacktrace=1 \
+  ASAN_OPTIONS=detect_leaks=1$$stacks UBSAN_OPTIONS=print_stacktrace=1 \
   LSAN_OPTIONS=suppressions=$(CURDIR)/tests/leak_suppressions.txt:print_suppressions=0 \
   build/asan/venv/bin/python -m pytest $(NOT_SANITIZED) $(PYTEST_ARGS)
 # A process for every few files, as many at once as there are cores: leaks are looked for at the end of a process, and
 # the workers of pytest-xdist do not live to see theirs. pytest ends with 5 when a filter left nothing of its files.
 # LeakSanitizer itself can fail when a thread ends while it looks: then the same files run again, five times at most.
+# After a leak they run once more with exact stacks, which are slow: only those show whether it is a suppressed one.
 # What failed is printed once more at the end, because the other process goes on after it.
 sanitize-python: $(STAMPS)/asan-package
 	$(call step,Python tests under ASAN and UBSAN with leak check)
 	@rm -f build/log/sanitize-failed
 	@find $(SANITIZED) -name 'test_*.py' -not -name test_identity_interop.py | sort | xargs -P $(JOBS) -n 12 bash -c \
-	  'for attempt in 1 2 3 4 5; do \
+	  'stacks=; for attempt in 1 2 3 4 5; do \
 	    code=0; output=$$($(sanitized_pytest) "$$@" 2>&1) || code=$$?; printf "%s\n" "$$output"; \
-	    [[ $$output == *"LeakSanitizer has encountered a fatal error"* ]] || break; \
+	    if [[ -z $$stacks && $$output == *"detected memory leaks"* ]]; then \
+	      stacks=:fast_unwind_on_malloc=0:malloc_context_size=10; \
+	    elif [[ $$output != *"LeakSanitizer has encountered a fatal error"* ]]; then break; fi; \
 	  done; \
 	  [[ $$code == [05] ]] || { tail -n 40 <<<"$$output" >>build/log/sanitize-failed; exit 1; }' - \
 	  || { cat build/log/sanitize-failed; exit 1; }
