@@ -232,6 +232,6 @@ def test_a_packet_that_does_not_arrive_is_no_packet() -> None:
     python = load_file(onion.REFERENCE)
     rows = onion.sender_rows(python, QUICK)
     assert rows[0].ours is not None
-    lazy = SimpleNamespace(**{**vars(python), "make_packet": lambda *_: python.make_packet(*_)[:-1] + b"x"})
+    lazy = SimpleNamespace(**{**vars(python), "make_packet": lambda *_: python.make_packet(*_)[:-16] + bytes(16)})
     with pytest.raises(ResultsDiffer, match="Python with cryptography does not arrive"):
         onion.sender_rows(lazy, QUICK)  # type: ignore[arg-type]

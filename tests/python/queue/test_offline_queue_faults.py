@@ -429,6 +429,7 @@ async def test_an_incompatible_table_is_a_clear_error(queue, queue_path, sql):
 async def test_statistics_are_one_snapshot(queue, queue_path):
     create_file(queue_path)
     insert_rows(queue_path, [{"recipient_id": f"peer {number}"} for number in range(20)])
+    await queue.initialize()  # it needs the write lock, which `flip` hardly ever lets go of
     stop = threading.Event()
 
     def flip():
