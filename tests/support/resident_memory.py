@@ -1,5 +1,6 @@
 """How much of the machine's memory this process holds, and how that grows."""
 
+import ctypes
 import gc
 import os
 
@@ -10,11 +11,18 @@ def resident_bytes():
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+def _bytes_in_use():
+    """Without the freed memory that malloc keeps, which depends on what the process did before."""
+    gc.collect()
+    ctypes.CDLL(None).malloc_trim(0)
+    return resident_bytes()
+
+
 def slope(work, warm_up=2, rounds=4):
     """How many bytes this process grows by while `work(round)` is done `rounds` times, after a warm-up."""
     for number in range(warm_up):
         work(number)
-    before = resident_bytes()
+    before = _bytes_in_use()
     for number in range(warm_up, warm_up + rounds):
         work(number)
-    return resident_bytes() - before
+    return _bytes_in_use() - before
