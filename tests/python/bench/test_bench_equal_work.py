@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -30,7 +31,7 @@ from peercore.bench import (
     rate_limiter,
     registry_sides,
 )
-from peercore.bench.baseline import find, load_file
+from peercore.bench.baseline import MODULE_PREFIX, find, load_file
 from peercore.bench.harness import Bench
 from peercore.bench.queue_disk import Disk
 from peercore.bench.queue_sides import DELETE, WAITING, WAL, QueueBench
@@ -42,6 +43,18 @@ from peercore.services.entry_validator import EntrySignatureValidator
 
 Make = Callable[[type[Bench]], Any]
 SERVICES = find()
+
+
+@pytest.fixture(autouse=True)
+def _own_baseline() -> Iterator[None]:
+    """These tests break the baseline's modules that they load, so later tests must not find those."""
+    before = dict(sys.modules)
+    yield
+    for name in [name for name in sys.modules if name.startswith(MODULE_PREFIX)]:
+        if name in before:
+            sys.modules[name] = before[name]
+        else:
+            del sys.modules[name]
 
 
 @pytest.fixture

@@ -108,18 +108,16 @@ async def test_gossip_over_http_reaches_a_peer_whose_configured_address_is_dead(
 
 
 async def test_a_v1_2_node_learns_the_address_of_one_that_restarted_with_an_empty_memory():
-    theirs, nodes, said = baseline().DistributedRegistry("old"), [], []
-    theirs.add_gossip_callback(lambda _, message: said.append(f"theirs: {message}"))
+    theirs, nodes = baseline().DistributedRegistry("old"), []
     theirs.add_gossip_callback(lambda _, message: nodes[-1].on_gossip("old", message))
     for endpoints in (["http://first"] * 3, ["http://second"]):
         nodes.append(DistributedRegistry("ours"))
-        nodes[-1].add_gossip_callback(lambda _, message: said.append(f"ours: {message}"))
         nodes[-1].add_gossip_callback(lambda _, message: theirs.on_gossip("ours", message))
         for endpoint in endpoints:
             await nodes[-1].register_local("x", "X", endpoint, [])
         for _ in range(2):
             await theirs._do_gossip_round()
-        assert theirs.get_entry("x").endpoint == endpoints[0], "\n".join([*said, str(nodes[-1].get_stats())])
+        assert theirs.get_entry("x").endpoint == endpoints[0], (theirs.get_entry("x"), nodes[-1].get_entry("x"))
 
 
 @pytest.mark.parametrize("strategy", ["anycast", "multicast"])
