@@ -48,6 +48,18 @@ class RequestFailed(NodeError):
     """The peer's handler raised an exception, or has none for this type of message. The text says which."""
 
 
+class VersionMismatch(NodeError):
+    """Two nodes speak different versions of a protocol on top of their link. The text names both."""
+
+
+def version_mismatch(protocol: str, older_peer_id: str, old: int, new: int) -> VersionMismatch:
+    """Return the error for a peer that speaks version `old`. Its text is true on both nodes, so it may be sent."""
+    return VersionMismatch(
+        f"node {older_peer_id} speaks version {old} of the {protocol} protocol, and its peer version {new}:"
+        " upgrade peercore on that node"
+    )
+
+
 class MessageTypeInUse(NodeError, ValueError):
     """A message type that a protocol claims has another handler on the node, or the other way round."""
 

@@ -13,7 +13,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
-from peercore.node.errors import MessageTooLarge, MessageTypeInUse, NodeError, SendQueueFull
+from peercore.node.errors import MessageTooLarge, MessageTypeInUse, NodeError, SendQueueFull, VersionMismatch
 from peercore.node.send_queues import SendQueues
 
 logger = get_logger("peercore.node")
@@ -304,7 +304,8 @@ class Handlers:
         logger.error("The handler of %s failed", message, exc_info=error, extra=_log_fields(message))
 
     def _fail(self, message: _core.Message, error: Exception) -> None:
-        self._log(message, error)
+        if not isinstance(error, VersionMismatch):  # which `Protocol.claim_replaced` has logged, within a limit
+            self._log(message, error)
         self._send_response(message, _failure_text(error), failed=True)
 
     def _note_unhandled(self, message: Any) -> None:

@@ -8,10 +8,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import _core
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
 from peercore.node.arguments import check_message_handler
-from peercore.node.errors import NodeClosed
+from peercore.node.errors import NodeClosed, version_mismatch
 from peercore.node.handlers import DEFAULT_TYPE, Handler
 from peercore.transports.addresses import advertised
 
@@ -151,6 +152,21 @@ class Protocol:
         if self in self.node._protocols:
             self.node._handlers.assign(message_type, handler, together, owner=self)
         self.__handlers[message_type] = handler, together
+
+    def claim_replaced(self, message_type: str, protocol: str, old: int, new: int) -> None:
+        """Claim the message type of version `old` of a protocol, of which this is version `new`.
+
+        Such a message is logged as an error that names both versions, and a request fails with the same text.
+        """
+        throttle = LogThrottle(3, 60.0)
+
+        def refuse(message: Any) -> None:
+            error = version_mismatch(protocol, message.sender, old, new)
+            if throttle.admit() is not None:
+                logger.error("A message is refused, because %s", error)
+            raise error
+
+        self.claim(message_type, refuse)
 
     def add_receive_hook(self, hook: _core.ReceiveHook) -> None:
         """Let native code see and consume messages before they are decoded, until the protocol stops."""

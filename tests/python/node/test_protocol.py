@@ -10,7 +10,7 @@ from waiting import until
 
 from peercore import Node
 from peercore.node import MessageTypeInUse, Protocol
-from peercore.node.errors import LinkLost, NodeClosed, UnknownPeer
+from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 
 
 class Echo(Protocol):
@@ -174,3 +174,13 @@ async def test_a_removed_peer_is_unknown_and_nothing_waits_for_it():
             node.add_peer(gone, other.addresses[0])
             other.on("note", print)
             assert await node.send(gone, "note")
+
+
+async def test_a_replaced_version_is_refused_with_both_versions_and_logged_within_a_limit(caplog):
+    async with pair() as (old, new), Echo(new) as protocol:
+        protocol.claim_replaced("echo.1", "echo", 1, 2)
+        named = f"node {old.peer_id} speaks version 1 of the echo protocol, and its peer version 2"
+        for _ in range(10):
+            with pytest.raises(RequestFailed, match=named):
+                await old.request(new.peer_id, "echo.1")
+    assert [named in record.message for record in caplog.records if record.levelname == "ERROR"] == [True] * 3
