@@ -10,7 +10,12 @@ import stat
 from typing import Any, NoReturn, TypeVar
 
 from peercore import _core
+from peercore.base import text_files
 from peercore.base.atomic_file import atomic_write
+from peercore.base.logs import get_logger
+from peercore.base.paths import user_path
+
+logger = get_logger(__name__)
 
 SEED_BYTES = 32
 PUBLIC_KEY_BYTES = 32
@@ -47,7 +52,8 @@ class Identity:
     """An Ed25519 key pair and its peer id. Immutable and thread-safe.
 
     Make one with `create`, `load`, `load_or_create` or `from_seed`. The private key never appears in a `repr`, log or
-    pickle, and is wiped on destruction. Two identities are equal when their public keys are.
+    pickle, and is wiped on destruction. Two identities are equal when their public keys are. In a path, ``~`` is the
+    home folder.
     """
 
     __slots__ = ("_key", "_public_key", "_peer_id", "__weakref__")
@@ -101,7 +107,7 @@ class Identity:
         ValueError
             If it holds no Ed25519 key.
         """
-        name = os.fspath(path)
+        name = user_path("the key file", path)
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             status = os.fstat(descriptor)
@@ -122,19 +128,23 @@ class Identity:
     def load_or_create(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
         """Return the identity in a file; if there is no file, create one with mode 0600, and its folder.
 
-        Processes that do this at the same time all get the same identity.
+        Processes that do this at the same time all get the same identity. A new file is logged as a warning, because
+        a mistyped path makes a key that no peer knows.
 
         Raises
         ------
         OSError, ValueError
             As `load` and `save`. A file that cannot be read is never replaced.
         """
-        if not os.path.lexists(path):
+        name = user_path("the key file", path)
+        if not os.path.lexists(name):
             with contextlib.suppress(FileExistsError):  # if that is no folder, `save` says so
-                os.makedirs(os.path.dirname(path) or os.curdir, 0o700)
+                os.makedirs(os.path.dirname(name) or os.curdir, 0o700)
             with contextlib.suppress(FileExistsError):  # another process was first
-                cls.create().save(path)
-        return cls.load(path)
+                made = cls.create()
+                made.save(name)
+                logger.warning("Created the key file %s for the new peer id %s.", os.path.abspath(name), made.peer_id)
+        return cls.load(name)
 
     def save(self, path: str | os.PathLike[str], *, overwrite: bool = False) -> None:
         """Write the private key atomically, with mode 0600.
@@ -144,7 +154,7 @@ class Identity:
         OSError
             If the file cannot be written; FileExistsError if it exists and `overwrite` is False.
         """
-        name = os.fspath(path)
+        name = user_path("the key file", path)
         try:
             with atomic_write(name, mode=0o600, overwrite=overwrite) as file:
                 file.write(_pem_of(self.export_seed()))
@@ -221,7 +231,7 @@ def _seed_in(content: bytes) -> bytes:
     """Return the private key in a file's content; raises ValueError with the cause, which quotes none of it."""
     if len(content) > _MAX_FILE_BYTES:
         raise ValueError(f"it is longer than {_MAX_FILE_BYTES} bytes")
-    text = content.replace(b"\0", b"").decode("ascii", "replace")  # without zeros, UTF-16 reads as ASCII
+    text = text_files.decode(content, "replace").replace("\0", "")  # PowerShell's >> adds UTF-16 to any file
     keys = _PEM_BLOCK.findall(text)
     if len(keys) > 1:
         raise ValueError(f"it has {len(keys)} private keys; keep one")

@@ -47,8 +47,9 @@ def _run(args: list[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # what its encoding lacks
     from peercore.cli.app import app
+    from peercore.cli.commands import command_of
     from peercore.compat import NATIVE, choose_for_process
 
     choose_for_process(NATIVE)  # whatever the environment asks for on behalf of v1.2 programs
-    app(args, prog_name=PROGRAM)
+    command_of(app)(args, prog_name=PROGRAM)
     return 0

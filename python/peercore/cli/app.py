@@ -9,7 +9,7 @@ from typing import Annotated, Optional
 import typer
 
 from peercore.cli import PROGRAM, run
-from peercore.cli.commands import new_app, require_command
+from peercore.cli.commands import command_of, new_app, require_command
 from peercore.cli.failures import reported
 
 # A line of \\b keeps the line breaks of the paragraph below it.
@@ -117,7 +117,7 @@ def _run_part(context: typer.Context) -> None:
             part = new_app()
             part.command(name)(getattr(module, name))
         # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
-        command = typer.main.get_command(part)
+        command = command_of(part)
         with command.make_context(f"{PROGRAM} {name}", context.args) as inner:
             command.invoke(inner)
 

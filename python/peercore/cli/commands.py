@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Any, get_args, get_type_hints
 
 import typer
+
+from peercore.base.paths import user_path
 
 
 def new_app(summary: str | None = None, epilog: str | None = None) -> typer.Typer:
@@ -12,6 +18,45 @@ def new_app(summary: str | None = None, epilog: str | None = None) -> typer.Type
     return typer.Typer(
         help=summary, epilog=epilog, add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False
     )
+
+
+def command_of(app: typer.Typer) -> Any:
+    """Return the command that runs `app`. Every parameter that is declared as a Path goes through `path_in`."""
+    command = typer.main.get_command(app)
+    _read_paths(command)
+    return command
+
+
+def _read_paths(command: Any) -> None:
+    hints = get_type_hints(command.callback) if command.callback else {}
+    for parameter in command.params:
+        if _has_path(hints.get(parameter.name)):
+            # Not in a callback: by then typer has checked that the file exists, and pathlib has rewritten the word.
+            parameter.process_value = partial(_process_paths, parameter.process_value)
+    for each in getattr(command, "commands", {}).values():
+        _read_paths(each)
+
+
+def _has_path(hint: Any) -> bool:
+    return hint is Path or any(map(_has_path, get_args(hint)))
+
+
+def _process_paths(process: Callable[[Any, Any], Any], context: Any, given: Any) -> Any:
+    if isinstance(given, (list, tuple)):
+        return process(context, [path_in(word) for word in given])
+    return process(context, path_in(given) if isinstance(given, str) else given)
+
+
+def path_in(word: str) -> Path:
+    """Return the path that a word of the command line means. Raises typer.BadParameter."""
+    if not word:  # pathlib would take it for this folder
+        raise typer.BadParameter("the path is empty")
+    try:
+        path = Path(user_path("it", word))
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+    # pathlib drops a leading ./, and the library would then take ./~ for the home folder.
+    return path.absolute() if re.match(r"\./[^/]*[~:=]", word) else path
 
 
 def require_command(context: typer.Context) -> None:
@@ -25,4 +70,4 @@ def split_file(words: list[str], what: str, default: Path) -> tuple[Path, str]:
     """Split ``[FILE] WHAT``. Raises typer.BadParameter for more words."""
     if len(words) > 2:
         raise typer.BadParameter(f"{words[2]!r} is one word too many: [FILE] {what}")
-    return Path(words[0]) if len(words) == 2 else default, words[-1]
+    return path_in(words[0]) if len(words) == 2 else default, words[-1]

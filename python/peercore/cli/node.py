@@ -163,7 +163,10 @@ def run_async(work: Coroutine[Any, Any, None]) -> None:
 
 
 def identity_in(path: Path | None) -> Identity:
-    """Return the identity in a file, which is made if there is none; without a path a new one."""
+    """Return the identity in a file, which is made if there is none; without a path a new one.
+
+    The library announces a new file with a warning, which `logging` prints on stderr.
+    """
     try:
         return Identity.create() if path is None else Identity.load_or_create(path)
     except ValueError as error:

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from peercore.base import text_files
 from peercore.registry import json_text
 from peercore.registry.journal import Change, Journal, replay
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, entry_problem, moment, text, texts
@@ -85,7 +86,7 @@ def read(path: Path) -> Snapshot:
     """Return the agents in a file. Raises SourceError if it holds none of the three kinds, OSError."""
     changes, _ = Journal(path).read()  # first: a save moves them to the file
     try:
-        content = json_text.decode(_content(path))
+        content = text_files.decode(_content(path))
         document = json.loads(content)
     except (ValueError, RecursionError) as error:
         raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None

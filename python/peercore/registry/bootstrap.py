@@ -13,10 +13,11 @@ import json
 import os
 import re
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any, NamedTuple
 
-from peercore.base.url import parse_url, scheme_of
+from peercore.base.paths import user_path
+from peercore.base.text_files import read_text
+from peercore.base.url import parse_url, scheme_of, without_credentials
 from peercore.registry import json_text
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
@@ -58,21 +59,19 @@ def load_bootstrap(environ: Mapping[str, str] = os.environ) -> list[BootstrapPee
 
 def file_in(environ: Mapping[str, str]) -> str:
     """Return the path in `PEERCORE_BOOTSTRAP_FILE`, or an empty string."""
-    return os.path.expanduser(_unquoted(environ.get(FILE_VARIABLE, "")))
+    return _unquoted(environ.get(FILE_VARIABLE, ""))
 
 
 def read_document(path: str | os.PathLike[str]) -> tuple[Any, str]:
     """Return a JSON file's value and text. Raises BootstrapError."""
     source = str(path)
     try:
-        with Path(path).open("rb") as file:
-            data = file.read(MAX_FILE_BYTES + 1)
+        text = read_text(user_path("the bootstrap file", path), MAX_FILE_BYTES)
     except OSError as error:
         raise BootstrapError(f"{source}: {error.strerror or error}") from None
-    if len(data) > MAX_FILE_BYTES:
-        raise BootstrapError(f"{source}: longer than {MAX_FILE_BYTES} bytes")
+    except ValueError as error:
+        raise BootstrapError(f"{without_credentials(source)}: {error}") from None
     try:
-        text = json_text.decode(data)
         return json.loads(text, object_pairs_hook=_without_repeated_keys), text
     except (ValueError, RecursionError) as error:
         raise BootstrapError(f"{source}: not JSON: {json_text.syntax_error(error)}") from None

@@ -1,4 +1,4 @@
-"""JSON files that people edit: their encodings, and the line on which an entry starts."""
+"""JSON files that people edit: where a syntax error is, and the line on which an entry starts."""
 
 from __future__ import annotations
 
@@ -8,17 +8,6 @@ import re
 from typing import Any
 
 _BETWEEN_ENTRIES = re.compile(r"[\s,]*")
-
-
-def decode(data: bytes) -> str:
-    """Return the text of UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Raises ValueError."""
-    encoding = json.detect_encoding(data)
-    try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
-        found = error.object[error.start : error.end]
-        raise ValueError(f"line {line}: {found!r} is not {error.encoding.upper()}; save the file as UTF-8") from None
 
 
 def syntax_error(error: Exception) -> str:

@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
+from peercore.base import text_files
 from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
 from peercore.registry import json_text
@@ -122,7 +123,7 @@ class RegistryFile:
         """Return the agents that are intact: a comma too many in one must not cost the others."""
         found = Document(damage=why, stamp=stamp)
         if json.detect_encoding(data).startswith(("utf-16", "utf-32")):
-            data = data.decode(json.detect_encoding(data), "replace").encode()
+            data = text_files.decode(data, "replace").encode()
         for match in _INNERMOST_OBJECT.finditer(data):
             with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
                 entry = json.loads(match[0])
@@ -135,7 +136,7 @@ class RegistryFile:
         return found
 
     def _parsed(self, data: bytes) -> Document:
-        text = json_text.decode(data)
+        text = text_files.decode(data)
         document = _core.read_json(text)
         entries = document.get("services", None if document else []) if isinstance(document, dict) else None
         if not isinstance(entries, list):

@@ -166,3 +166,18 @@ def test_a_name_without_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.chdir(tmp_path)
     Identity.from_seed(SEED).save("key.pem")
     assert Identity.load("key.pem").export_seed() == SEED
+
+
+def test_a_tilde_is_the_home_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    made = Identity.load_or_create("~/node.pem")
+    made.save(Path("~/copy.pem"))
+    assert Identity.load("~/copy.pem") == Identity.load(tmp_path / "home" / "node.pem") == made
+    assert [each.name for each in tmp_path.iterdir()] == ["home"]
+
+
+def test_only_a_new_key_file_is_announced(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    made = Identity.load_or_create(tmp_path / "node.pem")
+    Identity.load_or_create(tmp_path / "node.pem")
+    assert caplog.messages == [f"Created the key file {tmp_path / 'node.pem'} for the new peer id {made.peer_id}."]

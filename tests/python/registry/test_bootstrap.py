@@ -114,7 +114,7 @@ def test_the_environment_is_the_default(monkeypatch):
         (b'[\n{"node_id": "b", "endpoint": "http://b"},\n{"node_id": 7}]', r"line 3: \[1\].node_id .* int: 7"),
         (b'[{"node_id": "b", "endpoint": "http://b", "node_id": "c"}]', "node_id occurs twice"),
         ([entry(B, endpoint="http://b/,http://c/")], "more than one peer"),
-        (b"\xff", "not JSON"),
+        (b"\xff", "line 1: .* is not UTF-8"),
         (b"[" * 100_000, "not JSON"),
         (b" " * (2**20 + 1), "longer than"),
     ],
