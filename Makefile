@@ -45,11 +45,11 @@ BUILD_TOOLS = "pip>=26.2" $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproje
 
 DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
   libzstd-dev zlib1g-dev libwslay-dev libsodium-dev libgtest-dev libgmock-dev
-DEBIAN_TEST := nginx-light redis-server postgresql nats-server mosquitto rabbitmq-server miniupnpd-nftables \
-  iproute2 nftables
+DEBIAN_TEST := nginx-light redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server \
+  miniupnpd-nftables iproute2 nftables
 DEBIAN_BENCH := libbenchmark-dev wrk
 # The system services that these packages bring. Tests start servers of their own.
-SERVICES := nginx redis-server postgresql nats-server mosquitto rabbitmq-server epmd epmd.socket miniupnpd
+SERVICES := nginx redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server epmd epmd.socket miniupnpd
 DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(DEBIAN_BENCH)
 
 step = @printf '\n==> %s\n' '$(1)'
@@ -69,8 +69,11 @@ KEPT_BYTECODE := PYTHONDONTWRITEBYTECODE=
 WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder
 ctest_run = ctest --test-dir $(1) --no-tests=error --output-on-failure -j $(JOBS)
 # Of each simulation only the first block of seeds, and crash images of the default journal mode alone.
-QUICK_CTEST := -E '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
-RELEASED_COMMIT := 95972f4
+SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
+QUICK_CTEST := -E $(SLOW_CTESTS)
+RELEASES := 0.5.9 0.6.0
+COMMIT_0.5.9 := 95972f4
+COMMIT_0.6.0 := c3596e98
 
 # Installs the packages of its argument that are missing; silent, quick and offline when none is.
 # No service starts meanwhile (policy-rc.d), and those that are new will not start with the machine either.
@@ -111,8 +114,9 @@ define venv_on_top
   $(VENV_PYTHON) -c "$$site" >"$$(build/$(1)/venv/bin/python -c "$$site")/base.pth"
 endef
 
-.PHONY: help demo test test-cpp test-python test-all released soak bench sanitize sanitize-address sanitize-thread \
-        sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package cpp-tests dist clean FORCE
+.PHONY: help demo test test-cpp test-python test-slow test-all released soak bench sanitize sanitize-address \
+        sanitize-thread sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package \
+        cpp-tests dist clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -135,20 +139,25 @@ test-python: package deps  ## pytest over tests/
 	$(call step,Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
 
-test-all: package deps cpp-tests released  ## with the slow tests too, then the Python tests under sanitizers
-	$(call step,All C++ tests)
-	$(call ctest_run,build/unit)
-	$(call step,All Python tests)
-	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) -m "not soak" $(PYTEST_ARGS)
+test-slow: package deps cpp-tests released  ## what test leaves out: released nodes, the queue on PostgreSQL and more
+	$(call step,Slow C++ tests)
+	$(call ctest_run,build/unit) -R $(SLOW_CTESTS)
+	$(call step,Slow Python tests)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) -m "slow and not soak" $(PYTEST_ARGS)
+
+test-all:  ## test, test-slow, then the Python tests under sanitizers
+	@$(MAKE) test
+	@$(MAKE) test-slow
 	@$(MAKE) sanitize-python
 
-released: build/released/site/peercore
-build/released/site/peercore: | $(STAMPS)/venv
-	$(call step,Building release $(RELEASED_COMMIT): its nodes have to understand ours)
-	@rm -rf build/released && mkdir -p build/released/source
-	@git archive $(RELEASED_COMMIT) | tar -x -C build/released/source
-	@$(call watched,released,$(VENV_PYTHON) -m pip install -v --disable-pip-version-check --no-build-isolation \
-	  --no-deps --target build/released/site ./build/released/source)
+released: $(RELEASES:%=build/released/%/peercore)
+build/released/%/peercore: | $(STAMPS)/venv
+	$(call step,Building release $*: its nodes have to understand ours)
+	@rm -rf build/released/$* && mkdir -p build/released/$*/source
+	@git archive $(COMMIT_$*) | tar -x -C build/released/$*/source
+	@$(call watched,released-$*,$(VENV_PYTHON) -m pip install -v --disable-pip-version-check --no-build-isolation \
+	  --no-deps --target build/released/$* ./build/released/$*/source)
+	@rm -rf build/released/$*/source
 
 soak: package deps cpp-tests  ## long versions of the tests, then all services under load and faults for SOAK_S (1800) s
 	$(call step,C++ tests with the long crash images and a thousand simulated clusters)
@@ -251,27 +260,23 @@ sanitize-address: | deps-check
 # all file descriptors, because UBSAN needs a pipe to check a vtable; and, below, the tests with other packages' keys,
 # because cffi and pyo3 leave memory behind at the end of the process.
 NOT_SANITIZED := -m "not rss and not slow and not soak" -k "not no_file_descriptor_left"
-sanitized_pytest = LD_PRELOAD=$$(clang-$(CLANG) -print-file-name=libclang_rt.asan-$$(uname -m).so) PYTHONMALLOC=malloc \
-  ASAN_OPTIONS=detect_leaks=1$$stacks UBSAN_OPTIONS=print_stacktrace=1 \
+# A process for every few files, as many at once as there are cores: leaks are looked for at the end of a process, and
+# the workers of pytest-xdist do not live to see theirs. $(1): the tests of find for the files. $(2): options of ASAN.
+sanitized_pytest = find $(SANITIZED) -name 'test_*.py' -not -name test_identity_interop.py $(1) | sort \
+  | FAILURES=build/log/sanitize-failed xargs -r -P $(JOBS) -n 12 tests/sanitized_pytest env \
+  LD_PRELOAD=$$(clang-$(CLANG) -print-file-name=libclang_rt.asan-$$(uname -m).so) PYTHONMALLOC=malloc \
+  ASAN_OPTIONS=detect_leaks=1$(2) UBSAN_OPTIONS=print_stacktrace=1 \
   LSAN_OPTIONS=suppressions=$(CURDIR)/tests/leak_suppressions.txt:print_suppressions=0 \
   build/asan/venv/bin/python -m pytest $(NOT_SANITIZED) $(PYTEST_ARGS)
-# A process for every few files, as many at once as there are cores: leaks are looked for at the end of a process, and
-# the workers of pytest-xdist do not live to see theirs. pytest ends with 5 when a filter left nothing of its files.
-# LeakSanitizer itself can fail when a thread ends while it looks: then the same files run again, five times at most.
-# After a leak they run once more with exact stacks, which are slow: only those show whether it is a suppressed one.
-# What failed is printed once more at the end, because the other process goes on after it.
+# Only exact stacks, which are slow, show that a leak is one of asyncpg's and so suppressed.
+WITH_ASYNCPG := \( -name 'test_postgres*' \)
+# What failed is printed once more at the end, because the other processes go on after it.
 sanitize-python: $(STAMPS)/asan-package
 	$(call step,Python tests under ASAN and UBSAN with leak check)
-	@rm -f build/log/sanitize-failed
-	@find $(SANITIZED) -name 'test_*.py' -not -name test_identity_interop.py | sort | xargs -P $(JOBS) -n 12 bash -c \
-	  'stacks=; for attempt in 1 2 3 4 5; do \
-	    code=0; output=$$($(sanitized_pytest) "$$@" 2>&1) || code=$$?; printf "%s\n" "$$output"; \
-	    if [[ -z $$stacks && $$output == *"detected memory leaks"* ]]; then \
-	      stacks=:fast_unwind_on_malloc=0:malloc_context_size=10; \
-	    elif [[ $$output != *"LeakSanitizer has encountered a fatal error"* ]]; then break; fi; \
-	  done; \
-	  [[ $$code == [05] ]] || { tail -n 40 <<<"$$output" >>build/log/sanitize-failed; exit 1; }' - \
-	  || { cat build/log/sanitize-failed; exit 1; }
+	@rm -f build/log/sanitize-failed; failed=; \
+	$(call sanitized_pytest,-not $(WITH_ASYNCPG)) || failed=1; \
+	$(call sanitized_pytest,$(WITH_ASYNCPG),:fast_unwind_on_malloc=0:malloc_context_size=10) || failed=1; \
+	[ -z "$$failed" ] || { cat build/log/sanitize-failed; exit 1; }
 
 # Components that know threads; the others are deciders, which tests/python/project/test_shape.py keeps free of them.
 THREADED := base crypto dht net storage

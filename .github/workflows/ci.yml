@@ -39,9 +39,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        what: [lint, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python]
+        what: [lint, test-slow, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread, sanitize-python]
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # test-slow builds the released commits
+      - run: git config --global --add safe.directory "$PWD"
       - uses: actions/cache@v4
         with:
           path: /ccache

@@ -18,7 +18,7 @@ from peercore.bench.report import Row, compared
 
 _BUILD = Path(__file__).parents[2] / "build"
 _PLOT = _BUILD / "bench" / "bandwidth.png"
-_BEFORE = Path(os.environ.get("PEERCORE_BENCH_BEFORE") or _BUILD / "released" / "site")
+_BEFORE = Path(os.environ.get("PEERCORE_BENCH_BEFORE") or _BUILD / "released" / "0.5.9")
 _OLD = "the other build" if "PEERCORE_BENCH_BEFORE" in os.environ else "0.5.9"
 _SITES = {PEERCORE: None} | ({_OLD: _BEFORE} if _BEFORE.is_dir() else {})
 _MEGABITS = (10, 2, 10)

@@ -13,7 +13,7 @@ from node_pairs import identity
 from benchmarks.bandwidth.line import DEVICE, RATE, play, serving, slow_line
 from peercore import Node
 
-RELEASED = Path(__file__).parents[3] / "build" / "released" / "site"
+RELEASED = Path(__file__).parents[3] / "build" / "released" / "0.5.9"
 
 
 @pytest.mark.usefixtures("namespaces")

@@ -81,7 +81,7 @@ def test_version_is_the_one_of_pyproject() -> None:
 
 def test_changelog_tells_what_the_version_brought() -> None:
     changelog = (ROOT / "docs/changelog.md").read_text(encoding="utf-8")
-    versions = re.findall(r"^## (\d\S*) - \d{4}-\d\d-\d\d$", changelog, re.MULTILINE)
+    versions = re.findall(r"^## (\d\S*) - (?:\d{4}-\d\d-\d\d|unreleased)$", changelog, re.MULTILINE)
     assert versions[0] == VERSION
 
 

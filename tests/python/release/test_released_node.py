@@ -1,4 +1,4 @@
-"""Nodes built from the released commit and nodes of today form one mesh. `make test-all` builds the former."""
+"""Nodes built from the released commit and nodes of today form one mesh. `make released` builds the former."""
 
 import ast
 import asyncio
