@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 from peercore.agents import rpc
 from peercore.agents.access import caller, logger
 from peercore.agents.agent import Agent
+from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS, Session
 from peercore.agents.stream import Stream, StreamClosed
@@ -65,9 +66,9 @@ class McpAgent(Agent):
 
     _lifespan: _Lifespan
 
-    def __init__(self, name: str, server: MCPServer[Any]) -> None:
+    def __init__(self, name: str, server: MCPServer[Any], roots: Roots) -> None:
         super().__init__(name)
-        self._server, self._lowlevel = server, server._lowlevel_server
+        self._server, self._lowlevel, self._roots = server, server._lowlevel_server, roots
         self._work_by_caller: Counter[str | None] = Counter()
 
     async def run(self) -> None:
@@ -95,6 +96,7 @@ class McpAgent(Agent):
         """Run a request in the last protocol with a handshake, unless it has the envelope of a later one."""
         state = await self._lifespan_state()
         params = rpc.mcp_params(params)
+        self._roots.screen({"params": params})
         meta = params["_meta"] if isinstance(params.get("_meta"), dict) else {}
         version = meta.get(types.PROTOCOL_VERSION_META_KEY)
         connection = Connection.from_envelope(
@@ -118,6 +120,7 @@ class McpAgent(Agent):
         async def receive() -> types.JSONRPCMessage:
             while True:
                 message, _ = await session.receive()
+                self._roots.screen(message)
                 try:
                     return types.jsonrpc_message_adapter.validate_python(message, by_name=False)
                 except ValueError:

@@ -21,6 +21,7 @@ from peercore.agents.balancer import Balancer
 from peercore.agents.client import Client
 from peercore.agents.directory import Directory, wait_until
 from peercore.agents.records import Peer, is_agent_name
+from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
@@ -184,7 +185,13 @@ class P2PNode:
     # -- this node's agents
 
     def register_agent(
-        self, name: str, agent: Any, capabilities: Iterable[str] | None = None, *, allow: Allow = None
+        self,
+        name: str,
+        agent: Any,
+        capabilities: Iterable[str] | None = None,
+        *,
+        allow: Allow = None,
+        roots: bool | None = None,
     ) -> None:
         """Offer an agent, before or after `start`.
 
@@ -199,6 +206,9 @@ class P2PNode:
             By which others find it, besides the names of its MCP tools.
         allow
             Which of the node's callers may call this agent: peer ids, or a function of the peer id.
+        roots
+            Whether a caller's roots reach an MCP server. A file server serves them in place of the folders that it
+            was given. By default they do, and the first time is logged as a warning.
 
         Raises
         ------
@@ -212,7 +222,7 @@ class P2PNode:
         offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
         if not all(isinstance(each, str) and each.isprintable() for each in offered):
             raise TypeError(f"capabilities must be printable strings, not {offered!r}")
-        made = _make_agent(name, agent, self.node_id)
+        made = _make_agent(name, agent, self.node_id, Roots(name, None if roots is None else read_flag("roots", roots)))
         made.capabilities, made.allow = offered, _read_allow(allow)
         made.on_change = self.peer_registry.announce_soon
         self._agents[name] = made
@@ -408,15 +418,15 @@ class P2PNode:
         return f"<{type(self).__name__} {self.node_id[:16]}… {self.address}>"
 
 
-def _make_agent(name: str, agent: Any, node_id: str) -> Agent:
+def _make_agent(name: str, agent: Any, node_id: str, roots: Roots) -> Agent:
     if isinstance(agent, list | tuple):
         if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
             raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
-        return StdioAgent(name, [os.fspath(word) for word in agent])
+        return StdioAgent(name, [os.fspath(word) for word in agent], roots)
     if _is_instance(agent, "mcp.server", "MCPServer"):
         from peercore.agents.mcp_sdk import McpAgent
 
-        return McpAgent(name, agent)
+        return McpAgent(name, agent, roots)
     if _is_instance(agent, "a2a.server.request_handlers", "RequestHandler"):
         from peercore.agents.a2a_sdk import A2aAgent
 

@@ -12,6 +12,7 @@ from peercore.agents import rpc
 from peercore.agents.access import logger
 from peercore.agents.agent import Agent
 from peercore.agents.process import Process, running
+from peercore.agents.roots import Roots
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stream import StreamClosed
@@ -123,9 +124,9 @@ class _Client:
 class StdioAgent(Agent):
     """A command. Each session has a process of its own, and calls outside a session share one."""
 
-    def __init__(self, name: str, command: list[str]) -> None:
+    def __init__(self, name: str, command: list[str], roots: Roots) -> None:
         super().__init__(name)
-        self._command = command
+        self._command, self._roots = command, roots
         self._client: _Client | None = None
         self._waiters: list[asyncio.Future[_Client | str]] = []  # get the next process, or why there is none
         self._wanted = asyncio.Event()
@@ -178,6 +179,7 @@ class StdioAgent(Agent):
     async def call(self, method: str, params: Any) -> Any:
         """Send a request to the shared process; if that has ended, to its successor."""
         params = rpc.mcp_params(params)
+        self._roots.screen({"params": params})
         if self._client is not None:
             with suppress(_NotSent):
                 return await self._client.request(method, params)
@@ -192,7 +194,11 @@ class StdioAgent(Agent):
 
         async def feed(process: Process) -> None:
             with suppress(StreamClosed):
-                while process.write((await session.receive())[1]):
+                while True:
+                    message, data = await session.receive()
+                    self._roots.screen(message)
+                    if not process.write(rpc.encode(message) if self._roots.passes is False else data):
+                        break
                     await process.drain()
             process.stdin.close()
 

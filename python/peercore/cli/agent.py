@@ -56,6 +56,15 @@ Seeds = Annotated[Optional[list[str]], _several("A seed")]  # noqa: UP045
 Listen = Annotated[Optional[list[str]], _several("Where to listen, by default on loopback")]  # noqa: UP045
 Allowed = Annotated[Optional[list[str]], _several("Peer id that may call, by default this user here")]  # noqa: UP045
 NetworkKey = Annotated[Optional[Path], typer.Option(help="File with a private mesh's key, in hex.")]  # noqa: UP045
+PassRoots = Annotated[
+    Optional[bool],  # noqa: UP045
+    typer.Option(
+        "--roots/--no-roots",
+        help="Whether a caller's roots reach the server. A file server serves them in place of the folders in its "
+        "command. By default they do, with a warning.",
+        show_default=False,
+    ),
+]
 Target = Annotated[str, typer.Argument(metavar="NODE:NAME", help="The agent, as `ls` shows it.", show_default=False)]
 
 
@@ -68,6 +77,7 @@ def serve(
     identity: KeyFile = None,
     bootstrap: Seeds = None,
     network_key: NetworkKey = None,
+    roots: PassRoots = None,
 ) -> None:
     """Put a stdio MCP server on the mesh.
 
@@ -83,7 +93,7 @@ def serve(
     async def run() -> None:
         end, addresses, key = termination(), listen or ["tcp://127.0.0.1:0"], _network_key(network_key)
         node = P2PNode(identity_in(identity), addresses, _seeds(bootstrap), allow=allow or None, network_key=key)
-        node.register_agent(name, command)
+        node.register_agent(name, command, roots=roots)
         async with node:
             await node.find_agents(name)  # which waits for the server's tools
             addresses = node.peer_registry.advertised_addresses()
