@@ -9,16 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from peercore import Identity
+from peercore import Identity, Node
+from peercore.groups import Groups
+from peercore.mailbox import Mailbox, MailboxClient
 from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 from peercore.services.registry import ServiceRegistry
 from tests.python.release import surface
 
-RELEASE = Path(__file__).parents[2] / "data" / "release_0_5_9"
-LINES = [line.split(" ", 1) for line in (RELEASE / "surface.lines").read_text("utf-8").splitlines()]
-NAMES = {name: json.loads(described) for name, described in LINES if name != "$"}
-COMMANDS = [json.loads(described) for name, described in LINES if name == "$"]
+DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 
 
@@ -60,18 +59,27 @@ def test_the_comparison_tells_a_break_from_an_addition(changed, found):
     assert list(breaks(surface.describe(lambda a, b=1: None), surface.describe(changed))) == found
 
 
-def test_every_name_takes_the_calls_that_it_took():
-    present = {name: surface.describe(pkgutil.resolve_name(name)) for name in NAMES}
-    assert [f"{name}: {what}" for name in NAMES for what in breaks(NAMES[name], present[name])] == []
+@pytest.fixture(params=sorted(DATA.glob("release_*")), ids=lambda folder: folder.name)
+def lines(request):
+    split = (line.split(" ", 1) for line in (request.param / "surface.lines").read_text("utf-8").splitlines())
+    return [(name, json.loads(described)) for name, described in split]
 
 
-def test_every_command_has_its_flags():
-    assert [(words, flag) for words, flags in COMMANDS for flag in set(flags) - set(surface.flags(words))] == []
+def test_every_name_takes_the_calls_that_it_took(lines):
+    names = {name: described for name, described in lines if name != "$"}
+    present = {name: surface.describe(pkgutil.resolve_name(name)) for name in names}
+    assert [f"{name}: {what}" for name in names for what in breaks(names[name], present[name])] == []
+
+
+def test_every_command_has_its_flags(lines):
+    commands = [described for name, described in lines if name == "$"]
+    assert [(words, flag) for words, flags in commands for flag in set(flags) - set(surface.flags(words))] == []
 
 
 @pytest.fixture
 def files(tmp_path):
-    return Path(shutil.copytree(RELEASE, tmp_path / "release"))
+    shutil.copytree(DATA / "release_0_5_9", tmp_path / "release")
+    return Path(shutil.copytree(DATA / "release_0_6_0", tmp_path / "release", dirs_exist_ok=True))
 
 
 def test_its_key_file_opens(files):
@@ -112,3 +120,40 @@ async def test_its_multi_hop_file_opens(files):
     messages = [await asyncio.wait_for(sent.get(), 10) for _ in range(2)]
     await router.stop()
     assert [each["payload"] for each in messages] == [{"type": "note", "n": n} for n in range(2)]
+
+
+def node_of(seed, *listen):
+    return Node(Identity.from_seed(bytes([seed]) * 32), *listen)
+
+
+async def test_its_groups_open_with_their_members_and_undelivered_messages(files):
+    inbox = asyncio.Queue()
+    async with node_of(1) as ann, node_of(2) as ben:
+        ann.add_peer(ben.peer_id, ben.addresses[0])
+        async with (
+            Groups(ann, directory=files / "groups_ann") as anns,
+            Groups(ben, directory=files / "groups_ben") as bens,
+        ):
+            bens.on_message(lambda message: inbox.put_nowait(message.payload))
+            (team,) = anns.all()
+            assert team.members == bens.all()[0].members == {ann.peer_id: "owner", ben.peer_id: "admin"}
+            await team.send("new")
+            arrived = [await asyncio.wait_for(inbox.get(), 20) for _ in range(4)]
+    assert arrived == [{"missed": 0}, {"missed": 1}, {"missed": 2}, "new"]
+
+
+async def test_its_mailbox_delivers_what_it_holds_to_its_client(files):
+    inbox = asyncio.Queue()
+    async with node_of(4) as post, node_of(1, None) as ann, node_of(2, None) as ben:
+        ben.on("note", lambda message: inbox.put_nowait(message.payload))
+        for node in (ann, ben):
+            node.add_peer(post.peer_id, post.addresses[0])
+        async with (
+            PersistentOfflineQueue(str(files / "mailbox.db")) as queue,
+            Mailbox(post, queue, allow=[ann.peer_id, ben.peer_id]),
+            MailboxClient(ann, post.peer_id) as client,
+        ):
+            await client.send(ben.peer_id, "note", "new")  # Ben's registration is in the file too
+            async with MailboxClient(ben, post.peer_id, directory=files / "mailbox_ben"):
+                arrived = [await asyncio.wait_for(inbox.get(), 20) for _ in range(4)]
+    assert arrived == [{"waiting": 0}, {"waiting": 1}, {"waiting": 2}, "new"]

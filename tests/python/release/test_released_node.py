@@ -1,4 +1,4 @@
-"""Nodes built from the released commit and nodes of today form one mesh. `make released` builds the former."""
+"""Nodes built from the released commits and nodes of today form one mesh. `make released` builds the former."""
 
 import ast
 import asyncio
@@ -16,22 +16,29 @@ from tests.python.release import mesh_member
 
 pytestmark = pytest.mark.slow
 
-RELEASED = Path(__file__).parents[3] / "build" / "released" / "site"
+BUILT = Path(__file__).parents[3] / "build" / "released"
 WAYS = ["request", "large", "send", "onion", "circuit", "multi-hop"]
 
 
+@pytest.fixture(params=["0.5.9", "0.6.0"])
+def release(request):
+    """The folder in which a release is installed."""
+    assert (BUILT / request.param).is_dir(), "`make released` builds it"
+    return BUILT / request.param
+
+
 @contextmanager
-def released_member():
+def released_member(release):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    command, environment = [sys.executable, mesh_member.__file__], {**os.environ, "PYTHONPATH": str(RELEASED)}
+    command, environment = [sys.executable, mesh_member.__file__], {**os.environ, "PYTHONPATH": str(release)}
     with subprocess.Popen(command, env=environment, **pipes) as process:
         package, introduction = ast.literal_eval(process.stdout.readline())
-        assert Path(package).is_relative_to(RELEASED), "`make released` builds it"
+        assert Path(package).is_relative_to(release)
         yield introduction
 
 
-async def test_released_nodes_and_ours_reach_and_relay_for_each_other():
-    with released_member() as old, released_member() as other_old:
+async def test_released_nodes_and_ours_reach_and_relay_for_each_other(release):
+    with released_member(release) as old, released_member(release) as other_old:
         async with mesh_member.member() as own, mesh_member.member() as other_own:
             new, other_new = mesh_member.introduction(own.node), mesh_member.introduction(other_own.node)
             members = [old, other_old, new, other_new]
@@ -57,28 +64,30 @@ async def test_released_nodes_and_ours_reach_and_relay_for_each_other():
             await asyncio.wait_for(converged(), 20)
 
 
-async def released_command(*words):
+async def released_command(release, *words):
     command, environment = (
         [sys.executable, "-m", "peercore", "node", *words],
-        {**os.environ, "PYTHONPATH": str(RELEASED)},
+        {**os.environ, "PYTHONPATH": str(release)},
     )
-    assert RELEASED.is_dir(), "`make released` builds it"
     return await asyncio.create_subprocess_exec(*command, env=environment, stdout=subprocess.PIPE)
 
 
-async def test_a_released_node_calls_a_reservation_and_gets_no_offer():
+@pytest.mark.parametrize("release", ["0.5.9"], indirect=True)
+async def test_a_released_node_calls_a_reservation_and_gets_no_offer(release):
     key = Identity.create()
     with Relay(allow=[key.peer_id]) as relay:
         async with Node(key, None, relays=relay.addresses) as node:
             node.on("ask", lambda message: [node.transports[message.sender], node._core.relay_of(message.sender)])
-            old = await released_command("send", relay.addresses[0], "ask", "--request", "--peer-id", key.peer_id)
+            old = await released_command(
+                release, "send", relay.addresses[0], "ask", "--request", "--peer-id", key.peer_id
+            )
             assert json.loads((await old.communicate())[0]) == ["relay", None]
 
 
-async def test_a_released_relay_carries_our_links_and_grants_no_reservation():
+async def test_a_released_relay_carries_our_links_and_grants_no_reservation(release):
     async with Node(Identity.create()) as called:
         called.on("echo", lambda message: message.payload)
-        old = await released_command("relay", f"{called.peer_id}={called.addresses[0]}")
+        old = await released_command(release, "relay", f"{called.peer_id}={called.addresses[0]}")
         try:
             addresses = json.loads(await old.stdout.readline())["addresses"]
             async with Node(Identity.create(), None, relays=addresses) as caller:
