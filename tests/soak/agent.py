@@ -1,8 +1,9 @@
 """An agent under load, as a process of its own: ``python -m tests.soak.agent TASK``; TASK is JSON, see `Task`.
 
 It has one of every service, on one loop: a node, over whose links a registry gossips and a multi-hop router forwards,
-an offline queue with its worker, a connection pool, and an application under uvicorn behind the rate limiter. Orders
-come as lines of JSON on its standard input. It ends by SIGTERM, and with its parent.
+an offline queue with its worker, a connection pool, and an application under uvicorn behind the rate limiter. The
+same node is a `Member` of the mesh. Orders come as lines of JSON on its standard input. It ends by SIGTERM, and with
+its parent.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import faulthandler
+import inspect
 import json
 import logging
 import os
@@ -28,13 +30,15 @@ from typing import Any
 import uvicorn
 from fastapi import FastAPI
 
-from peercore import Identity, Node
+from peercore import Identity
+from peercore.agents import P2PNode
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 from peercore.services.rate_limiter import RateLimitConfig, RateLimitMiddleware, TokenBucketRateLimiter
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, tell
+from tests.soak.member import Member
 from tests.soak.traffic import TALK, Traffic, padding
 
 HTTP_PORT, LINK_PORT = 8000, 7400
@@ -43,6 +47,7 @@ LIMIT = (300, 20)
 HELPERS = 4
 """Further entries in the registry, which come and go."""
 _UPKEEP_S = 2.0
+_true_time_ns = time.time_ns
 _KEPT_DAYS = 120 / 86_400
 """Longer than the clock is ever set back, shorter than the disk takes to fill."""
 
@@ -76,13 +81,16 @@ class Agent:
         self._begun = time.monotonic()
         self._admitted = 0
         disk = Path(task.disk)
-        self.node = Node(
+        self.calls = P2PNode(
             Identity.load(Path(task.folder) / f"{task.name}.pem"),
             f"tcp://{task.host}:{LINK_PORT}",
+            [f"tcp://{task.peers[name][1]}:{LINK_PORT}" for name in task.neighbours],
+            allow=[peer_id for peer_id, _ in task.peers.values()],
             onion_relay=True,
             keep_alive_interval=2.0,
             answer_timeout=3.0,
         )
+        self.node = self.calls.node
         own_id = self.node.peer_id
         self.queue = PersistentOfflineQueue(str(disk / "queue.db"), clock=self.clock)
         self.worker = DeliveryWorker(self.queue, self._deliver, lease_seconds=5.0)
@@ -104,8 +112,10 @@ class Agent:
         for name, (peer_id, host) in task.peers.items():
             self.node.add_peer(peer_id, f"tcp://{host}:{LINK_PORT}")
             self.pool.register_peer(name, f"http://{host}:{HTTP_PORT}", total_timeout=10.0, recovery_timeout=2.0)
-        self.node.on(TALK, self._hear)
-        self.router.register_handler(TALK, self._hear_payload)
+        self.node.on(TALK, lambda message: self.hear(message.payload))
+        self.router.register_handler(TALK, self.hear)
+        self.member = Member(self)
+        self._stirring: asyncio.Task[None] | None = None
         self.traffic = Traffic(self, f"{task.seed} {task.name} {task.life}")
 
     def id_of(self, name: str) -> str:
@@ -114,12 +124,16 @@ class Agent:
 
     def clock(self) -> float:
         """Seconds since the epoch, as far as this agent knows."""
-        return time.time() + self._step
+        return self.clock_ns() / 1e9
+
+    def clock_ns(self) -> int:
+        """The same in nanoseconds."""
+        return _true_time_ns() + int(self._step * 1e9)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Everything but the traffic and what else `stir` does."""
-        async with self.queue, self.hop_queue, self.node, self.worker:
+        """Everything but the traffic and what else `do_stir` begins."""
+        async with self.queue, self.hop_queue, self.calls, self.worker, self.member.running():
             await self.registry.register_local(self.node.peer_id, self.task.name, self.task.host, ["agent"])
             await self.node.onion.join(self.registry)
             await self.registry.start()
@@ -127,6 +141,7 @@ class Agent:
             try:
                 yield
             finally:
+                await self.do_rest()
                 await self.router.stop()
                 await self.registry.stop()
                 await self.pool.stop()
@@ -144,17 +159,15 @@ class Agent:
             # A step of the clock fills the bucket at the most.
             if self._admitted > burst * (1 + self._steps) + rate / 60 * (time.monotonic() - self._begun) + 1:
                 tell(WRONG, "http", message["id"], f"is the {self._admitted}th request, more than the limit admits")
-            return self._hear_payload(message)
+            return self.hear(message)
 
         app.add_middleware(RateLimitMiddleware, rate_limiter=self.limiter)
         return app
 
-    def _hear(self, message: Any) -> str:
-        return self._hear_payload(message.payload)
-
-    def _hear_payload(self, message: dict[str, Any]) -> str:
+    def hear(self, message: dict[str, Any], copy: str = "") -> str:
+        """Note that a message has arrived, and return its id. copy: which of a message's copies this is."""
         message_id, text = str(message["id"]), message["text"]
-        tell(ARRIVED, message["way"], message_id)
+        tell(ARRIVED, message["way"], message_id + copy)
         if text != padding(message_id, len(text)):
             tell(WRONG, message["way"], message_id, "arrived with another text")
         return message_id
@@ -165,8 +178,22 @@ class Agent:
 
     # -- what it does besides
 
-    async def stir(self) -> None:
-        """Talk, let helpers come and go, and throw old messages away, until this is cancelled."""
+    async def do_meet(self) -> None:
+        """Return when the others can reach this agent in every way."""
+        await self.member.meet()
+
+    def do_stir(self) -> None:
+        """Begin to talk, to let helpers come and go, and to throw old messages away."""
+        self._stirring = asyncio.create_task(self._stir())
+
+    async def do_rest(self) -> None:
+        """End what `do_stir` has begun."""
+        if self._stirring is not None:
+            self._stirring.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._stirring
+
+    async def _stir(self) -> None:
         talking = asyncio.create_task(self.traffic.run())
         try:
             await self._keep_up()
@@ -176,6 +203,7 @@ class Agent:
 
     async def _keep_up(self) -> None:
         for beat in range(10**9):
+            await self.member.keep_up()
             await asyncio.sleep(_UPKEEP_S)
             helper = f"{self.task.name}/{beat % HELPERS}"
             if not self.registry.unregister_local(helper):
@@ -203,42 +231,38 @@ class Agent:
                         cut += 1
         return cut
 
-    def do_look(self) -> dict[str, Any]:
+    async def do_look(self) -> dict[str, Any]:
         """What this agent knows of the others, and what it has to do."""
         entries = {entry.entity_id: entry.endpoint for entry in self.registry.get_all_entries()}
-        return {"entries": entries, "tasks": len(asyncio.all_tasks())}
+        return {"entries": entries, "tasks": len(asyncio.all_tasks()), **await self.member.look()}
 
 
-async def obey(agent: Agent, stirring: asyncio.Task[None]) -> None:
+async def obey(agent: Agent) -> None:
     """Carry out orders, `[NAME, ARGUMENT …]`, until standard input ends."""
     orders = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
     while line := await orders.readline():
         name, *arguments = json.loads(line)
-        if name == "rest":
-            stirring.cancel()
-            await asyncio.wait([stirring])
-            tell(ANSWER, "null")
-        else:
-            tell(ANSWER, json.dumps(getattr(agent, f"do_{name}")(*arguments)))
+        result = getattr(agent, f"do_{name}")(*arguments)
+        tell(ANSWER, json.dumps(await result if inspect.isawaitable(result) else result))
 
 
 async def live(task: Task) -> None:
     """Be there until SIGTERM comes."""
     asyncio.get_running_loop().set_exception_handler(lambda _, context: tell(WRONG, "loop", "-", context))
     agent = Agent(task)
+    time.time, time.time_ns = agent.clock, agent.clock_ns  # for all that takes no clock as an argument
     config = uvicorn.Config(
         agent.application(), task.host, HTTP_PORT, log_level="warning", access_log=False, lifespan="off"
     )
     server = uvicorn.Server(config)
     async with agent.running():
-        stirring = asyncio.create_task(agent.stir())
-        obeying = asyncio.create_task(obey(agent, stirring))
+        obeying = asyncio.create_task(obey(agent))
         obeying.add_done_callback(lambda _: setattr(server, "should_exit", True))
         await server.serve()
-        for each in (stirring, obeying):
-            each.cancel()
-        await asyncio.wait([stirring, obeying])
+        obeying.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await obeying
     await asyncio.sleep(0)
     for left in asyncio.all_tasks() - {asyncio.current_task()}:
         tell(WRONG, "end", "-", f"a task is left: {left!r}")

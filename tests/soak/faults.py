@@ -51,6 +51,7 @@ class Trouble:
         await self._agent.kill()
         await asyncio.sleep(5.0 * share)
         await self._agent.start()
+        await self._agent.ask("stir")
 
     async def _freeze(self, share: float) -> None:
         self._agent.signal(signal.SIGSTOP)

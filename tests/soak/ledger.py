@@ -15,6 +15,11 @@ PROMISES = {
     "hops": ONCE_A_LIFE,
     "http": ONCE,
     "queue": AT_LEAST_ONCE,
+    "call": ONCE,
+    "tool": ONCE,
+    "group": ONCE_A_LIFE,
+    "topic": ONCE,
+    "mail": ONCE_A_LIFE,
 }
 """Way -> how often an accepted message arrives. "once a life": a receiver that was killed may get it again."""
 

@@ -17,6 +17,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from typing import Any
 
 from rich.console import Console
 from rich.table import Table
@@ -28,10 +29,8 @@ from tests.soak.faults import KILL, KINDS, Trouble
 from tests.soak.ledger import PROMISES, Account, Ledger
 from tests.soak.process import AgentProcess
 from tests.soak.resources import SHORTEST_S, Sample, Trend, look, trends
+from tests.soak.roles import MORTAL, NAMES
 
-NAMES = ("ann", "ben", "cyd", "dan", "eve")
-MORTAL = NAMES[2:]
-"""The others live through the whole run: what they hold is measured from its beginning to its end."""
 _FAULT_EVERY_S = 12.0
 _SETTLE_S = 90.0
 _TASKS_SLACK = 10
@@ -72,6 +71,8 @@ class Soak:
                 self.agents.append(agent)
             self.console.print(f"Seed {self.seed}. Disks: {self._disks()}.", highlight=False)
             await asyncio.gather(*(agent.start() for agent in self.agents))
+            for order in ("meet", "stir"):
+                await asyncio.gather(*(agent.ask(order) for agent in self.agents))
             watching = asyncio.create_task(self._watch())
             await self._trouble()
             watching.cancel()
@@ -116,26 +117,38 @@ class Soak:
         )
 
     async def _settle(self) -> None:
-        """Without new trouble and new messages everything has to arrive, and all registries to agree."""
+        """Without new trouble and new messages everything has to arrive, and all agents to agree."""
         clock = asyncio.get_running_loop().time
         begun = clock()
         await asyncio.gather(*(agent.ask("rest") for agent in self.agents))
         while True:
             looks = await asyncio.gather(*(agent.ask("look") for agent in self.agents))
-            known = [each["entries"] for each in looks]
-            ids = {peer_id for agent in self.agents for peer_id, _ in agent.task.peers.values()}
-            agree = all(each == known[0] for each in known) and ids <= known[0].keys()
-            if agree and not self.ledger.missing:
+            disputes = self._disputes(looks)
+            if not disputes and not self.ledger.missing:
                 break
             if clock() - begun > _SETTLE_S:
-                if not agree:
-                    self.note_wrong(f"the registries do not agree: {[sorted(each) for each in known]}")
+                for text in disputes:
+                    self.note_wrong(text)
                 break
             await asyncio.sleep(0.2)
         self.tasks = {agent.name: each["tasks"] for agent, each in zip(self.agents, looks, strict=True)}
         if max(self.tasks.values()) - min(self.tasks.values()) > _TASKS_SLACK:
             self.note_wrong(f"some agents have more tasks at rest than others: {self.tasks}")
         self.console.print(f"Settled after {clock() - begun:.1f} s.", highlight=False)
+
+    def _disputes(self, looks: list[dict[str, Any]]) -> list[str]:
+        """Return what the agents do not agree on yet, in words."""
+        found = [
+            f"the agents do not agree on {what}: {[each[what] for each in looks]}"
+            for what in ("entries", "members", "retained")
+            if any(each[what] != looks[0][what] for each in looks)
+        ]
+        ids = {peer_id for agent in self.agents for peer_id, _ in agent.task.peers.values()}
+        if not ids <= looks[0]["entries"].keys():
+            found.append(f"the registries lack an agent: {sorted(looks[0]['entries'])}")
+        if not all(each["own_state_holds"] for each in looks):
+            found.append(f"an older retained value has won: {looks[0]['retained']}")
+        return found
 
 
 def tasks(seed: int, folder: Path, ways: list[str], pace: float) -> list[Task]:

@@ -7,12 +7,16 @@ import itertools
 import random
 import sqlite3
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from peercore.groups import GroupError
+from peercore.mailbox import MailboxError
 from peercore.node.errors import NodeError, SendQueueFull, TooFewRelays, UnknownPeer
 from peercore.pool.errors import ClientError
 from peercore.pool.refusals import CircuitBreakerOpenError
 from tests.soak.journal import ACCEPTED, REFUSED, SENDING, UNSURE, WRONG, tell
+from tests.soak.roles import MORTAL, POST
 
 if TYPE_CHECKING:
     from tests.soak.agent import Agent
@@ -50,6 +54,11 @@ class Traffic:
             "hops": self._hops,
             "onion": self._onion,
             "http": self._http,
+            "call": partial(self._call, "function"),
+            "tool": partial(self._call, "server"),
+            "group": self._group,
+            "topic": self._topic,
+            "mail": self._mail,
         }
 
     async def run(self) -> None:
@@ -58,11 +67,12 @@ class Traffic:
         try:
             while True:
                 await asyncio.sleep(dice.expovariate(task.pace))
-                if len(self._under_way) < _MOST_AT_ONCE:
+                way, peer = dice.choice(task.ways), dice.choice([*task.peers])
+                if len(self._under_way) < _MOST_AT_ONCE and self._leads_to(way, peer):
                     message_id = f"{task.name}.{task.life}.{next(self._numbers)}"
                     length = int(_LONGEST ** dice.random())
                     haste = dice.uniform(0, _HASTE_S) if dice.random() < _CANCELLED else None
-                    sending = self._send(dice.choice(task.ways), dice.choice([*task.peers]), message_id, length, haste)
+                    sending = self._send(way, peer, message_id, length, haste)
                     each = asyncio.create_task(sending)
                     self._under_way.add(each)
                     each.add_done_callback(self._under_way.discard)
@@ -70,21 +80,31 @@ class Traffic:
             if self._under_way:
                 await asyncio.wait(self._under_way)
 
+    def _leads_to(self, way: str, peer: str) -> bool:
+        if way == "mail":
+            return peer != POST and self._agent.member.mail is not None
+        return way != "topic" or peer not in MORTAL
+
     async def _send(self, way: str, peer: str, message_id: str, length: int, haste: float | None) -> None:
         """haste: seconds after which the call is cancelled."""
-        tell(SENDING, way, message_id, peer)
+        peers = self._agent.task.peers
+        copies = {f"{message_id}>{name}": name for name in peers} if way == "group" else {message_id: peer}
+        for copy, recipient in copies.items():
+            tell(SENDING, way, copy, recipient)
         message = {"way": way, "id": message_id, "text": padding(message_id, length)}
         call = asyncio.ensure_future(self._ways[way](peer, message))
         await asyncio.wait([call], timeout=haste)
         call.cancel()
         await asyncio.wait([call])
         if call.cancelled():
-            tell(await self._after_cancelling(way, message_id), way, message_id)
+            told = await self._after_cancelling(way, message_id)
         elif error := call.exception():
             tell(WRONG, way, message_id, f"unexpected {error!r}")
-            tell(UNSURE, way, message_id)
+            told = UNSURE
         else:
-            tell(call.result(), way, message_id)
+            told = call.result()
+        for copy in copies:
+            tell(told, way, copy)
 
     async def _after_cancelling(self, way: str, message_id: str) -> str:
         """The offline queue can tell whether a message is in; the other paths cannot."""
@@ -154,6 +174,34 @@ class Traffic:
             tell(WRONG, "http", message["id"], f"answered with {answer.status}")
             return UNSURE
         return self._answered("http", message, answer.json())
+
+    async def _call(self, name: str, peer: str, message: dict[str, Any]) -> str:
+        target = f"{self._agent.id_of(peer)}:{name}"
+        response = await self._agent.calls.call_agent(target, "tools/call", {"name": TALK, "arguments": message})
+        if "error" in response:
+            return UNSURE if response["error"]["data"]["may_have_run"] else REFUSED
+        return self._answered(message["way"], message, response["result"]["id"])
+
+    async def _group(self, _: str, message: dict[str, Any]) -> str:
+        try:
+            await self._agent.member.team.send(message)
+        except GroupError:
+            return REFUSED
+        return ACCEPTED
+
+    async def _topic(self, peer: str, message: dict[str, Any]) -> str:
+        confirmed = await self._agent.member.topics.publish(f"{TALK}/{peer}", message, qos=1)
+        return ACCEPTED if confirmed else UNSURE
+
+    async def _mail(self, peer: str, message: dict[str, Any]) -> str:
+        assert self._agent.member.mail is not None
+        try:
+            await self._agent.member.mail.send(self._agent.id_of(peer), TALK, message)
+        except MailboxError:
+            return REFUSED
+        except (NodeError, asyncio.TimeoutError):
+            return UNSURE
+        return ACCEPTED
 
     def _answered(self, way: str, message: dict[str, Any], answer: Any) -> str:
         if answer != message["id"]:
