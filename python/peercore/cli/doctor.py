@@ -10,6 +10,7 @@ import json
 import os
 import pkgutil
 import platform
+import re
 import sys
 from collections.abc import Iterable
 from importlib.metadata import PackageNotFoundError
@@ -29,6 +30,13 @@ from peercore.cli.queue_view import console as stdout_console
 from peercore.overlay import catalog
 
 _OPTIONAL = ("starlette", "fastapi", "uvicorn", "typer", "rich")
+_DENIALS = {
+    "^link to ": "there is no link to ",
+    "^links between nodes$": "links between nodes do not work",
+    "^native paths$": "some native paths are not active",
+    "^stack found$": "no stack found",
+    " (fit|import|load)s$": r" does not \1",
+}
 _SUGGESTION = (
     "v1.2's PeerService.send_message and broadcast_message fail before they send; unless you have mended them, add "
     'peer_messaging: run --module all --module peer_messaging, or install("all", "peer_messaging")'
@@ -88,7 +96,7 @@ def show(report: dict[str, Any], console: Console | None = None) -> None:
     console.print(_table("overlay", _overlay_rows(report["overlay"])))
     for address, links in report["links"].items():
         console.print(_table(f"links of {address}", _link_rows(links)))
-    rows = [(check["name"], f"{'ok' if check['ok'] else 'FAILED'}: {check['detail']}") for check in report["checks"]]
+    rows = [(_finding(check), f"{'ok' if check['ok'] else 'FAILED'}: {check['detail']}") for check in report["checks"]]
     rows += [("warning", text) for text in report["warnings"]]
     rows += [("suggestion", text) for text in report["suggestions"]]
     console.print(_table("checks", rows))
@@ -110,13 +118,22 @@ def services_folder(path: Path | None) -> str | None:
 
 
 def _verdict(path: Path | None, checks: list[dict[str, Any]], warnings: list[str]) -> str:
-    if failed := [check["name"] for check in checks if not check["ok"]]:
-        return f"FAILED: {', '.join(failed)}.".replace("stack found", "no stack found")
+    if failed := [_finding(check) for check in checks if not check["ok"]]:
+        return f"FAILED: {'; '.join(failed)}."
     if path is None:
         return "peercore works here. No stack was checked; name its folder to check one."
     if unchecked := sum(usage.NOT_READ in text or text.startswith(usage.CANNOT_TELL) for text in warnings):
-        return f"what could be checked fits; {unchecked} of the warnings name what could not."
+        verb = "names" if unchecked == 1 else "name"
+        return f"what could be checked fits; {unchecked} of the warnings {verb} what could not."
     return "the stack fits" + ("; read the warnings before you switch." if warnings else ".")
+
+
+def _finding(check: dict[str, Any]) -> str:
+    """Return the name of a check, which says what should be so, or its negation if the check has failed."""
+    name: str = check["name"]
+    if check["ok"]:
+        return name
+    return next(re.sub(claim, denial, name) for claim, denial in _DENIALS.items() if re.search(claim, name))
 
 
 def _holds_services(folder: str) -> bool:
@@ -165,6 +182,8 @@ def _fits(path: Path | None, folder: str | None) -> tuple[list[dict[str, Any]], 
     checks = []
     for name, fit in found.items():
         detail = f"uses: {fit.places}, all there" if fit.places else "not used"
+        if fit.doubtful or fit.nowhere:
+            detail = f"uses: {fit.places}, all there but what the warnings name"
         if fit.private:
             detail += f"; private attributes: {', '.join(fit.private)}"
         if fit.places and (catalog.GRAFTS[name].host if name in catalog.GRAFTS else name) not in own:
@@ -216,14 +235,15 @@ def _visits(nodes: Iterable[str], key_file: Path | None) -> tuple[list[dict[str,
     """Return a check for each node, and the links of those that were reached."""
     checks, links = [], {}
     for address in nodes:
+        shown = re.sub(r"(?s)://.*@", "://", address)  # a broker's password; `base.url` needs the native core
         try:
             from peercore.cli.link_check import visit  # needs the native core
 
             identity = peercore.Identity.load(key_file) if key_file else peercore.Identity.create()
-            detail, links[address] = visit(address, identity)
-            checks.append(_check(f"link to {address}", True, detail))
+            detail, links[shown] = visit(address, identity)
+            checks.append(_check(f"link to {shown}", True, detail))
         except Exception as error:
-            checks.append(_check(f"link to {address}", False, str(error) or type(error).__name__))
+            checks.append(_check(f"link to {shown}", False, str(error) or type(error).__name__))
     return checks, links
 
 

@@ -32,7 +32,7 @@ class Use(NamedTuple):
     """A name that a file takes out of a service, or a private attribute that it touches.
 
     file: relative to the folder that was read. guarded: the code expects that it may be missing. service: whose object
-    has the attribute; "" if that is not known.
+    has the attribute; "" if that is not known. owner: the service's class or function that gave the object.
     """
 
     name: str
@@ -40,6 +40,7 @@ class Use(NamedTuple):
     line: int
     guarded: bool = False
     service: str = ""
+    owner: str = ""
 
     def __str__(self) -> str:
         return f"{self.name} ({self.file}:{self.line})"
@@ -54,9 +55,10 @@ class _Imported:
 
 @dataclass(frozen=True)
 class _Object:
-    """A class or function, or what calling it gives. service: that it is from; "" for a class of the stack's own."""
+    """A class or function, or what calling it gives. service: that it is from; "" for any other class."""
 
     service: str
+    name: str = ""
 
 
 def importing_functions(tree: ast.Module) -> dict[str, Function]:
@@ -403,14 +405,17 @@ class SourceReader(ast.NodeVisitor):
             if service or owner.name == PACKAGE or not is_private(name):
                 return self._import(f"{owner.name}.{name}")
         if is_private(name) and owner != _Object(""):
-            self.private.append(Use(name, self._file, line, guarded, getattr(owner, "service", "")))
+            origin = (owner.service, owner.name) if isinstance(owner, _Object) else ("", "")
+            self.private.append(Use(name, self._file, line, guarded, *origin))
         return None
 
     def _use(self, service: str, name: str, line: int, guarded: bool = False) -> _Object:
         uses = self.uses.setdefault(service, [])
         if name != "*":
             uses.append(Use(name, self._file, line, guarded))
-        return _Object(service)
+        elif service in SERVICES:
+            self.unknown.append(line)
+        return _Object(service, name.rpartition(".")[2])
 
 
 def is_private(name: str) -> bool:

@@ -1,7 +1,7 @@
 """What a stack uses of the services that are replaced, and whether the native ones have it.
 
-Read from its sources: nothing of the stack is imported. Star imports are not followed, and a private attribute is seen
-only in a file that imports the service.
+Read from its sources: nothing of the stack is imported. Star imports are reported and not followed. A private
+attribute is seen only in a file that imports the service.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import ast
 import dis
 import importlib
 import os
+import re
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
@@ -29,15 +30,18 @@ _NOT_ITS_OWN = frozenset({"__pycache__", "node_modules", "site-packages", "build
 
 
 class Fit(NamedTuple):
-    """places: in the stack's sources that name something of the service. private: attributes of its objects that they
-    touch and that the native ones have. missing: what the native module does not have, of the things that are named
-    and, where v1.2's own file says what is private to its classes, of those attributes. doubtful: missing attributes
-    of objects that may as well be of another class of the stack."""
+    """How the stack's use of one service compares with the native module."""
 
     places: int
+    """In the stack's sources that name something of the service."""
     private: list[str]
+    """Attributes that those sources touch, and that the native objects have."""
     missing: list[Use]
+    """What the native module lacks and v1.2's has; every name that it lacks, if the stack is without v1.2's."""
     doubtful: list[Use]
+    """What it lacks and v1.2's may have: above all attributes of objects whose class is not known."""
+    nowhere: list[Use]
+    """Names that v1.2's module lacks too, so that their use fails before the switch as well."""
 
 
 def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], list[str]]:
@@ -53,8 +57,7 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
     helpers = {path: importing_functions(tree) for path, tree in trees.items()}
     by_module = {path.stem: found for path, found in helpers.items() if found}
     grafted = {name for graft in NAMED_GRAFTS.values() for name in graft.names}
-    classes = [each for tree in trees.values() for each in _classes(tree) if each.name not in grafted]
-    class_names = {each.name for each in classes}
+    class_names = {each.name for tree in trees.values() for each in _classes(tree)} - grafted
     homes = {Path(file).parent for file in services.values()}
     readers = []
     different: dict[str, list[str]] = {}  # hint -> where
@@ -75,16 +78,17 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
             notes.append(f"{CANNOT_TELL} which module is imported, or what is used of it ({places})")
         for hint, line in differences(tree, reader.uses, path):
             different.setdefault(hint, []).append(f"{name}:{line}")
-    elsewhere = _private_names(classes)
-    fits = {name: _fit(name, module, replaced[name], readers, elsewhere) for name, module in SERVICES.items()}
+    fits = {name: _fit(name, module, replaced[name], readers) for name, module in SERVICES.items()}
     for name, graft in NAMED_GRAFTS.items():
         host = trees.get(Path(services.get(graft.host, "")), ast.Module([], []))
         last = {each.name: each for each in _classes(host) if each.name in graft.names}  # of two, the later one counts
-        fits[name] = _fit(name, graft.module, ast.Module([*last.values()], []), readers, elsewhere)
+        fits[name] = _fit(name, graft.module, _Original([*last.values()]) if last else None, readers)
     for name, fit in fits.items():
         if fit.doubtful:
             places = ", ".join(map(str, fit.doubtful))
-            notes.append(f"{CANNOT_TELL} whether these are attributes of {name}, which the native one lacks: {places}")
+            notes.append(f"{CANNOT_TELL} whether these belong to v1.2's {name}; the native one lacks them: {places}")
+        if fit.nowhere:
+            notes.append(f"neither the stack's own {name} nor the native one has {', '.join(map(str, fit.nowhere))}")
     return fits, notes + [f"{hint} ({', '.join(dict.fromkeys(places))})" for hint, places in different.items()]
 
 
@@ -129,10 +133,13 @@ def _parse(path: Path) -> ast.Module:
         return ast.parse(source, path.name)
 
 
-def _take(trees: dict[Path, ast.Module], file: Path) -> ast.Module:
-    """Remove a module from `trees`, or all modules of a package, and return their code."""
-    own = [path for path in trees if path == file or (file.stem == "__init__" and file.parent in path.parents)]
-    return ast.Module([statement for path in own for statement in trees.pop(path).body], [])
+def _take(trees: dict[Path, ast.Module], file: Path) -> _Original:
+    """Remove a module from `trees`, or all modules of a package, and return what they define."""
+    files = sorted(file.parent.rglob("*.py")) if file.stem == "__init__" else [file]
+    all_read = all(path in trees for path in files)
+    code = [statement for path in files if path in trees for statement in trees.pop(path).body]
+    submodules = [path.parent.name if path.stem == "__init__" else path.stem for path in files if path != file]
+    return _Original(code, submodules, all_read=all_read)
 
 
 def _is_other_module(beside: Iterable[Path], name: str) -> bool:
@@ -140,35 +147,71 @@ def _is_other_module(beside: Iterable[Path], name: str) -> bool:
     return any(name in modules_in(folder) and not is_services_folder(folder, name) for folder in map(str, beside))
 
 
-def _fit(service: str, module_name: str, own: ast.Module | None, readers: list[SourceReader], others: set[str]) -> Fit:
-    """own: v1.2's code of the service. others: private names that other classes of the stack have."""
-    own = own or ast.Module([], [])
+def _fit(service: str, module_name: str, own: _Original | None, readers: list[SourceReader]) -> Fit:
+    """own: v1.2's code of the service, if the stack has it. Only what the switch is known to break is missing."""
     those = [reader for reader in readers if service in reader.uses]
     uses = list(dict.fromkeys(use for reader in those for use in reader.uses[service]))
     private = list(dict.fromkeys(use for reader in those for use in reader.private if use.service in ("", service)))
     module = importlib.import_module(module_name)
     there = _attributes_of(module)
-    lacking = _private_names(_classes(own)) - there
-    # Code that expects a name to be missing loses nothing if v1.2 does not have it either.
-    in_v12 = {getattr(node, field, None) for node in ast.walk(own) for field in ("id", "name", "asname")}
-    missing = [use for use in uses if not has(module, use.name) and (not use.guarded or use.name in in_v12)]
-    doubtful = [use for use in private if use.name in lacking & others and not use.service]
-    missing += [use for use in private if use.name in lacking and use not in doubtful]
-    return Fit(len(uses), sorted({use.name for use in private} & there), missing, doubtful)
+    fit = Fit(len(uses), sorted({use.name for use in private} & there), [], [], [])
+    for use in (use for use in uses if not has(module, use.name)):
+        if own is not None and use.name.rpartition(".")[2] in own.names:
+            fit.missing.append(use)
+        elif not use.guarded:  # code that expects a name to be missing loses nothing if v1.2 lacks it too
+            (fit.missing if own is None else fit.nowhere if own.is_complete else fit.doubtful).append(use)
+    for use in private:
+        if own is not None and use.name not in there and use.name in own.private_names(use.owner):
+            (fit.missing if use.service else fit.doubtful).append(use)
+    return fit
+
+
+class _Original:
+    """What v1.2's code of a service defines. names: of its modules, at their top level.
+
+    is_complete: whether there can be no others. Not so if a file could not be read, or gets names as it runs.
+    """
+
+    def __init__(self, code: list[ast.stmt], submodules: Iterable[str] = (), *, all_read: bool = True) -> None:
+        module = ast.Module(code, [])
+        self._classes = _classes(module)
+        self._returns = {each.name: each.returns for each in code if isinstance(each, Function) and each.returns}
+        self.names = {*submodules, *_bound_in(module)}
+        self.names.update(name for node in ast.walk(module) if isinstance(node, ast.Global) for name in node.names)
+        self.is_complete = all_read and self.names.isdisjoint({"*", "__getattr__"})
+
+    def private_names(self, owner: str) -> set[str]:
+        """Return the private attributes of a class, or of what a function is declared to return, and of its bases.
+
+        If the class is not known, return those of all classes.
+        """
+        kinds = re.findall(r"\w+", ast.unparse(self._returns[owner])) if owner in self._returns else [owner]
+        family = [each for each in self._classes if each.name in kinds] or list(self._classes)
+        found: set[str] = set()
+        for member in family:  # which grows meanwhile
+            bases = {getattr(base, "id", getattr(base, "attr", "")) for base in member.bases}
+            family += [each for each in self._classes if each.name in bases and each not in family]
+            stored = (n for n in ast.walk(member) if isinstance(n, ast.Attribute) and type(n.ctx) is ast.Store)
+            found.update(_bound_in(member), (each.attr for each in stored if getattr(each.value, "id", "") == "self"))
+        return set(filter(is_private, found))
+
+
+def _bound_in(scope: ast.AST) -> Iterator[str]:
+    """Yield the names that a module or class binds in its own body."""
+    below = list(ast.iter_child_nodes(scope))
+    for node in below:  # which grows meanwhile
+        if isinstance(node, Function | ast.ClassDef):
+            yield node.name
+        elif isinstance(node, ast.alias):
+            yield node.asname or node.name.partition(".")[0]
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            yield node.id
+        else:
+            below += ast.iter_child_nodes(node)
 
 
 def _classes(tree: ast.Module) -> list[ast.ClassDef]:
     return [node for node in ast.walk(tree) if isinstance(node, ast.ClassDef)]
-
-
-def _private_names(classes: Iterable[ast.ClassDef]) -> set[str]:
-    """Return the private names of classes: methods, and whatever is assigned to `self`."""
-    found = set()
-    for owner in classes:
-        found |= {each.name for each in owner.body if isinstance(each, Function)}
-        stored = (each for each in ast.walk(owner) if isinstance(each, ast.Attribute) and type(each.ctx) is ast.Store)
-        found |= {each.attr for each in stored if getattr(each.value, "id", "") == "self"}
-    return set(filter(is_private, found))
 
 
 @cache

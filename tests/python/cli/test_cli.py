@@ -127,7 +127,7 @@ def test_doctor_prints_names_of_files_as_text(capsys, stack):
     printed = capsys.readouterr().out
     assert "\x1b" not in printed
     assert r"a\nVerdict: fine\x1b]0;\udc80[bold].py was not looked at" in printed
-    assert printed.splitlines()[-1] == "Verdict: what could be checked fits; 1 of the warnings name what could not."
+    assert printed.splitlines()[-1] == "Verdict: what could be checked fits; 1 of the warnings names what could not."
 
 
 def test_doctor_leaves_a_lone_bare_module_out(capsys, tmp_path):

@@ -13,6 +13,15 @@ from peercore.cli import doctor, usage
 from peercore.overlay import catalog
 
 BASELINE = Path(__file__).parents[3] / "benchmarks/baseline"
+EXTENSION = """
+Gone = Sliding = sliding = a = Nothing = None
+class Extended:
+    def __init__(self):
+        self._kept = 1
+class RateLimitConfig(Extended): ...
+def get_endpoint_rate_limiter() -> "Extended | None": ...
+def get_rate_limiter() -> TokenBucketRateLimiter: ...
+"""
 
 
 @pytest.fixture
@@ -28,9 +37,9 @@ def fits(stack: Path) -> dict[str, usage.Fit]:
 
 
 def extend_limiter(stack: Path) -> None:
-    """Give v1.2's rate limiter a class and a private attribute that the native one lacks."""
+    """Give v1.2's rate limiter names and a private attribute that the native one lacks."""
     own = stack / "services/rate_limiter.py"
-    own.write_text(own.read_text() + "\n\nclass Extended:\n    def __init__(self):\n        self._kept = 1\n")
+    own.write_text(own.read_text() + EXTENSION)
 
 
 def test_a_stack_that_fits(stack: Path) -> None:
@@ -86,9 +95,12 @@ def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
         ("from services.rate_limiter import RateLimitConfig, Sliding\n", "Sliding (more.py:1)"),
         ("import rate_limiter\nrate_limiter.sliding()\n", "sliding (more.py:2)"),
         ("import services.rate_limiter as r\n\nr.a.b\n", "a (more.py:3)"),
-        ("from services import rate_limiter\ndef f(x):\n    return x._kept\n", "_kept (more.py:3)"),
         (
-            "from rate_limiter import TokenBucketRateLimiter as T\nclass Mine(T):\n  def f(self): return self._kept\n",
+            "from services import rate_limiter\nx = rate_limiter.get_endpoint_rate_limiter()\nx._kept\n",
+            "_kept (more.py:3)",
+        ),
+        (
+            "from rate_limiter import RateLimitConfig as T\nclass Mine(T):\n  def f(self): return self._kept\n",
             "_kept (more.py:3)",
         ),
     ],
@@ -101,6 +113,30 @@ def test_what_is_missing_is_named_with_its_place(stack: Path, text: str, missing
     report = doctor.examine(stack)
     assert not report["ok"]
     assert [check["detail"] for check in report["checks"] if not check["ok"]] == [f"the native module has no {missing}"]
+    assert report["verdict"] == "FAILED: rate_limiter does not fit."
+
+
+def test_a_name_that_the_stacks_own_module_lacks_too_is_a_warning(stack: Path) -> None:
+    (stack / "services/chunked_transfer.py").write_text("class ChunkManager:\n  def f(self):\n    ChunkStore = 1\n")
+    (stack / "more.py").write_text("from services.chunked_transfer import ChunkManager, ChunkStore\n")
+    report = doctor.examine(stack)
+    assert report["verdict"] == "the stack fits; read the warnings before you switch."
+    assert (
+        "neither the stack's own chunked_transfer nor the native one has ChunkStore (more.py:1)" in report["warnings"]
+    )
+    (stack / "services/chunked_transfer.py").write_text("from elsewhere import *\n")
+    assert doctor.examine(stack)["verdict"] == "what could be checked fits; 1 of the warnings names what could not."
+    (stack / "services/chunked_transfer.py").unlink()
+    assert doctor.examine(stack)["verdict"] == "FAILED: chunked_transfer does not fit."
+
+
+def test_a_failed_check_is_shown_as_what_is_so(stack: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    extend_limiter(stack)
+    (stack / "more.py").write_text("from rate_limiter import Gone\n")
+    doctor.show(doctor.examine(stack, ["tcp://127.0.0.1:1"]))
+    shown = capsys.readouterr().out
+    assert "rate_limiter fits" not in shown
+    assert shown.endswith("Verdict: FAILED: there is no link to tcp://127.0.0.1:1; rate_limiter does not fit.\n")
 
 
 LOADER = """import importlib
@@ -136,6 +172,7 @@ def module_of(name, package="services"):
     ],
 )
 def test_dynamic_imports_are_followed(stack: Path, text: str) -> None:
+    extend_limiter(stack)
     (stack / "loader.py").write_text(LOADER)
     (stack / "more.py").write_text(text)
     found, warnings = usage.examine(stack, catalog.modules_in(str(stack / "services")))
@@ -154,6 +191,8 @@ def test_dynamic_imports_are_followed(stack: Path, text: str) -> None:
         ("import rate_limiter; getattr(rate_limiter, input())", "cannot tell which module"),
         ("import runpy; runpy.run_path('services/registry.py')", "imports v1.2's service by a name"),
         ("import rate_limiter\nclass A:\n def _kept(self): ...\ndef f(x): x._kept", "cannot tell whether"),
+        ("import rate_limiter, asyncio\nasyncio.Lock()._kept", "cannot tell whether"),
+        ("from rate_limiter import *", "cannot tell which module"),
     ],
 )
 def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: str, warning: str) -> None:
@@ -175,6 +214,8 @@ def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: 
         "import registry\nlambda registry: registry.anything\nwith open() as registry: registry.read()",
         "import registry\nregistry = registry.get_registry()\nregistry.list_all()",
         "import rate_limiter, registry\nregistry.get_registry()._kept",
+        "import rate_limiter\nrate_limiter.get_rate_limiter()._kept = 2",
+        "import rate_limiter\nclass A(rate_limiter.TokenBucketRateLimiter):\n def f(self): self._kept = 2",
         "try:\n from rate_limiter import NeverThere\nexcept ImportError:\n NeverThere = None",
         "import rate_limiter\ngetattr(rate_limiter, 'NeverThere', None)",
         "import importlib\nimportlib.import_module(f'plugins.{input()}').anything",
@@ -198,6 +239,7 @@ def test_a_guarded_import_of_what_only_v1_2_has_is_missing(stack: Path) -> None:
 
 
 def test_sources_are_read_as_python_reads_them_or_named(stack: Path) -> None:
+    extend_limiter(stack)
     text = "from rate_limiter import Gone  # é\r\npattern = '\\d'\r\n"
     (stack / "bom.py").write_bytes(text.encode("utf-8-sig"))
     (stack / "declared.py").write_bytes(f"# coding: cp1252\n{text}".encode("cp1252"))
@@ -213,12 +255,14 @@ def test_sources_are_read_as_python_reads_them_or_named(stack: Path) -> None:
 
 
 def test_relative_imports_count_inside_the_package_only(stack: Path) -> None:
+    extend_limiter(stack)
     for folder in (stack / "services", stack):
         (folder / "near.py").write_text("from .rate_limiter import Nothing\nfrom . import rate_limiter\n")
     assert [use.file for use in fits(stack)["rate_limiter"].missing] == ["services/near.py"]
 
 
 def test_a_path_with_a_step_back_names_the_same_stack(stack: Path) -> None:
+    extend_limiter(stack)
     (stack / "services/near.py").write_text("from .rate_limiter import Nothing\n")
     for path in (stack, stack / "services/.."):
         assert [check["name"] for check in doctor.examine(path)["checks"] if not check["ok"]] == ["rate_limiter fits"]
