@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import importlib
+from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Optional
+from typing import Annotated, Any, Optional
 
 import typer
 
@@ -53,6 +54,13 @@ def root(
         require_command(context)
 
 
+def _node_addresses(given: Any) -> Any:
+    if given:
+        with suppress(ImportError):  # of the native core or an extra, which the report names
+            importlib.import_module("peercore.cli.node").ADDRESSES(given)
+    return given
+
+
 @app.command(epilog=_DOCTOR_EPILOG)
 def doctor(
     path: Annotated[
@@ -66,7 +74,12 @@ def doctor(
     ] = None,
     nodes: Annotated[
         Optional[list[str]],  # noqa: UP045
-        typer.Option("--node", help="Address of a node to link to; may be given several times.", show_default=False),
+        typer.Option(
+            "--node",
+            help="Address of a node to link to; may be given several times.",
+            show_default=False,
+            callback=_node_addresses,
+        ),
     ] = None,
     identity: Annotated[
         Optional[Path],  # noqa: UP045

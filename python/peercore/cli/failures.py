@@ -13,15 +13,15 @@ import typer
 from peercore.base.logs import printable
 from peercore.cli import PROGRAM
 
-_FAILED, _INTERRUPTED = 1, 130
+_FAILED, _MISSING_PACKAGE, _INTERRUPTED = 1, 2, 130
 
 
 @contextmanager
 def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
-    """Turn what can go wrong in a command into one line on stderr and exit code 1; 130 when it is interrupted.
+    """Turn what can go wrong in a command into one line on stderr and an exit code.
 
-    expected: errors whose text is meant for the user; OSError is always one. A reader that left, as behind ``| head``,
-    is no failure.
+    That is 1, or 2 for a missing package, or 130 when it is interrupted. expected: errors whose text is meant for the
+    user; OSError is always one. A reader that left, as behind ``| head``, is no failure.
     """
     caught: tuple[type[Exception], ...] = (OSError, *expected)
     try:
@@ -37,7 +37,7 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
         if left:
             raise typer.Exit(0) from None
         complain(command, _reason(error))
-        raise typer.Exit(_FAILED) from None
+        raise typer.Exit(_MISSING_PACKAGE if isinstance(error, ModuleNotFoundError) else _FAILED) from None
 
 
 def complain(command: str, what: str) -> None:

@@ -11,21 +11,26 @@ import signal
 import statistics
 import sys
 import time
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore import Identity, Node, Relay
+from peercore import Identity, Node, Relay, _core
+from peercore.base.logs import printable
+from peercore.base.url import without_credentials
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.failures import discard_output, reader_watch, reported
+from peercore.identity import check_peer_id
 from peercore.metrics import Monitor
 from peercore.node.errors import NodeError, RequestFailed
 from peercore.node.nat import check as nat
 from peercore.node.nat.relay_client import Observation, check_address
+from peercore.transports.host import Host
+from peercore.transports.schemes import Transports
 
 _EPILOG = f"""\b
 Addresses are tcp://host:port (port 0: any that is free), tls://, ws://, wss://, unix:///path, pipe://NAMESPACE/NAME,
@@ -47,26 +52,66 @@ app = new_app(
     "Run a node that shows what it is sent, ping or send to another, be a relay, or check for a NAT.", _EPILOG
 )
 
+
+def checked_by(check: Callable[[str], object]) -> Callable[[Any], Any]:
+    """Return a callback that makes a ValueError for a parameter's word wrong usage, before anything is done."""
+
+    def callback(given: Any) -> Any:
+        try:
+            for word in [given] if isinstance(given, str) else given or ():
+                check(word)
+        except ValueError as error:
+            raise typer.BadParameter(printable(str(error))) from None
+        return given
+
+    return callback
+
+
+def check_node_address(address: str) -> None:
+    """Raise ValueError unless a node can listen on the address or dial it, and ImportError for a missing extra."""
+    Transports(Host("", 0, "")).check(address.strip())
+
+
+def _check_known_peer(word: str) -> None:
+    peer_id, is_there, address = word.partition("=")
+    if not is_there:
+        raise ValueError(f"{without_credentials(word)!r} is not PEER_ID=ADDRESS")
+    check_peer_id(peer_id)
+    _core.Node.check_address(address)
+
+
+ADDRESSES, PEER_IDS = checked_by(check_node_address), checked_by(check_peer_id)
+
 # Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
 KeyFile = Annotated[
     Optional[Path],  # noqa: UP045
     typer.Option(help="File of the node's key, made if there is none. Default: a new key.", show_default=False),
 ]
-Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False)]
-PeerId = Annotated[Optional[str], typer.Option(help="Expected peer id.", show_default=False)]  # noqa: UP045
+Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False, callback=ADDRESSES)]
+PeerId = Annotated[
+    Optional[str],  # noqa: UP045
+    typer.Option(help="Expected peer id.", show_default=False, callback=PEER_IDS),
+]
+Listen = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option(
+        help="Where to listen; may be given several times. Default: any port of this machine.", callback=ADDRESSES
+    ),
+]
 
 
 @app.callback(invoke_without_command=True)
 def node(
     context: typer.Context,
-    listen: Annotated[
-        Optional[list[str]],  # noqa: UP045
-        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
-    ] = None,
+    listen: Listen = None,
     identity: KeyFile = None,
     status_for: Annotated[
         Optional[list[str]],  # noqa: UP045
-        typer.Option(help="Peer id that may ask with `status`; may be given several times.", show_default=False),
+        typer.Option(
+            help="Peer id that may ask with `status`; may be given several times.",
+            show_default=False,
+            callback=PEER_IDS,
+        ),
     ] = None,
 ) -> None:
     """Run a node that prints every message as a line of JSON and echoes the payload of requests.
@@ -106,15 +151,21 @@ def send(
 def relay(
     peers: Annotated[
         Optional[list[str]],  # noqa: UP045
-        typer.Argument(metavar="[PEER_ID=ADDRESS]...", help="Peers that the relay dials.", show_default=False),
+        typer.Argument(
+            metavar="[PEER_ID=ADDRESS]...",
+            help="Peers that the relay dials.",
+            show_default=False,
+            callback=checked_by(_check_known_peer),
+        ),
     ] = None,
-    listen: Annotated[
-        Optional[list[str]],  # noqa: UP045
-        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
-    ] = None,
+    listen: Listen = None,
     allow: Annotated[
         Optional[list[str]],  # noqa: UP045
-        typer.Option(help="Peer id that may hold a reservation; may be given several times.", show_default=False),
+        typer.Option(
+            help="Peer id that may hold a reservation; may be given several times.",
+            show_default=False,
+            callback=PEER_IDS,
+        ),
     ] = None,
 ) -> None:
     """Carry links to nodes that others cannot reach.
@@ -123,12 +174,10 @@ def relay(
     """
     if not peers and not allow:
         raise typer.BadParameter("name a peer, as PEER_ID=ADDRESS or with --allow PEER_ID")
-    known = {}
-    for each in peers or []:
-        peer_id, is_there, address = each.partition("=")
-        if not is_there:
-            raise typer.BadParameter(f"{each!r} is not PEER_ID=ADDRESS", param_hint="PEERS")
-        known[peer_id] = address
+    known: dict[str, str] = {}
+    for peer_id, _, address in (each.partition("=") for each in peers or []):
+        if known.setdefault(peer_id, address) != address:
+            raise typer.BadParameter(f"{peer_id} is given two addresses; keep one", param_hint="PEERS")
     run_async(_relay(listen or ["tcp://127.0.0.1:0"], known, allow or []))
 
 
@@ -137,7 +186,10 @@ def check(
     relays: Annotated[
         list[str],
         typer.Argument(
-            metavar="RELAY...", help="relay://host:port. A second makes the result surer.", show_default=False
+            metavar="RELAY...",
+            help="relay://host:port. A second makes the result surer.",
+            show_default=False,
+            callback=checked_by(check_address),
         ),
     ],
     identity: KeyFile = None,

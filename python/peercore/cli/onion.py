@@ -13,7 +13,18 @@ import typer
 from peercore import Identity, Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
-from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, runs_alone, termination
+from peercore.cli.node import (
+    ADDRESSES,
+    PEER_IDS,
+    KeyFile,
+    Listen,
+    identity_in,
+    payload_in,
+    print_json,
+    run_async,
+    runs_alone,
+    termination,
+)
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
 
@@ -38,13 +49,10 @@ app = new_app("Be an onion relay, or send a message over relays, none of which k
 @app.callback(invoke_without_command=True)
 def onion(
     context: typer.Context,
-    listen: Annotated[
-        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
-    ] = None,
+    listen: Listen = None,
     join: Annotated[
-        Optional[list[str]],  # noqa: UP045
-        typer.Option(help="Address of another relay; may be given several times."),
+        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
+        typer.Option(help="Address of another relay; may be given several times.", callback=ADDRESSES),
     ] = None,
     identity: KeyFile = None,
 ) -> None:
@@ -59,10 +67,11 @@ def onion(
 
 @app.command()
 def send(
-    peer_id: Annotated[str, typer.Argument(help="Who gets the message.", show_default=False)],
+    peer_id: Annotated[str, typer.Argument(help="Who gets the message.", show_default=False, callback=PEER_IDS)],
     message_type: Annotated[str, typer.Argument(metavar="TYPE", help="Type of the message.", show_default=False)],
     join: Annotated[
-        list[str], typer.Option(help="Address of a relay; may be given several times.", show_default=False)
+        list[str],
+        typer.Option(help="Address of a relay; may be given several times.", show_default=False, callback=ADDRESSES),
     ],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON.")] = "null",
     hops: Annotated[int, typer.Option(min=1, max=5, help="Relays on the way.")] = 3,

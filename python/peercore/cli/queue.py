@@ -207,27 +207,40 @@ def replay(
     """Make failed messages pending again.
 
     They are due at once, with all their attempts before them and time to live.
+    Exit code 1 if there is no message for an --id; the others are replayed all the same.
     """
     _need_choice(everything, bool(ids) or recipient is not None, "--id, --recipient")
     file = located(where)
     with reported("queue replay", *_EXPECTED):
-        count = asyncio.run(_replay(file, ids or None, recipient, dry_run))
+        count, unknown = asyncio.run(_replay(file, ids or None, recipient, dry_run))
         if as_json:
             sys.stdout.write(view.json_text({"file": str(file), "replayed": count, "dry_run": dry_run}) + "\n")
         else:
             verb = "would be" if dry_run else "is" if count == 1 else "are"
             typer.echo(f"{_messages(count)} {verb} pending again.")
+    if unknown:
+        raise typer.Exit(1)
 
 
-async def _replay(file: Location, ids: list[str] | None, recipient: str | None, dry_run: bool) -> int:
+async def _replay(file: Location, ids: list[str] | None, recipient: str | None, dry_run: bool) -> tuple[int, bool]:
+    """Return how many are pending again, and whether one of `ids` is of no message."""
+    unknown = False
     async with opened(file, read_only=dry_run) as target:
         for message_id in ids or ():
             records = await target.records(message_ids=[message_id])
-            if not records or records[0]["status"] != "failed":
-                why = f"it is {records[0]['status']}, not failed" if records else "there is no such message"
+            if why := _why_not_replayed(records, recipient):
                 complain("queue replay", f"skipped {message_id!r}: {why}")
+            unknown |= not records
         count: int = await target.replay(message_ids=ids, recipient_id=recipient, dry_run=dry_run)
-    return count
+    return count, unknown
+
+
+def _why_not_replayed(records: list[dict[str, Any]], recipient: str | None) -> str | None:
+    if not records:
+        return "there is no such message"
+    if records[0]["status"] != "failed":
+        return f"it is {records[0]['status']}, not failed"
+    return None if recipient in (None, records[0]["recipient_id"]) else f"it is not for {recipient!r}"
 
 
 @app.command()

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import typer
 
+from peercore.cli.commands import path_in
 from peercore.queue.errors import NoQueue
 from peercore.queue.location import DEFAULT_PATH, ServerUrl, server_url
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -57,7 +58,7 @@ def located(word: str | None) -> Location:
         return Path(word)
     word = DEFAULT_PATH if word is None else word
     try:
-        return server_url(word) or Path(word)
+        return server_url(word) or path_in(word)
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
 

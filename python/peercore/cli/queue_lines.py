@@ -8,11 +8,11 @@ import reprlib
 import sys
 import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import IO, Any
 
 from peercore import _core
 from peercore.base.json_stream import JsonStream
+from peercore.cli.commands import path_in
 from peercore.cli.failures import complain
 from peercore.cli.queue_file import Location, QueueFileError, exists, queue_at
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -41,7 +41,7 @@ def import_lines(file: Location, lines: str, dry_run: bool) -> tuple[int, int]:
 
     Every record is checked before the first is stored. Raises QueueFileError that names the line of a wrong one.
     """
-    with contextlib.nullcontext(sys.stdin.buffer) if lines == "-" else Path(lines).open("rb") as source:
+    with contextlib.nullcontext(sys.stdin.buffer) if lines == "-" else path_in(lines).open("rb") as source:
         return asyncio.run(_import(file, source, "standard input" if lines == "-" else lines, dry_run))
 
 

@@ -20,6 +20,7 @@ from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
 import peercore
+from peercore.base.paths import user_path
 from peercore.overlay import children
 
 HELP = """\
@@ -120,7 +121,7 @@ def main(args: Sequence[str]) -> int:
 
 
 def parse(args: Sequence[str]) -> Command:
-    """Split `args` into our options, the program and its arguments. Raises UsageError."""
+    """Split `args` into our options, the program and its arguments. Raises UsageError and ValueError."""
     modules: list[str] = []
     bare: bool | None = None
     compat: str | None = None
@@ -143,12 +144,13 @@ def parse(args: Sequence[str]) -> Command:
             kind = "module" if word[1] == "m" else "code"
             return Command(kind, _value(word, word[:2], rest), rest, tuple(modules), bare, compat, variables, metrics)
         elif word == "--" and rest:
-            return Command("script", rest[0], rest[1:], tuple(modules), bare, compat, variables, metrics)
+            script = user_path("SCRIPT", rest[0])
+            return Command("script", script, rest[1:], tuple(modules), bare, compat, variables, metrics)
         elif word.startswith("-"):
             hint = "" if word.startswith("--") else ": options of python itself stand before -m peercore"
             raise UsageError(f"unknown option {option}{hint}")
         else:
-            return Command("script", word, rest, tuple(modules), bare, compat, variables, metrics)
+            return Command("script", user_path("SCRIPT", word), rest, tuple(modules), bare, compat, variables, metrics)
     raise UsageError("no program given: -m MODULE, -c CODE or SCRIPT")
 
 

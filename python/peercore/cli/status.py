@@ -10,10 +10,10 @@ from typing import Annotated, Any
 import typer
 from rich.table import Table
 
-from peercore import Node, _core
+from peercore import Node
 from peercore.base.logs import printable
-from peercore.base.url import HTTP_SCHEMES, parse_url
-from peercore.cli.node import KeyFile, PeerId, identity_in, run_async
+from peercore.base.url import HTTP_SCHEMES, parse_url, without_credentials
+from peercore.cli.node import KeyFile, PeerId, check_node_address, identity_in, run_async
 from peercore.cli.queue_view import console, json_text
 from peercore.metrics.asgi import HEALTH
 from peercore.metrics.health import DEGRADED, HEALTHY, state_named
@@ -64,14 +64,17 @@ def status(
 
 def _is_url(target: str) -> bool:
     """Return True for an HTTP URL, False for the address of a node. Raises typer.BadParameter for anything else."""
-    if _core.Node.is_address(target):
+    with suppress(ValueError):
+        check_node_address(target)
         return False
     with suppress(ValueError):
         url = parse_url(target)
         if url.scheme in HTTP_SCHEMES and (url.port or url.unix_path):
             return True
     expected = "write tcp://HOST:PORT or http://HOST:PORT"
-    raise typer.BadParameter(f"{target!r} is no address of a node and no URL: {expected}", param_hint="ADDRESS")
+    raise typer.BadParameter(
+        f"{without_credentials(target)!r} is no address of a node and no URL: {expected}", param_hint="ADDRESS"
+    )
 
 
 async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:

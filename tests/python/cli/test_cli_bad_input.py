@@ -28,6 +28,7 @@ from peercore.bench.report import Report, Row, Section
 from peercore.bench.rounds import Spread
 
 NOWHERE = "tcp://127.0.0.1:1"
+PEER = "0" * 64
 DEEP = "[" * 100_000
 NO_QUEUE = {
     "missing": "no such file",
@@ -89,25 +90,34 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "dht get": [(["key"], 2, "no seed"), (["key", "--bootstrap", NOWHERE], 2, "udp://")],
     "dht serve": [(["--listen", "nonsense"], 2, "nonsense")],
     "dht set": [(["key"], 2, "value"), (["key", "value"], 2, "no seed")],
-    "doctor": [(["missing"], 2, "does not exist"), (["file"], 2, "is a file"), (["folder", "folder"], 2, "unexpected")],
+    "doctor": [
+        (["missing"], 2, "does not exist"),
+        (["file"], 2, "is a file"),
+        (["folder", "folder"], 2, "unexpected"),
+        (["--node", "127.0.0.1"], 2, "--node"),
+    ],
     "node": [
         *each(NO_KEY, "--identity", "FILE", code=2),
         *each(NO_PLACE, "--identity", "FILE"),
-        (["--listen", "nonsense"], 1, "nonsense"),
-        (["--listen", "unix://file/below"], 1, "file/below"),
+        (["--listen", "nonsense", "--identity", "new.pem"], 2, "nonsense"),
+        (["--listen", "tpc://127.0.0.1:9"], 2, "expected the scheme"),
+        (["--listen", "unix://file/below"], 2, "file/below"),
+        (["--listen", "unix:///dev/null/below"], 1, "null/below"),
+        (["--status-for", "nobody"], 2, "not a peer id"),
         (["nonsense"], 2, "nonsense"),
     ],
     "node check": [
         *each(NO_KEY, "relay://127.0.0.1:1", "--identity", "FILE", code=2),
         ([], 2, "RELAY"),
-        ([NOWHERE], 1, "expected relay://host:port"),
+        ([NOWHERE], 2, "expected relay://host:port"),
         (["relay:///run/relay"], 1, "no outside address"),
         (["relay://127.0.0.1:1"], 1, "refused"),
     ],
     "node ping": [
         *each(NO_KEY, NOWHERE, "--identity", "FILE", code=2),
         ([], 2, "address"),
-        (["nonsense"], 1, "nonsense"),
+        (["nonsense"], 2, "nonsense"),
+        ([NOWHERE, "--peer-id", "nobody"], 2, "not a peer id"),
         ([NOWHERE], 1, "refused"),
         ([NOWHERE, "--count", "0"], 2, "--count"),
     ],
@@ -121,19 +131,23 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "node relay": [
         ([], 2, "PEER_ID"),
         (["nobody"], 2, "nobody"),
-        (["nobody=nowhere"], 1, "no"),
-        (["--allow", "nobody"], 1, "not a peer id"),
+        ([f"nobody={NOWHERE}"], 2, "not a peer id"),
+        ([f"{PEER}=nowhere"], 2, "nowhere"),
+        ([f"{PEER}={NOWHERE}", f"{PEER}={NOWHERE}0"], 2, "two addresses"),
+        (["--allow", "nobody"], 2, "not a peer id"),
     ],
     "onion": [
         *each(NO_KEY, "--identity", "FILE", code=2),
         (["--join", NOWHERE], 1, "refused"),
-        (["--listen", "nonsense"], 1, "nonsense"),
+        (["--join", "127.0.0.1"], 2, "--join"),
+        (["--listen", "nonsense"], 2, "nonsense"),
     ],
     "onion send": [
-        (["peer", "note"], 2, "--join"),
-        (["peer", "note", "{", "--join", NOWHERE], 2, "not JSON"),
-        (["peer", "note", DEEP, "--join", NOWHERE], 2, "nested too deeply"),
-        (["peer", "note", "--join", NOWHERE], 1, "refused"),
+        ([PEER, "note"], 2, "--join"),
+        (["nobody", "note", "--join", NOWHERE], 2, "not a peer id"),
+        ([PEER, "note", "{", "--join", NOWHERE], 2, "not JSON"),
+        ([PEER, "note", DEEP, "--join", NOWHERE], 2, "nested too deeply"),
+        ([PEER, "note", "--join", NOWHERE], 1, "refused"),
     ],
     "topic": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "topic pub": [

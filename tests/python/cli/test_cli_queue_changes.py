@@ -52,7 +52,7 @@ def test_replay_makes_failed_messages_pending_again(capsys, file):
         (["--recipient", "carol"], {"f2"}),
         (["--recipient", "carol", "--id", "f1"], set()),
         (["--recipient", ""], set()),
-        (["--id", "d1", "--id", "p1", "--id", "missing"], set()),
+        (["--id", "d1", "--id", "p1"], set()),
     ],
 )
 def test_replay_of_some(options, expected, capsys, file):
@@ -423,7 +423,7 @@ def test_a_status_that_does_not_exist_is_wrong_usage(capsys, file, command):
 
 
 def test_replay_names_the_ids_that_it_skips(capsys, file):
-    assert call("replay", file, "--id", "f1", "--id", "p1", "--id", "f1,f2") == 0
+    assert call("replay", file, "--id", "f1", "--id", "p1", "--id", "f1,f2") == 1
     first, second = capsys.readouterr().err.splitlines()
     assert first.endswith("skipped 'p1': it is pending, not failed")
     assert second.endswith("skipped 'f1,f2': there is no such message")
