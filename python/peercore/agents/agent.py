@@ -10,9 +10,9 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
-from peercore.agents.rpc import Interrupted, RpcError
+from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
-from peercore.agents.stream import StreamClosed
+from peercore.agents.stream import Stream, StreamClosed
 
 
 class Agent:
@@ -28,7 +28,7 @@ class Agent:
         self.on_change: Callable[[], object] = lambda: None
         self.work: set[asyncio.Task[Any]] = set()
         """Its calls."""
-        self.sessions: set[asyncio.Task[Any]] = set()
+        self.sessions: dict[asyncio.Task[Any], Stream] = {}
 
     async def run(self) -> None:
         """Hold what the agent needs, until cancelled."""
@@ -48,31 +48,35 @@ class Agent:
     async def serve(self, session: Session) -> None:
         """Respond to a session's requests, until StreamClosed. Here each one is a `call`."""
         running: dict[Any, asyncio.Task[None]] = {}
+
+        async def respond(request_id: Any, method: str, params: Any) -> None:
+            with suppress(StreamClosed):
+                try:
+                    data = self.encode(rpc.result_response(request_id, await self.call(method, params)))
+                except Exception as error:
+                    await session.send_error(request_id, self.as_rpc_error(error, method))
+                except asyncio.CancelledError:
+                    if running.get(request_id) is not asyncio.current_task():
+                        raise
+                    # Not by the client: the agent has awaited something that was cancelled.
+                    await session.send_error(request_id, Interrupted(f"the call to {self.name!r} was cancelled"))
+                else:
+                    await session.send(data, request_id)
+
         try:
             while True:
                 message, _ = await session.receive()
                 running = {request_id: task for request_id, task in running.items() if not task.done()}
                 match message:
-                    case {"method": str(method), "id": request_id}:
-                        work = self._respond(session, request_id, method, message.get("params", {}))
+                    case {"method": method, "id": request_id}:
+                        work = respond(request_id, method, message.get("params", {}))
                         running[request_id] = asyncio.create_task(work)
-                    case {"method": "notifications/cancelled", "params": {"requestId": int() | str() as request_id}}:
-                        if task := running.get(request_id):
+                    case {"method": "notifications/cancelled", "params": {"requestId": request_id}}:
+                        if rpc.is_id(request_id) and (task := running.pop(request_id, None)):
                             task.cancel()
         finally:
-            for task in running.values():
-                task.cancel()
-
-    async def _respond(self, session: Session, request_id: Any, method: str, params: Any) -> None:
-        with suppress(StreamClosed):
-            try:
-                await session.send(
-                    self.encode(rpc.result_response(request_id, await self.call(method, params))), request_id
-                )
-            except StreamClosed:
-                raise
-            except Exception as error:
-                await session.send_error(request_id, self.as_rpc_error(error, method))
+            while running:
+                running.popitem()[1].cancel()
 
     def encode(self, result: Any) -> bytes:
         """Return a result's JSON. Raises Interrupted."""
@@ -98,5 +102,8 @@ class FunctionAgent(Agent):
 
     async def call(self, method: str, params: Any) -> Any:
         """Return what the function returns."""
-        result = self._function(method, params)
-        return await result if inspect.isawaitable(result) else result
+        try:
+            result = self._function(method, params)
+            return await result if inspect.isawaitable(result) else result
+        except Refused as refusal:  # of a call that the function has made
+            raise rpc.after_running(refusal) from None

@@ -12,9 +12,10 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import proving_user
-from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.rpc import Interrupted, Refused, RpcError, Unreachable
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
-from peercore.node.errors import NodeError, RequestFailed, SendQueueFull, UnknownPeer
+from peercore.identity import check_peer_id
+from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed, SendQueueFull, UnknownPeer
 from peercore.node.message import Message
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
@@ -93,6 +94,8 @@ class Client(Protocol):
         """Link again to a node that has work of this one, and learn whether it is still the same process."""
         if not up and (callee := self._callees.get(peer_id)):
             callee.fresh_until = 0.0
+            for stream in callee.streams.values():
+                stream.pause(True)
             if callee.calls or callee.streams or callee.hello:
                 self._hello(peer_id)
             else:
@@ -104,6 +107,8 @@ class Client(Protocol):
             response = await self.node.request(node_id, message_type, payload, timeout=None)
         except SendQueueFull as error:
             raise Refused(rpc.INTERNAL_ERROR, f"the node {node_id} is busy: {error}") from None
+        except MessageTooLarge as error:
+            raise Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {error}") from None
         except RequestFailed as error:
             raise Interrupted(f"the node {node_id} has ended the call: {error}") from None
         except NodeError as error:
@@ -121,7 +126,7 @@ class Client(Protocol):
         callee, hello = self._hello(node_id)
         await asyncio.wait([hello])  # which others share, so it is not cancelled with this call
         if refusal := _stopped() if hello.cancelled() else hello.result():
-            raise Refused(refusal.code, refusal.message)
+            raise type(refusal)(refusal.code, refusal.message)
         return callee
 
     def _hello(self, node_id: str) -> tuple[_Callee, asyncio.Task[Refused | None]]:
@@ -140,14 +145,16 @@ class Client(Protocol):
                 hello = [rpc.VERSION, callee.nonce, self.delegation]
                 token = rpc.unpack(await self.node.request(node_id, rpc.HELLO, hello, timeout=None), node_id)
         except (UnknownPeer, ValueError):
-            refusal = Refused(rpc.METHOD_NOT_FOUND, f"the node {node_id!s:.100} is unknown, or has no address")
+            refusal = _unknown(node_id)
         except (NodeError, OSError) as error:
-            refusal = Refused(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {error}")
+            refusal = Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {error}")
         except RpcError as error:
             refusal = Refused(error.code, error.message)
         else:
             if token != callee.token:
                 _close_streams(callee, f"the node {node_id} was restarted or lost")
+            for stream in callee.streams.values():
+                stream.pause(False)
             callee.token, callee.fresh_until = str(token), monotonic() + _FRESH_S
             return None
         finally:
@@ -174,6 +181,14 @@ class Client(Protocol):
 def _close_streams(callee: _Callee, reason: str) -> None:
     for stream in list(callee.streams.values()):
         stream.close(reason, tell=False)
+
+
+def _unknown(node_id: str) -> Refused:
+    try:
+        check_peer_id(node_id)
+    except ValueError as error:
+        return Refused(rpc.METHOD_NOT_FOUND, f"the target's node is unknown: {error}")
+    return Unreachable(rpc.METHOD_NOT_FOUND, f"the node {node_id} is unknown, or has no address")
 
 
 def _stopped() -> Refused:

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore.agents import rpc
-from peercore.agents.access import caller, permits
+from peercore.agents.access import caller, logger, permits
 from peercore.agents.addresses import is_local, public_address, with_host
 from peercore.agents.agent import Agent, FunctionAgent
 from peercore.agents.balancer import Balancer
@@ -23,6 +23,7 @@ from peercore.agents.directory import Directory, wait_until
 from peercore.agents.records import Peer, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
+from peercore.agents.seeds import list_seeds, read_seeds
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
 from peercore.agents.stream import Stream
@@ -57,7 +58,8 @@ class P2PNode:
     address
         Where the node is reached, as `listen` of a `Node`. None: it only dials.
     bootstrap_nodes
-        Seeds: addresses of other P2PNodes, or Peers if their id is to be checked. Those that are away are tried again.
+        Seeds: addresses of other P2PNodes. The id is checked too with a Peer, ``PEER_ID=ADDRESS`` or
+        ``PEER_ID@ADDRESS``. Those that are away are logged, and tried again.
     enable_encryption
         Only True.
     allow
@@ -91,8 +93,8 @@ class P2PNode:
         self._public: str | None = None  # the given address, if the node binds elsewhere
         self.node = Node(identity, self._addresses, **options)
         self.node_id = identity.peer_id
-        seeds = [bootstrap_nodes] if isinstance(bootstrap_nodes, str) else bootstrap_nodes or ()
-        self._seeds = [seed if isinstance(seed, Peer) else Peer("", read_addresses([seed])[0]) for seed in seeds]
+        self._seeds = list_seeds(bootstrap_nodes)
+        self._joins: list[asyncio.Future[bool]] = []  # the first attempt at each seed
         self._is_guarded = allow is not None or self.node.network_key is not None
         self._ways_in = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
         self._server = Server(self.node, _read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
@@ -122,7 +124,7 @@ class P2PNode:
         Raises
         ------
         ValueError
-            Others than this host could reach the node, and nothing says who may call; or an address is bad.
+            Others than this host could reach the node, and nothing says who may call; or an address or seed is bad.
         OSError, ImportError
             As `Node.start`.
         """
@@ -137,6 +139,7 @@ class P2PNode:
                 f"other hosts could reach this node through {exposed[0]}, and a tool is code execution: "
                 "say who may call with allow= or network_key="
             )
+        seeds = read_seeds(self._seeds)
         self.node._listen, self._public = listen, None
         await self.node.start()
         try:
@@ -145,13 +148,20 @@ class P2PNode:
             self._server.is_open = True
             for agent in self._agents.values():
                 self._run(agent)
-            seeds = [seed for seed in self._seeds if seed.address not in self._advertised()]  # one list may serve all
-            if joins := [self.peer_registry.add_seed(seed.address, seed.node_id or None) for seed in seeds]:
-                for join in (await asyncio.wait(joins, timeout=_JOIN_WAIT_S))[0]:
-                    join.result()
+            await self._join([seed for seed in seeds if seed.address not in self._advertised()])  # one list for all
         except BaseException:
             await self.stop()
             raise
+
+    async def _join(self, seeds: list[Peer]) -> None:
+        self._joins = [self.peer_registry.add_seed(seed.address, seed.node_id or None) for seed in seeds]
+        if seeds:
+            await asyncio.wait(self._joins, timeout=_JOIN_WAIT_S)
+        for seed, join in zip(seeds, self._joins, strict=True):
+            if join.done():
+                join.result()
+            else:
+                logger.warning("The seed %s has not responded within %g s", public_form(seed.address), _JOIN_WAIT_S)
 
     async def stop(self) -> None:
         """Withdraw the agents, give running calls two seconds, and end all processes. Safe to call at any time."""
@@ -252,12 +262,15 @@ class P2PNode:
         async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
             if calls:
                 await asyncio.wait(calls, timeout=_DRAIN_S)
-            for tasks in (calls | agent.sessions, {run}):
+            for tasks in (calls | agent.sessions.keys(), {run}):
                 for task in tasks:
                     task.cancel()
                 if tasks:
                     await asyncio.wait(tasks, timeout=_AGENT_START_WAIT_S)
 
+        # At once, so that a client keeps its next request for the agent's successor instead of having it refused.
+        for stream in list(agent.sessions.values()):
+            stream.close(self._server.why_withdrawn(agent.name))
         task = self._server.spawn(end(self._runs.pop(agent), set(agent.work)))
         self._ending.add(task)
         task.add_done_callback(self._ending.discard)
@@ -324,7 +337,7 @@ class P2PNode:
         """
         try:
             node_id, name = self._split(target)
-            result = await self._call(node_id, name, method, _body(method, params))
+            result = await self._call(node_id, name, method, rpc.encode_params(method, params))
         except RpcError as error:
             return rpc.error_response(next(self._ids), error)
         return rpc.result_response(next(self._ids), result)
@@ -332,7 +345,7 @@ class P2PNode:
     async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
         """As `call_agent`, to the providers in turn. It tries the next one only if the call cannot have run."""
         try:
-            result = await self._call_provider(capability, method, _body(method, params))
+            result = await self._call_provider(capability, method, rpc.encode_params(method, params))
             return rpc.result_response(next(self._ids), result)
         except RpcError as error:
             return rpc.error_response(next(self._ids), error)
@@ -442,15 +455,3 @@ def _make_agent(name: str, agent: Any, node_id: str, roots: Roots) -> Agent:
 def _is_instance(value: object, module: str, class_name: str) -> bool:
     """As `isinstance`, without an import: whoever has an object of an SDK has imported it."""
     return isinstance(value, getattr(sys.modules.get(module), class_name, ()))
-
-
-def _body(method: object, params: object) -> bytes:
-    """Return the JSON of a call's params. Raises Refused."""
-    if not isinstance(method, str) or not method or not method.isprintable():
-        raise Refused(rpc.INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
-    if params is not None and not isinstance(params, (dict, list, tuple)):
-        raise Refused(rpc.INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
-    try:
-        return b"{}" if params is None else rpc.encode(params)
-    except ValueError as error:
-        raise Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {error}") from None

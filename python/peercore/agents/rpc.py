@@ -46,11 +46,25 @@ class Refused(RpcError):
         super().__init__(code, message, {"may_have_run": False})
 
 
+class Unreachable(Refused):
+    """The called node has not responded, so a later attempt may succeed."""
+
+
 class Interrupted(RpcError):
     """The call has no response, and may have run."""
 
     def __init__(self, message: str) -> None:
         super().__init__(INTERNAL_ERROR, message, {"may_have_run": True})
+
+
+def after_running(error: RpcError) -> RpcError:
+    """Return the error of an agent that has run, which therefore cannot say ``"may_have_run": false``.
+
+    The agent may be passing on the refusal of a call of its own. That says nothing about what it did before.
+    """
+    if isinstance(error.data, dict) and "may_have_run" in error.data:
+        return RpcError(error.code, error.message, error.data | {"may_have_run": True})
+    return error
 
 
 def encode(value: Any) -> bytes:
@@ -75,6 +89,51 @@ def decode(data: bytes) -> Any:
         return _core.read_json(data)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
+
+
+def encode_params(method: object, params: object) -> bytes:
+    """Return the JSON of a call's params. Raises Refused."""
+    if not isinstance(method, str) or not method or not method.isprintable():
+        raise Refused(INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
+    if params is not None and not isinstance(params, (dict, list, tuple)):
+        raise Refused(INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
+    try:
+        return b"{}" if params is None else encode(params)
+    except ValueError as error:
+        raise Refused(INVALID_PARAMS, f"the params cannot be sent: {error}") from None
+
+
+def read_message(data: bytes) -> dict[str, Any]:
+    """Return a client's request, notification or response. Raises Refused."""
+    try:
+        message = decode(data)
+    except ValueError as error:
+        if len(data) > MAX_MESSAGE_BYTES:
+            raise Refused(INVALID_REQUEST, str(error)) from None
+        raise Refused(PARSE_ERROR, f"the message is not JSON: {error}") from None
+    if not isinstance(message, dict):
+        raise Refused(INVALID_REQUEST, f"expected one JSON-RPC message, not a {type(message).__name__}")
+    if "method" in message and not (isinstance(message["method"], str) and is_id(message.get("id", 0))):
+        raise Refused(INVALID_REQUEST, 'a request has a text as "method", and a text or number as "id"')
+    if "id" in message and message.keys().isdisjoint(("method", "result", "error")):
+        raise Refused(INVALID_REQUEST, 'a message with an "id" has a "method", a "result" or an "error"')
+    return message
+
+
+def salvage(data: bytes) -> dict[str, Any]:
+    """Return what can be read of a damaged message, so that whoever waits for its id can get a response."""
+    try:
+        message = json.loads(data.decode(errors="replace"), strict=False)
+    except (ValueError, RecursionError):
+        return {}
+    return message if isinstance(message, dict) else {}
+
+
+def request_id_in(data: bytes) -> Any:
+    """Return the id under which a message is refused: None, unless it is a request whose id can be read."""
+    message = salvage(data)
+    is_request = is_id(message.get("id")) and ("method" in message or message.keys().isdisjoint(("result", "error")))
+    return message["id"] if is_request else None
 
 
 def mcp_params(params: Any) -> dict[str, Any]:
@@ -107,7 +166,9 @@ def error_response(request_id: Any, error: RpcError) -> dict[str, Any]:
 def pack_error(error: RpcError) -> list[Any]:
     """Return the response on a link for a failure."""
     try:
-        return [REFUSED if isinstance(error, Refused) else ERROR, encode(error.as_json())]
+        if isinstance(error, Refused):
+            return [REFUSED, encode(error.as_json())]
+        return [ERROR, encode(after_running(error).as_json())]
     except ValueError as problem:
         return pack_error(unsendable(problem))
 
@@ -127,4 +188,6 @@ def unpack(response: Any, node_id: str) -> Any:
     if status == RESULT:
         return value
     error = RpcError.from_json(value)
-    raise Refused(error.code, error.message) if status == REFUSED else error
+    if status == REFUSED:
+        raise Refused(error.code, error.message)
+    raise after_running(error)  # which a node of release 0.6.0 has not seen to

@@ -69,6 +69,7 @@ class Server(Protocol):
         self.agents: dict[str, Agent] = {}
         self.is_open = False
         self._allow, self._give_up_after = allow, give_up_after
+        self._handlers = node._handlers
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
         self._own = Caller(node.peer_id, Quota(1 << 30))
@@ -81,7 +82,7 @@ class Server(Protocol):
 
     async def call(self, name: str, method: str, body: bytes) -> Any:
         """Return the result of a local agent. Raises RpcError."""
-        task = asyncio.create_task(self._run_call(self._own, None, name, method, body))
+        task = asyncio.create_task(self._run_call(self._own, None, name, method, body, None))
         try:
             await asyncio.wait([task])
         finally:
@@ -177,10 +178,12 @@ class Server(Protocol):
         match message.payload:
             case [token, number, name, method, body] if (type(name), type(method), type(body)) == (str, str, bytes):
                 if caller := self._admit(message.sender, token, number):
-                    return self._run_call(caller, number, name, method, body)
+                    return self._run_call(caller, number, name, method, body, message)
         return _STALE
 
-    async def _run_call(self, caller: Caller, number: int | None, name: str, method: str, body: bytes) -> list[Any]:
+    async def _run_call(
+        self, caller: Caller, number: int | None, name: str, method: str, body: bytes, request: Message | None
+    ) -> list[Any]:
         task, quota = asyncio.current_task(), caller.quota
         assert task is not None
         key = id(task) if number is None else number
@@ -192,6 +195,8 @@ class Server(Protocol):
                 )
             await (quota.wait_for_call(len(body)) if quota.calls.locked() else quota.calls.acquire())
             try:
+                if self._handlers._late and request is not None:
+                    await self._wait_for_earlier_responses(request)
                 agent = self._find(caller, name)
                 try:
                     params = rpc.decode(body)
@@ -203,6 +208,10 @@ class Server(Protocol):
                     return [rpc.RESULT, agent.encode(await agent.call(method, params))]
                 except Exception as error:
                     return rpc.pack_error(agent.as_rpc_error(error, method))
+                except asyncio.CancelledError:
+                    if self.is_open and self.agents.get(name) is agent:
+                        raise
+                    return rpc.pack_error(Interrupted(self.why_withdrawn(name)))
                 finally:
                     agent.work.discard(task)
             finally:
@@ -211,6 +220,17 @@ class Server(Protocol):
             return rpc.pack_error(error)
         finally:
             del caller.calls[key]
+
+    async def _wait_for_earlier_responses(self, request: Message) -> None:
+        """Start no call while its caller's results wait for room on the link, or they would pile up."""
+        await asyncio.sleep(0)  # in which the latest of them takes its place in the wait queue
+        queues = self._handlers._late_queues
+        await queues.retry(self.node._running(), request.sender, lambda: True, priority=request._priority)
+
+    def why_withdrawn(self, name: str) -> str:
+        """Return what the callers of an agent are told when it goes."""
+        what = f"has withdrawn the agent {name!r}" if self.is_open else "was stopped"
+        return f"the node {self.node.peer_id} {what}"
 
     # -- sessions
 
@@ -245,14 +265,14 @@ class Server(Protocol):
             stream.on_close = lambda: None
             stream.close(f"the agent {name!r} has ended the session")
             session.end()
-            agent.sessions.discard(task)
+            del agent.sessions[task]
             caller.quota.free_sessions += 1
             del caller.streams[number]
 
         task = self.spawn(serve())
         task.add_done_callback(on_done)
         stream.on_close = partial(task.get_loop().call_later, _CLOSE_GRACE_S, task.cancel)
-        agent.sessions.add(task)
+        agent.sessions[task] = stream
         caller.quota.free_sessions -= 1
         caller.streams[number] = stream
 

@@ -51,42 +51,44 @@ class Session:
     async def receive(self) -> tuple[dict[str, Any], bytes]:
         """Return the next admitted message, parsed and as it came; refuse the others. Raises StreamClosed."""
         while True:
-            data, request_id = await self._stream.receive(), None
+            data = await self._stream.receive()
             try:
-                try:
-                    message = rpc.decode(data)
-                except ValueError as error:
-                    raise Refused(rpc.PARSE_ERROR, f"the message is not JSON: {error}") from None
+                message = rpc.read_message(data)
+                self._check()
                 match message:
-                    case {"method": str(), "id": request_id} if rpc.is_id(request_id):
-                        self._check()
+                    case {"method": _, "id": request_id}:
                         await self._admit(request_id)
                     case {"method": "notifications/cancelled", "params": {"requestId": cancelled}}:
-                        self._check()
                         self._release(cancelled)
-                    case dict() if "method" not in message or "id" not in message:
-                        self._check()
-                    case _:
-                        request_id = None
-                        raise Refused(rpc.INVALID_REQUEST, "expected one JSON-RPC message, with a text or number as id")
                 return message, data
-            except Refused as error:
-                await self.send_error(request_id, error, is_running=False)
+            except Refused as refusal:
+                refused_id = rpc.request_id_in(data)
+                # The client would take a second request's refusal for that of the first with this id.
+                error = rpc.after_running(refusal) if refused_id in self._running else refusal
+                await self.send_error(refused_id, error, is_running=False)
 
     async def send(self, data: bytes, response_to: Any = None) -> None:
-        """Send a message; in place of a response above 16 MiB, an error. Raises StreamClosed, ValueError."""
-        if len(data) > rpc.MAX_MESSAGE_BYTES and response_to is not None:
-            return await self.send_error(response_to, Interrupted(rpc.too_large(len(data))))
+        """Send the agent's message; in place of a response above 16 MiB, an error. Raises StreamClosed, ValueError."""
+        if response_to is not None:
+            if len(data) > rpc.MAX_MESSAGE_BYTES:
+                return await self.send_error(response_to, Interrupted(rpc.too_large(len(data))))
+            if b'"may_have_run"' in data:
+                match rpc.salvage(data):
+                    case {"error": {"data": {"may_have_run": _}} as error}:
+                        return await self.send_error(response_to, RpcError.from_json(error))
         await self._stream.send(data)
         self._release(response_to)
 
     async def send_error(self, request_id: Any, error: RpcError, *, is_running: bool = True) -> None:
-        """Respond with an error. Raises StreamClosed."""
+        """Respond with an error. Only a `Refused` says that the request has not run. Raises StreamClosed."""
+        error = error if isinstance(error, Refused) else rpc.after_running(error)
         try:
             data = rpc.encode(rpc.error_response(request_id, error))
         except ValueError as problem:
             data = rpc.encode(rpc.error_response(request_id, rpc.unsendable(problem)))
-        await self.send(data, request_id if is_running else None)
+        await self._stream.send(data)
+        if is_running:
+            self._release(request_id)
 
     def end(self) -> None:
         """Give back what the session's requests hold."""

@@ -63,6 +63,7 @@ class Stream:
         self._number, self._sender = number, sender
         self._post: Callable[[list[Any]], None] = sender.post if sender else lambda frame: None
         self._closed: str | None = None
+        self._is_paused = False
         self._frames_sent = self._frames_received = 0
         self._credit = _WINDOW
         self._parts: list[bytes] = []
@@ -81,19 +82,31 @@ class Stream:
         """Queue a message once there is room. Raises StreamClosed, or ValueError above 16 MiB."""
         if len(message) > MAX_MESSAGE_BYTES:
             raise ValueError(too_large(len(message)))
-        while self._closed is None:
-            if self._sender and self._sender.flushing:
-                await asyncio.wait([self._sender.flushing])
-            elif self._credit <= 0:
-                self._writable.clear()
-                await self._writable.wait()
-            else:
-                self._credit -= len(message) + _OVERHEAD
-                for start in range(0, len(message) or 1, _PART_BYTES):
-                    end = start + _PART_BYTES
-                    self._send_frame(PART if end < len(message) else LAST, message[start:end])
-                return
-        raise StreamClosed(self._closed)
+        while not self.can_send():
+            await self.wait_for_change()
+        self._credit -= len(message) + _OVERHEAD
+        for start in range(0, len(message) or 1, _PART_BYTES):
+            end = start + _PART_BYTES
+            self._send_frame(PART if end < len(message) else LAST, message[start:end])
+
+    def can_send(self) -> bool:
+        """Return whether `send` would not wait. Raises StreamClosed."""
+        if self._closed is not None:
+            raise StreamClosed(self._closed)
+        return self._credit > 0 and not self._is_paused and not (self._sender and self._sender.flushing)
+
+    async def wait_for_change(self) -> None:
+        """After `can_send` has returned False, wait until it is worth asking again."""
+        if self._sender and self._sender.flushing:
+            await asyncio.wait([self._sender.flushing])
+        else:
+            self._writable.clear()
+            await self._writable.wait()
+
+    def pause(self, is_paused: bool) -> None:
+        """Make `send` wait while the link is down: what was sent to a dead node cannot be told from what ran."""
+        self._is_paused = is_paused
+        self._writable.set()
 
     async def receive(self) -> bytes:
         """Return the next message. Raises StreamClosed after the last."""

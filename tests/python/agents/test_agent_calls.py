@@ -1,6 +1,7 @@
 """Calls to agents: responses, errors, limits, and that none runs twice."""
 
 import asyncio
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -11,8 +12,10 @@ from stream_proxy import proxy_to
 from waiting import until
 
 from peercore import Identity, Node
-from peercore.agents import P2PNode, Peer, caller, rpc
+from peercore.agents import P2PNode, Peer, RpcError, caller, rpc
 from peercore.agents.balancer import Balancer
+from peercore.agents.session import Quota, Session
+from peercore.agents.stream import Stream, StreamClosed
 
 
 @pytest.fixture
@@ -210,8 +213,96 @@ async def test_stop_lets_calls_finish_and_ends_those_that_do_not(pair, probe, mo
     call = asyncio.create_task(near.call_agent(target, "wait"))
     await until(lambda: probe.running)
     await far.stop()
-    assert (await call)["error"]["data"] == {"may_have_run": True}
+    error = (await call)["error"]
+    assert (error["data"], "was stopped" in error["message"]) == ({"may_have_run": True}, True)
     assert probe.cancelled == 1
+
+
+async def test_a_withdrawn_agents_session_ends_with_the_cause_before_its_calls_do(pair, probe):
+    near, far, target = pair
+    session, call = await near._open_session(target), asyncio.create_task(near.call_agent(target, "wait"))
+    await until(lambda: probe.running)
+    far.unregister_agent("a")
+    with pytest.raises(StreamClosed, match="has withdrawn the agent 'a'"):
+        await session.receive()
+    probe.release.set()
+    assert "result" in await call
+
+
+@pytest.mark.parametrize("how", ["error", "exception"])
+async def test_an_agent_that_passes_on_a_refusal_has_run(start_node, how):
+    async def forward(method, params):
+        runs.append(method)
+        if how == "exception":
+            await far._open_session("nobody")
+        raise RpcError(**(await far.call_agent("nobody", "m"))["error"])
+
+    runs, far = [], await start_node(agents={"a": forward, "b": forward})
+    near = await start_node(far)
+    session = await near._open_session(f"{far.node_id}:a")
+    await session.send(b'{"id": 1, "method": "session"}')
+    responses = [
+        rpc.decode(await session.receive()),
+        await near.call_agent(f"{far.node_id}:a", "remote"),
+        await far.call_agent("a", "local"),
+        await near.call_capability("any", "capability"),
+    ]
+    assert [response["error"]["data"] for response in responses] == [{"may_have_run": True}] * 4
+    assert runs == ["session", "remote", "local", "capability"]
+
+
+async def test_no_error_of_an_agent_says_that_it_has_not_run():
+    error = {"code": 1, "message": "m", "data": {"may_have_run": False, "more": 1}}
+    near, far = Stream.pair()
+    await Session(far, Quota(), lambda: None).send(rpc.encode({"id": 1, "error": error}), 1)
+    assert rpc.decode(await near.receive())["error"]["data"] == {"may_have_run": True, "more": 1}
+    assert rpc.decode(rpc.pack_error(RpcError(**error))[1])["data"]["may_have_run"] is True
+    with pytest.raises(RpcError) as raised:
+        rpc.unpack([rpc.ERROR, rpc.encode(error)], "an older node")
+    assert raised.value.data["may_have_run"] is True
+
+
+async def test_a_second_request_with_a_running_id_does_not_deny_the_first(pair):
+    near, _, target = pair
+    session = await near._open_session(target)
+    for _ in range(2):
+        await session.send(b'{"id": 1, "method": "wait"}')
+    assert rpc.decode(await session.receive())["error"]["data"] == {"may_have_run": True}
+
+
+async def test_a_call_ends_if_its_agent_awaits_something_cancelled(start_node):
+    async def agent(method, params):
+        raise asyncio.CancelledError
+
+    far = await start_node(agents={"a": agent})
+    near, target = await start_node(far), f"{far.node_id}:a"
+    session = await near._open_session(target)
+    await session.send(b'{"id": 1, "method": "m"}')
+    for response in (rpc.decode(await session.receive()), await near.call_agent(target, "m")):
+        assert "cancelled" in response["error"]["message"]
+
+
+async def test_no_call_starts_while_the_results_for_a_frozen_caller_wait(start_node):
+    async def agent(method, params):
+        runs.append(caller())
+        await go.wait()
+        return text
+
+    runs, go, text = [], asyncio.Event(), os.urandom(100_000).hex()
+    far = await start_node(agents={"a": agent}, max_queue_bytes=1 << 20, shared_memory=False)
+    async with proxy_to(far.address) as proxy:
+        near, other = await start_node(proxy.address, address=None), await start_node(far)
+        calls = asyncio.gather(*(near.call_agent(f"{far.node_id}:a", "m") for _ in range(300)))
+        await until(lambda: far.node.get_stats()["handlers_running"] == 300)
+        proxy.silent = True
+        go.set()
+        for _ in range(20):
+            assert (await other.call_agent(f"{far.node_id}:a", "m"))["result"] == text
+        assert runs.count(near.node_id) < 150  # the running ones, and as many as the send queue has taken
+        proxy.silent = False
+        proxy.cut()
+        assert all(response["result"] == text for response in await calls)
+    assert runs.count(near.node_id) == 300
 
 
 async def test_bad_arguments_are_refused(probe):
