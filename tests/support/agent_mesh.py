@@ -59,6 +59,25 @@ async def providers(node, capability, count):
     return await node.find_agents(capability)
 
 
+def damaged(message, choose):
+    """Return a message's JSON, often with other values in it, and sometimes with other bytes. choose: a `Random`."""
+
+    def changed(value):
+        if choose.random() < 0.1:
+            return choose.choice([None, True, 1, 1.0, 2**70, float("nan"), "", "1", "\ud800", [], [[]], {}])
+        return (
+            {key: changed(each) for key, each in value.items() if choose.random() > 0.05}
+            if type(value) is dict
+            else value
+        )
+
+    data = bytearray(json.dumps(changed(message)).encode())
+    while choose.random() < 0.2:
+        at = choose.randrange(len(data) + 1)
+        data[at : at + choose.randrange(3)] = choose.randbytes(choose.randrange(3))
+    return bytes(data)
+
+
 def is_alive(pid):
     """Whether a process runs, and is no zombie."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):

@@ -225,8 +225,7 @@ class P2PNode:
         TypeError, ValueError
             The agent is none of these; the name is bad or taken.
         """
-        if not is_agent_name(name) or name == _NODE:
-            raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
+        check_agent_name(name)
         if name in self._agents:
             raise ValueError(f"an agent {name!r} is registered already: call unregister_agent first")
         offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
@@ -429,6 +428,12 @@ class P2PNode:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.node_id[:16]}… {self.address}>"
+
+
+def check_agent_name(name: str) -> None:
+    """Raise ValueError unless an agent may be registered under this name."""
+    if not is_agent_name(name) or name == _NODE:
+        raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
 
 
 def _make_agent(name: str, agent: Any, node_id: str, roots: Roots) -> Agent:

@@ -3,34 +3,54 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
 import json
 import logging
 import re
 import shutil
 import sys
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import CancelledError
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
 import typer
 
 from peercore import Identity
-from peercore.agents import P2PNode, Peer, RpcError, rpc
+from peercore.agents import P2PNode, RpcError, rpc
 from peercore.agents.access import delegate
 from peercore.agents.addresses import is_local
-from peercore.agents.stream import Stream, StreamClosed
+from peercore.agents.bridge import Bridge
+from peercore.agents.node import check_agent_name
+from peercore.agents.records import is_agent_name
+from peercore.agents.seeds import parse_seeds
 from peercore.base.logs import printable
+from peercore.base.paths import user_path
+from peercore.base.text_files import read_text
+from peercore.base.waiting import end_task
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.failures import complain, reported
-from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, termination
+from peercore.cli.node import (
+    ADDRESSES,
+    PEER_IDS,
+    KeyFile,
+    check_node_address,
+    checked_by,
+    identity_in,
+    payload_in,
+    print_json,
+    run_async,
+    termination,
+)
+from peercore.identity import check_peer_id
 
 _EPILOG = f"""\b
 A seed is the address of any node of the mesh, or PEER_ID=ADDRESS.
-Exit codes: 0 done, 1 the call failed or the session was lost, 2 wrong usage, 130 interrupted.
+Exit codes: 0 done, 1 no seed responds, or a call failed or got no response, 2 wrong usage, 130 interrupted.
 
 \b
 Examples:
@@ -40,21 +60,36 @@ Examples:
   {PROGRAM} agent call 5f1c…:time tools/list --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
   {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
 """
-_LAST_RESPONSES_S = 10.0
-"""How long `connect` waits for responses once its input has ended."""
-_Guest = AbstractAsyncContextManager[P2PNode]
+_MAX_KEY_FILE_BYTES = 1024
 
 app = new_app("Put a stdio MCP server on the mesh, and reach it from anywhere.", _EPILOG)
 
 
-def _several(text: str) -> Any:
-    return typer.Option(help=f"{text}; may be given several times.", show_default=False)
+def _several(text: str, callback: Callable[[Any], Any]) -> Any:
+    return typer.Option(help=f"{text}; may be given several times.", show_default=False, callback=callback)
+
+
+def _checked(text: str, check: Callable[[str], object], metavar: str | None = None) -> Any:
+    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=checked_by(check))
+
+
+def _check_seeds(text: str) -> None:
+    for seed in parse_seeds(text):
+        check_node_address(seed.address)
+
+
+def _check_target(target: str) -> None:
+    if target.removeprefix("local:") != "node":  # the command's own, which lists its peers
+        node_id, colon, name = target.partition(":")
+        if not colon or not is_agent_name(name):
+            raise ValueError(f"expected a peer id, a colon and the agent's name, as `ls` shows them, not {target!r}")
+        check_peer_id(node_id)
 
 
 # Optional[...]: where an old typer meets Python 3.10, it does not know `list[str] | None`.
-Seeds = Annotated[Optional[list[str]], _several("A seed")]  # noqa: UP045
-Listen = Annotated[Optional[list[str]], _several("Where to listen, by default on loopback")]  # noqa: UP045
-Allowed = Annotated[Optional[list[str]], _several("Peer id that may call, by default this user here")]  # noqa: UP045
+Seeds = Annotated[Optional[list[str]], _several("A seed", checked_by(_check_seeds))]  # noqa: UP045
+Listen = Annotated[Optional[list[str]], _several("Where to listen, by default on loopback", ADDRESSES)]  # noqa: UP045
+Allowed = Annotated[Optional[list[str]], _several("Peer id that may call, by default this user here", PEER_IDS)]  # noqa: UP045
 NetworkKey = Annotated[Optional[Path], typer.Option(help="File with a private mesh's key, in hex.")]  # noqa: UP045
 PassRoots = Annotated[
     Optional[bool],  # noqa: UP045
@@ -65,12 +100,12 @@ PassRoots = Annotated[
         show_default=False,
     ),
 ]
-Target = Annotated[str, typer.Argument(metavar="NODE:NAME", help="The agent, as `ls` shows it.", show_default=False)]
+Target = Annotated[str, _checked("The agent, as `ls` shows it.", _check_target, "NODE:NAME")]
 
 
 @app.command()
 def serve(
-    name: Annotated[str, typer.Argument(help="The agent's name.", show_default=False)],
+    name: Annotated[str, _checked("The agent's name.", check_agent_name)],
     command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The server.", show_default=False)],
     listen: Listen = None,
     allow: Allowed = None,
@@ -83,7 +118,11 @@ def serve(
 
     The first line has the node's id and addresses. Ctrl-C or SIGTERM ends it.
     """
-    if shutil.which(command[0]) is None:
+    try:
+        program = user_path("the program", command[0])
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="COMMAND") from None
+    if shutil.which(program) is None:
         raise typer.BadParameter(f"no such program: {command[0]!r}", param_hint="COMMAND")
     if not allow and network_key is None and not all(map(is_local, listen or ())):
         complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
@@ -92,8 +131,8 @@ def serve(
 
     async def run() -> None:
         end, addresses, key = termination(), listen or ["tcp://127.0.0.1:0"], _network_key(network_key)
-        node = P2PNode(identity_in(identity), addresses, _seeds(bootstrap), allow=allow or None, network_key=key)
-        node.register_agent(name, command, roots=roots)
+        node = P2PNode(identity_in(identity), addresses, bootstrap, allow=allow or None, network_key=key)
+        node.register_agent(name, [program, *command[1:]], roots=roots)
         async with node:
             await node.find_agents(name)  # which waits for the server's tools
             addresses = node.peer_registry.advertised_addresses()
@@ -105,7 +144,11 @@ def serve(
 
 @app.command()
 def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
-    """Be the agent's MCP server on stdin and stdout, for an MCP host's configuration file."""
+    """Be the agent's MCP server on stdin and stdout, for an MCP host's configuration file.
+
+    It connects again after each loss of the agent, and ends once its input has ended and all requests have a response.
+    """
+    logging.basicConfig(format=f"{PROGRAM} agent connect: %(message)s")
     run_async(_connect(_guest(identity, bootstrap, network_key), target))
 
 
@@ -124,8 +167,12 @@ def call(
     bootstrap: Seeds = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Call an agent and print the result as JSON; or the error, with exit code 1."""
-    run_async(_call(_guest(identity, bootstrap, network_key), target, method, payload_in(params)))
+    """Call an agent and print the result as JSON; or the error, with exit code 1. A tool that fails also gives 1."""
+    try:
+        rpc.encode_params(method, value := payload_in(params))
+    except RpcError as error:
+        raise typer.BadParameter(error.message) from None
+    run_async(_call(_guest(identity, bootstrap, network_key), target, method, value))
 
 
 @app.command("id")
@@ -139,110 +186,89 @@ def _network_key(path: Path | None) -> bytes | None:
     if path is None:
         return None
     try:
-        with path.open(encoding="utf-8-sig", errors="replace") as file:
-            digits = file.read(1024).strip()
+        digits = read_text(user_path("the key's file", path), _MAX_KEY_FILE_BYTES).strip()
+        if not re.fullmatch("[0-9a-fA-F]{64}", digits):
+            raise ValueError(f"{path} holds something else")
     except OSError as error:
         raise typer.BadParameter(str(error), param_hint="--network-key") from None
-    if not re.fullmatch("[0-9a-fA-F]{64}", digits):
-        text = f"{path} must hold 64 hex digits, as from `openssl rand -hex 32`"
-        raise typer.BadParameter(text, param_hint="--network-key")
+    except ValueError as error:
+        text = f"expected a file with 64 hex digits, as from `openssl rand -hex 32`: {error}"
+        raise typer.BadParameter(text, param_hint="--network-key") from None
     return bytes.fromhex(digits)
 
 
-def _seeds(given: list[str] | None) -> list[str | Peer]:
-    return [Peer(*seed.partition("=")[::2], {}) if "=" in seed.partition("://")[0] else seed for seed in given or ()]
+def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> P2PNode:
+    """Return a node that calls in the name of a key, which any number of commands may do at once."""
+    if not seeds:
+        raise typer.BadParameter("give the address of a node of the mesh", param_hint="--bootstrap")
+    node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=_network_key(network_key))
+    if path is not None:
+        with reported():
+            node._client.delegation = delegate(identity_in(path), node.node_id)
+    return node
 
 
 @asynccontextmanager
-async def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> AsyncIterator[P2PNode]:
-    """Yield a node that calls in the name of a key, which any number of commands may do at once."""
-    if not seeds:
-        raise typer.BadParameter("give the address of a node of the mesh", param_hint="--bootstrap")
-    node = P2PNode(Identity.create(), None, _seeds(seeds), allow=(), network_key=_network_key(network_key))
-    if path is not None:
-        node._client.delegation = delegate(identity_in(path), node.node_id)
+async def _joined(node: P2PNode) -> AsyncIterator[None]:
+    """Run a node from when a seed has responded, however slow. Raises ConnectionError once all have failed."""
     async with node:
-        if not node.peer_registry.list_peers():
+        for join in asyncio.as_completed(node._joins):
+            if await join:
+                break
+        else:
             raise ConnectionError("no seed responds: check --bootstrap and --network-key")
-        yield node
+        yield
 
 
-async def _list(guest: _Guest) -> None:
-    async with guest as node:
+async def _list(node: P2PNode) -> None:
+    async with _joined(node):
         for peer in sorted(node.peer_registry.list_peers(), key=lambda peer: peer.node_id):
             for name, capabilities in sorted(peer.agents.items()):
                 typer.echo(printable(f"{peer.node_id}:{name}  {' '.join(capabilities)}".rstrip()))
 
 
-async def _call(guest: _Guest, target: str, method: str, params: Any) -> None:
-    async with guest as node:
+async def _call(node: P2PNode, target: str, method: str, params: Any) -> None:
+    async with _joined(node):
         response = await node.call_agent(target, method, params)
     if "error" in response:
         typer.echo(json.dumps(response["error"]), err=True)
         raise typer.Exit(1)
     typer.echo(json.dumps(response["result"]))
+    match method, response["result"]:
+        case "tools/call", {"isError": True}:  # which is how MCP reports a tool's failure
+            raise typer.Exit(1)
 
 
-async def _connect(guest: _Guest, target: str) -> None:
-    end = termination()
-    async with guest as node:
-        try:
-            bridge = _Bridge(await node._open_session(target), end)
-        except RpcError as error:
-            raise ConnectionError(error.message) from None
-        threading.Thread(target=bridge.read_input, daemon=True).start()
-        output, ended = asyncio.create_task(bridge.write_output()), asyncio.create_task(end.wait())
+async def _connect(node: P2PNode, target: str) -> None:
+    end, bridge = termination(), Bridge(partial(node._open_session, target))
+    async with node:
+        threading.Thread(target=_read_input, args=(bridge, asyncio.get_running_loop()), daemon=True).start()
+        running = asyncio.create_task(bridge.run())
+        output, ended = asyncio.create_task(_write_output(bridge)), asyncio.create_task(end.wait())
         await asyncio.wait([output, ended], return_when=asyncio.FIRST_COMPLETED)
-        if not end.is_set():
-            output.result()
-        output.cancel()
+        await end_task(output)
+        await end_task(running)
+    for task in (output, running):
+        if not task.cancelled():
+            task.result()
+    if bridge.unanswered:  # this error is no failure if it is the reader that has left, as behind `| head`
+        raise BrokenPipeError(f"terminated before {bridge.unanswered} of the requests had a response")
 
 
-class _Bridge:
-    """Copies lines between stdio and a session. Threads do the I/O, since stdin and stdout may be files."""
-
-    def __init__(self, stream: Stream, end: asyncio.Event) -> None:
-        self._stream, self._end, self._loop = stream, end, asyncio.get_running_loop()
-        self._pending: set[Any] = set()
-        self._input_has_ended = False
-
-    def read_input(self) -> None:
+def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
+    """Threads do the I/O, since stdin and stdout may be files."""
+    with suppress(RuntimeError, CancelledError):  # the loop has ended
         # Not sys.stdin, whose lock the interpreter needs when it exits.
-        with suppress(OSError, RuntimeError, CancelledError), open(0, "rb", closefd=False) as lines:
+        with suppress(OSError), open(0, "rb", closefd=False) as lines:
             for line in lines:
-                if line.strip():
-                    asyncio.run_coroutine_threadsafe(self._send(line.strip()), self._loop).result()
-            self._loop.call_soon_threadsafe(self._on_end_of_input)
+                if message := line.removeprefix(codecs.BOM_UTF8).strip():
+                    asyncio.run_coroutine_threadsafe(bridge.send(message), loop).result()
+        loop.call_soon_threadsafe(bridge.end_input)
 
-    async def write_output(self) -> None:
-        while True:
-            data = await self._stream.receive()
-            await asyncio.to_thread(_write_line, data)
-            with suppress(ValueError, TypeError, KeyError):
-                if "method" not in (message := rpc.decode(data)):
-                    self._pending.discard(message["id"])
-            if self._input_has_ended and not self._pending:
-                self._end.set()
 
-    async def _send(self, line: bytes) -> None:
-        request_id: Any = None
-        with suppress(ValueError, RecursionError):
-            match json.loads(line):
-                case {"method": _, "id": int() | str() as request_id}:
-                    self._pending.add(request_id)
-                case {"method": "notifications/cancelled", "params": {"requestId": int() | str() as cancelled}}:
-                    self._pending.discard(cancelled)
-        try:
-            await self._stream.send(line)
-        except ValueError as error:
-            self._pending.discard(request_id)
-            _write_line(rpc.encode(rpc.error_response(request_id, rpc.Refused(rpc.INVALID_REQUEST, str(error)))))
-        except StreamClosed:
-            pass  # `write_output` reports it
-
-    def _on_end_of_input(self) -> None:
-        self._input_has_ended = True
-        self._loop.call_later(_LAST_RESPONSES_S if self._pending else 0, self._end.set)
+async def _write_output(bridge: Bridge) -> None:
+    while (data := await bridge.receive()) is not None:
+        await asyncio.to_thread(_write_line, data)
 
 
 def _write_line(data: bytes) -> None:

@@ -6,4 +6,5 @@ import sys
 from agent_mesh import start_node  # noqa: F401
 
 os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"  # or importing the SDK warns
-collect_ignore = ["test_mcp_agents.py", "test_agent_command.py"] if sys.version_info < (3, 11) else []  # as mcp needs
+_NEED_MCP = ["test_mcp_agents.py", "test_agent_command.py", "test_agent_connect.py"]
+collect_ignore = _NEED_MCP if sys.version_info < (3, 11) else []

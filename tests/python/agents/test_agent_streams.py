@@ -4,7 +4,7 @@ import asyncio
 import random
 
 import pytest
-from agent_mesh import Probe
+from agent_mesh import Probe, damaged
 
 from peercore import Identity, Node
 from peercore.agents import directory, rpc
@@ -67,6 +67,35 @@ async def test_malformed_messages_fail_no_handler(start_node):
             payload = choose.choices(values, k=choose.randrange(6)) or choose.choice(values)
             await near.request(far.node_id, choose.choice(types), payload)
     assert far.node.get_stats()["handlers_failed"] == 0
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_a_session_outlives_damaged_messages(start_node, seed):
+    node, choose = await start_node(agents={"a": Probe()}), random.Random(seed)
+    session = await node._open_session("a")
+    samples = [
+        {"jsonrpc": "2.0", "id": 1, "method": "echo", "params": {"a": 1}},
+        {"jsonrpc": "2.0", "id": 1, "result": {}},
+        {"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 1}},
+    ]
+    for _ in range(300):
+        await session.send(damaged(choose.choice(samples), choose))
+        await session.send(b'{"id": "next", "method": "echo"}')
+        while (response := rpc.decode(await session.receive()))["id"] != "next":
+            assert ("result" in response) != ("error" in response)
+        assert "result" in response
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_only_a_refusal_among_damaged_responses_says_that_the_call_has_not_run(seed):
+    choose, error = random.Random(seed), {"code": 1, "message": "m", "data": {"may_have_run": False}}
+    for _ in range(2000):
+        status, body = choose.choice([rpc.ERROR, rpc.REFUSED, rpc.STALE, 99, "2", None]), damaged(error, choose)
+        response = choose.choice([[status, body]] * 5 + [[status, choose.choice([None, 1, "{}", []])], [status], body])
+        with pytest.raises(rpc.RpcError) as raised:
+            rpc.unpack(response, "far")
+        if isinstance(data := raised.value.data, dict) and data.get("may_have_run") is False:
+            assert response[0] == rpc.REFUSED
 
 
 def test_the_limit_counts_text_as_utf8():

@@ -1,0 +1,168 @@
+"""Connects an MCP host to an agent, again after each loss."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from time import monotonic
+
+from peercore.agents import rpc
+from peercore.agents.access import logger
+from peercore.agents.host_session import HostSession
+from peercore.agents.rpc import Refused, RpcError, Unreachable
+from peercore.agents.stream import Stream, StreamClosed
+from peercore.base.backoff import backoff_delay
+from peercore.base.waiting import end_task, wait_for
+
+_HANDSHAKE_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
+_STABLE_S = 10.0
+"""A session that ends sooner counts as a failed attempt."""
+_MAX_DELAY_S, _MAX_DELAY_FOR_REQUESTS_S = 5.0, 1.0
+
+
+class Bridge:
+    """What a host takes for its MCP server. Feed it with `send`, read it with `receive`, and await `run`.
+
+    Parameters
+    ----------
+    open_session
+        Returns a new session with the agent, or raises RpcError.
+    """
+
+    def __init__(self, open_session: Callable[[], Awaitable[Stream]]) -> None:
+        self._open_session = open_session
+        self._host = HostSession()
+        self._changed = asyncio.Event()
+        self._was_open = self._has_failed = self._has_ended = False
+
+    @property
+    def unanswered(self) -> int:
+        """How many requests wait for a response."""
+        return self._host.unanswered
+
+    async def send(self, line: bytes) -> None:
+        """Take a message of the host's, once there is room for it."""
+        await self._until(self._host.has_room)
+        self._host.from_host(line, monotonic())
+        self._notify()
+
+    def end_input(self) -> None:
+        """Make `run` return once all requests have their response."""
+        self._host.end_input()
+        self._notify()
+
+    async def receive(self) -> bytes | None:
+        """Return the next message for the host; None after the last."""
+        await self._until(lambda: self._host.to_host or self._has_ended)
+        self._notify()
+        return self._host.to_host.popleft() if self._host.to_host else None
+
+    async def run(self) -> None:
+        """Keep a session open until the end of the input.
+
+        Raises ConnectionError if the agent was never reached, or if requests have failed and it has not returned since.
+        """
+        host, connecting = self._host, asyncio.create_task(self._keep_session())
+        connecting.add_done_callback(lambda _: self._notify())
+        try:
+            while not connecting.done() and not (host.is_done() and (self._was_open or self._has_failed)):
+                if (deadline := host.next_deadline()) is None:
+                    await self._changed.wait()
+                elif deadline > monotonic():
+                    await self._until(lambda: connecting.done() or host.next_deadline() is None, deadline - monotonic())
+                else:
+                    host.expire(monotonic())
+                    self._notify()
+            if connecting.done():
+                connecting.result()
+                host.expire(float("inf"))
+            if failure := host.failure if self._was_open else host.outage:
+                raise ConnectionError(failure)
+        finally:
+            await end_task(connecting)
+            self._has_ended = True
+            self._notify()
+
+    async def _keep_session(self) -> None:
+        """Return only if the first response of the agent's node is a refusal that waiting does not mend."""
+        host, failures = self._host, 0
+        while True:
+            try:
+                stream = await self._open_session()
+            except RpcError as error:
+                if not self._was_open and _is_mistake(error):
+                    return host.on_loss(error.message, monotonic())
+                self._on_loss(error.message)
+            else:
+                self._was_open, began = True, monotonic()
+                self._on_loss(await self._use(stream))
+                failures = 0 if monotonic() - began > _STABLE_S else failures
+                await self._until(host.is_wanted)
+            delay, failures = backoff_delay(failures, 0.05, _MAX_DELAY_S, jitter=0.2), failures + 1
+            await asyncio.sleep(min(delay, _MAX_DELAY_FOR_REQUESTS_S))
+            await self._until(lambda: host.next_deadline() is not None, max(delay - _MAX_DELAY_FOR_REQUESTS_S, 0))
+
+    def _on_loss(self, reason: str) -> None:
+        if not self._has_failed:
+            logger.warning("The agent is not available, and is tried again: %s", reason)
+        self._has_failed = True
+        self._host.on_loss(reason, monotonic())
+        self._notify()
+
+    async def _use(self, stream: Stream) -> str:
+        """Pass messages both ways, and return why the session has ended."""
+        host = self._host
+
+        def check_handshake() -> None:
+            if host.outage:
+                stream.close(f"its server has not responded to the handshake within {_HANDSHAKE_TIMEOUT_S:g} s")
+
+        host.on_open()
+        timer = asyncio.get_running_loop().call_later(_HANDSHAKE_TIMEOUT_S, check_handshake)
+        feeding = asyncio.create_task(self._feed(stream))
+        try:
+            while True:
+                if self._has_failed and not host.outage:
+                    logger.warning("The agent is available")
+                    self._has_failed = False
+                self._notify()
+                await self._until(lambda: not host.to_host)  # so a host that does not read slows the agent down
+                host.from_agent(await stream.receive())
+        except (StreamClosed, RpcError) as error:
+            return str(error)
+        finally:
+            timer.cancel()
+            feeding.cancel()
+            stream.close()
+
+    async def _feed(self, stream: Stream) -> None:
+        with suppress(StreamClosed):  # `_use` reports it
+            while True:
+                await self._until(self._host.has_next)
+                if not stream.can_send():  # until then a request stays where a loss does not fail it
+                    await stream.wait_for_change()
+                    continue
+                if (data := self._host.take_next()) is not None:
+                    try:
+                        await stream.send(data)
+                    except ValueError as error:  # another id has made it too large
+                        stream.close(str(error))
+                self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+    async def _until(self, condition: Callable[[], object], timeout: float | None = None) -> None:
+        if timeout is not None:
+            with suppress(asyncio.TimeoutError):
+                await wait_for(self._until(condition), timeout)
+            return
+        while not condition():
+            await self._changed.wait()
+
+
+def _is_mistake(error: RpcError) -> bool:
+    """Return whether the node is there, and has no such agent or does not allow this caller."""
+    return isinstance(error, Refused) and not isinstance(error, Unreachable) and error.code != rpc.INTERNAL_ERROR

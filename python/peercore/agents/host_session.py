@@ -1,0 +1,304 @@
+"""An MCP host's session, which outlives the sessions with its agent. No sockets or clocks."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.session import MAX_CALLS
+
+MAX_WAIT_S = 15.0
+"""How long a request waits for an agent that is away. Hosts give up after 30 to 60 s, and then show no cause."""
+
+_MAX_WAITING_BYTES = 16 << 20
+_OVERHEAD = 1024  # what a parsed message costs beyond its bytes
+_MAX_UNREAD = 1000
+_LISTEN, _ACKNOWLEDGED = "subscriptions/listen", "notifications/subscriptions/acknowledged"
+_INITIALIZED, _CANCELLED = "notifications/initialized", "notifications/cancelled"
+_SUBSCRIPTION_ID = "io.modelcontextprotocol/subscriptionId"
+_LISTS = ("tools", "prompts", "resources")
+
+Json = dict[str, Any]
+
+
+@dataclass(eq=False)
+class _Waiting:
+    message: Json
+    data: bytes
+    deadline: float
+
+
+class HostSession:
+    """Passes messages between a host and an agent, and restores what the host has set up in each new session.
+
+    Before protocol version 2026-07-28 that is the handshake, the log level and the subscriptions to resources. From
+    then on it is the open ``subscriptions/listen`` requests. No other request is ever sent twice.
+
+    Attributes
+    ----------
+    to_host
+        Messages for the host, which the owner takes out.
+    outage
+        Why the agent cannot be asked now; None while it can.
+    failure
+        Why a request did not get the agent's response; None again if the agent returns before the input ends.
+    """
+
+    def __init__(self) -> None:
+        self.to_host: deque[bytes] = deque()
+        self.outage: str | None = "its node has not responded yet"
+        self.failure: str | None = None
+        self.input_has_ended = False
+        self._waiting: deque[_Waiting] = deque()
+        self._waiting_bytes = 0
+        self._urgent: deque[bytes] = deque()  # ahead of those, and only for the current session
+        self._running: dict[Any, Json] = {}
+        self._asked: dict[Any, Any] = {}  # the ids of the agent's requests: the host's -> the agent's
+        self._setup: dict[tuple[str, str], Json] = {}  # by method and resource
+        self._listens: dict[Any, Json] = {}
+        self._capabilities: Json = {}
+        self._replay: deque[Json] = deque()  # its first one has been sent
+        self._is_replayed = False
+        self._sessions = 0
+        self._numbers = itertools.count(1)
+
+    @property
+    def unanswered(self) -> int:
+        """How many requests of the host wait for a response."""
+        return len(self._running) + sum(_is_request(each.message) for each in self._waiting)
+
+    def is_done(self) -> bool:
+        """Return whether the input has ended, and all of it has been sent and responded to."""
+        return self.input_has_ended and not (self._waiting or self._running or self._urgent)
+
+    def has_room(self) -> bool:
+        """Return whether more input may be read."""
+        return self._waiting_bytes < _MAX_WAITING_BYTES and len(self.to_host) + len(self._urgent) < _MAX_UNREAD
+
+    def next_deadline(self) -> float | None:
+        """Return when `expire` has work."""
+        return self._waiting[0].deadline if self._waiting and self.outage else None
+
+    def is_wanted(self) -> bool:
+        """Return whether a new session would have something to do."""
+        return bool(self._waiting or self._setup or self._listens)
+
+    # -- from the host
+
+    def from_host(self, data: bytes, now: float) -> None:
+        """Take a line of the host's."""
+        try:
+            message = rpc.read_message(data)
+        except Refused as refusal:
+            self._fail(rpc.request_id_in(data), refusal)
+            if "method" not in (damaged := rpc.salvage(data)):
+                self._refuse_agent(damaged.get("id"), f"the host's response cannot be sent: {refusal}")
+            return
+        match message:
+            case {"method": method, "params": {"requestId": request_id}} if method == _CANCELLED and (
+                "id" not in message and rpc.is_id(request_id)
+            ):
+                self._cancel(request_id, data)
+            case {"method": _}:
+                self._waiting.append(_Waiting(message, data, now + MAX_WAIT_S))
+                self._waiting_bytes += len(data) + _OVERHEAD
+            case {"id": host_id} if rpc.is_id(host_id) and host_id in self._asked:  # else a lost session has asked
+                agent_id = self._asked.pop(host_id)
+                self._urgent.append(data if agent_id == host_id else _line(message, id=agent_id))
+
+    def end_input(self) -> None:
+        """Note that the host sends nothing more, so the agent must not wait for it."""
+        self.input_has_ended = True
+        for host_id in list(self._asked):
+            self._refuse_agent(host_id, "the host's input has ended")
+
+    def _cancel(self, request_id: Any, data: bytes) -> None:
+        if self._running.pop(request_id, None) or self._listens.pop(request_id, None):
+            self._urgent.append(data)
+        for each in [each for each in self._waiting if each.message.get("id") == request_id]:
+            self._remove(each)
+
+    def _refuse_agent(self, host_id: Any, reason: str) -> None:
+        if rpc.is_id(host_id) and host_id in self._asked:
+            error = RpcError(rpc.INTERNAL_ERROR, reason)
+            self._urgent.append(_line(rpc.error_response(self._asked.pop(host_id), error)))
+
+    # -- to the agent
+
+    def has_next(self) -> bool:
+        """Return whether `take_next` has a message."""
+        if self._urgent or self.outage or not self._waiting:
+            return bool(self._urgent)
+        message = self._waiting[0].message  # beyond the node's limit, or with a running id, it would be refused
+        has_slot = len(self._running) + len(self._listens) < MAX_CALLS or not self._running
+        return not _is_request(message) or (has_slot and message["id"] not in self._running)
+
+    def take_next(self) -> bytes | None:
+        """Return the next message for the agent, if any. From now on it may have run."""
+        while self.has_next():
+            if self._urgent:
+                return self._urgent.popleft()
+            self._remove(first := self._waiting[0])
+            if _is_request(first.message):
+                self._running[first.message["id"]] = first.message
+                self._is_replayed &= first.message["method"] != "initialize"
+            elif first.message["method"] == _INITIALIZED and self._is_replayed:
+                continue
+            return first.data
+        return None
+
+    def _remove(self, waiting: _Waiting) -> None:
+        self._waiting.remove(waiting)
+        self._waiting_bytes -= len(waiting.data) + _OVERHEAD
+
+    # -- from the agent
+
+    def from_agent(self, data: bytes) -> None:
+        """Take a message of the agent's. Raises RpcError if it does not accept the host's handshake any more."""
+        try:
+            message = rpc.decode(data)
+        except ValueError:
+            message = rpc.salvage(data)
+        match message:
+            case {"method": _, "id": agent_id} if rpc.is_id(agent_id):
+                return self._on_request(agent_id, message, data)
+            case {"method": method, "params": {"requestId": agent_id} as params} if method == _CANCELLED:
+                for host_id in [host_id for host_id, each in self._asked.items() if each == agent_id]:
+                    del self._asked[host_id]
+                    data = _line(message, params=params | {"requestId": host_id})
+            case {"method": method, "params": {"_meta": dict(meta)}} if method == _ACKNOWLEDGED:
+                if (key := _key_of(meta.get(_SUBSCRIPTION_ID), self._listens)) is not None:
+                    return self._announce_changes(self._listens[key])
+                key = _key_of(meta.get(_SUBSCRIPTION_ID), self._running)
+                if key is not None and self._running[key]["method"] == _LISTEN:
+                    self._listens[key] = self._running.pop(key)
+            case {"id": response_id} if "method" not in message:
+                if self._replay and str(response_id) == str(self._replay[0]["id"]):
+                    return self._on_replayed(message)
+                self._on_response(response_id, message)
+        self.to_host.append(data)
+
+    def _on_request(self, agent_id: Any, message: Json, data: bytes) -> None:
+        # A new process counts its ids from the start, and must not get the late response to an old question.
+        host_id = agent_id if self._sessions == 1 else f"peercore-{next(self._numbers)}"
+        self._asked[host_id] = agent_id
+        if self.input_has_ended:
+            self._refuse_agent(host_id, "the host's input has ended")
+        elif len(self._asked) > _MAX_UNREAD:
+            self._refuse_agent(host_id, f"{_MAX_UNREAD} requests wait for the host already")
+        else:
+            self.to_host.append(data if host_id == agent_id else _line(message, id=host_id))
+
+    def _on_response(self, response_id: Any, response: Json) -> None:
+        if (key := _key_of(response_id, self._running)) is None:
+            self._listens.pop(_key_of(response_id, self._listens), None)
+            return
+        request = self._running.pop(key)
+        match response.get("error"), request, response.get("result"):
+            case {"message": str(reason), "data": {"may_have_run": _}}, _, _:  # the mesh's error, not the agent's
+                self.failure = reason
+            case None, {"method": "initialize", "params": dict(params)}, dict(result):
+                version = {"protocolVersion": result.get("protocolVersion")}  # the host cannot change to another
+                self._setup = {("initialize", ""): request | {"params": params | version}}
+                self._capabilities = found if isinstance(found := result.get("capabilities"), dict) else {}
+            case None, {"method": "logging/setLevel" as method}, _:
+                self._setup[method, ""] = request
+            case None, {"method": "resources/subscribe" as method, "params": {"uri": str(uri)}}, _:
+                self._setup[method, uri] = request
+            case None, {"method": "resources/unsubscribe", "params": {"uri": str(uri)}}, _:
+                self._setup.pop(("resources/subscribe", uri), None)
+
+    # -- sessions with the agent
+
+    def on_open(self) -> None:
+        """Begin a new session. The host's requests follow once its setup has been replayed."""
+        self._sessions += 1
+        self._urgent.clear()
+        self._replay, self._is_replayed = deque(self._setup.values()), ("initialize", "") in self._setup
+        self.outage = "its server has not responded to the handshake yet"
+        self._replay_next()
+
+    def on_loss(self, reason: str, now: float) -> None:
+        """Note that a session has ended, or could not be opened. The requests that were running fail."""
+        if self.outage is None and self._waiting and self._waiting[0].deadline < now:  # they waited for a slot
+            for each in self._waiting:
+                each.deadline = now + MAX_WAIT_S
+        self.outage = reason
+        for request_id in self._running:
+            self._fail(request_id, Interrupted(reason))
+        for host_id in self._asked:
+            self._notify(_CANCELLED, {"requestId": host_id, "reason": reason})
+        for of_the_session in (self._running, self._asked, self._urgent, self._replay):
+            of_the_session.clear()
+
+    def expire(self, now: float) -> None:
+        """Refuse what has waited too long for the agent."""
+        while (deadline := self.next_deadline()) is not None and deadline <= now:
+            self._remove(first := self._waiting[0])
+            self.failure = f"the agent is not available: {self.outage}"
+            if _is_request(first.message):
+                self._fail(first.message["id"], Refused(rpc.INTERNAL_ERROR, self.failure))
+
+    def _replay_next(self) -> None:
+        if self._replay:
+            self._urgent.append(_line(self._replay[0]))
+            return
+        self._urgent.extend(map(_line, self._listens.values()))
+        if self._sessions > 1 and not self.input_has_ended:
+            self.failure = None
+        self.outage = None
+        if self._is_replayed:
+            uris = [uri for method, uri in self._setup if method == "resources/subscribe"]
+            for method, params in _changes([name for name in _LISTS if name in self._capabilities], uris):
+                self._notify(method, params)
+
+    def _on_replayed(self, response: Json) -> None:
+        if self._replay.popleft()["method"] == "initialize":  # the others may fail: a resource can be gone
+            if response.get("error") is not None:
+                error = RpcError.from_json(response["error"])
+                raise RpcError(error.code, f"its server has refused the handshake: {error.message}")
+            self._urgent.append(rpc.encode({"jsonrpc": "2.0", "method": _INITIALIZED}))
+        self._replay_next()
+
+    def _announce_changes(self, listen: Json) -> None:
+        match listen:
+            case {"params": {"notifications": dict(wanted)}}:
+                uris = found if isinstance(found := wanted.get("resourceSubscriptions"), list) else []
+                for method, params in _changes([name for name in _LISTS if wanted.get(f"{name}ListChanged")], uris):
+                    self._notify(method, params | {"_meta": {_SUBSCRIPTION_ID: listen["id"]}})
+
+    def _notify(self, method: str, params: Json) -> None:
+        self.to_host.append(_line({"jsonrpc": "2.0", "method": method, "params": params}))
+
+    def _fail(self, request_id: Any, error: RpcError) -> None:
+        self.failure = error.message
+        self.to_host.append(_line(rpc.error_response(request_id, error)))
+
+
+def _is_request(message: Json) -> bool:
+    return "id" in message
+
+
+def _key_of(response_id: Any, requests: dict[Any, Json]) -> Any:
+    """Return the id of the request that a response is for, or None. Some servers return a number as text."""
+    if not rpc.is_id(response_id):
+        return None
+    return response_id if response_id in requests else next((key for key in requests if str(key) == response_id), None)
+
+
+def _changes(lists: list[str], uris: list[Any]) -> Iterator[tuple[str, Json]]:
+    """Yield method and params of the notifications that the host may have missed."""
+    yield from ((f"notifications/{name}/list_changed", {}) for name in lists)
+    yield from (("notifications/resources/updated", {"uri": uri}) for uri in uris)
+
+
+def _line(message: Json, **members: Any) -> bytes:
+    """Return a message as JSON, with other `members`. Unlike `rpc.encode`, this takes all that could be read."""
+    text = json.dumps(message | members, ensure_ascii=False, separators=(",", ":"))
+    return text.encode(errors="backslashreplace")
