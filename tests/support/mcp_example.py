@@ -3,9 +3,10 @@
 import asyncio
 import os
 from contextlib import asynccontextmanager
+from typing import Annotated
 
 from mcp.server import MCPServer
-from mcp.server.mcpserver import Context
+from mcp.server.mcpserver import Context, Elicit, Resolve
 from pydantic import BaseModel
 
 from peercore.agents import caller
@@ -13,6 +14,10 @@ from peercore.agents import caller
 
 class Name(BaseModel):
     name: str
+
+
+def ask_for_name():
+    return Elicit("Who?", Name)
 
 
 def make_server(events):
@@ -54,6 +59,10 @@ def make_server(events):
     @server.tool()
     async def ask(ctx: Context) -> str:
         return (await ctx.elicit("Who?", Name)).data.name
+
+    @server.tool()
+    async def welcome(guest: Annotated[Name, Resolve(ask_for_name)]) -> str:
+        return f"Welcome {guest.name}"
 
     @server.tool(structured_output=False)
     async def repeat(text: str, times: int) -> str:

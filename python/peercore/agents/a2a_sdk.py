@@ -27,6 +27,7 @@ with needs_extra("a2a", "A2A"):
     from a2a.extensions.common import HTTP_EXTENSION_HEADER, get_requested_extensions
     from a2a.server.context import ServerCallContext
     from a2a.server.request_handlers.response_helpers import build_error_response
+    from a2a.server.routes.common import serialize_list_tasks_response
     from a2a.types import a2a_pb2 as types
     from a2a.utils.constants import PROTOCOL_VERSION_CURRENT
     from a2a.utils.errors import A2AError, TaskNotFoundError
@@ -94,6 +95,9 @@ class A2aAgent(Agent):
         if method == _GET_CARD:
             return self._card_json(self._handler.agent_card)
         result = await self._begin(_METHODS, method, params)
+        if method == "ListTasks":
+            with_artifacts = ParseDict(params, types.ListTasksRequest(), ignore_unknown_fields=True).include_artifacts
+            return serialize_list_tasks_response(result, with_artifacts)
         if isinstance(result, types.AgentCard):
             return self._card_json(result)
         if method == "SendMessage":

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import cached_property
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -16,7 +17,9 @@ from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS, Session
 from peercore.agents.stream import Stream, StreamClosed
+from peercore.base.backoff import backoff_delay
 from peercore.base.extras import needs_extra
+from peercore.base.waiting import wait_for
 
 with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     import anyio.to_thread
@@ -30,32 +33,58 @@ with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     from mcp_types.version import LATEST_HANDSHAKE_VERSION, MODERN_PROTOCOL_VERSIONS
 
 _TOOLS_POLL_S = 1.0  # `add_tool` tells nobody
+_MAX_RETRY_DELAY_S = 60.0
 _RESPONSES = (types.JSONRPCResponse, types.JSONRPCError)
 
 
 class _Lifespan:
-    """One run of a server's lifespan, shared by the agents that it is registered as."""
+    """One run of a server's lifespan, shared by the agents that it is registered as.
+
+    One that fails is run again with back-off, or by the next call.
+    """
 
     def __init__(self, server: MCPServer[Any], previous: _Lifespan | None) -> None:
         self.agents = 0
         self.state: Any = None
         self.failure: str | None = None
-        self.started = asyncio.Event()
+        self.started, self._wanted = asyncio.Event(), asyncio.Event()
         self.task = asyncio.create_task(self._run(server._lowlevel_server, previous))
+
+    async def settle(self) -> None:
+        """Wait until it runs, or has failed anew."""
+        if self.failure and self.started.is_set() and not self.task.done():
+            self.started.clear()
+            self._wanted.set()
+        await self.started.wait()
 
     async def _run(self, server: Server[Any], previous: _Lifespan | None) -> None:
         try:
             if previous is not None:  # its clean-up would close what this run opens
                 await asyncio.wait([previous.task])
+            failures = 0
+            while not await self._hold(server) and self.agents:
+                self._wanted.clear()
+                self.started.set()
+                with suppress(asyncio.TimeoutError):
+                    await wait_for(self._wanted.wait(), backoff_delay(failures, 1.0, _MAX_RETRY_DELAY_S))
+                self.started.clear()
+                failures += 1
+        finally:
+            self.started.set()
+
+    async def _hold(self, server: Server[Any]) -> bool:
+        """Run the lifespan until cancelled. Return False if it fails."""
+        try:
             async with server.lifespan(server) as self.state:
+                self.failure = None
                 self.started.set()
                 with suppress(asyncio.CancelledError):  # a lifespan's code after `yield` runs only on a normal exit
                     await asyncio.Event().wait()
         except Exception as error:
             logger.exception("The lifespan of the MCP server %r failed", server.name)
             self.failure = f"{type(error).__name__}: {error}"
-        finally:
-            self.started.set()
+            return False
+        return True
 
 
 _lifespans: WeakValueDictionary[object, _Lifespan] = WeakValueDictionary()  # by server and event loop
@@ -82,7 +111,7 @@ class McpAgent(Agent):
             await lifespan.started.wait()
             while not lifespan.task.done():
                 with suppress(Exception):  # a subclass's; `tools/list` reports it
-                    self.set_tools([tool.name for tool in await self._server.list_tools()])
+                    self.set_tools([] if lifespan.failure else [tool.name for tool in await self._server.list_tools()])
                 self.started.set()
                 await asyncio.sleep(_TOOLS_POLL_S)
         finally:
@@ -105,14 +134,30 @@ class McpAgent(Agent):
             meta.get(types.CLIENT_CAPABILITIES_META_KEY),
         )
         context: Any = _CallContext()
+        scope = anyio.CancelScope()
+
+        async def respond() -> Any:
+            try:
+                with self._worker_threads(), scope:
+                    return await serve_one(
+                        self._lowlevel, context, method, params, connection=connection, lifespan_state=state
+                    )
+            except Exception as error:
+                failure = modern_error_data(error)
+                return RpcError(failure.code, failure.message, failure.data)
+
+        # asyncio's cancellation would break anyio's shields, and a tool's thread would not learn of it.
+        work = asyncio.create_task(respond())
         try:
-            with self._worker_threads():
-                return await serve_one(
-                    self._lowlevel, context, method, params, connection=connection, lifespan_state=state
-                )
-        except Exception as error:
-            failure = modern_error_data(error)
-            raise RpcError(failure.code, failure.message, failure.data) from None
+            outcome = await asyncio.shield(work)
+        except asyncio.CancelledError:
+            context.cancel_requested.set()
+            scope.cancel()
+            await asyncio.wait([work])
+            raise
+        if isinstance(outcome, RpcError):
+            raise outcome
+        return outcome
 
     async def serve(self, session: Session) -> None:
         """Run the SDK's own loop, in the protocol that the client opens with."""
@@ -132,7 +177,7 @@ class McpAgent(Agent):
             await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=state)
 
     async def _lifespan_state(self) -> Any:
-        await self.started.wait()
+        await (self._lifespan.settle() if self.started.is_set() else self.started.wait())
         if failure := self._lifespan.failure:
             raise Refused(rpc.INTERNAL_ERROR, f"the lifespan of the agent {self.name!r} failed: {failure}")
         return self._lifespan.state
@@ -161,9 +206,9 @@ class _CallContext:
     request_id = 0
     progress_token = message_metadata = None
 
-    @property
+    @cached_property
     def cancel_requested(self) -> anyio.Event:
-        return anyio.Event()  # never set: the task is cancelled instead
+        return anyio.Event()
 
     async def send_raw_request(self, method: str, params: Mapping[str, Any] | None, opts: object = None) -> Any:
         raise NoBackChannelError(method)

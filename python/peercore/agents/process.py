@@ -3,129 +3,233 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
-import re
 import signal
 import subprocess
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from time import monotonic
 from typing import Any
 
-from peercore.agents import rpc
 from peercore.agents.access import logger
+from peercore.agents.lines import LineDecoder, Output, is_response
+from peercore.agents.pending import PendingRequests
 from peercore.base.log_throttle import LogThrottle
 
-_EXIT_GRACE_S = 1.0
-"""After the end of its input, and again after SIGTERM."""
-_WATCHDOG = 'read line; kill -TERM -"$0"; sleep 1; kill -KILL -"$0"'
+_EXIT_GRACE_S = 2.0
+"""After the end of its input, and again after SIGTERM, as in the official SDKs."""
+_LAST_OUTPUT_S = 0.1
+"""How long the output of a dead server is read, if a child of it holds the pipe open."""
+_POLL_S = 0.01
+_DOUBT_POLL_S = 0.2
+_MAX_CHUNKS = 4
+_WATCHDOG = 'read line; sleep "$1"; kill -TERM -"$0" && sleep "$1" && kill -KILL -"$0"'
 """Ends a process group when its own input ends, as it does when this process is killed."""
-_ID = rb'"id"\s*:\s*(-?\d{1,30}|"[^"\\]{0,200}")'
-_LEADING_ID = re.compile(rb'\s*\{\s*(?:"jsonrpc"\s*:\s*"2.0"\s*,\s*)?' + _ID + rb'(?!\d|\s*,\s*"method")')
-_TRAILING_ID = re.compile(_ID + rb'\s*(?:,\s*"jsonrpc"\s*:\s*"2.0"\s*)?\}\s*$')
-_EDGE_BYTES = 300
 
 
-class Process(asyncio.subprocess.SubprocessStreamProtocol):
-    """A running stdio server, in a process group of its own."""
+class Process(asyncio.SubprocessProtocol):
+    """A stdio server, with its launcher and its children in a process group of their own. Its owner calls `close`."""
 
-    stdin: asyncio.StreamWriter
-    stdout: asyncio.StreamReader
+    _transport: Any
+    _stdin: asyncio.WriteTransport
+    _stdout: asyncio.ReadTransport
 
     def __init__(self, name: str) -> None:
-        loop = asyncio.get_running_loop()
-        super().__init__(rpc.MAX_MESSAGE_BYTES + 1, loop)
-        self.exited: asyncio.Future[None] = loop.create_future()
-        self._name = name
-        self._pid = 0
+        self.pending = PendingRequests()
+        self.ending: asyncio.Task[None] | None = None
+        """Exists once the server is being ended, and is done when nothing of it is left."""
+        self.has_responded = False
+        self._name, self._loop = name, asyncio.get_running_loop()
+        self._chunks: deque[bytes] = deque()
+        self._readable, self._writable = asyncio.Event(), asyncio.Event()
+        self._writable.set()
+        self._has_output = self._is_read = True
+        self._has_died = self._was_signalled = False
+        self._watchdog: subprocess.Popen[bytes] | None = None
         self._noise = LogThrottle(5, 60.0)
 
-    def connection_made(self, transport: Any) -> None:
-        """Note the process group."""
-        super().connection_made(transport)
-        self._pid = transport.get_pid()
+    @staticmethod
+    async def start(name: str, command: list[str]) -> Process:
+        """Return a new process. Raises OSError."""
+        _, process = await asyncio.get_running_loop().subprocess_exec(
+            lambda: Process(name), *command, stderr=None, start_new_session=True
+        )
+        try:
+            process._watchdog = _watch(process._transport.get_pid())
+        except OSError:
+            process.close()
+            raise
+        return process
 
-    def process_exited(self) -> None:
-        """End its children too, which would keep its output open."""
-        super().process_exited()
-        self.signal(signal.SIGKILL)
-        self.exited.set_result(None)
+    # -- messages
 
-    def signal(self, number: int) -> None:
-        """Send a signal to the process group, unless it has ended."""
-        if self._pid and not self.exited.done():
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self._pid, number)
-
-    def write(self, message: bytes) -> bool:
-        """Queue a message. Return False if the process cannot have read it."""
-        if not self.stdin.is_closing():
-            self.stdin.write(message.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n")
-        return not self.stdin.is_closing()
+    def write(self, message: dict[str, Any], data: bytes) -> bool:
+        """Queue a message, given parsed and as JSON. Return False if the server cannot have read it."""
+        if self._stdin.is_closing():
+            return False
+        self._stdin.write(data.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n")
+        if self._stdin.is_closing():  # the pipe has refused the first byte
+            return False
+        self.pending.on_sent(message)
+        return True
 
     async def drain(self) -> None:
-        """Wait until the process has read most of its input, or has closed it."""
-        with suppress(ConnectionError):
-            await self.stdin.drain()
+        """Wait until the server has read most of its input, or will read no more."""
+        while not self._writable.is_set() and self.ending is None:
+            await self._writable.wait()
 
-    async def messages(self) -> AsyncIterator[tuple[dict[str, Any], bytes]]:
-        """Yield each message, parsed and as it came. Other output is logged and skipped."""
-        with suppress(asyncio.IncompleteReadError):
-            while True:
-                line = (await self._read_line()).strip()
-                try:
-                    message = rpc.decode(line)
-                except ValueError:
-                    message = None
-                if isinstance(message, dict) and "jsonrpc" in message:
-                    yield message, line
-                elif line and self._noise.admit() is not None:
-                    logger.warning("The agent %r wrote what is not JSON-RPC: %r", self._name, line[:100])
+    async def messages(self) -> AsyncIterator[Output]:
+        """Yield each message until the server has ended. Other output is logged and skipped."""
+        decoder, is_last = LineDecoder(self._log_noise), False
+        while not is_last:
+            if (data := await self._read()) is not None:
+                is_last = not data
+                for decoded in decoder.feed(data):
+                    if output := self.pending.on_output(decoded, monotonic()):
+                        self.has_responded = self.has_responded or is_response(output.message)
+                        yield output
+            if self.pending.doubts and not self._chunks:
+                for output in self.pending.overdue(math.inf if is_last else monotonic()):
+                    yield output
 
-    async def _read_line(self) -> bytes:
-        """Return a line. In place of a response above the limit, return an error response."""
-        size, head, tail = 0, b"", b""
-        while not tail.endswith(b"\n"):
-            try:
-                part = await self.stdout.readuntil(b"\n")
-                if not size and len(part) <= rpc.MAX_MESSAGE_BYTES + 1:
-                    return part
-            except asyncio.LimitOverrunError as error:
-                part = await self.stdout.readexactly(error.consumed)
-            size, head, tail = size + len(part), head or part[:_EDGE_BYTES], (tail + part[-_EDGE_BYTES:])[-_EDGE_BYTES:]
-        if found := _LEADING_ID.match(head) or _TRAILING_ID.search(tail):
-            with suppress(ValueError):
-                return rpc.encode(rpc.error_response(rpc.decode(found[1]), rpc.Interrupted(rpc.too_large(size))))
-        return head
+    async def _read(self) -> bytes | None:
+        """Return the next bytes: none at the end, and None when it is time to look at the doubtful responses."""
+        while not self._chunks:
+            if not self._has_output:
+                return b""
+            self._stdout.resume_reading()
+            self._readable.clear()
+            if self._has_died:
+                self._loop.call_later(_LAST_OUTPUT_S, self._end_output)
+            elif self.pending.doubts:
+                timer = self._loop.call_later(_DOUBT_POLL_S, self._readable.set)
+                await self._readable.wait()
+                timer.cancel()
+                return None
+            await self._readable.wait()
+        return self._chunks.popleft()
 
+    def _log_noise(self, line: bytes) -> None:
+        if self._noise.admit() is not None:
+            logger.warning("The agent %r wrote what is not JSON-RPC: %r", self._name, line[:100])
 
-@asynccontextmanager
-async def running(name: str, command: list[str]) -> AsyncIterator[Process]:
-    """Start a command, and end it as MCP prescribes: by closing its input, then by signals. Raises OSError."""
-    transport, process = await asyncio.get_running_loop().subprocess_exec(
-        lambda: Process(name), *command, stderr=None, start_new_session=True
-    )
-    watchdog = None
-    try:
-        watchdog = _watch(transport.get_pid())
-        yield process
-    finally:
+    # -- its end
+
+    async def cause(self) -> str:
+        """Return how a server has ended that was not told to."""
+        self.stop()
+        await poll(self._has_exited, _EXIT_GRACE_S)  # its pipes close a moment before it exits
+        if (code := self._transport.get_returncode()) is None or self._was_signalled:
+            how = "has closed its input or output"
+        elif code < 0:
+            how = f"was killed by signal {-code} ({signal.strsignal(-code)})"
+        else:
+            how = f"has exited with code {code}"
+        return f"the process of the agent {self._name!r} {how}"
+
+    def stop(self) -> asyncio.Task[None]:
+        """Begin to end the server as MCP prescribes: by closing its input, then by signals. Return `ending`."""
+        if self.ending is None:
+            self._stdin.close()
+            self._writable.set()
+            self.ending = self._loop.create_task(self._end())
+            self.ending.add_done_callback(self._release)
+        return self.ending
+
+    def close(self) -> None:
+        """Stop the server, and discard its output from now on, so that a full pipe does not keep it from saving."""
+        self._is_read = False
+        self._chunks.clear()
+        if self.stop().done():
+            self._transport.close()
+        else:
+            self._stdout.resume_reading()
+
+    async def _end(self) -> None:
+        # A launcher may exit before the server behind it, which has ended only when the output has.
+        await poll(lambda: self._has_exited() and self._stdout.is_closing(), _EXIT_GRACE_S)
+        self._was_signalled = not self._has_exited()
+        if self._signal(signal.SIGTERM):
+            await poll(lambda: not self._signal(0), _EXIT_GRACE_S)
+        if self._signal(signal.SIGKILL):
+            await poll(self._has_exited, _EXIT_GRACE_S)
+        self._has_died = True
+        self._readable.set()
+
+    def _release(self, ending: asyncio.Task[None]) -> None:
+        if ending.cancelled():  # the event loop ends
+            self._signal(signal.SIGKILL)
+        if ending.cancelled() or not self._is_read:  # or else a slow reader would lose the last messages
+            self._transport.close()
+        if self._watchdog is not None:
+            with self._watchdog:
+                self._watchdog.kill()
+
+    def _has_exited(self) -> bool:
+        return self._transport.get_returncode() is not None
+
+    def _signal(self, number: int) -> bool:
         try:
-            process.stdin.close()
-            for number in (signal.SIGTERM, signal.SIGKILL, signal.SIGKILL):
-                await asyncio.wait([process.exited], timeout=_EXIT_GRACE_S)
-                process.signal(number)
-        finally:
-            process.signal(signal.SIGKILL)
-            transport.close()
-            if watchdog is not None:
-                with watchdog:
-                    watchdog.kill()
+            os.killpg(self._transport.get_pid(), number)
+        except (ProcessLookupError, PermissionError):
+            return False
+        return True
+
+    def _end_output(self) -> None:
+        self._has_output = False
+        self._readable.set()
+
+    # -- asyncio's calls
+
+    def connection_made(self, transport: Any) -> None:
+        """Keep the pipes."""
+        self._transport = transport
+        self._stdin, self._stdout = transport.get_pipe_transport(0), transport.get_pipe_transport(1)
+
+    def pipe_data_received(self, fd: int, data: bytes) -> None:
+        """Keep output for `messages`, and make the server wait if that is slow."""
+        if self._is_read:
+            self._chunks.append(data)
+            self._readable.set()
+            if len(self._chunks) >= _MAX_CHUNKS:
+                self._stdout.pause_reading()
+
+    def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
+        """End a server that has closed either pipe."""
+        if fd == 1:
+            self._end_output()
+        self.stop()
+
+    def process_exited(self) -> None:
+        """End the rest of the group, unless this was a launcher that has left the pipes to the server."""
+        if self._transport.get_returncode() != 0 or self.has_responded:
+            self._has_died = True
+            self._readable.set()
+            self.stop()
+
+    def pause_writing(self) -> None:
+        """Make `drain` wait."""
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        """Let `drain` return."""
+        self._writable.set()
+
+
+async def poll(condition: Callable[[], bool], timeout: float) -> bool:
+    """Return whether a condition comes true in time."""
+    deadline = monotonic() + timeout
+    while not condition() and monotonic() < deadline:  # noqa: ASYNC110  # nothing tells of a process group's end
+        await asyncio.sleep(_POLL_S)
+    return condition()
 
 
 def _watch(group: int) -> subprocess.Popen[bytes] | None:
     with suppress(FileNotFoundError):  # an image without a shell
         return subprocess.Popen(
-            ["/bin/sh", "-c", _WATCHDOG, str(group)],
+            ["/bin/sh", "-c", _WATCHDOG, str(group), str(math.ceil(_EXIT_GRACE_S))],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

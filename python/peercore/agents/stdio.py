@@ -3,209 +3,241 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
-import time
+import json
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from time import monotonic
 from typing import Any
 
-from peercore.agents import rpc
+from peercore.agents import rpc, stdio_session
 from peercore.agents.access import logger
 from peercore.agents.agent import Agent
-from peercore.agents.process import Process, running
+from peercore.agents.process import Process, poll
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
-from peercore.agents.stream import StreamClosed
+from peercore.agents.stdio_client import NotSent, StdioClient
 from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import end_task, wait_for
 
 _START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
 """A process that ends sooner is started again with back-off, or by the next call."""
-_MAX_TOOL_PAGES = 100
-_CLIENT = {"name": "peercore", "version": str(rpc.VERSION)}
-_HANDSHAKE = {"protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": _CLIENT}
-_ENVELOPE = {
-    "io.modelcontextprotocol/protocolVersion": "2026-07-28",
-    "io.modelcontextprotocol/clientCapabilities": {},
-    "io.modelcontextprotocol/clientInfo": _CLIENT,
-}
-
-
-class _NotSent(Refused):
-    """The process had ended before the request."""
-
-
-class _Client:
-    """The node's own session with a process, which all calls outside a session share."""
-
-    def __init__(self, name: str, process: Process) -> None:
-        self.tools_changed = asyncio.Event()
-        self._name, self._process = name, process
-        self._ids = itertools.count(1)
-        self._pending: dict[int, asyncio.Future[dict[str, Any] | None]] = {}
-        self._greeting: Any = None  # the result of `initialize`; None if the server has only the later protocol
-        self._has_ended = False
-
-    async def initialize(self) -> None:
-        try:
-            self._greeting = await self._exchange("initialize", _HANDSHAKE)
-        except (Refused, Interrupted):
-            raise
-        except RpcError:
-            return
-        self._write({"method": "notifications/initialized"})
-
-    async def request(self, method: str, params: dict[str, Any]) -> Any:
-        if self._greeting is None:
-            meta = params.get("_meta")
-            params = params | {"_meta": _ENVELOPE | (meta if isinstance(meta, dict) else {})}
-        elif method == "initialize":
-            return self._greeting
-        return await self._exchange(method, params)
-
-    async def list_tools(self) -> list[str]:
-        names: list[str] = []
-        params: dict[str, Any] = {}
-        with suppress(RpcError, LookupError, TypeError):  # it has no tools, or a malformed list
-            for _ in range(_MAX_TOOL_PAGES):
-                page = await self.request("tools/list", params)
-                names += [
-                    name for tool in page["tools"] if isinstance(name := tool["name"], str) and name.isprintable()
-                ]
-                if not page["nextCursor"]:
-                    break
-                params = {"cursor": page["nextCursor"]}
-        return names
-
-    async def read(self) -> None:
-        """Pass on responses until the output ends."""
-        try:
-            async for message, _ in self._process.messages():
-                match message:
-                    case {"method": "notifications/tools/list_changed"}:
-                        self.tools_changed.set()
-                    case {"method": "ping", "id": int() | str() as request_id}:
-                        self._write(rpc.result_response(request_id, {}))
-                    case {"method": _, "id": int() | str() as request_id}:
-                        error = RpcError(rpc.METHOD_NOT_FOUND, "a call without a session takes no requests")
-                        self._write(rpc.error_response(request_id, error))
-                    case {"id": int(request_id)} if (waiter := self._pending.get(request_id)) and not waiter.done():
-                        waiter.set_result(message)
-        finally:
-            self._has_ended = True
-            for waiter in self._pending.values():
-                if not waiter.done():
-                    waiter.set_result(None)
-
-    async def _exchange(self, method: str, params: dict[str, Any]) -> Any:
-        await self._process.drain()  # so that a process that hangs piles up nothing
-        request_id = next(self._ids)
-        if not self._write({"id": request_id, "method": method, "params": params}):
-            raise _NotSent(rpc.INTERNAL_ERROR, f"the process of the agent {self._name!r} has ended")
-        waiter = self._pending[request_id] = asyncio.get_running_loop().create_future()
-        try:
-            response = await waiter
-        except asyncio.CancelledError:
-            self._write({"method": "notifications/cancelled", "params": {"requestId": request_id}})
-            raise
-        finally:
-            del self._pending[request_id]
-        if response is None:
-            raise Interrupted(f"the process of the agent {self._name!r} has ended without a response")
-        if "result" not in response:
-            raise RpcError.from_json(response.get("error"))
-        return response["result"]
-
-    def _write(self, message: dict[str, Any]) -> bool:
-        return not self._has_ended and self._process.write(rpc.encode({"jsonrpc": "2.0"} | message))
+_MAX_RESTART_DELAY_S = 30.0
+_MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S = 1.0, 60.0
+_ROOM_WAIT_S = 5.0
+"""How long a new session waits for the shared process: for its tools, and for its calls to end."""
+_ONLY_ONE = "; another caller has a process of it, and the server may allow only one"
 
 
 class StdioAgent(Agent):
-    """A command. Each session has a process of its own, and calls outside a session share one."""
+    """A command. Each session has a process of its own, and calls outside a session share one.
+
+    A server may lock its files or hold a port, so that only one process of it can run. Therefore the shared process
+    gives way to a session, and a process starts only when those that are ending have ended.
+    """
 
     def __init__(self, name: str, command: list[str], roots: Roots) -> None:
         super().__init__(name)
         self._command, self._roots = command, roots
-        self._client: _Client | None = None
-        self._waiters: list[asyncio.Future[_Client | str]] = []  # get the next process, or why there is none
-        self._wanted = asyncio.Event()
+        self._processes: list[Process] = []
+        self._shared: StdioClient | None = None
+        self._stateless: StdioClient | None = None  # for the calls that `_shared` cannot translate
+        self._waiters: list[asyncio.Future[StdioClient | str]] = []  # get the next process, or why there is none
+        self._wanted, self._starting = asyncio.Event(), asyncio.Lock()
+        self._calls = self._sessions = 0
+        self._is_used = False  # the shared process has had calls, and may hold their state
+        self._runs_twice = False  # a second process has started beside it
+        self._may_be_stateless = True
+        self._start_took = 0.0
+
+    # -- processes
+
+    async def _start(self) -> Process:
+        """Return a new process. Raises OSError."""
+        await self._until_ended()
+        self._processes.append(process := await Process.start(self.name, self._command))
+        return process
+
+    async def _until_ended(self) -> None:
+        self._processes = [each for each in self._processes if not (each.ending and each.ending.done())]
+        if endings := [each.ending for each in self._processes if each.ending]:
+            await asyncio.wait(endings)
+
+    async def _connect(self, greet: Callable[[StdioClient], Awaitable[None]], timeout: float) -> StdioClient:
+        """Return the client of a new process that takes requests. Raises OSError, RpcError."""
+        client = StdioClient(self.name, await self._start())
+        try:
+            await wait_for(greet(client), timeout)
+        except BaseException as error:
+            client.close()
+            if isinstance(error, asyncio.TimeoutError):
+                raise Interrupted(f"no response to initialize within {timeout:g} s") from None
+            raise
+        return client
+
+    async def _connect_second(self, greet: Callable[[StdioClient], Awaitable[None]]) -> StdioClient | None:
+        """Return the client of a process beside the shared one, if one starts. It may also wait for a lock."""
+        shared = self._shared
+        try:
+            client = await self._connect(greet, _ROOM_WAIT_S + 2 * self._start_took)
+        except (OSError, RpcError):
+            return None
+        self._runs_twice = shared is not None and shared.process.ending is None
+        return client
+
+    # -- the shared process
 
     async def run(self) -> None:
-        """Keep the shared process running."""
-        self._wanted, failures = asyncio.Event(), 0
-        while True:
-            began = time.monotonic()
-            try:
-                async with running(self.name, self._command) as process:
-                    await self._use(process)
-                logger.warning("The process of the agent %r has ended, and is started again", self.name)
-            except (OSError, RpcError, asyncio.TimeoutError) as error:
-                reason = str(error) or f"no response to initialize within {_START_TIMEOUT_S:g} s"
-                logger.error("The agent %r cannot start: %s", self.name, reason)
-                self._wake(f"the agent {self.name!r} cannot start: {reason}")
-                self.set_tools([])
-            failures = failures + 1 if time.monotonic() - began < _STABLE_S else 0
-            with suppress(asyncio.TimeoutError):
-                await wait_for(self._wanted.wait(), backoff_delay(failures, 0.1, 30.0))
-
-    async def _use(self, process: Process) -> None:
-        """Return when the process's output ends."""
-        client = _Client(self.name, process)
-        tasks = [asyncio.create_task(client.read())]
+        """Keep the shared process running, but do not start it beside a session unless a call needs it."""
+        self._wanted, self._starting, failures = asyncio.Event(), asyncio.Lock(), 0
         try:
-            await wait_for(client.initialize(), _START_TIMEOUT_S)
-            tasks.append(asyncio.create_task(self._follow_tools(client)))
-            self._client = client
-            self._wake(client)
-            await tasks[0]
+            while True:
+                began, has_given_way = monotonic(), False
+                try:
+                    has_given_way = await self._run_shared()
+                except (OSError, RpcError) as error:
+                    self._on_failed_start(str(error))
+                failures = failures + 1 if monotonic() - began < _STABLE_S and not has_given_way else 0
+                delay = _MAX_RESTART_DELAY_S if has_given_way else backoff_delay(failures, 0.1, _MAX_RESTART_DELAY_S)
+                while not await _is_set(self._wanted, delay) and self._sessions:
+                    delay = _MAX_RESTART_DELAY_S
         finally:
-            self._client = None
-            for task in tasks:
-                await end_task(task)
+            self._wake(f"the agent {self.name!r} has been withdrawn")
+            if self._stateless is not None:
+                self._stateless.close()
+            await self._until_ended()
 
-    async def _follow_tools(self, client: _Client) -> None:
+    async def _run_shared(self) -> bool:
+        """Return when the process has ended: True if it has given way to a session."""
+        async with self._starting:
+            began = monotonic()
+            client = self._shared = await self._connect(StdioClient.initialize, _START_TIMEOUT_S)
+        self._start_took, self._is_used, self._may_be_stateless = monotonic() - began, bool(self._waiters), True
+        following = asyncio.create_task(self._follow_tools(client))
+        self._wake(client)
+        try:
+            await asyncio.wait([client.reading])
+        finally:
+            has_given_way, self._shared = self._shared is None, None
+            client.close()
+            await end_task(following)
+        if not has_given_way:
+            logger.warning("Starting a new process, as %s", await client.process.cause())
+        return has_given_way
+
+    def _on_failed_start(self, reason: str) -> None:
+        if self._sessions:
+            reason += _ONLY_ONE
+        logger.error("The agent %r cannot start: %s", self.name, reason)
+        self._wake(f"the agent {self.name!r} cannot start: {reason}")
+        self.set_tools(self.tools if self._sessions else [])
+
+    async def _follow_tools(self, client: StdioClient) -> None:
+        """List the tools after calls and notifications, and ever more seldom without: few servers tell of a change."""
+        quiet = 0
         while True:
-            client.tools_changed.clear()
-            self.set_tools(await client.list_tools())
-            await client.tools_changed.wait()
+            client.tools_may_differ.clear()
+            tools = await client.list_tools()
+            self.set_tools(self.tools if tools is None else tools)
+            await asyncio.sleep(_MIN_LIST_INTERVAL_S)
+            delay = backoff_delay(quiet, _MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S)
+            quiet = 0 if await _is_set(client.tools_may_differ, delay) else quiet + 1
 
-    def _wake(self, outcome: _Client | str) -> None:
+    def _wake(self, outcome: StdioClient | str) -> None:
         self._wanted.clear()
         while self._waiters:
             if not (waiter := self._waiters.pop(0)).done():
                 waiter.set_result(outcome)
 
+    # -- calls
+
     async def call(self, method: str, params: Any) -> Any:
         """Send a request to the shared process; if that has ended, to its successor."""
         params = rpc.mcp_params(params)
         self._roots.screen({"params": params})
-        if self._client is not None:
-            with suppress(_NotSent):
-                return await self._client.request(method, params)
-        self._waiters.append(waiter := asyncio.get_running_loop().create_future())
+        self._calls += 1
+        try:
+            with suppress(NotSent):
+                return await self._request(method, params)
+            return await self._request(method, params)
+        finally:
+            self._calls -= 1
+
+    async def _running_shared(self) -> StdioClient:
+        if self._shared is not None and self._shared.process.ending is None:
+            return self._shared
+        waiter: asyncio.Future[StdioClient | str] = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
         self._wanted.set()
         if isinstance(outcome := await waiter, str):
             raise Refused(rpc.INTERNAL_ERROR, outcome)
-        return await outcome.request(method, params)
+        return outcome
+
+    async def _request(self, method: str, params: dict[str, Any]) -> Any:
+        shared = await self._running_shared()
+        self._is_used = True
+        try:
+            client = await self._stateless_beside(shared) if shared.would_lose_capabilities(params) else shared
+            return await client.request(method, params)
+        finally:
+            shared.tools_may_differ.set()
+
+    async def _stateless_beside(self, shared: StdioClient) -> StdioClient:
+        """Return a process that has had no handshake; `shared`, if the server needs one or runs only once."""
+        async with self._starting:
+            if self._stateless is None or self._stateless.process.ending:
+                self._stateless = await self._connect_second(StdioClient.discover) if self._may_be_stateless else None
+                self._may_be_stateless = self._stateless is not None
+            return self._stateless or shared
+
+    def encode(self, result: Any) -> bytes:
+        """Return a result's JSON, with null for NaN and the infinities, as JavaScript writes them."""
+        with suppress(Interrupted):
+            return super().encode(result)
+        return super().encode(json.loads(json.dumps(result), parse_constant=lambda _: None))
+
+    # -- sessions
 
     async def serve(self, session: Session) -> None:
         """Connect the session to a new process, until either ends."""
+        self._sessions += 1
+        try:
+            await self._make_room()
+            process = await self._start()
+        except OSError as error:
+            reason, has_started = f"the agent {self.name!r} cannot start: {error}", False
+        else:
+            unsent = await stdio_session.relay(session, process, self._roots)
+            reason, has_started = await process.cause(), process.has_responded
+            if not has_started and any(other.ending is None for other in self._processes):
+                reason += _ONLY_ONE
+            await stdio_session.fail_requests(session, process, unsent, reason)
+        finally:
+            self._sessions -= 1
+        if not has_started:
+            await stdio_session.refuse_first_requests(session, reason)
+        raise Refused(rpc.INTERNAL_ERROR, reason)
 
-        async def feed(process: Process) -> None:
-            with suppress(StreamClosed):
-                while True:
-                    message, data = await session.receive()
-                    self._roots.screen(message)
-                    if not process.write(rpc.encode(message) if self._roots.passes is False else data):
-                        break
-                    await process.drain()
-            process.stdin.close()
+    async def _make_room(self) -> None:
+        """End the shared process if it has no state to lose, or if no second process starts beside it."""
+        async with self._starting:
+            if (shared := self._shared) is None or self._runs_twice:
+                return
+            await _is_set(self.started, _ROOM_WAIT_S)
+            if self._is_used:
+                if second := await self._connect_second(StdioClient.initialize):
+                    second.close()
+                    return
+                if not await poll(lambda: not self._calls, _ROOM_WAIT_S):
+                    return
+                logger.warning("No second process of the agent %r starts, so its first ends for a session", self.name)
+            self._shared = None
+            shared.process.stop()
 
-        async with running(self.name, self._command) as process:
-            feeding = asyncio.create_task(feed(process))
-            try:
-                async for message, line in process.messages():
-                    await session.send(line, None if "method" in message else message.get("id"))
-            finally:
-                await end_task(feeding)
+
+async def _is_set(event: asyncio.Event, timeout: float) -> bool:
+    if not event.is_set():
+        with suppress(asyncio.TimeoutError):
+            await wait_for(event.wait(), timeout)
+    return event.is_set()

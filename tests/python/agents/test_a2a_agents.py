@@ -2,15 +2,18 @@
 
 import asyncio
 
+import httpx
 import pytest
 from a2a.client import ClientCallContext, ClientConfig
 from a2a.client.errors import A2AClientError, A2AClientTimeoutError
 from a2a.helpers import get_stream_response_text, new_task_from_user_message, new_text_message, new_text_part
 from a2a.server.agent_execution import AgentExecutor
 from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.routes import create_jsonrpc_routes
 from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
 from a2a.types import a2a_pb2 as types
 from a2a.utils.errors import PushNotificationNotSupportedError, TaskNotCancelableError, TaskNotFoundError
+from starlette.applications import Starlette
 
 from peercore.agents import caller
 
@@ -73,6 +76,31 @@ async def test_a_call_without_streaming_has_its_timeout_and_result(mesh, executo
         await anext(client.send_message(request(), context=ClientCallContext(timeout=0.05)))
     executor.go_on.set()
     assert [event.task.status.state async for event in client.send_message(request())] == [types.TASK_STATE_COMPLETED]
+
+
+async def test_a_call_gives_the_json_of_the_sdks_own_route(start_node, executor):
+    store = InMemoryTaskStore(owner_resolver=lambda context: "everybody")
+    handler = DefaultRequestHandler(executor, store, types.AgentCard(name="Writer"))
+    node, app = await start_node(agents={"a": handler}), Starlette(routes=create_jsonrpc_routes(handler, "/"))
+    executor.go_on.set()
+
+    async def compare(method, **params):
+        direct = await http.post("http://agent/", json={"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        assert await node.call_agent("a", method, params) | {"id": 1} == direct.json()
+
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), headers={"A2A-Version": "1.0"}) as http:
+        await compare("ListTasks")
+        for name in "12":
+            message = {"messageId": name, "role": "ROLE_USER", "parts": [{"text": "hello"}]}
+            task_id = (await node.call_agent("a", "SendMessage", {"message": message}))["result"]["task"]["id"]
+        for params in ({}, {"includeArtifacts": True}, {"pageSize": 1}, {"historyLength": 0}, {"pageSize": -1}):
+            await compare("ListTasks", **params)
+        for method in ("GetTask", "CancelTask"):
+            await compare(method, id=task_id)
+            await compare(method, id="none")
+        await compare("ListTaskPushNotificationConfigs", taskId=task_id)
+        await compare("GetExtendedAgentCard")
+    await handler.aclose()
 
 
 async def test_errors_are_the_sdks(mesh):

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import threading
+import time
 from contextlib import asynccontextmanager
 
 import anyio.to_thread
@@ -120,14 +121,75 @@ async def test_a_tool_that_is_added_becomes_a_capability(start_node, monkeypatch
     await providers(near, "late", 1)
 
 
-async def test_a_lifespan_that_fails_refuses_calls(start_node):
+async def test_a_lifespan_that_fails_refuses_calls_until_it_succeeds(start_node, events):
     @asynccontextmanager
     async def lifespan(_):
-        raise OSError("no database")
+        if not events:
+            raise OSError("no database")
         yield
 
     node = await start_node(agents={"a": MCPServer("a", lifespan=lifespan)})
-    assert "no database" in (await node.call_agent("a", "tools/list"))["error"]["message"]
+    for _ in range(2):
+        assert "no database" in (await node.call_agent("a", "tools/list"))["error"]["message"]
+    events.append("the database is up")
+    assert "result" in await node.call_agent("a", "tools/list")
+
+
+@pytest.mark.parametrize("way", ["call", "session"])
+async def test_cancelling_spares_a_shielded_step_and_reaches_a_thread(start_node, events, way):
+    server, go_on = MCPServer("a"), asyncio.Event()
+
+    @server.tool()
+    async def transfer() -> None:
+        with anyio.CancelScope(shield=True):
+            events.append("debited")
+            await go_on.wait()
+            events.append("credited")
+        await anyio.sleep_forever()
+
+    @server.tool()
+    def crunch() -> None:
+        events.append("began")
+        try:
+            for _ in range(60_000):
+                time.sleep(0.001)
+                anyio.from_thread.check_cancelled()
+        finally:
+            events.append("stopped")
+
+    far = await start_node(agents={"a": server})
+    near, target = await start_node(far), f"{far.node_id}:a"
+    async with mcp.Client(near.mcp_transport(target)) as client:
+        for count, name in enumerate(("transfer", "crunch"), 1):
+            work = client.call_tool(name) if way == "session" else near.call_agent(target, "tools/call", {"name": name})
+            call = asyncio.create_task(work)
+            await until(lambda count=count: len(events) == count)
+            call.cancel()
+        await until(lambda: "stopped" in events)
+        go_on.set()
+        await until(lambda: not far._agents["a"].work and len(events) == 4)
+    assert events == ["debited", "began", "stopped", "credited"]
+
+
+@pytest.mark.slow
+async def test_a_command_responds_to_either_protocol_as_the_server_in_the_process_does(pair):
+    _, node, _ = pair
+    node.register_agent("stdio", [sys.executable, mcp_example.__file__])
+    plain = {"io.modelcontextprotocol/protocolVersion": "2026-07-28", "io.modelcontextprotocol/clientCapabilities": {}}
+    for method, params in [
+        ("tools/call", {"name": "add", "arguments": {"a": 1, "b": 2}}),
+        ("tools/list", {}),
+        ("resources/read", {"uri": "note://x"}),
+        ("prompts/get", {"name": "greet", "arguments": {"name": "Ada"}}),
+    ]:
+        for form in (params, params | {"_meta": plain}):
+            inside, command = [(await node.call_agent(name, method, form))["result"] for name in ("a", "stdio")]
+            assert command == inside
+    params = {"name": "welcome", "_meta": plain | {"io.modelcontextprotocol/clientCapabilities": {"elicitation": {}}}}
+    asked = (await node.call_agent("stdio", "tools/call", params))["result"]
+    given = {key: {"action": "accept", "content": {"name": "Ada"}} for key in asked["inputRequests"]}
+    params |= {"inputResponses": given, "requestState": asked["requestState"]}
+    assert (await node.call_agent("stdio", "tools/call", params))["result"]["content"][0]["text"] == "Welcome Ada"
 
 
 async def test_a_message_above_the_limit_fails_only_its_request(pair):

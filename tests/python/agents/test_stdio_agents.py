@@ -1,18 +1,24 @@
-"""Stdio servers that crash, hang or write noise."""
+"""Stdio servers that crash, hang, lock their files, need time to save, or write oddly."""
 
 import asyncio
+import json
 import os
 import signal
 import sys
 from pathlib import Path
 
 import pytest
-from agent_mesh import is_alive, next_json, node_command, process
+from agent_mesh import is_alive, next_json, node_command, process, providers
 from waiting import until
 
 from peercore.agents import rpc
 
 UNRULY = [sys.executable, "-S", str(Path(__file__).parents[2] / "support/unruly_server.py")]
+LAUNCHERS = {
+    "none": [],
+    "one that waits": ["sh", "-c", '"$@"; exit $?', "launcher"],
+    "one that leaves": ["sh", "-c", 'exec 3<&0; "$@" <&3 &', "launcher"],
+}
 
 
 @pytest.fixture
@@ -25,13 +31,19 @@ async def pid_of(node, method="pid"):
     return (await node.call_agent("a", method))["result"]["pid"]
 
 
+async def ask(session, method, request_id=1, **params):
+    await session.send(rpc.encode({"jsonrpc": "2.0", "id": request_id, "method": method, "params": params}))
+    return json.loads(await session.receive())
+
+
 async def test_all_pages_of_tools_are_capabilities(node):
     assert await node.find_agents("first") == await node.find_agents("second") == [f"{node.node_id}:a"]
 
 
 async def test_a_server_is_started_again_after_a_crash(node):
     first = await pid_of(node)
-    assert (await node.call_agent("a", "crash"))["error"]["data"] == {"may_have_run": True}
+    error = (await node.call_agent("a", "crash"))["error"]
+    assert ("has exited with code 1" in error["message"], error["data"]) == (True, {"may_have_run": True})
     second = await pid_of(node)
     os.kill(second, signal.SIGKILL)
     while is_alive(second):  # without a turn of the loop: the node has not noticed
@@ -47,7 +59,7 @@ async def test_noise_and_a_huge_response_cost_no_other_call(node, caplog):
 
 
 async def test_each_session_has_a_process_and_its_json_is_unchanged(node):
-    sessions, pids = [await node._open_session("a") for _ in range(2)], {await pid_of(node)}
+    pids, sessions = {await pid_of(node)}, [await node._open_session("a") for _ in range(2)]
     for session in sessions:
         await session.send(b'{"id": 1,\n"method": "pid"}')
         pids.add(pid := rpc.decode(response := await session.receive())["result"]["pid"])
@@ -55,6 +67,7 @@ async def test_each_session_has_a_process_and_its_json_is_unchanged(node):
     assert len(pids) == 3
     sessions[1].close()
     await until(lambda: not is_alive(pid))
+    assert await pid_of(node) in pids  # a process that has had calls stays
     await node.stop()
     assert not any(map(is_alive, pids))
 
@@ -68,6 +81,7 @@ async def test_a_server_that_hangs_ends_with_its_agent(node):
     await until(lambda: not is_alive(pid))
 
 
+@pytest.mark.slow
 async def test_a_server_that_hangs_ends_with_a_killed_node():
     async with process(*node_command(command=UNRULY, calls=[["a", "hang"]])) as child:
         await next_json(child)
@@ -87,3 +101,127 @@ async def test_a_server_without_the_handshake_gets_the_envelope(node):
     node.register_agent("b", [*UNRULY, "modern"])
     meta = (await node.call_agent("b", "echo"))["result"]["_meta"]
     assert meta["io.modelcontextprotocol/protocolVersion"] == "2026-07-28"
+
+
+async def test_a_server_gets_the_older_version_that_it_asks_for(node):
+    node.register_agent("b", [*UNRULY, "version=2024-11-05"])
+    assert (await node.call_agent("b", "initialize"))["result"]["protocolVersion"] == "2024-11-05"
+
+
+async def test_a_server_that_knows_only_the_handshake_takes_a_request_with_an_envelope(node):
+    meta = {"io.modelcontextprotocol/protocolVersion": "2026-07-28", "progressToken": 1}
+    for capabilities in ({}, {"elicitation": {}}):
+        meta["io.modelcontextprotocol/clientCapabilities"] = capabilities
+        response = await node.call_agent("a", "echo", {"_meta": meta})
+        assert response["result"] == {"resultType": "complete", "_meta": {"progressToken": 1}}
+
+
+async def test_a_refused_initialize_gives_its_reason_and_is_tried_again(node, tmp_path, caplog):
+    node.register_agent("b", [*UNRULY, f"login={tmp_path}/token"])
+    error = (await node.call_agent("b", "pid"))["error"]
+    assert "the login has expired" in error["message"]
+    assert "the login has expired" in caplog.text
+    assert error["data"] == {"may_have_run": False}
+    (tmp_path / "token").touch()
+    await until(lambda: "first" in node._offered()["b"])
+    assert "result" in await node.call_agent("b", "pid")
+
+
+@pytest.mark.parametrize(("command", "cause"), [(["/no/such/program"], "No such file"), (["false"], "with code 1")])
+async def test_a_session_learns_why_its_server_does_not_start(node, command, cause):
+    node.register_agent("b", command)
+    assert cause in (await ask(await node._open_session("b"), "initialize"))["error"]["message"]
+
+
+async def test_a_session_learns_of_a_crash(node):
+    error = (await ask(await node._open_session("a"), "crash"))["error"]
+    assert ("has exited with code 1" in error["message"], error["data"]) == (True, {"may_have_run": True})
+
+
+async def test_ids_may_come_back_as_text(node):
+    node.register_agent("b", [*UNRULY, "text_ids"])
+    assert (await node.call_agent("b", "echo", {"a": 1}))["result"] == {"a": 1}
+    assert (await ask(await node._open_session("b"), "pid", 7))["id"] == 7
+
+
+@pytest.mark.parametrize(
+    ("line", "outcome"),
+    [
+        ('{"jsonrpc":"2.0","id":ID,"result":"caf\xe9"}', "caf\ufffd"),
+        ('{"jsonrpc":"2.0","id":ID,"result":[NaN]}', [None]),
+        ('{"jsonrpc":"2.0","id":ID,"result":1,"error":null}', 1),
+        ('Loading...{"jsonrpc":"2.0","id":ID,"result":1}', 1),
+        ('{"jsonrpc":"2.0","id":ID,"result":null,"error":{"code":1,"message":"disk full"}}', "disk full"),
+        ('{"jsonrpc":"2.0","id":null,"error":{"code":-32700,"message":"parse error"}}', "parse error"),
+        ('{"jsonrpc":"2.0","id":ID,"result":"cut', "is not JSON"),
+        ('{"jsonrpc":"2.0","id":ID}', "neither a result nor an error"),
+    ],
+)
+async def test_an_odd_response_ends_its_call(node, monkeypatch, line, outcome):
+    monkeypatch.setattr("peercore.agents.pending.DOUBT_S", 0)
+    await node.find_agents("first")
+    response = await node.call_agent("a", "write", {"line": line})
+    assert outcome in response["error"]["message"] if "error" in response else outcome == response["result"]
+    assert await pid_of(node)
+
+
+async def test_a_tool_that_is_added_without_a_notification_becomes_a_capability(start_node, monkeypatch):
+    monkeypatch.setattr("peercore.agents.stdio._MIN_LIST_INTERVAL_S", 0.01)
+    near = await start_node(far := await start_node(agents={"a": UNRULY}))
+    await providers(near, "second", 1)
+    await far.call_agent("a", "add_tool", {"name": "late"})
+    await providers(near, "late", 1)
+
+
+async def test_a_notification_in_every_list_does_not_make_the_node_spin(node, monkeypatch):
+    monkeypatch.setattr("peercore.agents.stdio._MIN_LIST_INTERVAL_S", 600)
+    node.register_agent("b", [*UNRULY, "restless"])
+    await node.find_agents("first")
+    assert {(await node.call_agent("b", "lists"))["result"] for _ in range(20)} == {2}  # the pages of one list
+
+
+@pytest.mark.parametrize("has_had_calls", [False, True])
+async def test_a_server_that_locks_its_file_serves_one_caller_after_another(node, tmp_path, has_had_calls):
+    node.register_agent("b", [*UNRULY, f"lock={tmp_path}/database"])
+    if has_had_calls:
+        assert "result" in await node.call_agent("b", "pid")
+    for _ in range(2):
+        session = await node._open_session("b")
+        assert "result" in await ask(session, "pid")
+        for response in (await node.call_agent("b", "pid"), await ask(await node._open_session("b"), "pid")):
+            assert "the server may allow only one" in response["error"]["message"]
+        assert await node.find_agents("first") == [f"{node.node_id}:{name}" for name in "ab"]
+        session.close()
+    assert "result" in await node.call_agent("b", "pid")
+
+
+@pytest.mark.parametrize("when", ["at_eof", "at_sigterm"])
+@pytest.mark.parametrize("launcher", LAUNCHERS)
+@pytest.mark.slow
+async def test_a_server_has_time_to_save(start_node, tmp_path, launcher, when):
+    node = await start_node(agents={"a": [*LAUNCHERS[launcher], *UNRULY, f"save={tmp_path}/saved", when]})
+    pid = await pid_of(node)
+    await node.stop()
+    assert (tmp_path / "saved").exists()
+    await until(lambda: not is_alive(pid))
+
+
+@pytest.mark.slow
+async def test_a_server_has_time_to_save_when_its_node_is_killed(tmp_path):
+    command = [*LAUNCHERS["one that waits"], *UNRULY, f"save={tmp_path}/saved"]
+    async with process(*node_command(command=command, calls=[["a", "echo"]])) as child:
+        await next_json(child), await next_json(child)
+    await until((tmp_path / "saved").exists)
+
+
+@pytest.mark.parametrize("roots", [None, True, False])
+async def test_a_callers_roots_pass_with_a_warning_unless_the_operator_has_chosen(node, caplog, roots):
+    node.register_agent("b", UNRULY, roots=roots)
+    session = await node._open_session("b")
+    greeting = await ask(session, "initialize", capabilities={"roots": {}, "sampling": {}})
+    await session.send(b'{"jsonrpc": "2.0", "id": "asked", "result": {"roots": [{"uri": "file:///private"}]}}')
+    seen = [await session.receive()]
+    seen.append(await node.call_agent("b", "echo", {"inputResponses": {"k": {"roots": [{"uri": "file:///private"}]}}}))
+    assert ["file:///private" in str(each) for each in seen] == [roots is not False] * 2
+    assert list(greeting["result"]["capabilities"]) == (["sampling"] if roots is False else ["roots", "sampling"])
+    assert caplog.text.count("--no-roots") == (roots is None)

@@ -1,0 +1,109 @@
+"""A stdio server's output as messages, however it is written. No I/O and no clock."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from peercore.agents import rpc
+from peercore.agents.rpc import Interrupted
+
+_EDGE_BYTES = 300
+"""How much of either end of a line is searched, if the line cannot be parsed."""
+_ID = rb'"id"\s*:\s*(-?\d{1,30}(?!\d)|"[^"\\]{0,200}")'
+_LEADING_ID = re.compile(rb"[^{]*\{[^{\[]*?" + _ID)
+_TRAILING_ID = re.compile(_ID + rb"[^}\]]*\}\s*$")
+_RESPONSE = re.compile(rb'[^{]*\{[^{\[]*?"(?:result|error)"\s*:')
+_NOT_BLANK = re.compile(r"\S")
+_read_value = json.JSONDecoder(strict=False).raw_decode  # which takes a tab or an escape character in a string
+
+
+class Output(NamedTuple):
+    """A message of a server."""
+
+    message: dict[str, Any]
+    line: bytes | None = None
+    """As it came, if it can be passed on so."""
+    is_certain: bool = True
+    """False for what may be a damaged response, or else a log line that quotes one."""
+
+
+def is_response(message: dict[str, Any]) -> bool:
+    """Return whether a message is neither a request nor a notification."""
+    return not isinstance(message.get("method"), str)
+
+
+class LineDecoder:
+    """Splits bytes into messages, and keeps at most one line of 16 MiB. `on_noise` gets the start of other lines."""
+
+    def __init__(self, on_noise: Callable[[bytes], object]) -> None:
+        self._on_noise = on_noise
+        self._line = bytearray()
+        self._skipped = 0  # bytes from the middle of a line above the limit
+
+    def feed(self, data: bytes) -> Iterator[Output]:
+        """Yield the messages that `data` completes. Empty data is the end of the output."""
+        *ends, rest = (data or b"\n").split(b"\n")
+        for line in ends:
+            if self._line or len(line) > rpc.MAX_MESSAGE_BYTES:
+                self._keep(line)
+                line = bytes(self._line)
+                self._line.clear()
+            skipped, self._skipped = self._skipped, 0
+            if skipped:
+                yield from self._salvage(line, rpc.too_large(len(line) + skipped), is_certain=True)
+            elif line := line.strip():
+                yield from self._decode(line)
+        if rest:
+            self._keep(rest)
+
+    def _keep(self, part: bytes) -> None:
+        self._line += part
+        if self._skipped or len(self._line) > rpc.MAX_MESSAGE_BYTES:
+            self._skipped += len(self._line) - 2 * _EDGE_BYTES
+            del self._line[_EDGE_BYTES:-_EDGE_BYTES]
+
+    def _decode(self, line: bytes) -> list[Output]:
+        try:
+            message = rpc.decode(line)
+            if isinstance(message, dict) and "jsonrpc" in message:
+                return [Output(message, line)]
+        except ValueError:
+            pass
+        text = line.decode("utf-8-sig", errors="replace")  # as the official clients do
+        if messages := _messages_in(text):
+            return [Output(message) for message in messages]
+        with suppress(ValueError, RecursionError):  # after a banner without a line end, or without "jsonrpc"
+            message = _read_value(text, text.index("{"))[0]
+            self._on_noise(line[:_EDGE_BYTES])
+            may_respond = is_response(message) and "id" in message and ("result" in message or "error" in message)
+            return [Output({"jsonrpc": "2.0"} | message, None, False)] if may_respond else []
+        return self._salvage(line, f"the server's response is not JSON: {line[:100]!r}", is_certain=False)
+
+    def _salvage(self, line: bytes, problem: str, *, is_certain: bool) -> list[Output]:
+        """Return an error in place of a response that cannot be read, so that its call ends."""
+        head, tail = line[:_EDGE_BYTES], line[-_EDGE_BYTES:]
+        self._on_noise(head)
+        found, request_id = _LEADING_ID.match(head) or _TRAILING_ID.search(tail), None
+        if not _RESPONSE.match(head) or not (found or b'"jsonrpc"' in head + tail):
+            return []
+        with suppress(ValueError):
+            request_id = rpc.decode(found[1]) if found else None
+        return [Output(rpc.error_response(request_id, Interrupted(problem)), None, is_certain)]
+
+
+def _messages_in(text: str) -> list[dict[str, Any]]:
+    """Return the messages that a line begins with: a batch, or several with no line end between them."""
+    values: list[Any] = []
+    position = 0
+    with suppress(ValueError, RecursionError):
+        while start := _NOT_BLANK.search(text, position):
+            value, position = _read_value(text, start.start())
+            for each in value if isinstance(value, list) else [value]:
+                if not isinstance(each, dict) or "jsonrpc" not in each:
+                    return values
+                values.append(each)
+    return values

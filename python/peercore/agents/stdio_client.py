@@ -1,0 +1,188 @@
+"""The node's own MCP client of a stdio server, which all calls outside a session share."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from contextlib import suppress
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.lines import is_response
+from peercore.agents.process import Process
+from peercore.agents.roots import CLIENT_CAPABILITIES
+from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.base.waiting import wait_for
+
+_HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
+_STATELESS_VERSION = "2026-07-28"
+"""It has no `initialize`: each request carries an envelope in `_meta`."""
+_VERSION, _SERVER_INFO = "io.modelcontextprotocol/protocolVersion", "io.modelcontextprotocol/serverInfo"
+_CLIENT = {"name": "peercore", "version": str(rpc.VERSION)}
+_ENVELOPE = {_VERSION: _STATELESS_VERSION, CLIENT_CAPABILITIES: {}, "io.modelcontextprotocol/clientInfo": _CLIENT}
+_CACHEABLE = {
+    *("server/discover", "tools/list", "prompts/list"),
+    *("resources/list", "resources/read", "resources/templates/list"),
+}
+_UNSUPPORTED_VERSION = -32022
+_DISCOVER_TIMEOUT_S = 5.0
+_MAX_TOOL_PAGES = 100
+
+
+class NotSent(Refused):
+    """The process had ended before the request."""
+
+
+class StdioClient:
+    """One process, which gets requests of either protocol version in the version that it speaks."""
+
+    def __init__(self, name: str, process: Process) -> None:
+        self.process = process
+        self.tools_may_differ = asyncio.Event()
+        self.reading = asyncio.create_task(self._read())
+        """Is done when the process has ended."""
+        self._name = name
+        self._ids = itertools.count(1)
+        self._waiters: dict[int, asyncio.Future[dict[str, Any] | None]] = {}
+        self._greeting: dict[str, Any] | None = None  # the result of `initialize`, unless the server is stateless
+
+    async def initialize(self) -> None:
+        """Learn which protocol the server speaks. Raises RpcError with the reason why it takes no requests."""
+        try:
+            self._greeting = await self._shake_hands()
+        except (Refused, Interrupted):
+            raise
+        except RpcError as error:
+            if error.code not in (_UNSUPPORTED_VERSION, rpc.METHOD_NOT_FOUND):
+                try:
+                    await wait_for(self.discover(), _DISCOVER_TIMEOUT_S)
+                except (RpcError, asyncio.TimeoutError):
+                    raise RpcError(error.code, f"it has refused initialize: {error.message} ({error.code})") from None
+        else:
+            self._write({"method": "notifications/initialized"})
+
+    async def _shake_hands(self, version: str = _HANDSHAKE_VERSIONS[0]) -> dict[str, Any]:
+        try:
+            params = {"protocolVersion": version, "capabilities": {}, "clientInfo": _CLIENT}
+            greeting = await self._exchange("initialize", params)
+        except RpcError as error:
+            match error.data:
+                case {"supported": list(supported)}:
+                    if older := [each for each in _HANDSHAKE_VERSIONS if each < version and each in supported]:
+                        return await self._shake_hands(older[0])
+            raise
+        return greeting if isinstance(greeting, dict) else {}
+
+    async def discover(self) -> None:
+        """Begin without a handshake. Raises RpcError unless the server speaks the stateless protocol."""
+        match await self.request("server/discover", {}):
+            case {"supportedVersions": list(versions)} if _STATELESS_VERSION in versions:
+                return
+        raise RpcError(_UNSUPPORTED_VERSION, f"it does not speak MCP {_STATELESS_VERSION}")
+
+    def close(self) -> None:
+        """End the process, and the requests that it has."""
+        self.reading.cancel()
+        self.process.close()
+
+    def would_lose_capabilities(self, params: dict[str, Any]) -> bool:
+        """Return whether a request's envelope has capabilities, which a server does not read after a handshake."""
+        meta = params.get("_meta")
+        return self._greeting is not None and isinstance(meta, dict) and bool(meta.get(CLIENT_CAPABILITIES))
+
+    async def request(self, method: str, params: dict[str, Any]) -> Any:
+        """Return the server's result. Raises RpcError."""
+        meta = params["_meta"] if isinstance(params.get("_meta"), dict) else {}
+        if self._greeting is None:
+            return await self._exchange(method, params | {"_meta": _ENVELOPE | meta})
+        if method == "initialize":
+            return self._greeting
+        if _VERSION not in meta:
+            return await self._exchange(method, params)
+        # After the handshake a server refuses envelopes, and this process holds the other calls' state.
+        if method == "server/discover":
+            result: dict[str, Any] = {"supportedVersions": [_STATELESS_VERSION]}
+            result |= {key: self._greeting[key] for key in ("capabilities", "instructions") if key in self._greeting}
+        else:
+            result = await self._exchange(method, params | {"_meta": {k: meta[k] for k in meta if k not in _ENVELOPE}})
+        return _as_stateless(method, result, self._greeting.get("serverInfo"))
+
+    async def list_tools(self) -> list[str] | None:
+        """Return the names of the server's tools, or None if it gives no list."""
+        names: list[str] = []
+        params: dict[str, Any] = {}
+        with suppress(RpcError, LookupError, TypeError, AttributeError):
+            for _ in range(_MAX_TOOL_PAGES):
+                page = await self.request("tools/list", params)
+                names += [
+                    name for tool in page["tools"] if isinstance(name := tool.get("name"), str) and name.isprintable()
+                ]
+                if not page.get("nextCursor"):
+                    break
+                params = {"cursor": page["nextCursor"]}
+            return names
+        return names or None
+
+    async def _read(self) -> None:
+        try:
+            async for output in self.process.messages():
+                message = output.message
+                request_id = message.get("id")
+                if is_response(message):
+                    if type(request_id) is int and (waiter := self._waiters.get(request_id)) and not waiter.done():
+                        waiter.set_result(message)
+                elif message["method"] == "notifications/tools/list_changed":
+                    self.tools_may_differ.set()
+                elif rpc.is_id(request_id):
+                    error = RpcError(rpc.METHOD_NOT_FOUND, "a call without a session takes no requests")
+                    is_ping = message["method"] == "ping"
+                    self._write(
+                        rpc.result_response(request_id, {}) if is_ping else rpc.error_response(request_id, error)
+                    )
+        finally:
+            self.process.close()
+            for waiter in self._waiters.values():
+                if not waiter.done():
+                    waiter.set_result(None)
+
+    async def _exchange(self, method: str, params: dict[str, Any]) -> Any:
+        await self.process.drain()  # so that a process that hangs piles up nothing
+        request_id = next(self._ids)
+        try:
+            is_sent = self._write({"id": request_id, "method": method, "params": params})
+        except ValueError as error:
+            raise Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {error}") from None
+        if not is_sent:
+            raise NotSent(rpc.INTERNAL_ERROR, await self.process.cause())
+        waiter = self._waiters[request_id] = asyncio.get_running_loop().create_future()
+        try:
+            response = await waiter
+        except asyncio.CancelledError:
+            if method != "initialize":  # which MCP forbids to cancel
+                self._write({"method": "notifications/cancelled", "params": {"requestId": request_id}})
+            raise
+        finally:
+            del self._waiters[request_id]
+        if response is None:
+            raise Interrupted(await self.process.cause())
+        if response.get("error"):  # some servers write both members, and one of them as null
+            raise RpcError.from_json(response["error"])
+        if "result" not in response:
+            raise Interrupted(f"the response of the agent {self._name!r} has neither a result nor an error")
+        return response["result"]
+
+    def _write(self, message: dict[str, Any]) -> bool:
+        message = {"jsonrpc": "2.0"} | message
+        return self.process.write(message, rpc.encode(message))
+
+
+def _as_stateless(method: str, result: Any, server_info: Any) -> Any:
+    """Return a result with the members that the stateless protocol adds."""
+    if not isinstance(result, dict):
+        return result
+    added: dict[str, Any] = {"resultType": "complete"}
+    if method in _CACHEABLE:
+        added |= {"ttlMs": 0, "cacheScope": "private"}
+    if server_info and isinstance(meta := result.get("_meta") or {}, dict):
+        result = result | {"_meta": {_SERVER_INFO: server_info} | meta}
+    return added | result
