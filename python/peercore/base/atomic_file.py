@@ -9,6 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
+DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+"""The error numbers of a write for which there is no room."""
+
 
 @contextmanager
 def atomic_write(
@@ -47,7 +50,7 @@ def atomic_write(
         else:
             os.link(temporary, name)  # unlike a rename, this fails when the name is taken
     except OSError as error:
-        if error.filename != temporary:
+        if error.filename != temporary and not (error.filename is None and error.errno in DISK_FULL):
             raise
         raise OSError(error.errno, error.strerror, name) from None
     finally:

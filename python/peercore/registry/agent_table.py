@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.atomic_file import DISK_FULL
 from peercore.base.logs import get_logger
 from peercore.registry.agent_index import AgentIndex
 from peercore.registry.journal import HEARTBEAT, START, Change, Journal, replay
@@ -112,6 +113,8 @@ class AgentTable:
         self.unsaved = False
         """Whether a save was begun and none has succeeded since."""
         self.save_error: str | None = None
+        self.disk_full = False
+        """Whether the last save failed for lack of room."""
         self._file = RegistryFile(path, reject_naive=reject_naive)
         self._journal = Journal(path)
         self._position = START
@@ -230,10 +233,12 @@ class AgentTable:
                 finally:
                     self._writing = False
         except Exception as error:  # not only OSError: callers can give agents values that JSON does not have
+            was_full, self.disk_full = self.disk_full, isinstance(error, OSError) and error.errno in DISK_FULL
             self.save_error = f"{type(error).__name__}: {error}"
-            logger.error("Saving %d agents to %s failed: %s", len(self.services), self.path, self.save_error)
+            if not (was_full and self.disk_full):  # it is tried again every second
+                logger.error("Saving %d agents to %s failed: %s", len(self.services), self.path, self.save_error)
         else:
-            self.unsaved, self.save_error = False, None
+            self.unsaved, self.save_error, self.disk_full = False, None, False
 
     def _save(self) -> None:
         for _ in range(_MAX_ATTEMPTS):

@@ -48,10 +48,13 @@ class BackgroundSaves:
     The background thread lives only while there is something to do, and the interpreter does not end before that is
     done. Thread-safe. A signal handler may call anything here: where it has interrupted a call on the same table it
     waits for nothing, and the thread does the work after that call.
+
+    retries: whether a save that found the disk full is repeated until there is room.
     """
 
-    def __init__(self, table: AgentTable) -> None:
+    def __init__(self, table: AgentTable, *, retries: bool) -> None:
         self._table = table
+        self._retries = retries
         self._renew()
         _live[id(self)] = self
         reset_after_fork(self, BackgroundSaves._after_fork)
@@ -70,7 +73,7 @@ class BackgroundSaves:
         """The file that is written."""
         return self._table.path
 
-    # -- heartbeats
+    # -- by a timer
 
     def note_heartbeat(self) -> bool:
         """Return whether the caller should save now. If not, a timer will. Needs the table's lock."""
@@ -79,26 +82,35 @@ class BackgroundSaves:
             return False
         now = time.monotonic()
         due = max(now, self._heartbeats_due)
-        self._heartbeats_due = due + max(HEARTBEAT_SAVE_INTERVAL_S, _SAVE_TIMES * self._save_cpu_s)
-        if due == now:
-            return True
-        self._timer = threading.Timer(due - now, self._save_heartbeats)
+        if due == now or self._start_timer(due - now):
+            self._heartbeats_due = due + self._interval()
+        return due == now
+
+    def _interval(self) -> float:
+        return max(HEARTBEAT_SAVE_INTERVAL_S, _SAVE_TIMES * self._save_cpu_s)
+
+    def _start_timer(self, seconds: float) -> bool:
+        """Have what waits saved after that time; whether it will be. Needs the table's lock."""
+        self._timer = threading.Timer(seconds, self._on_timer)
         self._timer.name, self._timer.daemon = "peercore registry heartbeats", True  # the exit hook saves them
         try:
             self._timer.start()
         except RuntimeError:  # the interpreter is ending, or there are too many threads
-            self._timer, self._heartbeats_due = None, due
-        return False
+            self._timer = None
+        return self._timer is not None
 
-    def _save_heartbeats(self) -> None:
+    def _on_timer(self) -> None:
         with self._table.lock:
             self._timer = None
-        if self._has_heartbeats():
+        if self._has_heartbeats() or self._waits_for_room():
             self.submit(Task.SAVE)
 
     def _has_heartbeats(self) -> bool:
         """Whether heartbeats wait to be saved. Those of a folder that was deleted are dropped."""
         return self._heartbeats_unsaved and os.path.isdir(self.path.parent)
+
+    def _waits_for_room(self) -> bool:
+        return self._retries and self._table.unsaved and self._table.disk_full
 
     # -- in the background thread
 
@@ -159,6 +171,10 @@ class BackgroundSaves:
                 self._save_cpu_s = time.thread_time() - began
             if Task.RELOAD in tasks:
                 self._table.load()
+            if self._waits_for_room():
+                with self._table.lock:
+                    if self._timer is None:
+                        self._start_timer(self._interval())
             return not self._table.unsaved
 
     # -- in the caller's thread

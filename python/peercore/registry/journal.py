@@ -11,6 +11,7 @@ import contextlib
 import fcntl
 import json
 import os
+import re
 import stat
 import time
 from collections.abc import Iterable, Iterator
@@ -26,6 +27,7 @@ REGISTERED, HEARTBEAT, REMOVED = "registered", "heartbeat", "removed"
 _VERSION = 1
 _MAX_BYTES = 16 << 20  # reached only while saves fail
 _LOCK_TIMEOUT_S = 0.05  # it is held for microseconds, unless its holder is frozen
+_LINE_START = re.compile(rb'\[\d+, "[0-9a-f]{12}", ')  # cannot occur inside a line, whose texts escape their quotes
 
 
 class Change(NamedTuple):
@@ -98,7 +100,7 @@ class Journal:
             return [], START
         *lines, partial = data.split(b"\n")
         changes = []
-        for line in lines:
+        for line in map(_without_torn_line, lines):
             if own or not line.startswith(self._own):
                 with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
                     changes.append(_parsed(line))
@@ -145,6 +147,13 @@ class Journal:
 def _rest(fd: int, offset: int) -> bytes:
     size = os.fstat(fd).st_size - offset
     return os.pread(fd, size, offset) if size > 0 else b""
+
+
+def _without_torn_line(line: bytes) -> bytes:
+    """A full disk cuts a line off, and the next one is appended right behind what was written of it."""
+    while later := _LINE_START.search(line, 1):
+        line = line[later.start() :]
+    return line
 
 
 def _parsed(line: bytes) -> Change:

@@ -75,10 +75,14 @@ class Document:
 
 
 class RegistryFile:
-    """One `registry.json`. Not thread-safe, except `stamp`, `has_changed` and `read`."""
+    """One `registry.json`. Not thread-safe, except `stamp`, `has_changed` and `read`.
 
-    def __init__(self, path: Path, *, reject_naive: bool = False) -> None:
+    new_mode: permissions of a file that is not there yet. By default what the umask leaves.
+    """
+
+    def __init__(self, path: Path, *, reject_naive: bool = False, new_mode: int | None = None) -> None:
         self.path = path
+        self._new_mode = new_mode
         self._encoded_path = os.fsencode(path)
         self._folder = path.parent
         self._name = glob.escape(path.name)
@@ -214,7 +218,8 @@ class RegistryFile:
             written = _stamp(found)
             self._note_written(written)  # right before the rename: readers take no lock, and compare the two
 
-        with contextlib.suppress(_ChangedMeanwhile), atomic_write(self.path, before_rename=before_rename) as file:
+        writing = atomic_write(self.path, mode=None if expected else self._new_mode, before_rename=before_rename)
+        with contextlib.suppress(_ChangedMeanwhile), writing as file:
             file.write(data)
             file.flush()
             with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once

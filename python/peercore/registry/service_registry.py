@@ -11,6 +11,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Optional
 
 from peercore.base.monitored import monitored
+from peercore.base.paths import user_path
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, others_on
@@ -29,7 +30,7 @@ class ServiceRegistry:
     them; the others too, except on an event loop's thread, which they do not block: there the file follows some
     milliseconds later, one write for many changes, and at the latest when the interpreter ends. A save that
     fails is logged at ERROR and shows in `get_stats()["save_error"]` until one succeeds; the next change and the
-    interpreter's end try again.
+    interpreter's end try again, and on a full disk so does a timer.
 
     Worker processes may share the folder: every call first takes over what the others have changed. Of an agent that
     two have changed at once the later registration stays. A v1.2 process takes over nothing: what it overwrites, this
@@ -56,6 +57,8 @@ class ServiceRegistry:
     ------
     OSError
         If the folder cannot be made.
+    ValueError
+        If `data_dir` is the address of a server.
     """
 
     def __init__(
@@ -76,7 +79,7 @@ class ServiceRegistry:
             raise TypeError(f"clock must be callable, not {type(clock).__name__}")
         from pathlib import Path  # slow to import, and most distributed registries have no local one
 
-        self.data_dir = Path(data_dir or DEFAULT_DATA_DIR)
+        self.data_dir = Path(user_path("data_dir", data_dir or DEFAULT_DATA_DIR))
         self.data_file = self.data_dir / "registry.json"
         self.auto_save = auto_save
         self.max_clock_skew = max_clock_skew
@@ -87,7 +90,7 @@ class ServiceRegistry:
         for other in others_on(self._table.path):
             other.wait()
         self._table.load()
-        self._saves = BackgroundSaves(self._table)
+        self._saves = BackgroundSaves(self._table, retries=auto_save)
 
     # -- changes
 

@@ -11,15 +11,18 @@ import contextlib
 import io
 import math
 import os
+import stat
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 from peercore import _core
+from peercore.base.atomic_file import DISK_FULL
 from peercore.base.json_stream import JsonStream
 from peercore.base.logs import get_logger
+from peercore.base.paths import user_path
 from peercore.registry.registry_file import RegistryFile
 from peercore.routing.multi_hop_types import restore
 
@@ -27,6 +30,8 @@ logger = get_logger("services.multi_hop_router")
 
 _SLICE_S = 0.005
 """How long reading or serializing the backlog may keep the event loop at a time."""
+_PRIVATE = 0o600
+"""The file shows who sends what to whom."""
 
 
 class HopFile:
@@ -36,11 +41,12 @@ class HopFile:
     """
 
     def __init__(self, path: str | os.PathLike[str], forwarding: _core.HopForwarding, max_retries: int) -> None:
-        self.path = Path(path)
+        self.path = Path(user_path("storage_path", path))
         self._backup = self.path.with_name(f"{self.path.name}.bak")
         self._forwarding = forwarding
         self._damage: str | None = None
         self._saved: int | None = None
+        self._errno: int | None = 0  # of the last save; 0 if it worked
         self._direct, forwarding.direct = forwarding.direct, False  # new messages wait for the stored ones
         self._reading = threading.Lock()  # metrics read from other threads
         self._steps = self._restore_all(max_retries)
@@ -88,15 +94,23 @@ class HopFile:
 
     # -- writing
 
-    async def keep_saved(self, delay: float) -> None:
-        """Save whenever something has changed, at most once in `delay` seconds. Runs until it is cancelled."""
-        while True:
-            await asyncio.sleep(delay)
-            if self._forwarding.version() != self._saved:
-                await self.save()
+    async def keep_saved(self, delay: float, on_disk_full: Callable[[bool], None]) -> None:
+        """Save whenever something has changed, at most once in `delay` seconds. Runs until it is cancelled.
+
+        on_disk_full: told after each save whether it failed for lack of room, and False at the end.
+        """
+        try:
+            while True:
+                await asyncio.sleep(delay)
+                if self._forwarding.version() != self._saved:
+                    await self.save()
+                    on_disk_full(self._errno in DISK_FULL)
+        finally:
+            self._errno = 0  # so that a failure of the last save is logged
+            on_disk_full(False)
 
     async def save(self) -> None:
-        """Write what the queue holds now. An error is logged; the next save tries again."""
+        """Write what the queue holds now. An error is logged when it is new; the next save tries again."""
         await self.load()
         version = self._forwarding.version()
         text = await self._serialize()
@@ -107,9 +121,11 @@ class HopFile:
             await asyncio.wait([writing])  # or the next save would begin while this one goes on
             raise
         except OSError as error:
-            logger.error("%s cannot be written: %s", self.path, error)
+            if error.errno != self._errno:
+                logger.error("%s cannot be written: %s", self.path, error)
+            self._errno = error.errno
             return
-        self._saved = version
+        self._saved, self._errno = version, 0
 
     async def _serialize(self) -> bytes:
         """Return the file's text. What changes between two slices changes the version too, and is saved next time."""
@@ -127,12 +143,20 @@ class HopFile:
 
     def _write(self, text: bytes) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)
-        file = RegistryFile(self.path)
+        file = RegistryFile(self.path, new_mode=_PRIVATE)
         with file.locked():
+            self._make_private()
             if self._damage is None:
                 self._keep_backup()
             file.replace(text, file.stamp(), self._damage)
         self._damage = None
+
+    def _make_private(self) -> None:
+        """Close a file that v1.2 or an earlier release left open to all. A mode such as 0640 was chosen, and stays."""
+        with contextlib.suppress(OSError):
+            mode = os.stat(self.path).st_mode
+            if stat.S_ISREG(mode) and mode & stat.S_IRWXO:
+                os.chmod(self.path, _PRIVATE)
 
     def _keep_backup(self) -> None:
         """Give the present version a second name: it stays whole whatever happens to the next one."""

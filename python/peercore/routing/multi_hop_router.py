@@ -61,6 +61,7 @@ class MultiHopRouter(_core.HopRouter):
     ----------
     storage_path
         JSON file of the queue. It is read here (a large one, on a running loop, by `start`) and saved while running.
+        While the disk is full, new messages are refused as if the queue were.
     default_ttl
         Seconds; also the maximum for incoming messages.
     transport
@@ -121,6 +122,7 @@ class MultiHopRouter(_core.HopRouter):
         config = chosen.forwarding(max_queue_size, default_ttl)
         self._forwarding = _core.HopForwarding(entity_id, config, clock, chosen.max_payload_bytes)
         self._forwarding.direct = not chosen.watched
+        self._max_queue_size, self._disk_full = self._forwarding.max_queue_size, False
         self._message_handlers: dict[Any, Handler] = {}
         self._confirmations: dict[str, DeliveryConfirmation] = {}
         self._trace = HopTrace(chosen.trace, chosen.clock)
@@ -167,7 +169,12 @@ class MultiHopRouter(_core.HopRouter):
         if self._learner is not None:
             self._dispatcher.own(self._learner.run(self._dispatcher))
         if self._file is not None and not self._options.save_on_stop_only:
-            self._dispatcher.own(self._file.keep_saved(self._options.save_delay))
+            self._dispatcher.own(self._file.keep_saved(self._options.save_delay, self._note_disk_full))
+
+    def _note_disk_full(self, full: bool) -> None:
+        """Take no message that a restart would lose. With `queue`, that decides instead."""
+        self._disk_full = full and self._backlog is None
+        self._forwarding.max_queue_size = 0 if self._disk_full else self._max_queue_size
 
     async def stop(self) -> None:
         """End what `start` began and wait for it; save the queue. Pending confirmations become False.
@@ -639,11 +646,13 @@ class MultiHopRouter(_core.HopRouter):
     @property
     def max_queue_size(self) -> int:
         """Maximum number of queued messages."""
-        return self._forwarding.max_queue_size
+        return self._max_queue_size
 
     @max_queue_size.setter
     def max_queue_size(self, size: int) -> None:
         self._forwarding.max_queue_size = size
+        self._max_queue_size = self._forwarding.max_queue_size
+        self._note_disk_full(self._disk_full)
 
     @property
     def default_ttl(self) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import errno
 import os
 import stat
 from pathlib import Path
@@ -181,3 +182,13 @@ def test_only_a_new_key_file_is_announced(tmp_path: Path, caplog: pytest.LogCapt
     made = Identity.load_or_create(tmp_path / "node.pem")
     Identity.load_or_create(tmp_path / "node.pem")
     assert caplog.messages == [f"Created the key file {tmp_path / 'node.pem'} for the new peer id {made.peer_id}."]
+
+
+def test_a_full_disk_leaves_no_key_and_names_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def no_room(descriptor: int) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", no_room)
+    with pytest.raises(OSError, match=r"No space left.*new\.pem'"):
+        Identity.load_or_create(tmp_path / "new.pem")
+    assert os.listdir(tmp_path) == []

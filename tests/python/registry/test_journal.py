@@ -3,6 +3,7 @@
 import asyncio
 import json
 import multiprocessing
+import os
 import shutil
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from agents import Clock, add, at, ids, made, stored_ids
 
 from peercore.bench.child_environment import without_leak_check
 from peercore.cli import registry_source
-from peercore.registry.journal import HEARTBEAT, Change
+from peercore.registry.journal import HEARTBEAT, Change, Journal
 from peercore.registry.registry_file import RegistryFile
 
 DATA = Path(__file__).parents[2] / "data/registry"
@@ -113,3 +114,13 @@ def test_workers_that_all_change_and_save_lose_nothing(tmp_path, rounds, monkeyp
         for worker in workers:
             worker.kill()
     assert set(stored_ids(tmp_path)) == {f"{n}-{index}" for n in range(3) for index in range(1, rounds, 2)}
+
+
+def test_a_line_that_a_full_disk_cut_off_does_not_cost_the_next(tmp_path):
+    journal = Journal(tmp_path / "registry.json")
+    assert journal.append(Change(HEARTBEAT, "cut", at(1)), create=True)
+    os.truncate(journal.path, 40)
+    whole = Change(HEARTBEAT, '[1, "0123456789ab", ', at(2))
+    assert journal.append(whole, create=False)
+    assert journal.read()[0] == [whole]
+    assert journal.read(own=False)[0] == []

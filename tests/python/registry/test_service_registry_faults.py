@@ -24,8 +24,9 @@ from agents import (
     use_disk,
     write,
 )
+from waiting import until
 
-from peercore.registry import registry_file
+from peercore.registry import background_saves, registry_file
 from peercore.registry.marked_lock import MarkedLock
 from peercore.services.registry import ServiceInfo
 
@@ -319,3 +320,23 @@ assert services.registry.get_registry() == "the same everywhere"
 """
     done = subprocess.run([sys.executable, "-W", "error", "-c", code], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+async def test_what_found_the_disk_full_is_saved_once_there_is_room(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(background_saves, "HEARTBEAT_SAVE_INTERVAL_S", 0.001)
+    registry = made(tmp_path)
+    make_room = full_disk(monkeypatch)
+    assert await registry.register_async("a", "A", "http://a", []) is False
+    assert await registry.register_async("b", "B", "http://b", []) is False
+    assert caplog.text.count("No space left") == 1
+    make_room()
+    await until(lambda: registry.get_stats()["save_error"] is None)
+    assert stored_ids(tmp_path) == ["a", "b"]
+
+
+def test_the_folder_is_read_as_a_user_means_it(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    made("~/agents", "a")
+    assert stored_ids(tmp_path / "agents") == ["a"]
+    with pytest.raises(ValueError, match="data_dir must be a path"):
+        made("postgresql://localhost/agents")
