@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import os
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
@@ -16,6 +15,7 @@ from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of, sweep
 from peercore.base.monitored import monitored
 from peercore.base.native import native
+from peercore.base.paths import user_path
 from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
@@ -161,6 +161,7 @@ class Node(_core.NodeCalls):
         self._network_key = read_network_key(network_key)
         self._handlers = Handlers(read_count("max_handlers", max_handlers))
         self._limits = Limits(max_bandwidth, self._handlers)
+        certificate = user_path("tls_certificate", tls_certificate or "")
         self._options: dict[str, float | str | bytes] = {
             "max_queue_bytes": max_queue_bytes,
             "senders_wait": queue_policy == BLOCK,
@@ -173,7 +174,7 @@ class Node(_core.NodeCalls):
             "max_links_per_source": read_count("max_links_per_source", max_links_per_source),
             "give_up_after": give_up_after,
             "max_message_rate": read_number("max_message_rate", max_message_rate, 0),
-            "tls_certificate": os.fspath(tls_certificate or ""),
+            "tls_certificate": certificate,
             "linger": self._spin,
             "max_bandwidth": self._limits.max_rate,
             "shared_compression": read_flag("shared_compression", shared_compression),
@@ -192,7 +193,7 @@ class Node(_core.NodeCalls):
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
         self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
-        host = Host(identity.peer_id, connection_timeout, os.fspath(tls_certificate or ""))
+        host = Host(identity.peer_id, connection_timeout, certificate)
         self._addresses = host._addresses  # which transports change
         self._ways = Ways(host, allow, self._protocols)
         self._link_callbacks: list[Callable[[str, bool], object]] = []

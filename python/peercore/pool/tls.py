@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import _core
+from peercore.base.paths import user_path
 
 _SHA256_BYTES = 32
 _RECORD_BYTES = 1 << 14
@@ -25,7 +26,8 @@ _loading = threading.Lock()
 
 def client_tls(given: dict[str, Any]) -> dict[str, Any]:
     """Return the TLS keywords of `register_peer` as the native client takes them. None stands for the default."""
-    tls = {name: os.fsdecode(value) if name in _FILES else value for name, value in given.items() if value is not None}
+    tls = {name: value for name, value in given.items() if value is not None}
+    tls |= {name: user_path(name, tls[name]) for name in _FILES if name in tls}
     if "spki_pins" in tls:
         pins = tls["spki_pins"]
         pins = [pins] if pins and isinstance(pins, (str, bytes)) else pins
@@ -50,7 +52,8 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
     if ssl is False:
         return {**defaults, "verify": False}
     if isinstance(ssl, (str, os.PathLike)):
-        return {**defaults, "verify": True, "ca_file": os.fsdecode(ssl)}
+        path = os.fsdecode(ssl)  # this runs for every call, so other paths are not examined
+        return {**defaults, "verify": True, "ca_file": user_path("ssl", path) if path[:1] == "~" else path}
     if isinstance(ssl, ssl_module.SSLContext):
         _load_client_cert(ssl, defaults.get("client_cert", ""), defaults.get("client_key"))
         pins = defaults.get("spki_pins", ())

@@ -8,11 +8,15 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.base.logs import get_logger
+from peercore.base.url import without_credentials
 from peercore.registry import moves
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
     from peercore.registry.distributed import DistributedRegistry
+
+logger = get_logger("services.distributed_registry")
 
 TYPE = "gossip"
 """Of the messages; the payload is what a registry's callbacks are given."""
@@ -41,6 +45,9 @@ class LinkGossip:
         registry.add_gossip_callback(self._send)
         node.on(TYPE, self._receive)
         for peer in bootstrap:
+            if isinstance(peer, str) and "://" in peer:
+                shown = without_credentials(peer)
+                logger.warning("The bootstrap entry %r is not dialled: write BootstrapPeer(node_id, address)", shown)
             endpoint = getattr(peer, "endpoint", None)
             if endpoint and peer.node_id != registry.node_id and not node.peers.get(peer.node_id):
                 node.add_peer(peer.node_id, endpoint)

@@ -11,6 +11,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from peercore.base.paths import user_path
 from peercore.base.waiting import end_task
 from peercore.http_dht import files, records, wire
 from peercore.http_dht.lookup import look_up
@@ -85,7 +86,7 @@ class DHTNode:
         self.port = port
         self.node_id = node_id or NodeID()
         self.bootstrap_nodes = bootstrap_nodes or []
-        self.data_dir = Path(data_dir or "data/dht")
+        self.data_dir = Path(user_path("data_dir", data_dir or "data/dht"))
         self._values = Values(RoutingTable(self.node_id))
         self._store, self._contacts = self._values.store, self._values.contacts
         self._seeds: list[wire.Address] = []
@@ -213,9 +214,15 @@ class DHTNode:
     async def _bootstrap(self) -> bool:
         """Join the network. Return whether a seed has answered."""
         self._seeds = wire.read_seeds(self.bootstrap_nodes)
-        answered = await self._contacts.ping_all(self._seeds)
+        answered = await asyncio.gather(*map(self._ping_seed, set(self._seeds)))
         await self._contacts.refresh(everything=False)
-        return answered
+        return any(answered)
+
+    async def _ping_seed(self, seed: wire.Address) -> bool:
+        found = await self._contacts.ping(seed)
+        if found is None:
+            logger.warning("No DHT node responds at the seed %s, port %d. It will be tried again.", *seed)
+        return found is not None and found != self.node_id
 
     async def _maintain(self) -> None:
         due = time.monotonic() + BUCKET_REFRESH_INTERVAL

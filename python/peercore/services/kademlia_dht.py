@@ -17,6 +17,7 @@ from typing import Any
 
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
+from peercore.base.paths import user_path
 from peercore.base.waiting import end_task
 from peercore.http_dht import files, records, wire
 from peercore.http_dht.callbacks import notify
@@ -104,7 +105,7 @@ class DHTRegistry:
         self.listen_port = listen_port
         self.bootstrap_nodes = bootstrap_nodes or []
         self.refresh_interval = refresh_interval
-        self.data_dir = Path(data_dir or "data/dht_registry")
+        self.data_dir = Path(user_path("data_dir", data_dir or "data/dht_registry"))
         self._identity = _identity_of(keypair)
         self._number = 0
         self._dht_node: DHTNode | None = None
@@ -134,7 +135,7 @@ class DHTRegistry:
             if self._dht_node is not None:
                 return True
             try:
-                seeds = [{"host": host, "port": port} for host, port in self.bootstrap_nodes]
+                seeds = list(map(_seed, self.bootstrap_nodes))
                 node = DHTNode("0.0.0.0", self.listen_port, NodeID(self.entity_id), seeds, self.data_dir)
                 await node.start()
             except (OSError, ImportError, *records.MALFORMED) as error:
@@ -320,6 +321,14 @@ async def create_dht_registry(
     """Return a started registry, or None if it cannot start."""
     registry = DHTRegistry(entity_id, keypair, listen_port, bootstrap_nodes)
     return registry if await registry.start() else None
+
+
+def _seed(given: Any) -> dict[str, Any]:
+    try:
+        host, port = given
+    except (TypeError, ValueError):
+        raise ValueError(f"the seed {given!r:.200} is not a pair of host and port") from None
+    return {"host": host, "port": port}
 
 
 def _identity_of(keypair: Any) -> Identity | None:

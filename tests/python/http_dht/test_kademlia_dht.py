@@ -128,3 +128,20 @@ async def test_failure_is_false_none_or_empty(network, caplog):
         assert await registry.register_peer("a", "e", "k", capabilities, metadata) is False
     assert (await registry.lookup_peer("\ud800"), await registry.find_peers_by_capability("\ud800")) == (None, [])
     assert await create_dht_registry("b", listen_port=network.ports[0]) is None
+
+
+async def test_a_seed_that_is_of_no_use_is_named(network, caplog):
+    first = await network.node()
+    await network.node(seeds=[first.port, 1])
+    assert caplog.messages == ["No DHT node responds at the seed 127.0.0.1, port 1. It will be tried again."]
+    assert not await DHTRegistry("a", bootstrap_nodes=["127.0.0.1:1"]).start()
+    assert "'127.0.0.1:1' is not a pair of host and port" in caplog.text
+
+
+async def test_a_tilde_is_the_home_folder(network, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    registry = DHTRegistry("a", data_dir="~/dht")
+    assert await registry.start()
+    await registry.stop()
+    assert (tmp_path / "home/dht/peer_cache.json").exists()
+    assert not (tmp_path / "~").exists()

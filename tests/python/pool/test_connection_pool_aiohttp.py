@@ -65,6 +65,21 @@ def register(pool: PooledConnectionManager, url: str, **options: Any) -> None:
     pool.register_peer(PEER, url, **{"max_retries": 1, "total_timeout": 5.0, **options})
 
 
+async def test_a_tilde_in_the_path_of_a_certificate_is_the_home_folder(
+    pool: PooledConnectionManager,
+    authority: Authority,
+    certificate: Certificate,
+    client_wanted: list[Step],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("HOME", str(authority.ca_file.parent))
+    own = {"client_cert": f"~/{certificate.certificate_file.name}", "client_key": f"~/{certificate.key_file.name}"}
+    with ScriptedServer(client_wanted) as server:
+        register(pool, f"https://localhost:{server.port}", ca_file=f"~/{authority.ca_file.name}", **own)
+        assert await pool.get(PEER, "/") == OK
+        assert await pool.get(PEER, "/", ssl=f"~/{authority.ca_file.name}") == OK
+
+
 async def test_certificates_of_the_peer(
     pool: PooledConnectionManager, authority: Authority, certificate: Certificate, client_wanted: list[Step]
 ) -> None:

@@ -69,3 +69,9 @@ async def test_a_node_that_knows_sketches_gets_no_list_of_all_versions():
             await registry._do_gossip_round()
         assert digests == [{}, {}, {}]
         await asyncio.gather(registry.stop(), other.stop())
+
+
+async def test_an_address_in_place_of_a_bootstrap_peer_is_logged(caplog):
+    async with Node(identity(1), None) as node:
+        DistributedRegistry(node.peer_id, transport=node, bootstrap=["tcp://127.0.0.1:1"])
+    assert "'tcp://127.0.0.1:1' is not dialled" in caplog.text
