@@ -66,13 +66,13 @@ def each(kinds: dict[str, str], *words: str, code: int = 1) -> list[tuple[list[s
 REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "agent": [(["nonsense"], 2, "nonsense")],
     "agent call": [
-        *each(NO_KEY, "a:b", "m", "--bootstrap", NOWHERE, "--identity", "FILE", code=2),
-        (["a:b", "m"], 2, "--bootstrap"),
-        (["a:b", "m", "{", "--bootstrap", NOWHERE], 2, "not JSON"),
+        *each(NO_KEY, f"{PEER}:b", "m", "--bootstrap", NOWHERE, "--identity", "FILE", code=2),
+        ([f"{PEER}:b", "m"], 2, "--bootstrap"),
+        ([f"{PEER}:b", "m", "{", "--bootstrap", NOWHERE], 2, "not JSON"),
     ],
-    "agent connect": [([], 2, "NODE:NAME"), (["a:b"], 2, "--bootstrap")],
+    "agent connect": [([], 2, "NODE:NAME"), ([f"{PEER}:b"], 2, "--bootstrap")],
     "agent id": [([], 2, "--identity"), *each(NO_KEY, "--identity", "FILE", code=2)],
-    "agent ls": [([], 2, "--bootstrap"), (["--bootstrap", "nonsense"], 1, "nonsense")],
+    "agent ls": [([], 2, "--bootstrap"), (["--bootstrap", "nonsense"], 2, "nonsense")],
     "agent serve": [(["name"], 2, "COMMAND"), (["name", "--", "nonsense"], 2, "no such program")],
     "bench": [
         (["nonsense"], 2, "no benchmark"),
