@@ -7,6 +7,7 @@ import codecs
 import json
 import logging
 import re
+import select
 import shutil
 import sys
 import threading
@@ -268,7 +269,10 @@ def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
 
 async def _write_output(bridge: Bridge) -> None:
     while (data := await bridge.receive()) is not None:
-        await asyncio.to_thread(_write_line, data)
+        if len(data) < select.PIPE_BUF and select.select([], [sys.stdout], [], 0)[1]:
+            _write_line(data)  # which cannot block, and saves waking a thread
+        else:
+            await asyncio.to_thread(_write_line, data)
 
 
 def _write_line(data: bytes) -> None:
