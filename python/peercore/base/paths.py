@@ -9,9 +9,32 @@ from peercore.base.logs import get_logger
 
 logger = get_logger(__name__)
 
+_DATABASES = r"(?:postgres(?:ql)?|rediss?|valkeys?|mysql|mariadb|mongodb|sqlite)(?:\+\w+)?"
+_KEYWORDS = r"(?:host|hostaddr|server|data source|dsn|dbname|database|user|user id|uid|port|service|sslmode)"
+_HOST = r"(?:\[[\w:%.]+]|[\w.-]+)"
 # pathlib makes one slash of two, so the schemes of databases are recognised with one as well.
-_URL = re.compile(r"\s*(?:[a-z][\w+.:-]*://|(?:postgres(?:ql)?|rediss?|valkeys?|mysql|sqlite)(?:\+\w+)?:/)", re.I)
-_KEYWORDS = re.compile(r"\s*(?:host|hostaddr|server|dbname|database|user|password|port|service|sslmode)\s*=", re.I)
+_WITH_PASSWORD = re.compile(
+    rf"""(?://)? [^/:@]* : .* @ [\w\[]         # user:password@host, also behind a scheme
+    | .* / {_DATABASES} :/ .* @                # a URL that was joined to a folder
+    | (?: .* [\s;?&:] )? (?:password|pwd) \s* =""",
+    re.IGNORECASE | re.VERBOSE | re.DOTALL,
+)
+_URL = re.compile(rf"[^/]*\w://|jdbc:|{_DATABASES}:/", re.IGNORECASE)
+_WITHOUT_SCHEME = re.compile(
+    rf"(?:[^/]*[\s;:])?{_KEYWORDS}\s*=|(?://)?(?:[^/]*[@,])?{_HOST}:\d{{2,5}}(?:[/?]|$)", re.IGNORECASE
+)
+_FILE_IN_FOLDER = re.compile(r"[^\s;]*[^\s;=]/[^\s;/=]+\.\w+")
+"""Such as user=alice/queue.db and 10.0.0.1:8000/queue.db."""
+
+
+def is_address(path: str) -> bool:
+    """Return whether a text is more likely the address of a server than a path."""
+    text = path.strip(" \t\r\n\ufeff\"'`<>\u2018\u2019\u201c\u201d")
+    if text.startswith("./"):
+        return False
+    if _WITH_PASSWORD.match(text) or _URL.match(text):
+        return True
+    return bool(_WITHOUT_SCHEME.match(text)) and not _FILE_IN_FOLDER.fullmatch(text) and not os.path.lexists(path)
 
 
 def user_path(name: str, value: str | os.PathLike[str]) -> str:
@@ -20,7 +43,7 @@ def user_path(name: str, value: str | os.PathLike[str]) -> str:
     Raises ValueError for the address of a server, which the error leaves out because it may hold a password.
     """
     path = os.fsdecode(value)
-    if _URL.match(path) or _KEYWORDS.match(path):
+    if is_address(path):
         raise ValueError(f"{name} must be a path, but looks like the address of a server; a path may begin with ./")
     expanded = os.path.expanduser(path)
     if expanded != path and os.path.lexists(path):

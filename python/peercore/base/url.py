@@ -54,8 +54,14 @@ def without_credentials(text: str) -> str:
 
     Everything up to the last ``@`` goes, since a password may have been written with ``/`` or ``#`` unescaped.
     """
-    text = re.sub(r"(?i)([?&]\w*password=)[^&]*", r"\1***", text)
+    text = re.sub(r"(?i)([?&](?:\w*password|oauth_client_secret|scram_\w+_key)=)[^&]*", r"\1***", text)
     return re.sub(r"(?s)^(\s*[\w+.-]+://(?!/)|(?!\s*[\w+.-]+://)).*@", r"\1", text)
+
+
+def with_escaped_options(text: str) -> str:
+    """Return a database's URL with ``%40`` for an ``@`` in an option such as ``?user=``, where it ends no password."""
+    options = r"(?<=[?&])(?:user|username|\w*password|\w+_name|options|host|ssl\w+)=[^&]*"
+    return re.sub(options, lambda option: option[0].replace("@", "%40"), text)
 
 
 def ascii_url(text: str) -> str:

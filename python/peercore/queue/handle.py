@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from peercore import _core
 from peercore.base import loop_io
 from peercore.base.logs import get_logger
+from peercore.base.paths import user_path
 from peercore.queue import codec, engines
 from peercore.queue.blocking_call import BlockingCall
 from peercore.queue.location import DEFAULT_PATH, server_url
@@ -51,7 +52,7 @@ class QueueHandle:
         self._options = QueueOptions(**options)
         self._engine_options = self._options.for_engine()
         self._url = server_url(db_path)
-        self.db_path = Path(db_path if self._url is None else str(self._url))
+        self.db_path = Path(user_path("db_path", db_path) if self._url is None else str(self._url))
         self._initialized = False
         self._engine: _Engine | None = None
         _core.QueueEngine(str(self.db_path), self._engine_options)  # checks the options; opens nothing

@@ -7,15 +7,14 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from peercore.base.url import without_credentials
+from peercore.base.paths import is_address
+from peercore.base.url import with_escaped_options, without_credentials
+from peercore.queue.libpq import EXAMPLE, Parameters, read_url
 
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"
 
 _URL = re.compile(r"\s*(?:[\w+.:-]+://|postgres(?:ql)?:/)", re.IGNORECASE)  # Path() makes one slash of two
-_HOST = r"(?:\[[^]]*\]|[^:,]*)(?::\d{0,5})?"
-_HOSTS = re.compile(rf"{_HOST}(?:,{_HOST})*")
-_EXAMPLE = "postgresql://user:password@host:5432/database"
 
 
 @dataclass(frozen=True)
@@ -23,6 +22,7 @@ class ServerUrl:
     """A checked URL, which is shown without its credentials."""
 
     secret: str = field(repr=False)
+    parameters: Parameters = field(repr=False, compare=False)
 
     def __str__(self) -> str:
         return without_credentials(self.secret)
@@ -34,23 +34,23 @@ def server_url(db_path: Any) -> ServerUrl | None:
     Raises
     ------
     ValueError
-        For another scheme than PostgreSQL's, or a URL in which the password's end is ambiguous.
+        For any other address than a URL of PostgreSQL, and for one that `libpq.read_url` refuses.
     """
     text = os.fspath(db_path)
     if text == DEFAULT_PATH and (configured := os.environ.get(URL_VARIABLE, "").strip()):
         if not _URL.match(text := configured):  # not shown: where a password is in it cannot be told
-            raise ValueError(f"{URL_VARIABLE} is not a URL; write {_EXAMPLE}")
+            raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}")
     elif not (isinstance(text, str) and _URL.match(text)):
+        if is_address(os.fsdecode(text)):
+            raise ValueError(
+                f"a queue's path looks like the address of a server; write the URL {EXAMPLE}, without quotes, "
+                "or begin a file's path with ./"
+            )
         return None
     scheme, slashes, rest = text.strip().partition("://")
     if not slashes or not re.fullmatch(r"[\w+.:-]+", scheme):
-        raise ValueError(f"a queue's URL needs two slashes, which pathlib.Path does not keep; write {_EXAMPLE}")
+        raise ValueError(f"a queue's URL needs two slashes, which pathlib.Path does not keep; write {EXAMPLE}")
     if scheme.lower() not in ("postgresql", "postgres"):
-        raise ValueError(f"unknown scheme {scheme!r} for a queue; give a file's path, or {_EXAMPLE}")
-    # Part of such a password would be taken for the host, and be sent to a name server.
-    if "#" in rest or re.search(r"[/?@\[\]].*@", rest, re.DOTALL):
-        raise ValueError("a queue's URL is ambiguous: percent-encode @ / ? # [ ] in user and password (@ is %40)")
-    hosts, _, query = rest.rpartition("@")[2].partition("?")
-    if not _HOSTS.fullmatch(hosts.partition("/")[0]) or not all("=" in each for each in query.split("&") if each):
-        raise ValueError(f"a queue's URL has a bad port or parameter; write {_EXAMPLE}")
-    return ServerUrl(f"{scheme.lower()}://{rest}")
+        raise ValueError(f"unknown scheme {scheme!r} for a queue; give a file's path, or {EXAMPLE}")
+    rest = with_escaped_options(rest)
+    return ServerUrl(f"{scheme.lower()}://{rest}", read_url(rest))

@@ -45,7 +45,7 @@ def wall_clock():
         "postgresql+asyncpg://me:hunter2@127.0.0.1/db",
         "postgresql://me:hunter2/x@127.0.0.1/db",
         "postgresql://me:a@hunter2@127.0.0.1/db",
-        "postgresql://me:hunter2#@127.0.0.1/db",
+        "host=127.0.0.1 port=1 password=hunter2",
         "postgresql://me:hunter2",
         "postgresql://127.0.0.1/db?password=a&hunter2",
         Path("postgresql://me:hunter2@127.0.0.1/db"),

@@ -69,7 +69,7 @@ async def enqueue(db: Session, batch: list[tuple[Message, int | None]]) -> list[
     stored = await _insert_far_from_limits(db, messages, at)
     refused: dict[str, Exception] = {}
     if len(stored) < len(messages):
-        async with db.connection.transaction():
+        async with db.transaction():
             refused = await _admit(db, [message for message in messages if message[_ID] not in stored], at)
     return [refused.get(message[_ID]) for message in messages]
 

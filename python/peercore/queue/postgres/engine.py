@@ -23,13 +23,15 @@ from peercore.base.logs import get_logger
 from peercore.queue.location import ServerUrl
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import admission, leases, reads, rows, writes
-from peercore.queue.postgres.session import LoginRefused, Session, Unavailable
+from peercore.queue.postgres.server import LoginRefused, Server, Unavailable
+from peercore.queue.postgres.session import Session
 
 logger = get_logger("services.persistent_offline_queue")
 
 _MAX_BATCH_CALLS, _MAX_BATCH_BYTES = 1000, 2**23
 _ROOM_POLL_S = 0.1  # while calls wait for room that another process may make
 _RECONNECT_S, _PING_S = 0.5, 5.0  # of the connection that listens
+_SHARED_POLL_S = 0.5  # in its place, where the pool's other clients would get the notifications
 _MAX_DEADLOCKS = 3
 
 
@@ -96,8 +98,9 @@ class PostgresEngine:
         self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object
     ) -> None:
         self._url, self._options, self._on_change = url, options, on_change
-        self._writer = _Lane(Session(url, options, writes=True))
-        self._reader = _Lane(Session(url, options, writes=False))
+        self._server = Server(url, options.read_only)
+        self._writer = _Lane(Session(self._server, options, writes=True))
+        self._reader = _Lane(Session(self._server, options, writes=False))
         self._counters = Counter(dict.fromkeys(_core.QUEUE_COUNTERS, 0))
         self._reported: set[int] = set()  # unreadable rows
         self._unreported: deque[str] = deque()
@@ -316,15 +319,18 @@ class PostgresEngine:
 
     async def _keep_listening(self) -> None:
         await self._listens.wait()
-        session = Session(self._url, self._options, writes=False)
+        session = Session(self._server, self._options, writes=False)
         while True:
             try:
                 await self._open(session)
+                if session.backend.is_shared:
+                    await self._poll(session)
+                    continue
                 lost = asyncio.Event()
                 session.connection.add_termination_listener(lambda _, lost=lost: lost.set())
                 await session.run(session.connection.add_listener(session.channel, self._notified))
                 self._on_change(None)  # whatever came while nobody listened
-                while not lost.is_set():
+                while session.is_open:
                     timer = self._loop.call_later(_PING_S, lost.set)
                     await lost.wait()
                     timer.cancel()
@@ -335,9 +341,16 @@ class PostgresEngine:
             finally:
                 session.abort()
 
+    async def _poll(self, session: Session) -> None:
+        """Have the workers look for themselves, until there is a reason to connect again."""
+        session.abort()  # in a pool of sessions it would keep a process
+        while session.backend.server_started == self._server.started:
+            self._on_change(None)
+            await asyncio.sleep(_SHARED_POLL_S)
+
     def _notified(self, _connection: object, process_id: int, _channel: str, payload: str) -> None:
         writer = self._writer.session
-        if not (writer.is_open and writer.connection.get_server_pid() == process_id):
+        if not (writer.is_open and writer.backend.process_id == process_id):
             for recipient in json.loads(payload) if payload else [None]:
                 self._on_change(recipient)
 

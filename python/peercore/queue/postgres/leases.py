@@ -62,7 +62,7 @@ async def _lease(db: Session, found: list[Any], owner: str, lease_s: float, now:
 async def peer_online(
     db: Session, factory: Factory, peer: str, limit: int, owner: str, lease_s: float, at: int | None
 ) -> list[QueuedMessage]:
-    async with db.connection.transaction():
+    async with db.transaction():
         await writes.set_peer(db, peer, True, at)
         now = await db.now(at)
         found = await reads.select_pending(db, peer, limit, now, only_due=db.options.respect_backoff, lock=bool(owner))
@@ -74,7 +74,7 @@ async def peer_online(
 async def take_due(
     db: Session, factory: Factory, limit: Any, include_offline: bool, owner: str, lease_s: float, at: int | None
 ) -> list[QueuedMessage]:
-    async with db.connection.transaction():
+    async with db.transaction():
         now = await db.now(at)
         found = await reads.select_due(db, limit, include_offline, now, lock=True)
         await _lease(db, found, owner, lease_s, now)
@@ -98,7 +98,7 @@ async def claim(
     await db.extend_leases_after_outage()
     if not named and not after:
         await _pull_retries(db, now)
-    async with db.connection.transaction():
+    async with db.transaction():
         if named:
             named = {rows.key(name): at_once for name, at_once in named.items()}
             steps = await db.connection.fetch(_LOCK_NAMED, list(named), list(named.values()), db.queue_id)
@@ -171,7 +171,7 @@ async def renew(db: Session, owner: str, ids: list[str], lease_s: float, at: int
 
 async def release(db: Session, owner: str, ids: list[str]) -> int:
     sql = f"UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL WHERE {_OWNED} RETURNING recipient_id"
-    async with db.connection.transaction():
+    async with db.transaction():
         released = await db.connection.fetch(sql, [*map(rows.key, ids)], owner)
         await db.announce({recipient for (recipient,) in released})
     return len(released)

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
+import sqlite3
+from typing import TYPE_CHECKING, Any
 
+from peercore.base.logs import get_logger
 from peercore.queue.errors import NoQueue, SchemaVersionError
+
+if TYPE_CHECKING:
+    from peercore.queue.postgres.session import Session
+
+logger = get_logger("services.persistent_offline_queue")
 
 VERSION = 1
 
 _CREATION_LOCK = 0x70656572636F7265  # "peercore"
+# A published table cannot be updated without one. A key would do only if every subscriber's table had it too.
+_REPLICA_IDENTITY = "ALTER TABLE peercore_queue REPLICA IDENTITY FULL"
 _TABLES = f"""
 CREATE TABLE peercore_queue (version integer NOT NULL, server_started timestamptz NOT NULL);
+{_REPLICA_IDENTITY};
 INSERT INTO peercore_queue VALUES ({VERSION}, pg_postmaster_start_time());
 
 CREATE TABLE peercore_messages (
@@ -59,8 +69,16 @@ CREATE TABLE peercore_peers (
 );
 """
 # Not to_regclass(), whose cache may not know yet what another session has just made.
-_FIND = """SELECT c.oid::int FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-    WHERE c.relname = 'peercore_queue' AND n.nspname = current_schema()"""
+_FIND = """SELECT c.oid::int AS id, quote_ident(nspname) AS schema, nspname = current_schema() AS is_first,
+        nspname = ANY(current_schemas(false)) AS is_on_path, nspname IN ('public', current_user) AS is_on_default_path,
+        pg_get_userbyid(relowner) = current_user AS is_own, has_table_privilege(c.oid, 'SELECT') AS is_usable
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relname = 'peercore_queue'
+    ORDER BY array_position(current_schemas(false), nspname), nspname"""
+_LACKS_REPLICA_IDENTITY = """SELECT true FROM pg_class
+    WHERE oid = 'peercore_queue'::regclass AND relreplident = 'd' AND pg_has_role(relowner, 'USAGE')"""
+_IS_BEHIND = """SELECT CASE WHEN has_sequence_privilege(name, 'UPDATE') AND has_sequence_privilege(name, 'SELECT')
+    THEN (SELECT max(id) FROM peercore_messages) > coalesce(pg_sequence_last_value(name::regclass), 0) END
+    FROM pg_get_serial_sequence('peercore_messages', 'id') name"""
 
 ORDER = "priority, priority_tie, created_at NULLS FIRST, id"
 """The order of delivery."""
@@ -68,18 +86,60 @@ STILL_PENDING = "status || '' = 'pending'"
 """For rows that are found by their key. With stale statistics the planner would scan a partial index instead."""
 
 
-async def open_tables(connection: Any, name: str, read_only: bool) -> int:
-    """Make the tables unless they exist, check their version, and return a number that identifies the queue."""
-    if (queue_id := await connection.fetchval(_FIND)) is None:
-        if read_only:
+async def open_tables(db: Session) -> tuple[int, str]:
+    """Make the tables unless they exist, and check their version.
+
+    Returns a number that identifies the queue, and a search path on which no new schema can come before it.
+    """
+    connection, name = db.connection, str(db.url)
+    if (queue := _choose(db, await connection.fetch(_FIND))) is None:
+        if db.options.read_only:
             raise NoQueue(f"there is no queue in {name}")
-        async with connection.transaction():
+        async with db.transaction():
             await connection.execute(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
-            if await connection.fetchval(_FIND) is None:
+            if (queue := _choose(db, others := await connection.fetch(_FIND))) is None:
                 await connection.execute(_TABLES)
-            queue_id = await connection.fetchval(_FIND)
-    versions = [row.get("version") for row in await connection.fetch("SELECT * FROM peercore_queue")]
-    if versions != [VERSION]:
+                queue = _choose(db, await connection.fetch(_FIND))
+                own = ", ".join(other["schema"] for other in others if other["is_own"])
+                if own and "search_path" not in db.url.parameters.settings:
+                    text = "Made a new queue in the schema %s of %s. ?search_path= leads to this user's others: %.200s"
+                    logger.warning(text, queue["schema"], name, own)
+    versions = {row.get("version") for row in await connection.fetch("SELECT * FROM peercore_queue")}
+    if versions != {VERSION}:
         found = ", ".join(map(str, versions)) or "none"
         raise SchemaVersionError(f"{name} has schema version {found}, this library knows {VERSION}: upgrade peercore")
-    return int(queue_id)
+    return queue["id"], f"{queue['schema']}, {await connection.fetchval('SHOW search_path')}"
+
+
+def _choose(db: Session, queues: list[Any]) -> Any:
+    """Return the queue that the URL means; None if it means a new one. Raises if a new one might hide an old one."""
+    if queues and queues[0]["is_first"]:
+        return queues[0]
+    is_named = "search_path" in db.url.parameters.settings
+    for queue in queues:
+        if queue["is_on_path"] and queue["is_own"] and not is_named:  # as when its user was given a schema
+            return queue
+        if queue["is_usable"] and (queue["is_on_path"] or (queue["is_on_default_path"] and not is_named)):
+            raise sqlite3.OperationalError(
+                f"{db.url} has a queue in the schema {queue['schema']}, but the search path begins with another: "
+                f"write ?search_path={queue['schema']} to use it, or name one other schema for a new queue"
+            )
+    return None
+
+
+async def add_replica_identity(db: Session) -> None:
+    """Migrate the tables of release 0.6.0, if this user may."""
+    if await db.connection.fetchval(_LACKS_REPLICA_IDENTITY):
+        # Others would queue behind us while we wait for a backup to end.
+        async with db.transaction():
+            await db.connection.execute(f"SET LOCAL lock_timeout = '1s'; {_REPLICA_IDENTITY}")
+
+
+async def advance_sequences(db: Session) -> None:
+    """Logical replication copies rows but no sequences, so a former subscriber would give out ids that are taken."""
+    if await db.connection.fetchval(_IS_BEHIND):
+        async with db.transaction():
+            await db.connection.execute("LOCK peercore_messages IN EXCLUSIVE MODE")
+            for table in ("peercore_messages", "peercore_attempts"):
+                sequence = f"pg_get_serial_sequence('{table}', 'id')"
+                await db.connection.execute(f"SELECT setval({sequence}, max(id)) FROM {table}")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
+import random
 import sqlite3
 import time
 from collections import Counter
@@ -13,11 +15,14 @@ from typing import Any
 
 import asyncpg
 
-from peercore.queue.location import ServerUrl
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows, schema
+from peercore.queue.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, Unavailable
 
-_CONNECT_TIMEOUT_S = 5.0
+logger = get_logger("services.persistent_offline_queue")
+
 _STALL_S = 1.0
 """An operation that takes longer makes us ask, on another connection, whether the server is working on it."""
 _IDLE_TIMEOUT_S, _MIN_BYTES_PER_S = 7.0, 100_000
@@ -25,24 +30,25 @@ _IDLE_TIMEOUT_S, _MIN_BYTES_PER_S = 7.0, 100_000
 _MAX_NOTIFY_BYTES = 7900
 _MAX_UNREADABLE = 10_000
 
-_SETTINGS = """
-SELECT set_config('synchronous_commit', CASE current_setting('synchronous_commit')
-    WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, false);
-SET default_transaction_isolation = 'read committed';
-SET idle_in_transaction_session_timeout = '30s'; -- a host that vanishes must not keep its locks
-SET timezone = 'UTC';
-SET jit = off;
-"""
+_SETTINGS = {
+    "default_transaction_isolation": "read committed",
+    "idle_in_transaction_session_timeout": "30s",  # a host that vanishes must not keep its locks
+    "timezone": "UTC",
+    "jit_above_cost": "-1",  # not `jit`, which asyncpg sets for the whole session to the value that it finds
+}
+_DURABLE = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
+_READER_SETTINGS = {"plan_cache_mode": "force_custom_plan"}
 # A queue's size changes faster than its statistics, and a plan made for an empty table must do for a full one.
-_WRITER_SETTINGS = """
-SET plan_cache_mode = force_generic_plan;
-SET enable_seqscan = off;
-SET enable_bitmapscan = off;
-SET enable_hashjoin = off;
-SET enable_mergejoin = off;
-"""
-_IS_WORKING = """SELECT FROM pg_stat_activity WHERE pid = $1
+_WRITER_SETTINGS = {
+    "plan_cache_mode": "force_generic_plan",
+    **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
+}
+# Only the user who logged in sees the state, not a role that it has taken. A shared process is known by a lock.
+_IS_WORKING = """BEGIN; SET LOCAL ROLE NONE; SELECT FROM pg_stat_activity WHERE pid IN ({})
     AND (state NOT LIKE 'idle%' OR state_change > now() - interval '1 s')"""
+_HOLDER = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid::int8 << 32 | objid::int8 = {}"
+_NOW = "SELECT clock_timestamp(), current_setting('transaction_read_only')::bool"
+_HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
 _NOTE_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
     WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
 # Workers retry every 5 s at the most.
@@ -50,20 +56,15 @@ _EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval 
     SELECT id FROM peercore_messages WHERE lease_until BETWEEN $1 AND now() + interval '7 s' FOR UPDATE SKIP LOCKED))"""
 
 
-class Unavailable(sqlite3.OperationalError):
-    """The server cannot be used now."""
-
-
-class LoginRefused(Unavailable):
-    """The server does not accept the user or the password."""
-
-
 class Session:
     """One connection, and what operations on it need. Belongs to the engine's loop; one operation at a time."""
 
-    def __init__(self, url: ServerUrl, options: QueueOptions, *, writes: bool) -> None:
-        self.url, self.options, self._writes = url, options, writes
+    def __init__(self, server: Server, options: QueueOptions, *, writes: bool) -> None:
+        self._server, self.url, self.options, self._writes = server, server.url, options, writes
         self.connection: Any = None
+        self.backend: Backend
+        self._begin = ""  # starts each operation's transaction, if the backend is shared
+        self._tag = random.SystemRandom().getrandbits(62)
         self.queue_id = 0
         self.counted: Counter[str] = Counter()  # by the current operation
         self.unreadable: dict[int, str] = {}  # message ids by row id
@@ -75,8 +76,10 @@ class Session:
 
     @property
     def is_open(self) -> bool:
-        """Whether it is connected, as far as is known."""
-        return self.connection is not None and not self.connection.is_closed()
+        """Whether it is connected, as far as is known, and not to a primary that another session has seen replaced."""
+        if self.connection is None or self.connection.is_closed():
+            return False
+        return self.options.read_only or self.backend.server_started == self._server.started
 
     @property
     def channel(self) -> str:
@@ -86,9 +89,19 @@ class Session:
     async def open(self) -> None:
         """Connect, and make or check the tables. Raises sqlite3's errors."""
         self._note_outage()
+        self.abort()
+        self.backend = await self._server.connect()
+        self.connection = self.backend.connection
         try:
-            self.connection = await self._connect()
-            await self.run(self._prepare())
+            await self._configure(self.url.parameters.settings)
+            self.queue_id, path = await self.run(schema.open_tables(self))
+            await self._configure(self.url.parameters.settings | {"search_path": path})
+            self.last_free_id = 0
+            if self._writes and not self.options.read_only:
+                await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
+                await self.run(schema.advance_sequences(self))
+                await self._maintain(self._note_restart(), "extend the leases after the server's restart")
+            await self.run(self._read_clock())
         except BaseException:
             self.abort()
             raise
@@ -96,33 +109,41 @@ class Session:
     def _note_outage(self) -> None:
         self._outage_since = self._outage_since or self._last_contact
 
-    async def _connect(self) -> Any:
-        try:
-            return await asyncpg.connect(self.url.secret, timeout=_CONNECT_TIMEOUT_S)
-        except asyncpg.InvalidAuthorizationSpecificationError as error:
-            failure: Exception = LoginRefused(f"{self.url} refused the login: {error}; check user and password")
-        except (ValueError, IndexError, OverflowError) as error:  # its text may quote the password
-            is_safe = isinstance(error, (OSError, asyncpg.ClientConfigurationError))  # about certificates and options
-            wrong = error if is_safe else "check the URL's host, port and parameters"
-            failure = Unavailable(f"cannot connect to {self.url}: {wrong}")
-        except Exception as error:
-            reason = str(error) or f"no response within {_CONNECT_TIMEOUT_S:g} s"
-            failure = Unavailable(f"cannot connect to {self.url}: {reason}")
-        raise failure  # without a context, whose frames hold the password
+    async def _configure(self, given: dict[str, str]) -> None:
+        """Apply the URL's settings and ours: to the session, or to each transaction if others share it."""
+        settings = given | _SETTINGS | (_WRITER_SETTINGS if self._writes else _READER_SETTINGS)
+        settings["lock_timeout"] = str(max(1, round(self.options.busy_timeout * 1000)))
+        values = [*((_literal(name), _literal(value)) for name, value in settings.items())]
+        values.append(("'synchronous_commit'", _DURABLE))
+        sql = "SELECT " + ", ".join(f"set_config({name}, {value}, {self.backend.is_shared})" for name, value in values)
+        if self.backend.is_shared:
+            self._begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; {sql}, pg_advisory_xact_lock({self._tag})"
+        else:
+            self._begin = ""
+            await self.run(self.connection.execute(sql))
 
-    async def _prepare(self) -> None:
-        lock_timeout = f"SET lock_timeout = {max(1, round(self.options.busy_timeout * 1000))};"
-        planner = _WRITER_SETTINGS if self._writes else "SET plan_cache_mode = force_custom_plan;"
-        await self.connection.execute(_SETTINGS + lock_timeout + planner)
-        self.queue_id = await schema.open_tables(self.connection, str(self.url), self.options.read_only)
-        self.last_free_id = 0
-        if self._writes and not self.options.read_only:
-            async with self.connection.transaction():
+    async def _maintain(self, operation: Coroutine[Any, Any, None], purpose: str) -> None:
+        """Run what the queue can do without, if its user lacks the right or a table is in use."""
+        try:
+            await self.run(operation)
+        except Unavailable:
+            raise
+        except sqlite3.OperationalError as error:
+            logger.warning("The queue cannot %s: %s", purpose, error)
+
+    async def _note_restart(self) -> None:
+        if await self.connection.fetchval(_HAS_RESTARTED):
+            async with self.transaction():
                 if await self.connection.fetchval(_NOTE_RESTART):  # a new process has seen no outage itself
                     self._outage_since = rows.EARLIEST
                     await self.extend_leases_after_outage()
-        self._last_contact = now = await self.connection.fetchval("SELECT clock_timestamp()")
-        self.clock_offset = now.timestamp() - time.monotonic()
+
+    async def _read_clock(self) -> None:
+        self.clock_offset = (await self.now(None)).timestamp() - time.monotonic()
+
+    def transaction(self) -> contextlib.AbstractAsyncContextManager[Any]:
+        """Return a transaction, unless the whole operation is one."""
+        return contextlib.nullcontext() if self._begin else self.connection.transaction()
 
     def abort(self) -> None:
         """Drop the connection."""
@@ -135,12 +156,13 @@ class Session:
         size: the bytes that it sends.
         """
         self.counted.clear()
-        task, process_id = asyncio.ensure_future(operation), self.connection.get_server_pid()
-        watchdog = asyncio.ensure_future(self._until_silent(process_id, _IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
+        task = asyncio.ensure_future(self._in_transaction(operation) if self._begin else operation)
+        watchdog = asyncio.ensure_future(self._until_silent(_IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
         try:
             await asyncio.wait((task, watchdog), return_when=asyncio.FIRST_COMPLETED)
             if not task.done():
-                raise Unavailable(f"{self.url} does not respond")
+                pool = ", or its pooler has no free connection" if self.backend.is_pooled else ""
+                raise Unavailable(f"{self.url} does not respond{pool}")
             return task.result()
         except (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError) as error:
             raise self._translated(error) from error
@@ -151,27 +173,53 @@ class Session:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
 
-    async def _until_silent(self, process_id: int, idle_timeout_s: float) -> None:
+    async def _in_transaction(self, operation: Coroutine[Any, Any, Any]) -> Any:
+        with contextlib.closing(operation):
+            try:
+                await self.connection.execute(self._begin)
+                result = await operation
+            except Exception:
+                if not self.connection.is_closed():
+                    await self.connection.execute("ROLLBACK")
+                raise
+        await self.connection.execute("COMMIT")
+        return result
+
+    async def _until_silent(self, idle_timeout_s: float) -> None:
         last_working = time.monotonic()
         while True:
             await asyncio.sleep(_STALL_S)
             self._note_outage()
             try:
-                if await asyncio.wait_for(self._is_working(process_id), _CONNECT_TIMEOUT_S):
-                    last_working = time.monotonic()
-                elif time.monotonic() - last_working > idle_timeout_s:
-                    return
+                is_working = await self._is_working()
             except asyncpg.TooManyConnectionsError:
-                pass  # a response, at least
+                continue  # a response, at least
+            except asyncpg.PostgresError:  # such as a password that has changed, or a pooler's limit on clients
+                is_working = None
             except Exception:
                 return
+            # While nobody can tell, the operation may be waiting for a lock.
+            limit_s = idle_timeout_s if is_working is False else max(idle_timeout_s, self.options.busy_timeout + 2)
+            if is_working:
+                last_working = time.monotonic()
+            elif time.monotonic() - last_working > limit_s:
+                return
 
-    async def _is_working(self, process_id: int) -> bool:
-        probe = await asyncpg.connect(self.url.secret)
+    async def _is_working(self) -> bool | None:
+        """Return whether the server works on our operation; None if that cannot be told through the pooler."""
+        backend, timeout = self.backend, max(CONNECT_TIMEOUT_S, self._server.timeout or 0)
+        process = _HOLDER.format(self._tag) if backend.is_shared else backend.process_id
+        probe = await wait_for(self._server.login(backend.host), timeout)
         try:
-            return await probe.fetchrow(_IS_WORKING, process_id) is not None
+            found = await wait_for(probe.execute(_IS_WORKING.format(process)), 2.0 if backend.is_pooled else timeout)
+            await wait_for(probe.execute("COMMIT"), timeout)  # or a pooler would close its connection
+        except asyncio.TimeoutError:
+            if not backend.is_pooled:
+                raise
+            return None
         finally:
             probe.terminate()
+        return True if found != "SELECT 0" else None if backend.is_shared else False
 
     def _translated(self, error: Exception) -> sqlite3.Error:
         """Return the error that callers of a queue catch."""
@@ -179,6 +227,8 @@ class Session:
         state = getattr(error, "sqlstate", None) or "08"
         if isinstance(error, asyncpg.LockNotAvailableError):
             return sqlite3.OperationalError(f"database is locked: {text}")
+        if isinstance(error, asyncpg.DiskFullError):
+            return sqlite3.OperationalError(f"database or disk is full: {text}")
         if state.startswith(("22", "54")):
             return sqlite3.DataError(text)
         if state.startswith("23"):
@@ -194,7 +244,11 @@ class Session:
         if (given := rows.instant(given_us)) is not None:
             return given
         asked = time.monotonic()
-        now: datetime = await self.connection.fetchval("SELECT clock_timestamp()")
+        row: tuple[datetime, bool] = await self.connection.fetchrow(_NOW)
+        now, is_read_only = row
+        if is_read_only and not self.options.read_only:  # a connection that never writes would stay on it for ever
+            self.abort()
+            raise Unavailable(f"{self.url}: the server has become read-only")
         if (took := time.monotonic() - asked) < 0.1:
             self.clock_offset = now.timestamp() - asked - took / 2
         self._last_contact = now
@@ -224,3 +278,7 @@ class Session:
         if len(self.unreadable) < _MAX_UNREADABLE:
             self.unreadable[row["id"]] = rows.text_of(row, "message_id")
         return False
+
+
+def _literal(text: str) -> str:
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"

@@ -41,7 +41,7 @@ async def mark_failed(db: Session, batch: list[tuple[str, str, str, int | None, 
         FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
     results: list[Any] = []
     retries, dead = [], []
-    async with db.connection.transaction():
+    async with db.transaction():
         found = {row[0]: row for row in await db.connection.fetch(sql, [rows.key(call[0]) for call in batch])}
         now = await db.now(batch[-1][3])
         for message_id, error, owner, _, chance, as_verdict, is_final in batch:
@@ -102,7 +102,7 @@ async def cleanup(db: Session, max_age_us: int, limit: int, at: int | None) -> i
     ]
     if not db.options.keep_failed:
         kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", cutoff))
-    async with db.connection.transaction():
+    async with db.transaction():
         for counter, condition, time in kinds:
             db.counted[counter] += await _delete(db, condition, [time], limit - db.counted.total())
     return db.counted.total()
@@ -126,7 +126,7 @@ async def replay(db: Session, filter_: reads.Filter, expires_us: int, at: int | 
         expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END
         WHERE {condition} AND status <> 'pending'"""
     db.last_free_id = 0
-    async with db.connection.transaction():
+    async with db.transaction():
         await db.announce(None)
         return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
 
@@ -138,7 +138,7 @@ async def import_records(
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
     arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))
     sql = f"INSERT INTO peercore_messages ({', '.join(types)}) SELECT * FROM unnest({arrays}) ON CONFLICT DO NOTHING"
-    async with db.connection.transaction():
+    async with db.transaction():
         added = await db.connection.fetch(
             f"{sql} RETURNING id, message_id", *([row[name] for row in new] for name in types)
         )
@@ -161,7 +161,9 @@ async def import_records(
 
 
 async def compact(db: Session) -> None:
-    await db.connection.execute("VACUUM (FULL, ANALYZE) peercore_messages, peercore_attempts")
+    # VACUUM FULL does the same, but not in a transaction, and skips the tables of another owner without an error.
+    for table in ("peercore_messages", "peercore_attempts"):
+        await db.connection.execute(f"CLUSTER {table} USING {table}_pkey; ANALYZE {table}")
 
 
 def changed(command_tag: str) -> int:

@@ -1,0 +1,174 @@
+"""A PostgreSQL URL, read as libpq reads it: see "Connection Strings" and "Parameter Key Words" in its manual."""
+
+from __future__ import annotations
+
+import configparser
+import os
+import re
+from dataclasses import dataclass
+from urllib.parse import unquote, unquote_plus
+
+EXAMPLE = "postgresql://user:password@host:5432/database"
+
+_URL = re.compile(r"(?:(?P<login>[^@/]*)@)?(?P<hosts>[^@/?]*)(?:/(?P<dbname>[^@?]*))?(?:\?(?P<query>[^@]*))?")
+_HOST = re.compile(r"(?:\[([^]]*)]|([^:\[\]]*))(?::(\d{0,5}))?")
+_OPTION = re.compile(r"(?<!\S)(?:-c\s*|--)([\w.-]+)=((?:\\.|\S)*)")
+
+_FILES = ("passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl")
+_FOR_ASYNCPG = (
+    *("user", "password", "dbname", "krbsrvname", "gsslib", *_FILES),
+    *("sslmode", "sslpassword", "sslnegotiation", "ssl_min_protocol_version", "ssl_max_protocol_version"),
+)
+_NUMBERS = (
+    *("connect_timeout", "tcp_user_timeout"),
+    *("keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count"),
+)
+_WITHOUT_EFFECT = (
+    *("client_encoding", "sslcompression", "sslsni", "sslkeylogfile", "gssdelegation", "max_protocol_version"),
+    *("oauth_scope", "service"),
+)
+_CHOICES = {
+    "target_session_attrs": ("any", "read-write", "read-only", "primary", "standby", "prefer-standby"),
+    "load_balance_hosts": ("disable", "random"),
+    # asyncpg cannot do what the other values demand, and to go on without it would be less safe than the URL says.
+    "channel_binding": ("disable", "prefer"),
+    "gssencmode": ("disable", "prefer"),
+    "sslcertmode": ("allow",),
+    "min_protocol_version": ("3.0",),
+    "replication": ("0", "false", "off", "no"),
+    **dict.fromkeys(("require_auth", "requirepeer", "sslcrldir", "scram_client_key", "scram_server_key"), ()),
+    **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret"), ()),
+}
+_AT_STARTUP = ("application_name", "default_transaction_read_only")
+
+Host = tuple[str | None, int | None]
+"""A name or a socket's folder, and a port. None leaves it to the environment and the defaults."""
+
+
+@dataclass(frozen=True, repr=False)
+class Parameters:
+    """What a URL says, by who has to act on it."""
+
+    hosts: list[Host]
+    shuffles_hosts: bool
+    target: str
+    """``target_session_attrs``."""
+    for_asyncpg: dict[str, str]
+    numbers: dict[str, int]
+    """The timeouts and keepalives."""
+    startup: dict[str, str]
+    """Settings of the server that are sent with the login."""
+    settings: dict[str, str]
+    """The other settings. A pooler would refuse them at the login, or drop them."""
+
+
+def read_url(rest: str) -> Parameters:
+    """Return the parameters of what follows ``postgresql://``. Raises ValueError, which quotes no value."""
+    given = _keywords(rest)
+    given = (_service(given["service"]) if "service" in given else {}) | given
+    _translate_tls(given)
+    hosts = _hosts(given)
+    if all(name and not name.startswith("/") for name, _ in hosts):
+        given.pop("requirepeer", None)  # it concerns Unix sockets only
+    for name, choices in _CHOICES.items():
+        if name in given and given[name] not in choices:
+            allowed = f"; it may be {' or '.join(choices)}" if choices else ""
+            advice = ". sslmode=verify-full authenticates the server" if name == "channel_binding" else ""
+            raise ValueError(f"a queue cannot honour the URL's {name}{allowed}{advice}")
+    if bad := [name for name in _NUMBERS if not re.fullmatch(r"\s*[+-]?\d{1,9}\s*", given.get(name, "0"))]:
+        raise ValueError(f"{bad[0]} in a queue's URL must be an integer")
+    if "fallback_application_name" in given:
+        given.setdefault("application_name", given.pop("fallback_application_name"))
+    options = given.pop("options", "")
+    settings = {name.replace("-", "_"): re.sub(r"\\(.)", r"\1", value) for name, value in _OPTION.findall(options)}
+    known = (*_FOR_ASYNCPG, *_NUMBERS, *_WITHOUT_EFFECT, *_CHOICES)
+    settings |= {name: value for name, value in given.items() if name not in known}
+    settings = {name.lower(): value for name, value in settings.items() if name.lower() != "client_encoding"}
+    startup = {name: settings.pop(name) for name in _AT_STARTUP if name in settings}
+    if switches := _OPTION.sub("", options).strip():
+        startup["options"] = switches
+    return Parameters(
+        hosts,
+        given.get("load_balance_hosts") == "random",
+        given.get("target_session_attrs", "any"),
+        {name: given[name] for name in _FOR_ASYNCPG if name in given},
+        {name: int(given[name]) for name in _NUMBERS if name in given},
+        startup,
+        settings,
+    )
+
+
+def _keywords(rest: str) -> dict[str, str]:
+    # Part of such a password would be taken for the host, and be sent to a name server.
+    if not (url := _URL.fullmatch(rest)) or re.search(r"\?.*=", url["login"] or ""):
+        raise ValueError("a queue's URL is ambiguous: percent-encode @ / ? in user and password (@ is %40)")
+    hosts = [_HOST.fullmatch(each) for each in url["hosts"].split(",")]
+    options = [each.partition("=") for each in (url["query"] or "").split("&") if each]
+    if None in hosts or not all(equals for _, equals, _ in options):
+        raise ValueError(f"a queue's URL has a bad port or parameter; write {EXAMPLE}")
+    user, _, password = (url["login"] or "").partition(":")
+    parts = {
+        "user": user,
+        "password": password,
+        "dbname": url["dbname"] or "",
+        "host": ",".join(host[1] or host[2] or "" for host in hosts if host),
+        "port": ",".join(host[3] or "" for host in hosts if host),
+    }
+    given = {name: unquote(value) for name, value in parts.items()}
+    for name, _, value in options:
+        # To libpq a plus is no blank, but urlencode() writes the blanks of `options` so.
+        given["dbname" if name == "database" else unquote(name)] = (
+            unquote if name in (*_FOR_ASYNCPG, "host") else unquote_plus
+        )(value)
+    return {name: value for name, value in given.items() if value}
+
+
+def _service(name: str) -> dict[str, str]:
+    own = os.environ.get("PGSERVICEFILE") or os.path.expanduser("~/.pg_service.conf")
+    for path in (own, os.path.join(os.environ.get("PGSYSCONFDIR", "/etc/postgresql-common"), "pg_service.conf")):
+        services = configparser.ConfigParser(interpolation=None, strict=False, delimiters="=")
+        try:
+            services.read(path, encoding="utf-8")
+        except (configparser.Error, UnicodeError):  # its text quotes the line
+            raise ValueError(f"{path} is not a file of PostgreSQL services") from None
+        if name in services:
+            return {key: value for key, value in services[name].items() if value}
+    raise ValueError(f"the service {name!r} of a queue's URL is not in {own}")
+
+
+def _translate_tls(given: dict[str, str]) -> None:
+    """Replace the forms that asyncpg does not know."""
+    if given.pop("requiressl", "0") == "1":
+        given.setdefault("sslmode", "require")
+    if given.get("ssl") == "true":
+        del given["ssl"]
+        given.setdefault("sslmode", "require")
+    if given.get("sslrootcert") == "system":
+        import ssl
+
+        if given.setdefault("sslmode", "verify-full") != "verify-full":
+            raise ValueError("sslrootcert=system in a queue's URL needs sslmode=verify-full")
+        paths = ssl.get_default_verify_paths()
+        given["sslrootcert"] = paths.cafile or paths.openssl_cafile
+    given |= {name: os.path.expanduser(given[name]) for name in _FILES if name in given}
+
+
+def _hosts(given: dict[str, str]) -> list[Host]:
+    """Take the hosts and ports out of `given`."""
+    names = (given.pop("host", "") or os.environ.get("PGHOST", "")).split(",")
+    ports = (given.pop("port", "") or os.environ.get("PGPORT", "")).split(",")
+    if "hostaddr" in given:
+        if any(names) and given.get("sslmode", os.environ.get("PGSSLMODE")) == "verify-full":
+            raise ValueError("a queue cannot honour the URL's hostaddr together with a host and sslmode=verify-full")
+        addresses = given.pop("hostaddr").split(",")
+        names = [address or name for address, name in zip(addresses, names + [""] * len(addresses), strict=False)]
+    if not any(ports) or len(ports) == 1:
+        ports = ports[:1] * len(names)
+    if len(ports) != len(names) or not all(re.fullmatch(r"\d{0,5}", port) and int(port or 0) < 2**16 for port in ports):
+        raise ValueError(f"a queue's URL needs one port, or one for each host; write {EXAMPLE}")
+    hosts: list[Host] = []
+    for name, port in zip(names, ports, strict=True):
+        if both := re.fullmatch(r"([\w.-]+):(\d{1,5})", name):  # as asyncpg and SQLAlchemy write ?host=
+            name, port = both.groups()
+        hosts.append((name.strip("[]") or None, int(port) if port else None))
+    return hosts

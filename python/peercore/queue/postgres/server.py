@@ -1,0 +1,172 @@
+"""Finds the host of a URL that a queue can use, and learns whether a pooler stands before it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import socket
+import sqlite3
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from urllib.parse import urlencode
+
+import asyncpg
+from asyncpg.connect_utils import SessionAttribute
+
+from peercore.base.waiting import wait_for
+from peercore.queue.libpq import Host
+from peercore.queue.location import ServerUrl
+
+CONNECT_TIMEOUT_S = 5.0
+_POOL_TEST_TIMEOUT_S = 2.0
+_POOL_TEST_ROUNDS = 6
+_TCP_OPTIONS = {
+    "keepalives_idle": socket.TCP_KEEPIDLE,
+    "keepalives_interval": socket.TCP_KEEPINTVL,
+    "keepalives_count": socket.TCP_KEEPCNT,
+    "tcp_user_timeout": socket.TCP_USER_TIMEOUT,
+}
+# The server also tells its role at the login, but a pooler repeats what it heard long ago.
+_STATE = """SELECT pg_backend_pid(), pg_postmaster_start_time(), pg_is_in_recovery(),
+    current_setting('transaction_read_only')::bool"""
+
+
+class Unavailable(sqlite3.OperationalError):
+    """The server cannot be used now."""
+
+
+class LoginRefused(Unavailable):
+    """The server does not accept the user or the password."""
+
+
+@dataclass
+class Backend:
+    """A connection, and what is at its other end."""
+
+    connection: Any
+    host: Host
+    process_id: int
+    server_started: datetime
+    is_pooled: bool
+    is_shared: bool = False
+    """Each transaction may get another process, which serves other clients afterwards."""
+
+
+class Server:
+    """Makes the connections of one queue. Belongs to the engine's loop."""
+
+    def __init__(self, url: ServerUrl, read_only: bool) -> None:
+        self.url, self._read_only = url, read_only
+        self._hosts = list(url.parameters.hosts)
+        if url.parameters.shuffles_hosts:
+            random.shuffle(self._hosts)
+        seconds = url.parameters.numbers.get("connect_timeout", CONNECT_TIMEOUT_S)
+        self.timeout = seconds if seconds > 0 else None
+        self.started: datetime | None = None
+        """Identifies the server of the latest connection."""
+
+    async def connect(self) -> Backend:
+        """Return a connection to the first host that suits, beginning with the last that did. Raises Unavailable."""
+        target, reasons = self.url.parameters.target, {}
+        if not self._read_only and target in ("standby", "read-only"):
+            raise Unavailable(f"{self.url}: target_session_attrs={target} suits only a queue with read_only=True")
+        targets = ("standby", "any") if target == "prefer-standby" else (target,)
+        for wanted in targets if self._read_only else ("read-write",):
+            for host in list(self._hosts):
+                try:
+                    backend = await self._attempt(host, wanted)
+                except asyncpg.InvalidAuthorizationSpecificationError as error:
+                    refusal = f"{self.url} refused the login: {error}; check user and password"
+                except Exception as error:
+                    reasons[host] = self._reason(error)
+                    continue
+                else:
+                    self._hosts.sort(key=lambda each: each != host)
+                    self.started = backend.server_started
+                    return await self._with_pool_mode(backend) if backend.is_pooled else backend
+                raise LoginRefused(refusal)  # without a context, whose frames hold the password
+        each = [f"{name}:{port or 5432}: {why}" if len(reasons) > 1 else why for (name, port), why in reasons.items()]
+        raise Unavailable(f"cannot connect to {self.url}: {'; '.join(each)}")
+
+    async def login(self, host: Host, *, prepares: bool = False) -> Any:
+        """Return a plain connection. prepares: it keeps named statements on the server."""
+        parameters = self.url.parameters
+        connection: Any = await asyncpg.connect(
+            f"postgresql://?{urlencode(parameters.for_asyncpg)}",
+            host=host[0],
+            port=host[1],
+            server_settings=parameters.startup,
+            target_session_attrs=SessionAttribute.any,
+            statement_cache_size=100 if prepares else 0,
+            timeout=self.timeout or 2**31,
+        )
+        channel = connection._transport.get_extra_info("socket")
+        with contextlib.suppress(OSError):  # a Unix socket has none of these
+            channel.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, parameters.numbers.get("keepalives", 1))
+            for name, option in _TCP_OPTIONS.items():
+                if parameters.numbers.get(name, 0) > 0:
+                    channel.setsockopt(socket.IPPROTO_TCP, option, parameters.numbers[name])
+        return connection
+
+    async def _attempt(self, host: Host, wanted: str) -> Backend:
+        connection = await self.login(host, prepares=True)
+        try:
+            try:
+                process_id, started, is_standby, is_read_only = await wait_for(_state_of(connection), self.timeout)
+            except asyncio.TimeoutError:
+                raise Unavailable("no response after the login; a pooler may have no free connection") from None
+            suits = {"primary": not is_standby, "standby": is_standby}
+            suits |= {"read-write": not is_read_only, "read-only": is_read_only, "any": True}
+            if not suits[wanted]:
+                role = "a standby" if is_standby else "a read-only primary" if is_read_only else "a primary"
+                raise Unavailable(f"the server is {role}, and the queue needs one that is {wanted}")
+        except BaseException:
+            connection.terminate()
+            raise
+        return Backend(connection, host, process_id, started, is_pooled=process_id != connection.get_server_pid())
+
+    async def _with_pool_mode(self, backend: Backend) -> Backend:
+        """No pooler tells its mode. Unless the process proves to be ours alone, it is taken to be shared."""
+        try:
+            with contextlib.suppress(Exception):  # such as a pool without room for a second client
+                if await wait_for(self._keeps_its_process(backend), _POOL_TEST_TIMEOUT_S):
+                    return backend
+        except BaseException:
+            backend.connection.terminate()
+            raise
+        backend.connection.terminate()
+        try:
+            backend.connection, backend.is_shared = await self.login(backend.host), True
+            return backend
+        except Exception as error:
+            reason = self._reason(error)
+        raise Unavailable(f"cannot connect to {self.url}: {reason}")
+
+    async def _keeps_its_process(self, backend: Backend) -> bool:
+        """Whether we always get the same process and a second client never does, in whichever order we ask."""
+        ours, other = backend.connection, await self.login(backend.host)
+        try:
+            for connection in (other, ours, ours, other) * _POOL_TEST_ROUNDS:
+                result = await connection.execute(f"SELECT WHERE pg_backend_pid() = {backend.process_id}")
+                if (result == "SELECT 1") != (connection is ours):
+                    return False
+            return True
+        finally:
+            other.terminate()
+
+    def _reason(self, error: Exception) -> str:
+        is_safe = isinstance(error, (OSError, asyncpg.ClientConfigurationError))  # about certificates and options
+        if isinstance(error, (ValueError, IndexError, OverflowError)) and not is_safe:  # it may quote the password
+            return "check the URL's host, port and parameters"
+        if isinstance(error, asyncio.TimeoutError) and self.timeout:
+            return f"no response within {self.timeout:g} s"
+        return str(error) or type(error).__name__
+
+
+async def _state_of(connection: Any) -> Any:
+    await connection.execute("BEGIN")  # and a statement without a name, so that nothing stays in a pool
+    state = await (await connection.prepare(_STATE, name="")).fetchrow()
+    await connection.execute("COMMIT")
+    return state

@@ -1,0 +1,244 @@
+"""A queue on PostgreSQL as it is deployed: behind PgBouncer, under roles, replicated, and after a failover."""
+
+import asyncio
+import socket
+import sqlite3
+import uuid
+from pathlib import Path
+
+import asyncpg
+import pytest
+from queue_files import put
+from queue_servers import pgbouncer, sql, standby_of
+from stream_proxy import proxy_to
+from waiting import until
+
+from benchmarks.servers import postgres
+from peercore.queue.delivery import DeliveryWorker
+from peercore.queue.postgres import session
+
+SAMPLE = Path(__file__).parents[2] / "data/queue/postgres_v1.sql"
+
+
+@pytest.fixture
+def wall_clock():
+    return None
+
+
+def through(pooler, url):
+    return f"{pooler.url}?{url.partition('?')[2]}"
+
+
+def new_database(server):
+    name = f"db_{uuid.uuid4().hex}"
+    sql(server.url, f"CREATE DATABASE {name}")
+    return server.url.removesuffix("postgres") + name
+
+
+def new_role(url, *grants):
+    """The name and the URL of a new user. In `grants` its name is {0}."""
+    name = f"user_{uuid.uuid4().hex}"
+    for statement in ("CREATE ROLE {0} LOGIN", *grants):
+        sql(url, statement.format(name))
+    return name, url.replace("postgres@", f"{name}@")
+
+
+def load_tables_of_0_6_0(url):
+    for statement in SAMPLE.read_text().split(";\n")[:-1]:
+        sql(url, statement)
+
+
+async def use(queue):
+    """Take messages through every kind of write."""
+    done, dead = await put(queue, "dan"), await put(queue, "dan", max_retries=1)
+    await queue.mark_peer_offline("dan")
+    assert len(await queue.mark_peer_online("dan")) == 2
+    await queue.mark_delivered(done)
+    await queue.mark_failed(dead, "busy")
+    assert await queue.purge(recipient_id="dan") == {"delivered": 1, "failed": 1}
+
+
+@pytest.mark.parametrize(
+    ("mode", "setting"),
+    [("session", ""), ("transaction", "default_pool_size = 1"), ("transaction", "server_round_robin = 1")],
+)
+async def test_workers_behind_a_pooler_are_woken_and_keep_the_order(
+    postgres_server, queue_url, open_queue, mode, setting
+):
+    sent = []
+    with pgbouncer(postgres_server, mode, setting) as pooler:
+        queue, *others = (open_queue(through(pooler, queue_url), max_messages=100) for _ in range(3))
+        await use(queue)
+        await queue.compact()
+        workers = [
+            DeliveryWorker(each, lambda one: not sent.append(one.payload), poll_interval=3600) for each in others
+        ]
+        async with workers[0], workers[1]:
+            await asyncio.gather(*(worker.idle() for worker in workers))
+            for number in range(20):
+                await put(queue, "bob", number)
+            await until(lambda: len(sent) == 20)
+    assert sent == list(range(20))
+
+
+async def test_nothing_stays_on_the_connections_of_a_transaction_pooler(postgres_server, queue_url, open_queue):
+    state = """SELECT pg_backend_pid(), ARRAY(SELECT name || setting FROM pg_settings ORDER BY name),
+        ARRAY(SELECT name FROM pg_prepared_statements), ARRAY(SELECT pg_listening_channels()),
+        ARRAY(SELECT objid FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid())"""
+    with pgbouncer(postgres_server, "transaction", "default_pool_size = 1") as pooler:
+        application = await asyncpg.connect(pooler.url, statement_cache_size=0)
+        before = await application.fetchrow(state)
+        queue = open_queue(through(pooler, queue_url) + "&options=-c%20work_mem=5MB")
+        await use(queue)
+        await put(queue)
+        async with DeliveryWorker(queue, lambda _: True) as worker:
+            await worker.idle()
+            assert await application.fetchrow(state) == before
+        await application.close()
+
+
+async def test_a_statement_pooler_is_refused_with_the_cause(postgres_server, queue_url, open_queue):
+    with (
+        pgbouncer(postgres_server, "statement") as pooler,
+        pytest.raises(sqlite3.OperationalError, match="statement pooling mode"),
+    ):
+        await put(open_queue(through(pooler, queue_url)))
+
+
+async def test_a_pooler_without_a_free_connection_is_named(postgres_server, queue_url, open_queue):
+    with pgbouncer(postgres_server, "session", "default_pool_size = 1") as pooler:
+        application = await asyncpg.connect(pooler.url)
+        await application.execute("SELECT")
+        queue = open_queue(through(pooler, queue_url) + "&connect_timeout=2")
+        with pytest.raises(sqlite3.OperationalError, match="no free connection"):
+            await put(queue)
+        await application.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["session", "transaction"])
+async def test_a_pooler_does_not_cut_a_long_call(postgres_server, queue_url, open_queue, mode, monkeypatch):
+    monkeypatch.setattr(session, "_IDLE_TIMEOUT_S", 1.5)
+    with pgbouncer(postgres_server, mode) as pooler:
+        await put(queue := open_queue(through(pooler, queue_url), busy_timeout=0.1))
+        body = "BEGIN PERFORM pg_sleep(5); RETURN NEW; END"
+        sql(queue_url, f"CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS '{body}'")
+        sql(queue_url, "CREATE TRIGGER slow BEFORE INSERT ON peercore_messages FOR EACH ROW EXECUTE FUNCTION slow()")
+        await put(queue)
+        assert (await queue.get_stats()).pending == 2
+
+
+async def test_a_new_schema_hides_no_queue(postgres_server, open_queue):
+    admin = new_database(postgres_server)
+    owner, owners_url = new_role(admin, "GRANT CREATE ON SCHEMA public TO {0}")
+    await put(open_queue(owners_url))
+    guest, guests_url = new_role(admin, "GRANT ALL ON ALL TABLES IN SCHEMA public TO {0}")
+    for name in (owner, guest):
+        sql(admin, f"CREATE SCHEMA AUTHORIZATION {name}")
+    assert (await open_queue(owners_url).get_stats()).pending == 1
+    with pytest.raises(sqlite3.OperationalError, match=r"write \?search_path=public"):
+        await put(open_queue(guests_url))
+    assert (await open_queue(f"{guests_url}?search_path=public").get_stats()).pending == 1
+    assert (await open_queue(f"{guests_url}?search_path={guest}").get_stats()).pending == 0
+
+
+async def test_the_documented_rights_are_enough(postgres_server, open_queue):
+    admin = new_database(postgres_server)
+    name, url = new_role(admin)
+    with pytest.raises(sqlite3.OperationalError, match="permission denied for schema public"):
+        await put(open_queue(url))
+    await open_queue(admin).initialize()
+    sql(admin, f"GRANT SELECT ON ALL TABLES IN SCHEMA public TO {name}")
+    assert (await open_queue(url, read_only=True).get_stats()).pending == 0
+    sql(admin, f"GRANT INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {name}")
+    await use(queue := open_queue(url))
+    with pytest.raises(sqlite3.OperationalError, match="owner"):
+        await queue.compact()
+
+
+async def test_a_role_that_the_url_takes_owns_the_tables(postgres_server, open_queue):
+    admin = new_database(postgres_server)
+    team, _ = new_role(admin, "GRANT CREATE ON SCHEMA public TO {0}")
+    _, url = new_role(admin, "ALTER ROLE {0} NOINHERIT", f"GRANT {team} TO {{0}}")
+    await use(open_queue(f"{url}?options=-c%20role%3D{team}"))
+    assert sql(admin, "SELECT DISTINCT tableowner FROM pg_tables WHERE tablename LIKE 'peercore%'") == [(team,)]
+
+
+@pytest.mark.parametrize("made_by", ["this release", "0.6.0"])
+async def test_published_tables_work_after_a_restart(postgres_server, open_queue, made_by, caplog):
+    url = new_database(postgres_server)
+    if made_by == "0.6.0":
+        load_tables_of_0_6_0(url)
+    else:
+        await open_queue(url).initialize()
+    sql(url, "UPDATE peercore_queue SET server_started = '2020-01-01'")
+    sql(url, "CREATE PUBLICATION everything FOR ALL TABLES")
+    before = sql(url, "SELECT id, status, payload, originals FROM peercore_messages ORDER BY id")
+    await use(open_queue(url))
+    assert sql(url, "SELECT id, status, payload, originals FROM peercore_messages ORDER BY id") == before
+    assert sql(url, "SELECT version, server_started = pg_postmaster_start_time() FROM peercore_queue") == [(1, True)]
+    assert caplog.messages == []
+
+
+async def test_a_user_who_may_not_migrate_published_tables_is_warned_and_goes_on(postgres_server, open_queue, caplog):
+    load_tables_of_0_6_0(admin := new_database(postgres_server))
+    sql(admin, "UPDATE peercore_queue SET server_started = '2020-01-01'")
+    sql(admin, "CREATE PUBLICATION everything FOR ALL TABLES")
+    await use(open_queue(new_role(admin, "GRANT ALL ON ALL TABLES IN SCHEMA public TO {0}")[1]))
+    assert "replica identity" in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_logical_subscriber_can_take_over(postgres_server, open_queue):
+    await open_queue(target := new_database(postgres_server)).initialize()
+    with postgres("--fsync=off", "--wal_level=logical") as source:
+        await put(queue := open_queue(source.url), "bob", 1)
+        sql(source.url, "CREATE PUBLICATION everything FOR ALL TABLES")
+        sql(target, f"CREATE SUBSCRIPTION copy CONNECTION '{source.url}' PUBLICATION everything")
+        await use(queue)
+        await put(queue, "bob", 2)
+        await until(lambda: sql(target, "SELECT payload FROM peercore_messages ORDER BY id") == [("1",), ("2",)])
+        sql(target, "DROP SUBSCRIPTION copy")
+    await put(successor := open_queue(target), "bob", 3)
+    assert [each.payload for each in await successor.mark_peer_online("bob")] == [1, 2, 3]
+
+
+async def test_a_silent_host_is_passed_over(queue_url, open_queue):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = queue_url.replace("@", f"@127.0.0.1:{silent.getsockname()[1]},") + "&connect_timeout=2"
+        await use(open_queue(url))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["two hosts", "one address", "one address, and the old primary lives on"])
+async def test_queue_and_worker_follow_a_failover(open_queue, way):
+    sent = []
+    with postgres("--fsync=off") as old, standby_of(old) as new:
+        async with proxy_to(old.url) as proxy:
+            hosts = f"127.0.0.1:{new.port},127.0.0.1:{old.port}"
+            url = f"postgresql://postgres@{hosts}/postgres" if way == "two hosts" else proxy.address + "?user=postgres"
+            queue = open_queue(url)
+            await queue.mark_peer_offline("bob")
+            await put(queue, "bob", "before")
+            with pytest.raises(sqlite3.OperationalError, match="the server is a standby"):
+                await put(open_queue(new.url))
+            ((written,),) = sql(old.url, "SELECT pg_current_wal_lsn()")
+            await until(lambda: sql(new.url, "SELECT pg_last_wal_replay_lsn()")[0][0] >= written)
+            assert (await open_queue(new.url, read_only=True).get_stats()).pending == 1
+            worker = DeliveryWorker(open_queue(url), lambda each: not sent.append(each.payload), poll_interval=3600)
+            async with worker:
+                await worker.idle()
+                if way.endswith("lives on"):
+                    sql(old.url, "ALTER SYSTEM SET default_transaction_read_only = on")
+                    sql(old.url, "SELECT pg_reload_conf()")
+                else:
+                    old.kill()
+                sql(new.url, "SELECT pg_promote()")
+                proxy._target = new.url
+                try:
+                    await put(queue, "bob", "after")
+                except sqlite3.OperationalError:  # the first call may be the one that finds out
+                    await put(queue, "bob", "after")
+                await open_queue(new.url).mark_peer_online("bob")
+                await until(lambda: len(sent) == 2)
+    assert sent == ["before", "after"]

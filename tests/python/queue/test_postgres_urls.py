@@ -1,0 +1,66 @@
+"""A queue takes the URLs that libpq takes, or names what it cannot honour."""
+
+import asyncio
+import re
+import sqlite3
+import subprocess
+
+import pytest
+from queue_files import put
+from queue_servers import sql, tool
+
+from benchmarks.servers import free_port
+from peercore.bench.child_environment import without_preload
+from peercore.queue.libpq import read_url
+from peercore.queue.location import server_url
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgres@{at}/postgres?connect_timeout=0&tcp_user_timeout=30000&client_encoding=LATIN1",
+        "postgres@{at}/postgres?keepalives=1&keepalives_idle=30&keepalives_interval=5&keepalives_count=3",
+        "postgres@{at}/postgres?channel_binding=prefer&gssencmode=disable&sslsni=1&sslcompression=0",
+        "postgres@{at}/postgres?fallback_application_name=a@b&target_session_attrs=read-write&requirepeer=x",
+        "postgres@{at}/postgres?options=-c%20statement_timeout%3D60s%20--work-mem%3D5MB&replication=false",
+        "postgres:a#b?c[d]@{at}/postgres",
+        "/?host=127.0.0.1&port={port}&user=postgres&dbname=postgres",
+        "postgres@nowhere.invalid:{port}/postgres?hostaddr=127.0.0.1",
+        "postgres@/postgres?host=127.0.0.1,127.0.0.1&port={closed},{port}",
+        "postgres@127.0.0.1:{closed}/other?port={port}&dbname=postgres",
+        "127.0.0.1:{port}?service=agents",
+    ],
+)
+async def test_what_psql_takes_opens_the_queue(url, postgres_server, queue_url, open_queue, tmp_path, monkeypatch):
+    port, schema = postgres_server.port, queue_url.partition("=")[2]
+    (tmp_path / "services").write_text("[agents]\nuser=postgres\ndbname=postgres\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    url = "postgresql://" + url.format(at=f"127.0.0.1:{port}", port=port, closed=free_port())
+    await asyncio.to_thread(subprocess.run, [tool("psql"), url, "-XwqtcSELECT"], check=True, env=without_preload())
+    await put(open_queue(f"{url}{'&' if '=' in url else '?'}search_path={schema}"))
+    assert sql(queue_url, "SELECT count(*) FROM peercore_messages") == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("query", "cause"),
+    [
+        ("channel_binding=require", "channel_binding; it may be disable or prefer"),
+        ("gssencmode=require", "gssencmode"),
+        ("replication=database", "replication"),
+        ("connect_timeout=soon", "connect_timeout in a queue's URL must be an integer"),
+        ("port=1,2,3", "one port, or one for each host"),
+        ("sslrootcert=system&sslmode=require", "needs sslmode=verify-full"),
+    ],
+)
+def test_what_cannot_be_honoured_is_refused_by_name(query, cause):
+    with pytest.raises(ValueError, match=re.escape(cause)):
+        server_url(f"postgresql://127.0.0.1:1/db?{query}")
+
+
+async def test_a_mistyped_parameter_is_named(queue_url, open_queue):
+    with pytest.raises(sqlite3.OperationalError, match="conect_timeout"):
+        await put(open_queue(f"{queue_url}&conect_timeout=5"))
+
+
+def test_hosts_may_be_names_addresses_and_folders():
+    assert read_url("u@a:1,[::1]:2,%2Fsome%2Ffolder:3/db").hosts == [("a", 1), ("::1", 2), ("/some/folder", 3)]
