@@ -94,6 +94,7 @@ class McpAgent(Agent):
     """An `MCPServer` in this process. Its calls and sessions share one run of its lifespan."""
 
     _lifespan: _Lifespan
+    _threads: anyio.CapacityLimiter
 
     def __init__(self, name: str, server: MCPServer[Any], roots: Roots) -> None:
         super().__init__(name)
@@ -105,7 +106,7 @@ class McpAgent(Agent):
         lifespan = _lifespans.get(key := (self._server, asyncio.get_running_loop()))
         if lifespan is None or not lifespan.agents:
             lifespan = _lifespans[key] = _Lifespan(self._server, lifespan)
-        self._lifespan = lifespan
+        self._lifespan, self._threads = lifespan, anyio.to_thread.current_default_thread_limiter()
         lifespan.agents += 1
         try:
             await lifespan.started.wait()
@@ -134,30 +135,32 @@ class McpAgent(Agent):
             meta.get(types.CLIENT_CAPABILITIES_META_KEY),
         )
         context: Any = _CallContext()
-        scope = anyio.CancelScope()
+        scope, outcome = anyio.CancelScope(), asyncio.get_running_loop().create_future()
 
-        async def respond() -> Any:
+        async def respond() -> None:
             try:
                 with self._worker_threads(), scope:
-                    return await serve_one(
+                    result = await serve_one(
                         self._lowlevel, context, method, params, connection=connection, lifespan_state=state
                     )
+                    if not outcome.done():
+                        outcome.set_result(result)
             except Exception as error:
-                failure = modern_error_data(error)
-                return RpcError(failure.code, failure.message, failure.data)
+                if not outcome.done():
+                    failure = modern_error_data(error)
+                    outcome.set_exception(RpcError(failure.code, failure.message, failure.data))
+            finally:
+                outcome.cancel()  # unless it is done: the tool has awaited something that was cancelled
 
-        # asyncio's cancellation would break anyio's shields, and a tool's thread would not learn of it.
+        # A task of its own, as asyncio's cancellation would break anyio's shields and not reach a tool's thread.
         work = asyncio.create_task(respond())
         try:
-            outcome = await asyncio.shield(work)
+            return await outcome
         except asyncio.CancelledError:
             context.cancel_requested.set()
             scope.cancel()
             await asyncio.wait([work])
             raise
-        if isinstance(outcome, RpcError):
-            raise outcome
-        return outcome
 
     async def serve(self, session: Session) -> None:
         """Run the SDK's own loop, in the protocol that the client opens with."""
@@ -185,7 +188,7 @@ class McpAgent(Agent):
     @contextmanager
     def _worker_threads(self) -> Iterator[None]:
         """Add threads for the caller: tools that are not async share anyio's 40, which one peer could use up."""
-        limiter, peer_id = anyio.to_thread.current_default_thread_limiter(), caller()
+        limiter, peer_id = self._threads, caller()
         if peer_id not in self._work_by_caller:
             limiter.total_tokens += MAX_CALLS
         self._work_by_caller[peer_id] += 1

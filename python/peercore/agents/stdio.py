@@ -18,6 +18,7 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stdio_client import NotSent, StdioClient
 from peercore.base.backoff import backoff_delay
+from peercore.base.paths import user_path
 from peercore.base.waiting import end_task, wait_for
 
 _START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
@@ -39,7 +40,7 @@ class StdioAgent(Agent):
 
     def __init__(self, name: str, command: list[str], roots: Roots) -> None:
         super().__init__(name)
-        self._command, self._roots = command, roots
+        self._command, self._roots = [user_path("the command", command[0]), *command[1:]], roots
         self._processes: list[Process] = []
         self._shared: StdioClient | None = None
         self._stateless: StdioClient | None = None  # for the calls that `_shared` cannot translate

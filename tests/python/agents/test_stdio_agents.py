@@ -103,6 +103,12 @@ async def test_a_server_without_the_handshake_gets_the_envelope(node):
     assert meta["io.modelcontextprotocol/protocolVersion"] == "2026-07-28"
 
 
+async def test_a_tilde_in_the_program_is_the_home_folder(node, monkeypatch):
+    monkeypatch.setenv("HOME", str(Path(sys.executable).parent))
+    node.register_agent("b", [f"~/{Path(sys.executable).name}", *UNRULY[1:]])
+    assert "result" in await node.call_agent("b", "pid")
+
+
 async def test_a_server_gets_the_older_version_that_it_asks_for(node):
     node.register_agent("b", [*UNRULY, "version=2024-11-05"])
     assert (await node.call_agent("b", "initialize"))["result"]["protocolVersion"] == "2024-11-05"
