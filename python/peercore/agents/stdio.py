@@ -28,7 +28,6 @@ _MAX_RESTART_DELAY_S = 30.0
 _MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S = 1.0, 60.0
 _ROOM_WAIT_S = 5.0
 """How long a new session waits for the shared process: for its tools, and for its calls to end."""
-_ONLY_ONE = "; another caller has a process of it, and the server may allow only one"
 
 
 class StdioAgent(Agent):
@@ -87,6 +86,11 @@ class StdioAgent(Agent):
         self._runs_twice = shared is not None and shared.process.ending is None
         return client
 
+    def _lock_hint(self) -> str:
+        """Return what to add to the reason why a process has not started."""
+        is_running = any(each.ending is None for each in self._processes)
+        return "; another caller has a process of it, and the server may allow only one" if is_running else ""
+
     # -- the shared process
 
     async def run(self) -> None:
@@ -128,8 +132,7 @@ class StdioAgent(Agent):
         return has_given_way
 
     def _on_failed_start(self, reason: str) -> None:
-        if self._sessions:
-            reason += _ONLY_ONE
+        reason += self._lock_hint()
         logger.error("The agent %r cannot start: %s", self.name, reason)
         self._wake(f"the agent {self.name!r} cannot start: {reason}")
         self.set_tools(self.tools if self._sessions else [])
@@ -211,8 +214,8 @@ class StdioAgent(Agent):
         else:
             unsent = await stdio_session.relay(session, process, self._roots)
             reason, has_started = await process.cause(), process.has_responded
-            if not has_started and any(other.ending is None for other in self._processes):
-                reason += _ONLY_ONE
+            if not has_started:
+                reason += self._lock_hint()
             await stdio_session.fail_requests(session, process, unsent, reason)
         finally:
             self._sessions -= 1
