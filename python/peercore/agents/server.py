@@ -69,7 +69,6 @@ class Server(Protocol):
         self.agents: dict[str, Agent] = {}
         self.is_open = False
         self._allow, self._give_up_after = allow, give_up_after
-        self._handlers = node._handlers
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
         self._own = Caller(node.peer_id, Quota(1 << 30))
@@ -195,8 +194,8 @@ class Server(Protocol):
                 )
             await (quota.wait_for_call(len(body)) if quota.calls.locked() else quota.calls.acquire())
             try:
-                if self._handlers._late and request is not None:
-                    await self._wait_for_earlier_responses(request)
+                if request is not None:
+                    await self.wait_for_earlier_responses(request)
                 agent = self._find(caller, name)
                 try:
                     params = rpc.decode(body)
@@ -220,12 +219,6 @@ class Server(Protocol):
             return rpc.pack_error(error)
         finally:
             del caller.calls[key]
-
-    async def _wait_for_earlier_responses(self, request: Message) -> None:
-        """Start no call while its caller's results wait for room on the link, or they would pile up."""
-        await asyncio.sleep(0)  # in which the latest of them takes its place in the wait queue
-        queues = self._handlers._late_queues
-        await queues.retry(self.node._running(), request.sender, lambda: True, priority=request._priority)
 
     def why_withdrawn(self, name: str) -> str:
         """Return what the callers of an agent are told when it goes."""

@@ -340,6 +340,12 @@ class Handlers:
         except NodeError as error:
             logger.debug("The response to %r cannot be sent: %s", message, error)
 
+    async def wait_for_earlier_responses(self, request: _core.Message) -> None:
+        """Return when no response to the sender of `request` waits for room on its link."""
+        if self._late and self.core is not None:
+            await asyncio.sleep(0)  # in which the latest of them takes its place in the wait queue
+            await self._late_queues.retry(self.core, request.sender, lambda: True, priority=request._priority)
+
     async def _send_later(self, core: _core.Node, message: _core.Message, payload: Any, failed: bool) -> None:
         def attempt() -> bool | None:
             try:

@@ -189,6 +189,13 @@ class Protocol:
         """
         self.node._handlers.dispatch(message, on_result, on_failure)
 
+    async def wait_for_earlier_responses(self, request: _core.Message) -> None:
+        """Return when no response to the sender of `request` waits for room on its link.
+
+        A handler awaits this before it makes a large response, so that those of a slow peer do not pile up.
+        """
+        await self.node._handlers.wait_for_earlier_responses(request)
+
     # -- sending, beyond the node's methods
 
     def send_nowait(
