@@ -10,10 +10,12 @@ import typer
 from peercore import Identity, Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
+from peercore.cli.failures import complain
 from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, termination
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter, check_name
+from peercore.transports.addresses import public_form
 
 _EPILOG = f"""\b
 The address of any node that has topics is enough to join. A first `sub` needs none.
@@ -75,15 +77,18 @@ def _check(check: Callable[[str], None], text: str, name: str) -> None:
 
 
 async def _dial_any(node: Node, addresses: list[str]) -> None:
-    """Dial all; raise the first error if none works."""
-    errors = []
+    """Dial all; name each that fails, and raise if none works."""
+    errors: list[tuple[str, OSError]] = []
     for address in addresses:
         try:
             await node.dial(address)
         except OSError as error:
-            errors.append(error)
-    if errors and len(errors) == len(addresses):
-        raise errors[0]
+            errors.append((address, error))
+    last = errors.pop()[1] if errors and len(errors) == len(addresses) else None
+    for address, failure in errors:
+        complain("topic", f"cannot join through {public_form(address)}: {failure}")
+    if last is not None:
+        raise last
 
 
 async def _publish(identity: Identity, others: list[str], message: tuple[str, Any, int, bool]) -> None:
@@ -91,7 +96,11 @@ async def _publish(identity: Identity, others: list[str], message: tuple[str, An
         await _dial_any(node, others)
         await topics.publish(*message)
     if topics.get_stats()["unconfirmed"]:
-        raise Unconfirmed(f"no node with topics responded at {', '.join(others)}")
+        raise _nobody_at(others)
+
+
+def _nobody_at(addresses: list[str]) -> Unconfirmed:
+    return Unconfirmed(f"no node with topics responded at {', '.join(map(public_form, addresses))}")
 
 
 async def _subscribe(node: Node, others: list[str], filter: str, qos: int, count: int) -> None:
@@ -111,6 +120,6 @@ async def _subscribe(node: Node, others: list[str], filter: str, qos: int, count
         await _dial_any(node, others)
         await topics.subscribe(filter, show, qos)
         if others and not topics.neighbours:
-            raise Unconfirmed(f"no node with topics responded at {', '.join(others)}")
+            raise _nobody_at(others)
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
         await end.wait()

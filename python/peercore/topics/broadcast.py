@@ -14,12 +14,15 @@ from typing import Any
 
 from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
 from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
+from peercore.topics.losses import Losses
 from peercore.topics.wire import Batch, InvalidFrame, check_fields, check_stream
 
 LOG_S = 120.0
 ENTRY_BYTES = 500
 _MAX_STREAMS = 50_000
 _STREAM_IDLE_S = 600.0  # far longer than any log keeps what could come again
+_MAX_FORGOTTEN = 10_000
+_GIVE_UP_S = 2.0  # for other neighbours to offer what one no longer has
 _MAX_OFFERS = 1000  # in a frame
 _STALL_S, _SHORT_STALL_S = 0.5, 0.03
 _FAR_BEHIND_BYTES = 4 << 20
@@ -30,11 +33,14 @@ _START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
 class _Stream:
     """One run of one publisher, as this node sees it."""
 
-    def __init__(self, stream_id: bytes, position: int, now: float) -> None:
+    def __init__(self, stream_id: bytes, position: int, losses: Losses, now: float) -> None:
         self.id = stream_id
         self.publisher = peer_id_of(stream_id[:PUBLIC_KEY_BYTES])
         self.position = position  # the number of the next message; hearsay until `has_begun`
         self.has_begun = False
+        self.origin: tuple[int, float] | None = None  # the earliest message known here, and when it was published
+        self.gone_published = -math.inf  # when the last message before `gone_until` was published, at the latest
+        self.losses = losses
         self.log: deque[Entry] = deque()
         self.parent: str | None = None
         self.children: set[str] = set()
@@ -43,6 +49,13 @@ class _Stream:
         self.active = now
         self.pauses: dict[str, float] = {}  # who has asked for one, and until when
         self.pause_sent = -math.inf
+
+    @property
+    def gone_until(self) -> int:
+        """The end of the messages that have left the log, or have never come."""
+        if self.log and self.losses.until <= self.position:
+            return self.log[0].batch.first
+        return max(self.position, self.losses.until)
 
 
 class Broadcast:
@@ -73,6 +86,8 @@ class Broadcast:
         self._log_bytes = 0
         self._unannounced: dict[_Stream, None] = {}
         self._behind: dict[_Stream, float] = {}  # -> since when it has not moved
+        self._missing: dict[_Stream, tuple[int, float]] = {}  # -> the end of what a neighbour cannot send, since when
+        self._forgotten: dict[bytes, int] = {}  # how far idle streams had got, so that losses are counted from there
 
     @property
     def is_busy(self) -> bool:
@@ -105,14 +120,34 @@ class Broadcast:
                 self._offer(peer_id, [each for each in streams if peer_id not in each.children])
         for stream in list(self._behind):
             self._repair(stream, now)
+        for stream, (end, since) in list(self._missing.items()):
+            if now >= max(since, stream.active) + _GIVE_UP_S and self._offerer(stream) is None:
+                del self._missing[stream]
+                self._give_up(stream, end, now)
         while self._log and self._log[0].log[0].arrived + LOG_S <= now:
             self._evict()
         while self._streams and next(iter(self._streams.values())).active + _STREAM_IDLE_S <= now:
             self._forget_oldest()
 
-    def neighbour_up(self, peer_id: str) -> None:
-        """Tell a new neighbour what there is."""
+    def neighbour_up(self, peer_id: str, now: float) -> None:
+        """Tell a new neighbour what is gone, and what there is."""
+        channel = self._channels[peer_id]
+        channel.gaps.update({each.id: each.gone_until for each in self._streams.values()})
+        self.report_gaps(channel, now)
         self._offer(peer_id, [each for each in self._streams.values() if each.has_begun])
+
+    def report_gaps(self, channel: Channel, now: float) -> None:
+        """Tell a neighbour which messages it cannot get from here. It may never have heard of their streams."""
+        gaps = []
+        for stream_id, end in channel.gaps.items():
+            if (stream := self._streams.get(stream_id)) and stream.origin:
+                first, published = stream.origin
+                if first < end and channel.started <= stream.gone_published:
+                    ages = [now - published, now - stream.gone_published]
+                    gaps.append([stream_id, first if channel.started <= published else end, end, *ages])
+        channel.gaps.clear()
+        for start in range(0, len(gaps), _MAX_OFFERS):
+            channel.send(["gone", *gaps[start : start + _MAX_OFFERS]])
 
     def neighbour_down(self, peer_id: str, now: float) -> None:
         """Mend the trees that led through a neighbour."""
@@ -149,16 +184,31 @@ class Broadcast:
             stream_id, first, end = offer
             check_stream(stream_id)
             if stream_id == self._own_stream:
-                self._confirm(end)
+                self._confirm(end if first < end else 0)
                 continue
             stream = self._stream(stream_id, first, now)
             stream.offers[peer_id] = first, end
-            if not stream.has_begun:
+            if not stream.has_begun and not stream.losses.until and first < end:
                 stream.position = min(stream.position, first)
             if not stream.has_begun and stream.parent is None:
                 self._graft(stream, peer_id, now)
             else:
                 self._repair(stream, now)
+
+    def on_gone(self, peer_id: str, gaps: list[Any], now: float) -> None:
+        """The neighbour tells what it cannot send."""
+        for gap in gaps[:_MAX_OFFERS]:
+            check_fields(gap, bytes, int, int, float, float)
+            stream_id, first, end, first_age, last_age = gap
+            check_stream(stream_id)
+            known = self._streams.get(stream_id)
+            position = known.position if known else self._forgotten.get(stream_id, first)
+            if position < end and stream_id != self._own_stream:
+                stream = self._stream(stream_id, first, now)
+                stream.origin = stream.origin or (min(first, position), now - first_age)
+                stream.gone_published = max(stream.gone_published, now - last_age)
+                before, since = self._missing.get(stream, (0, now))
+                self._missing[stream] = max(before, end), since
 
     def on_graft(self, peer_id: str, fields: list[Any], now: float) -> None:
         """The neighbour wants a stream from a position on."""
@@ -170,8 +220,8 @@ class Broadcast:
             for entry in stream.log:
                 if entry.batch.first >= fields[1]:
                     self._counts["dropped"] += channel.push(entry, now)
-            if stream.id == self._own_stream:
-                self._confirm(fields[1])
+            if fields[1] < stream.gone_until:
+                channel.gaps[stream.id] = stream.gone_until
 
     def on_prune(self, peer_id: str, fields: list[Any], now: float) -> None:
         """The neighbour gets a stream from another."""
@@ -196,6 +246,8 @@ class Broadcast:
     def _accept(self, stream: _Stream, batch: Batch, published: float, now: float, sender: str | None) -> None:
         if not stream.has_begun:
             stream.children |= self._channels.keys() - stream.offers.keys() - {stream.parent, stream.publisher}
+        stream.origin = stream.origin or (batch.end if batch.is_empty else batch.first, published)
+        stream.losses.on_arrival(stream.position, batch.first, batch.end)
         stream.has_begun, stream.position, stream.grafts, stream.active = True, batch.end, 0, now
         self._streams.move_to_end(stream.id)
         self._unannounced[stream] = None
@@ -215,13 +267,24 @@ class Broadcast:
         """Whether to go on at `first`, since the parent has nothing earlier and no other neighbour has offered it."""
         if stream.parent != peer_id:
             return False
-        for other, (start, end) in stream.offers.items():
-            if other != peer_id and start <= stream.position < end:
-                self._graft(stream, other, now)
-                return False
-        self._counts["lost"] += first - stream.position
-        self._on_gap(peer_id, now)
+        if other := self._offerer(stream, but=peer_id):
+            self._graft(stream, other, now)
+            return False
+        stream.gone_published = now
+        self._give_up(stream, first, now)
         return True
+
+    def _offerer(self, stream: _Stream, but: str = "") -> str | None:
+        """Return a neighbour that has offered the stream's next message."""
+        offers = stream.offers.items()
+        return next((each for each, (first, end) in offers if each != but and first <= stream.position < end), None)
+
+    def _give_up(self, stream: _Stream, end: int, now: float) -> None:
+        if stream.losses.add(stream.position, end):
+            for channel in self._channels.values():  # nodes behind this one have lost them too
+                channel.gaps[stream.id] = end
+            if stream.parent is not None:
+                self._on_gap(stream.parent, now)
 
     def _repair(self, stream: _Stream, now: float) -> None:
         best = max(stream.offers, key=lambda each: stream.offers[each][1], default=None)
@@ -262,16 +325,24 @@ class Broadcast:
         if (stream := self._streams.get(stream_id)) is None:
             if len(self._streams) >= _MAX_STREAMS:
                 self._forget_oldest()
-            stream = self._streams[stream_id] = _Stream(stream_id, position, now)
+            position = self._forgotten.pop(stream_id, position)
+            stream = self._streams[stream_id] = _Stream(stream_id, position, Losses(self._counts), now)
         return stream
 
     def _forget_oldest(self) -> None:
         _, stream = self._streams.popitem(last=False)
         self._behind.pop(stream, None)
         self._unannounced.pop(stream, None)
+        self._missing.pop(stream, None)
+        self._forgotten[stream.id] = max(stream.position, stream.losses.until)
+        if len(self._forgotten) > _MAX_FORGOTTEN:
+            del self._forgotten[next(iter(self._forgotten))]
 
     def _evict(self) -> None:
-        self._log_bytes -= self._log.popleft().log.popleft().size
+        stream = self._log.popleft()
+        entry = stream.log.popleft()
+        self._log_bytes -= entry.size
+        stream.gone_published = max(stream.gone_published, entry.published)
 
 
 def _is_from_publisher(batch: Batch, peer_id: str) -> bool:

@@ -32,6 +32,7 @@ class Channel:
         self.backlog = Backlog()
         self.queue: deque[Entry] = deque()
         self.topics: OrderedDict[str, None] = OrderedDict()  # whose retained messages it is to get
+        self.gaps: dict[bytes, int] = {}  # to be told: stream -> the end of what it cannot get from here
         self.to_acknowledge = 0
         self.is_established = False  # it has acknowledged something, so it has acted on our first frames
         self._in_flight: deque[tuple[int, int, tuple[bytes, int] | None]] = deque()
@@ -42,6 +43,11 @@ class Channel:
     def has_room(self) -> bool:
         """Whether the window is open."""
         return self._in_flight_bytes < _WINDOW_BYTES
+
+    @property
+    def has_room_for_urgent(self) -> bool:
+        """Whether a frame may overtake those that wait for the window."""
+        return self._in_flight_bytes < MAX_QUEUE_BYTES
 
     def is_stuck(self, now: float) -> bool:
         """Whether an acknowledgement is overdue."""
@@ -55,6 +61,7 @@ class Channel:
         while self.backlog.size > MAX_QUEUE_BYTES:
             oldest = self.queue.popleft()
             self.backlog.discarded(oldest.size)
+            self.gaps[oldest.batch.stream] = oldest.batch.end
             dropped += oldest.batch.end - oldest.batch.first
         return dropped
 

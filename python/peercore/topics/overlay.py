@@ -68,12 +68,14 @@ class Overlay:
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
+        self._has_published_alone = False
         self._congested: set[bytes] = set()  # streams
         self._handlers: dict[str, Callable[[str, list[Any], float], None]] = {
             "batch": broadcast.on_batch,
             "digest": self._on_digest,
             "retained": self._on_retained,
             "have": broadcast.on_have,
+            "gone": broadcast.on_gone,
             "graft": broadcast.on_graft,
             "prune": broadcast.on_prune,
             "pause": broadcast.on_pause,
@@ -108,6 +110,7 @@ class Overlay:
         """Sign encoded messages as one batch, and send it."""
         batch = Batch.sign(self._identity, self._session, self.position, messages)
         self.position, size = batch.end, len(batch.body) + ENTRY_BYTES
+        self._has_published_alone |= not self.channels
         self._unconfirmed.append((batch.end, size))
         self._unconfirmed_backlog.add(size, self._stream, now)
         self.broadcast.publish(batch, now)
@@ -137,6 +140,8 @@ class Overlay:
         self.membership.set_stuck({peer_id for peer_id, each in self.channels.items() if each.is_stuck(now)}, now)
         congested: set[bytes] = set()
         for channel in self.channels.values():
+            if channel.gaps and channel.has_room:
+                self.broadcast.report_gaps(channel, now)
             channel.send_batches(now)
             while channel.topics and channel.has_room:
                 self._send_record(channel, channel.topics.popitem(last=False)[0], now)
@@ -159,6 +164,7 @@ class Overlay:
         if self._will_session:  # takes the will's place, also at holders that miss the goodbye
             self.broadcast.publish(Batch.sign(self._identity, self._will_session, 0, []), now)
         for channel in self.channels.values():
+            self.broadcast.report_gaps(channel, now)
             channel.send_batches(now, ignore_window=not channel.is_stuck(now))
         self.membership.leave()
         return {peer_id for peer_id, channel in self.channels.items() if not channel.is_stuck(now)}
@@ -182,7 +188,7 @@ class Overlay:
     def neighbour_up(self, peer_id: str, started: float, now: float) -> None:
         """Compare streams and retained messages with a new neighbour."""
         self.channels[peer_id] = Channel(partial(self.send, peer_id), started)
-        self.broadcast.neighbour_up(peer_id)
+        self.broadcast.neighbour_up(peer_id, now)
         self._send_digest(peer_id, now)
 
     def neighbour_down(self, peer_id: str, now: float) -> None:
@@ -213,17 +219,25 @@ class Overlay:
                     check_fields(message, str, bytes, int, bytes)
                     record = _record(message, stream[:PUBLIC_KEY_BYTES], published)
                     message = [record.topic, cbor.decode(record.payload)]
-                    self._merge(record)
+                    self._merge(record, entry.arrived)
                     stored = self._retained.records.get(record.topic)
                     if stored and stored.signature == record.signature:
-                        published = stored.published  # a subscription gets it either as retained or live
+                        published = stored.live_until  # a subscription gets it either as retained or live
+                    elif (channel := self.channels.get(sender)) and record.topic in channel.topics:
+                        # Its publisher has yet to learn what it must outbid, and may leave at our acknowledgement.
+                        self._send_record_first(channel, record.topic, entry.arrived)
                 self.deliveries.append(Delivery([message], sender, stream, size, published))
         except ValueError:
             self._counts["invalid"] += 1
 
-    def _merge(self, record: Record) -> bool:
-        delivery = retained_delivery(record)
-        if (stored := self._retained.merge(record)) and not record.is_deletion:
+    def _merge(self, record: Record, now: float, pending_since: float = math.inf) -> bool:
+        delivery, last = retained_delivery(record), self._retained.records.get(record.topic)
+        if self._retained.outbid(self._identity, record, pending_since):
+            for channel in self.channels.values():
+                self._send_record_first(channel, record.topic, now)
+            return False
+        is_repeat = last is not None and (last.public_key, last.payload) == (record.public_key, record.payload)
+        if (stored := self._retained.merge(record)) and not record.is_deletion and not is_repeat:
             self.deliveries.append(delivery)
         return stored
 
@@ -236,20 +250,28 @@ class Overlay:
 
     def _send_record(self, channel: Channel, topic: str, now: float) -> None:
         if record := self._retained.records.get(topic):
-            age = min(now - record.published, LOG_S)
-            fields = [age, record.public_key, topic, record.payload, record.stamp, record.signature]
+            fields = [now - record.published, record.public_key, topic, record.payload, record.stamp, record.signature]
             channel.send_numbered("retained", fields, record.size + _RECORD_BYTES, now)
+
+    def _send_record_first(self, channel: Channel, topic: str, now: float) -> None:
+        channel.topics[topic] = None
+        if channel.has_room_for_urgent:
+            del channel.topics[topic]
+            self._send_record(channel, topic, now)
 
     def _on_retained(self, peer_id: str, fields: list[Any], now: float) -> None:
         check_fields(fields, float, bytes, str, bytes, int, bytes)
         age, public_key = fields[:2]
-        # When no log has its batch any more, even the oldest subscription can only get it as retained.
-        record = _record(fields[2:], public_key, now - age if age < LOG_S else -math.inf)
+        record = _record(fields[2:], public_key, now - age)
+        record.is_late = age >= LOG_S
         if not self._retained.is_newer(record):
             return
         if peer_id_of(public_key) != peer_id and not record.is_authentic():
             raise InvalidFrame("a retained message is not signed by its publisher")
-        if self._merge(record):
+        # A record seems younger by its time on the link, which is long while a newcomer gets them all. But the
+        # newcomer's own message waits for the join and is still on its way, so it comes after any of them.
+        is_newcomer = not (self.broadcast.confirmed or self._has_published_alone)
+        if self._merge(record, now, now - MAX_WAIT_S if is_newcomer else math.inf):
             for other, channel in self.channels.items():
                 if other != peer_id:
                     channel.topics[record.topic] = None
@@ -258,7 +280,7 @@ class Overlay:
 def retained_delivery(record: Record) -> Delivery:
     """Return a record for the subscriptions that began after it was published. Raises CborError."""
     message = [record.topic, cbor.decode(record.payload)]
-    return Delivery([message], peer_id_of(record.public_key), b"", record.size, record.published, retained=True)
+    return Delivery([message], peer_id_of(record.public_key), b"", record.size, record.live_until, retained=True)
 
 
 def _record(fields: list[Any], public_key: bytes, published: float) -> Record:

@@ -1,7 +1,12 @@
-"""Retained messages: for each topic the last one wins, and every node keeps them all."""
+"""Retained messages: for each topic the last one wins, and every node keeps them all.
+
+Stamps order them. A stamp exceeds all that its publisher knows for the topic, and the publisher raises it when it
+learns of an earlier message with a greater one. So the wall clock decides only between messages that crossed.
+"""
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable
@@ -14,7 +19,7 @@ from peercore.node.errors import NodeError
 MAX_TOPICS = 100_000
 MAX_BYTES = 32 << 20
 _BUCKETS = 64
-_MAX_SKEW_US = 86_400 * 10**6  # without a limit, the largest stamp could never be replaced
+_MAX_LEAD_US = 1 << 62  # beyond any wrong clock; without a limit, the largest stamp could never be replaced
 _EMPTY = cbor.encode(b"")
 
 
@@ -28,10 +33,17 @@ class Record:
 
     topic: str
     payload: bytes = field(repr=False)  # encoded
-    stamp: int  # microseconds since 1970
+    stamp: int  # microseconds since 1970, or more
     signature: bytes
     public_key: bytes
-    published: float  # by this node's monotonic clock
+    published: float  # by this node's monotonic clock; never too early, since the time on links is not known
+    is_own: bool = False  # published here, so `published` is exact
+    is_late: bool = False  # it came when no log had its batch any more
+
+    @property
+    def live_until(self) -> float:
+        """Subscriptions that began later get it as a retained message, and the others in its batch."""
+        return -math.inf if self.is_late else self.published
 
     @property
     def is_deletion(self) -> bool:
@@ -65,8 +77,7 @@ class Retained:
         """Store and return a record that replaces the topic's last. Raises RetainedFull."""
         last = self.records.get(topic)
         stamp = max(int(self._wall_clock() * 1e6), last.stamp + 1 if last else 0)
-        record = Record(topic, payload, stamp, identity.sign(_signed(topic, payload, stamp)), identity.public_key, now)
-        if not self._store(record):
+        if not self._store(record := _sign(identity, topic, payload, stamp, now)):
             raise RetainedFull(
                 f"no room to retain a message for {topic[:200]!r}: the limits are {MAX_TOPICS} topics and {MAX_BYTES} "
                 'bytes; delete others by publishing b"" with retain=True'
@@ -78,11 +89,23 @@ class Retained:
         last = self.records.get(record.topic)
         return last is None or (record.stamp, record.signature) > (last.stamp, last.signature)
 
+    def outbid(self, identity: Identity, record: Record, pending_since: float) -> bool:
+        """If it would replace a message that was published here later, raise that one's stamp and return True.
+
+        What was published here after `pending_since` counts as later in any case.
+        """
+        own = self.records.get(record.topic)
+        if not (own and own.is_own and min(record.published, pending_since) < own.published):
+            return False
+        if not (self.is_newer(record) and self._has_valid_stamp(record)):
+            return False
+        return self._store(_sign(identity, own.topic, own.payload, record.stamp + 1, own.published))
+
     def merge(self, record: Record) -> bool:
         """Store another node's record if it is newer and there is room; return whether it was stored."""
         if not self.is_newer(record):
             return False
-        stored = record.stamp <= self._wall_clock() * 1e6 + _MAX_SKEW_US and self._store(record)
+        stored = self._has_valid_stamp(record) and self._store(record)
         self._counts["retained_refused"] += not stored
         return stored
 
@@ -90,6 +113,9 @@ class Retained:
         """Return the topics that a node with this digest may lack."""
         buckets = {number for number, (own, other) in enumerate(zip(self.digest, digest, strict=True)) if own != other}
         return [topic for topic in self.records if _bucket(topic) in buckets] if buckets else []
+
+    def _has_valid_stamp(self, record: Record) -> bool:
+        return record.stamp <= int(self._wall_clock() * 1e6) + _MAX_LEAD_US
 
     def _store(self, record: Record) -> bool:
         while True:
@@ -120,6 +146,11 @@ class Retained:
 
 def _bucket(topic: str) -> int:
     return zlib.crc32(topic.encode()) % _BUCKETS
+
+
+def _sign(identity: Identity, topic: str, payload: bytes, stamp: int, published: float) -> Record:
+    signature = identity.sign(_signed(topic, payload, stamp))
+    return Record(topic, payload, stamp, signature, identity.public_key, published, is_own=True)
 
 
 def _signed(topic: str, payload: bytes, stamp: int) -> bytes:

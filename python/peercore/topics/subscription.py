@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
+from operator import length_hint
 from time import monotonic
 from typing import Any
 
@@ -37,7 +38,10 @@ class TopicMessage:
 
 
 class Subscription:
-    """What `Topics.subscribe` returns. Its handler gets one message at a time. `dropped` counts those it missed."""
+    """What `Topics.subscribe` returns. Its handler gets one message at a time.
+
+    `dropped` counts the messages that it had no room for, or that still waited when it or the topics ended.
+    """
 
     def __init__(self, owner: Subscriptions, filter: str, handler: Callable[[TopicMessage], object]) -> None:
         self.filter = filter
@@ -46,6 +50,7 @@ class Subscription:
         self._levels = filter.split("/")
         self._began = monotonic()
         self._queue: deque[tuple[list[TopicMessage], int]] = deque()
+        self._batch: Iterator[TopicMessage] = iter(())  # what is left of the messages last taken from the queue
         self._backlog = Backlog(_HIGH_WATER_BYTES)
         self._is_cancelled = False
 
@@ -68,24 +73,31 @@ class Subscription:
         while self._backlog.size > _MAX_QUEUE_BYTES and len(self._queue) > 1:
             oldest, size = self._queue.popleft()
             self._backlog.discarded(size)
-            self.dropped += len(oldest)
-            self._owner.counts["dropped"] += len(oldest)
+            self._drop(len(oldest))
         if self not in self._owner.running:
             self._owner.start(self)
 
+    def _drop(self, count: int) -> None:
+        self.dropped += count
+        self._owner.counts["dropped"] += count
+
+    def _count_waiting(self) -> int:
+        return length_hint(self._batch) + sum(len(messages) for messages, _ in list(self._queue))
+
     def _discard_queue(self) -> None:
+        self._drop(self._count_waiting())
+        self._owner.taken -= len(list(self._batch))  # which also ends the loop over it
         self._queue.clear()
         self._backlog = Backlog(_HIGH_WATER_BYTES)
 
     async def _run(self) -> None:
-        handler, counts, pause_at = self._handler, self._owner.counts, monotonic() + _TIME_SLICE_S
+        handler, pause_at = self._handler, monotonic() + _TIME_SLICE_S
         while self._queue:
             messages, size = self._queue.popleft()
             self._backlog.consumed(size, monotonic())
-            counts["delivered"] += len(messages)
-            for message in messages:
-                if self._is_cancelled:
-                    return
+            self._batch = iter(messages)
+            self._owner.taken += len(messages)
+            for message in self._batch:
                 try:
                     if (result := handler(message)) is not None and inspect.isawaitable(result):
                         await result
@@ -103,6 +115,7 @@ class Subscriptions:
 
     def __init__(self, spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]], counts: Counter[str]) -> None:
         self.counts = counts
+        self.taken = 0  # from the queues; counted by the batch, which is cheaper than by the message
         self.running: dict[Subscription, asyncio.Task[None]] = {}  # those that have messages
         self._spawn = spawn
         self._exact: dict[str, list[Subscription]] = {}
@@ -126,6 +139,12 @@ class Subscriptions:
         if not self._exact.get(subscription.filter):
             self._exact.pop(subscription.filter, None)
         self._cache.clear()
+
+    def stats(self) -> dict[str, int]:
+        """Return for how many messages a handler has been called, and how many wait for one."""
+        running = list(self.running)
+        delivered = self.taken - sum(length_hint(each._batch) for each in running)
+        return {"delivered": delivered, "queued": sum(each._count_waiting() for each in running)}
 
     def backlogs(self) -> list[Backlog]:
         """Return those of the subscriptions that have messages."""
@@ -152,7 +171,6 @@ class Subscriptions:
         def on_done(task: asyncio.Task[None]) -> None:
             del self.running[subscription]
             if task.cancelled() or task.exception():
-                self.counts["dropped"] += sum(len(messages) for messages, _ in subscription._queue)
                 subscription._discard_queue()
             elif subscription._queue:  # more came between its end and this call
                 self.start(subscription)

@@ -35,7 +35,7 @@ _Self = TypeVar("_Self", bound="Topics")
 _GRACE_S = 1.0  # at the end: for handlers, and for the neighbours' goodbyes
 _MAX_NEW_SEEDS = 256  # at a time
 _MAX_UNSENT = 5000  # link messages; far more than a window, so only a peer that asks without reading gets there
-_COUNTERS = "published delivered dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
+_COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
 
 
 @monitored
@@ -67,7 +67,7 @@ class Topics(Protocol):
         self._room = -1  # in the batch; negative while publishers have to wait
         self._waiting: deque[tuple[bytes, asyncio.Future[int]]] = deque()
         self._waiting_until = math.inf
-        self._unconfirmed: deque[tuple[int, float, asyncio.Future[None]]] = deque()  # position, timeout
+        self._unconfirmed: deque[tuple[int, float, asyncio.Future[bool]]] = deque()  # position, timeout
         self._joins: list[asyncio.Future[None]] = []
         self._seen: set[str] = set()  # peers of the node
         self._reassemblers: dict[str, wire.Reassembler] = {}
@@ -79,7 +79,7 @@ class Topics(Protocol):
         self._throttle = LogThrottle(10, 60.0)
         self.claim(wire.MESSAGE_TYPE, self._on_messages, together=True)
 
-    async def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> None:
+    async def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> bool | None:
         """Send a message to every matching subscription, this node's too, in the order of the calls.
 
         It waits while subscribers are busy, but not for those that are stuck. A cancelled call may still publish.
@@ -92,6 +92,12 @@ class Topics(Protocol):
             0 returns when the message is queued. 1 returns when another node has it, or none responds.
         retain
             Keep it for later subscriptions, in place of the topic's last retained message. ``b""`` deletes that.
+
+        Returns
+        -------
+        bool or None
+            With ``qos=1``, whether another node has confirmed the message. One that is not confirmed may still reach
+            nodes that link within two minutes. With ``qos=0`` it is None.
 
         Raises
         ------
@@ -110,17 +116,14 @@ class Topics(Protocol):
             self._batch.append(message)
             if not self._step_is_scheduled:
                 self._schedule_step()
-            if qos:
-                await self._confirmation(self._running().position + len(self._batch))
-            return
+            return await self._confirmation(self._running().position + len(self._batch)) if qos else None
         _check_size(len(message), wire.MAX_MESSAGE_BYTES)
         self._running()
         self._room = -1
         self._waiting.append((message, admitted := self._loop.create_future()))
         self._schedule_step()
         position = await admitted
-        if qos:
-            await self._confirmation(position)
+        return await self._confirmation(position) if qos else None
 
     async def subscribe(self, filter: str, handler: Callable[[TopicMessage], object], qos: int = 0) -> Subscription:
         """Call `handler` for the retained messages that match, and for all that are published from now on.
@@ -162,11 +165,12 @@ class Topics(Protocol):
     def get_stats(self) -> dict[str, int]:
         """Return counters, and the numbers of `neighbours`, `subscriptions` and `retained` messages.
 
-        `dropped`: messages that a stuck neighbour or handler had no room for. `lost`: those that never reached this
-        node. `unconfirmed`: waits for another node to have a message that ended without it.
+        `delivered`: calls of handlers. `queued`: messages that wait for one. `dropped`: those that a stuck neighbour or
+        handler had no room for, or that still waited when a subscription ended. `lost`: those, of any topic, that never
+        reached this node. `unconfirmed`: waits for another node to have a message that ended without it.
         """
         gauges = {"subscriptions": len(self._subscriptions), "retained": len(self._retained)}
-        return {**self._counts, **gauges, "neighbours": len(self.neighbours)}
+        return {**self._counts, **self._subscriptions.stats(), **gauges, "neighbours": len(self.neighbours)}
 
     # -- lifecycle
 
@@ -213,11 +217,14 @@ class Topics(Protocol):
         self._farewells = overlay.leave(monotonic())
         self._send(overlay)
         if not self._loop.is_closed():
+            self._dispatch(overlay, monotonic())
             for _, admitted in self._waiting:
                 if not admitted.done():
                     admitted.set_exception(NodeClosed("topics were stopped before the message was published"))
-            for future in [*self._joins, *(each[2] for each in self._unconfirmed)]:
-                _resolve(future, None)
+            for joined in self._joins:
+                _resolve(joined, None)
+            for position, _, future in self._unconfirmed:
+                self._conclude(future, position <= overlay.broadcast.confirmed)
         for state in (self._waiting, self._unconfirmed, self._joins, self._seen, self._reassemblers, self._unsent):
             state.clear()
 
@@ -274,11 +281,11 @@ class Topics(Protocol):
         if self._batch:
             self._schedule_step()
 
-    def _confirmation(self, position: int) -> asyncio.Future[None]:
-        """Return a future that is done when another node has the messages up to `position`, or none will."""
+    def _confirmation(self, position: int) -> asyncio.Future[bool]:
+        """Return a future of whether another node has the messages up to `position`."""
         future = self._loop.create_future()
         if self._overlay is None:
-            future.set_result(None)
+            self._conclude(future, False)
         else:
             self._unconfirmed.append((position, monotonic() + MAX_WAIT_S, future))
             self._schedule_step()
@@ -288,14 +295,17 @@ class Topics(Protocol):
         confirmed, can_confirm = overlay.broadcast.confirmed, overlay.can_confirm(now)
         while self._unconfirmed:
             position, timeout, future = self._unconfirmed[0]
-            if position > confirmed:
-                if position > overlay.position or (can_confirm and now < timeout):
-                    return
-                self._counts["unconfirmed"] += 1
-                if self._counts["unconfirmed"] == 1 and self.node.peers:
-                    logger.warning("No peer with topics has confirmed a message; more are only counted, as unconfirmed")
+            if position > confirmed and (position > overlay.position or (can_confirm and now < timeout)):
+                return
             self._unconfirmed.popleft()
-            _resolve(future, None)
+            self._conclude(future, position <= confirmed)
+
+    def _conclude(self, confirmation: asyncio.Future[bool], is_confirmed: bool) -> None:
+        _resolve(confirmation, is_confirmed)
+        if not is_confirmed:
+            self._counts["unconfirmed"] += 1
+            if self._counts["unconfirmed"] == 1 and self.node.peers:
+                logger.warning("No peer with topics has confirmed a message; more are only counted, as unconfirmed")
 
     async def _join(self) -> None:
         """Wait for a first neighbour, if there may be one."""
@@ -374,9 +384,7 @@ class Topics(Protocol):
             self._find_seeds(overlay)
         now = monotonic()
         self._publish_batch(overlay, now)
-        deliveries, overlay.deliveries = overlay.deliveries, []
-        for delivery in deliveries:
-            self._subscriptions.dispatch(delivery, now)
+        self._dispatch(overlay, now)
         overlay.flush(now, self._subscriptions.backlogs())
         self._send(overlay)
         self._admit(overlay, now)
@@ -386,6 +394,11 @@ class Topics(Protocol):
             _resolve(self._joins.pop(0), None)
         if self._busy_tick is None and (overlay.is_busy or self._waiting or self._unconfirmed or self._unsent):
             self._busy_tick = self.call_later(BUSY_TICK_S, self._on_busy_tick)
+
+    def _dispatch(self, overlay: Overlay, now: float) -> None:
+        deliveries, overlay.deliveries = overlay.deliveries, []
+        for delivery in deliveries:
+            self._subscriptions.dispatch(delivery, now)
 
     def _send(self, overlay: Overlay) -> None:
         dials, frames, overlay.dials, overlay.frames = overlay.dials, overlay.frames, [], []

@@ -64,6 +64,11 @@ class Batch(NamedTuple):
             raise InvalidFrame("a batch has no messages or no signature")
         return batch
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether it only takes up a number."""
+        return self.body == b"\x9a\0\0\0\0"
+
     def is_authentic(self) -> bool:
         """Whether the stream's publisher has signed it."""
         return Identity.verify(self.stream[:PUBLIC_KEY_BYTES], self._signed(), self.signature)

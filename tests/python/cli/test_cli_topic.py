@@ -32,7 +32,8 @@ def serving(*words):
 def test_sub_prints_what_pub_publishes_and_retains():
     with serving("topic", "sub", "a/#") as (first, about):
         join = ["--join", about["addresses"][0]]
-        assert run("topic", "pub", "a/b", '{"n": 1}', "--retain", *join).returncode == 0
+        done = run("topic", "pub", "a/b", '{"n": 1}', "--retain", "--join", "unix:///nonexistent", *join)
+        assert (done.returncode, "cannot join through unix:///nonexistent" in done.stderr) == (0, True)
         live = json.loads(first.stdout.readline())
         late = run("topic", "sub", "+/b", "--count", "1", *join)
         assert live == {"topic": "a/b", "payload": {"n": 1}, "sender": live["sender"], "retained": False}

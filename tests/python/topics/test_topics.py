@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import signal
 import sys
+import time
 
 import pytest
 from topic_nodes import collect, member, member_process
@@ -11,7 +12,7 @@ from waiting import until
 
 from peercore import Identity, Node
 from peercore.node.errors import MessageTooLarge, NodeClosed
-from peercore.topics import RetainedFull, Topics, backlog, membership, retained, wire
+from peercore.topics import RetainedFull, Topics, backlog, broadcast, membership, retained, wire
 
 
 def payloads(messages):
@@ -231,8 +232,56 @@ async def test_a_message_that_no_peer_confirms_is_counted_and_logged_once(caplog
     async with member() as topics:
         topics.node.add_peer(Identity.create().peer_id, "unix:///nonexistent/socket")
         for number in range(2):
-            await topics.publish("t", number, qos=1)
+            assert await topics.publish("t", number, qos=1) is False
         assert (topics.get_stats()["unconfirmed"], caplog.text.count("has confirmed")) == (2, 1)
+
+
+async def test_publish_says_whether_another_node_has_the_message():
+    async with member() as seed, member(seed) as topics:
+        assert [await topics.publish("t", 1, qos) for qos in (1, 1, 0)] == [True, True, None]
+        interrupted = asyncio.ensure_future(topics.publish("t", 2, qos=1))
+        await asyncio.sleep(0)
+        topics.detach()
+        assert (await interrupted, topics.get_stats()["unconfirmed"]) == (False, 1)
+
+
+@pytest.mark.parametrize("end", ["cancel", "detach"])
+async def test_a_message_is_delivered_only_once_its_handler_is_called(end):
+    def sums():
+        return [topics.get_stats()[name] for name in ("delivered", "queued", "dropped")]
+
+    got, go_on = [], asyncio.Event()
+    async with member() as topics:
+        subscription = await topics.subscribe("t", lambda message: got.append(message) or go_on.wait())
+        for _ in range(2):
+            for number in range(5):
+                await topics.publish("t", number)
+            await until(lambda: sum(sums()) == topics.get_stats()["published"] > 0 and got)
+        await until(lambda: sums() == [1, 9, 0])
+        await subscription.cancel() if end == "cancel" else topics.detach()
+        go_on.set()
+    assert (sums(), subscription.dropped, len(got)) == ([1, 0, 9], 9, 1)
+
+
+@pytest.mark.parametrize(("others", "qos"), [(0, 0), (0, 1), (60, 1)])
+@pytest.mark.parametrize("offset_s", [-30, -1.7e9, 1e9])
+async def test_the_later_retained_message_wins_whatever_its_publishers_clock_says(offset_s, others, qos):
+    async def publish_and_leave(payload, offset_s):
+        async with member(hub, listen=None) as publisher:
+            publisher._retained._wall_clock = lambda: time.time() + offset_s
+            await publisher.publish("valve", payload, qos, retain=True)
+        got = await collect(hub, "valve")
+        await until(lambda: got)
+        return payloads(got)
+
+    async with member() as hub:
+        for number in range(others):  # several windows of them come before the valve's
+            await hub.publish(f"other/{number}", bytes(100_000), retain=True)
+        await hub.publish("valve", "open", retain=True)
+        await until(lambda: hub.get_stats()["published"] > others)
+        hub._overlay.broadcast.tick(time.monotonic() + broadcast.LOG_S)  # as if they were old
+        assert await publish_and_leave("closed", offset_s) == ["closed"]
+        assert await publish_and_leave("open again", 0) == ["open again"]
 
 
 async def test_invalid_pieces_are_counted_and_change_nothing():

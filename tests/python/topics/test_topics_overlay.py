@@ -1,5 +1,6 @@
 """The overlay in virtual time."""
 
+import contextlib
 from collections import Counter
 from pathlib import Path
 
@@ -9,10 +10,11 @@ from hypothesis import strategies as st
 
 from benchmarks.topics.simulation import Network, survivors_of_a_failure
 from peercore import cbor
-from peercore.topics import broadcast, wire
+from peercore.topics import broadcast, channel, wire
 from peercore.topics.membership import MAX_NEIGHBOURS
 
 SAMPLE = Path(__file__).parents[2] / "data/topics/frames_v1.cbor"
+GONE_SAMPLE = SAMPLE.with_name("gone_v1.cbor")
 
 
 def overlay_of(size, seed=0, **options):
@@ -116,6 +118,103 @@ def test_what_no_log_has_any_more_is_counted_as_lost():
     assert (payloads(subscriber), subscriber.counts["lost"]) == ([0, 2], 1)
 
 
+def partition(network, members):
+    for member in members:
+        member.side = 1
+        for other in set(member.links) - set(members):
+            network.cut(member, other)
+
+
+def heal(network):
+    for member in network.members.values():
+        member.side = 0
+    network.run(90)
+
+
+@pytest.mark.parametrize("outage_s", [broadcast.LOG_S + 5, 900])
+@pytest.mark.parametrize("before", [0, 2])
+def test_the_end_of_a_stream_is_counted_as_lost_by_all_that_missed_it(before, outage_s):
+    network, members = overlay_of(8)
+    for number in range(before):
+        network.publish(members[0], "t", number)
+    network.run(1)
+    partition(network, members[4:])
+    for _ in range(3):
+        network.publish(members[0], "t", "missed")
+        network.run(outage_s / 3)
+    network.run(broadcast.LOG_S)
+    newcomer = network.add(members[0])
+    heal(network)
+    sums = [(len(each.received), each.counts["lost"]) for each in [*members, newcomer]]
+    assert sums == [(before + 3, 0)] * 4 + [(before, 3)] * 4 + [(0, 0)]
+
+
+def test_streams_that_all_have_forgotten_and_wills_not_needed_are_no_loss():
+    network, members = overlay_of(6)
+    leaver = network.add(members[0], will=("gone", 1))
+    network.run(5)
+    network.publish(members[0], "t", 0)
+    network.run(1)
+    partition(network, members[3:])
+    network._at(0, leaver, leaver.overlay.leave)
+    network.run(0.1)
+    network.kill(leaver)
+    network.run(broadcast.LOG_S + 5)
+    heal(network)
+    network.run(700)
+    network.publish(members[0], "t", 1)
+    network.run(5)
+    assert [(each.counts["lost"], payloads(each)[-1]) for each in members] == [(0, 1)] * 6
+
+
+def test_what_a_full_queue_drops_is_counted_by_the_neighbour(monkeypatch):
+    monkeypatch.setattr(channel, "MAX_QUEUE_BYTES", 2 << 20)
+    monkeypatch.setattr(broadcast, "MAX_QUEUE_BYTES", 2 << 20)
+    network, (hub, subscriber) = overlay_of(2)
+    hub.links[subscriber] = 3.0
+    for _ in range(2):
+        network.publish(hub, "video", bytes(1 << 20))
+    publisher = network.add(hub, listens=False)
+    subscriber.listens = False
+    network.run(0.5)
+    for number in range(10):
+        network.publish(publisher, "orders", number)
+    network.run(0.5)
+    network.kill(publisher)
+    for _ in range(4):
+        network.publish(hub, "video", bytes(1 << 20))
+    network.run(40)
+    assert "orders" not in {topic for _, topic, _ in subscriber.received}
+    assert len(subscriber.received) + subscriber.counts["lost"] == 16
+
+
+def test_a_neighbour_that_calls_messages_gone_cannot_keep_them_away():
+    network, (publisher, subscriber) = overlay_of(2)
+    network.publish(publisher, "t", 0)
+    network.run(1)
+    subscriber.overlay.on_frame(publisher.id, ["gone", [publisher.overlay._stream, 0, 3, 0.0, 0.0]], network.now)
+    network.run(5)
+    assert subscriber.counts["lost"] == 2
+    for number in (1, 2, 3):
+        network.publish(publisher, "t", number)
+    network.run(1)
+    assert (payloads(subscriber), subscriber.counts["lost"]) == ([0, 1, 2, 3], 0)
+
+
+@pytest.mark.parametrize("apart_s", [5, 300])
+@pytest.mark.parametrize("offset_s", [-1e9, 30, 1e9])
+def test_the_later_retained_message_wins_after_a_partition_whatever_the_clocks_say(offset_s, apart_s):
+    network, members = overlay_of(6)
+    members[0].retained._wall_clock = lambda: 1e9 + network.now + offset_s
+    members[5].retained._wall_clock = lambda: 1e9 + network.now
+    partition(network, members[3:])
+    for member, value in ((members[0], "earlier"), (members[5], "later")):
+        member.retained.create(member.identity, "t", cbor.encode(value), network.now)
+        network.run(apart_s)
+    heal(network)
+    assert [cbor.decode(each.retained.records["t"].payload) for each in members] == ["later"] * 6
+
+
 @pytest.mark.parametrize("silently", [False, True])
 def test_a_will_reaches_everybody_once_within_45_seconds(silently):
     network, members = overlay_of(15)
@@ -180,6 +279,11 @@ def test_the_kept_frames_of_version_1_are_understood():
     assert set(delivered) == {("a/b", "live", False), ("state", "kept", True), ("gone", "will", False)}
 
 
+def test_the_kept_report_of_gone_messages_is_understood():
+    member, invalid = replay(cbor.decode(SAMPLE.read_bytes())[:1] + cbor.decode(GONE_SAMPLE.read_bytes()))
+    assert (invalid, member.counts["lost"]) == (0, 7)
+
+
 _VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=3) | st.binary(max_size=64),
     lambda inner: st.lists(inner, max_size=5),
@@ -187,10 +291,10 @@ _VALUES = st.recursive(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150, deadline=None, derandomize=True)
 @given(st.data())
 def test_a_damaged_frame_is_refused_or_harmless(data):
-    frames = target = cbor.decode(SAMPLE.read_bytes())
+    frames = target = cbor.decode(SAMPLE.read_bytes()) + cbor.decode(GONE_SAMPLE.read_bytes())
     index = data.draw(st.integers(0, len(target) - 1))
     while isinstance(target[index], list) and target[index] and data.draw(st.integers(0, 4)):
         target = target[index]
@@ -200,7 +304,23 @@ def test_a_damaged_frame_is_refused_or_harmless(data):
     assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200, deadline=None, derandomize=True)
+@given(st.data())
+def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
+    pieces = [[*piece[:2], bytes(piece[2])] for each in cbor.decode(SAMPLE.read_bytes()) for piece in wire.split(each)]
+    piece = data.draw(st.sampled_from(pieces))
+    at, length = data.draw(st.integers(0, len(piece[2]))), data.draw(st.integers(0, 4))
+    piece[2] = piece[2][:at] + data.draw(st.binary(max_size=4)) + piece[2][at + length :]
+    piece[1] = data.draw(st.sampled_from([piece[1], len(piece[2])]))
+    reassembler, frames = wire.Reassembler(), []
+    for each in pieces:
+        with contextlib.suppress(ValueError):
+            frames.append(reassembler.add(each, from_neighbour=True))
+    member, _ = replay(frames)
+    assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
+
+
+@settings(max_examples=200, deadline=None, derandomize=True)
 @given(_VALUES)
 def test_whatever_a_publisher_signs_is_delivered_or_counted(message):
     publisher = Network(1).add().identity
