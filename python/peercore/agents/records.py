@@ -12,7 +12,7 @@ LIFETIME_S = 45.0
 """Of a record that is not renewed."""
 MAX_RECORD_BYTES = 1 << 20
 MAX_TOTAL_BYTES = 16 << 20
-MAX_ADDRESSES = 8
+MAX_ADDRESSES = 32
 
 _MIN_COST = 4096  # so that the limit on bytes is one of 4,096 records too
 _CONTEXT = b"peercore agents record 1"

@@ -13,6 +13,7 @@ from peercore.base.logs import get_logger
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.node.protocol import Protocol
+from peercore.transports.addresses import nearest
 from peercore.transports.host import Host, native_form
 from peercore.transports.schemes import Transports, is_native
 
@@ -220,7 +221,7 @@ class Ways:
         if not isinstance(addresses, Iterable):
             return []
         given = [addresses] if isinstance(addresses, str) else itertools.islice(addresses, _MAX_EXAMINED)
-        return list(dict.fromkeys(filter(self.transports.may_learn, given)))[:_MAX_LEARNED]
+        return nearest(list(dict.fromkeys(filter(self.transports.may_learn, given))), _MAX_LEARNED)
 
     def _tell(self, peer_id: str, addresses: list[str], found: bool) -> None:
         if self.host._core is not None and self.host._core.running:

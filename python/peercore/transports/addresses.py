@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-import array
-import fcntl
 import ipaddress
 import re
-import socket
-import struct
 import traceback
 from collections.abc import Iterable
 from contextlib import suppress
-from pathlib import Path
 from urllib.parse import unquote
 
 from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
+from peercore.transports.interfaces import interfaces
 
 _WILDCARD = re.compile(r"(\w+://)(0\.0\.0\.0|\[::\])([:/].*|)", re.DOTALL)
-_SIOCGIFCONF = 0x8912
-_IFREQ_BYTES = struct.calcsize("16sLLHBBB0L")
-_MAX_INTERFACES = 256
+_USUAL, _UNLIKELY, _ON_THIS_HOST, _LOOPBACK = range(4)
 
 
 def public_form(address: str) -> str:
@@ -56,38 +50,45 @@ def without_password(error: Exception, address: str) -> Exception:
 
 
 def advertised(addresses: Iterable[str]) -> list[str]:
-    """Return addresses with this host's own in place of a wildcard; those that only this host can dial come last."""
-    found: list[str] = []
+    """Return addresses with this host's own in place of a wildcard, in the order in which others should try them.
+
+    Peers keep only the first few. So those of container bridges and of interfaces that are down come late, and those
+    that only this host can dial come last.
+    """
+    ranks: dict[str, int] = {}
     for address in addresses:
-        if parts := _WILDCARD.fullmatch(address):
-            hosts = _ipv4_addresses() + (_ipv6_addresses() if parts[2] == "[::]" else [])
-            found += [parts[1] + host + parts[3] for host in hosts]
-        else:
-            found.append(address)
-    return sorted(dict.fromkeys(found), key=_locality)
+        if (parts := _WILDCARD.fullmatch(address)) is None:
+            ranks[address] = _rank(address)
+            continue
+        for each in interfaces():
+            ip = each.address.ip
+            if ip.version == 4 or parts[2] == "[::]":
+                rank = _LOOPBACK if ip.is_loopback else _USUAL if each.is_up and not each.for_guests else _UNLIKELY
+                ranks.setdefault(parts[1] + (str(ip) if ip.version == 4 else f"[{ip}]") + parts[3], rank)
+    return sorted(ranks, key=ranks.__getitem__)
 
 
-def _locality(address: str) -> int:
+def nearest(addresses: list[str], count: int) -> list[str]:
+    """Return at most `count` of a peer's addresses. If some must go, those in this host's own networks stay."""
+    if len(addresses) <= count:
+        return addresses
+    own = []
+    with suppress(OSError):
+        own = [each.address for each in interfaces() if not each.for_guests and not each.address.is_loopback]
+
+    def is_far(address: str) -> bool:
+        with suppress(ValueError):
+            ip = ipaddress.ip_address(parse_url(address).host)
+            return scheme_of(address) != "relay" and not any(ip in each.network and ip != each.ip for each in own)
+        return False  # a name works from anywhere, as a relay does
+
+    return sorted(addresses, key=is_far)[:count]
+
+
+def _rank(address: str) -> int:
     if scheme_of(address) in ("memory", "pipe", "unix"):
-        return 1
+        return _ON_THIS_HOST
     with suppress(ValueError):
         host = parse_url(address).host
-        return 2 if host == "localhost" or ipaddress.ip_address(host).is_loopback else 0
-    return 0
-
-
-def _ipv4_addresses() -> list[str]:
-    table = array.array("B", bytes(_MAX_INTERFACES * _IFREQ_BYTES))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-        filled = fcntl.ioctl(any_socket, _SIOCGIFCONF, struct.pack("iP", len(table), table.buffer_info()[0]))
-    size = struct.unpack("iP", filled)[0]
-    return [socket.inet_ntoa(table[at + 20 : at + 24].tobytes()) for at in range(0, size, _IFREQ_BYTES)]
-
-
-def _ipv6_addresses() -> list[str]:
-    try:
-        lines = Path("/proc/net/if_inet6").read_text(encoding="ascii").splitlines()
-    except OSError:
-        return []
-    hosts = [ipaddress.IPv6Address(int(line.split()[0], 16)) for line in lines]
-    return [f"[{host}]" for host in hosts if not host.is_link_local]
+        return _LOOPBACK if host == "localhost" or ipaddress.ip_address(host).is_loopback else _USUAL
+    return _USUAL

@@ -105,6 +105,27 @@ asyncio.run(main())
 """
 
 
+def test_container_bridges_come_after_every_other_interface(namespaces: object) -> None:
+    with pair() as (near, _):
+        commands = []
+        for number, name in enumerate(["docker0", *(f"net{each}" for each in range(11)), "lan", "uplink"]):
+            address = f"172.{17 + number}.0.{1 if number != 12 else 9}/16"
+            commands += [f"link add {name} type bridge", f"address add {address} dev {name}", f"link set {name} up"]
+        commands += ["route add default via 172.30.0.2", "link add vpn0 type veth peer name vpn1"]
+        commands += ["address add 10.9.0.2/24 dev vpn0", "link set vpn0 up", "link set vpn1 up"]
+        near.run("ip -batch -", "\n".join(commands) + "\n")
+        shown = subprocess.check_output(near.command(sys.executable, "-c", ADVERTISE), text=True).split()
+        hosts = ["172.30.0.1", NEAR, "10.9.0.2"]
+        assert shown[:7] == [
+            *(f"tcp://{host}:7400" for host in hosts),
+            *(f"tls://{host}:7401" for host in hosts),
+            "tcp://172.29.0.9:7400",
+        ]
+        many = [*(f"tcp://172.{each}.0.1:1" for each in range(17, 29)), "tcp://10.9.0.3:1", "relay://relay.example:1"]
+        code = f"from peercore.transports.addresses import nearest; print(*nearest({many}, 3))"
+        assert near.run(f"{sys.executable} -", code).split() == [*many[-2:], many[0]]
+
+
 def test_the_hosts_own_addresses_are_advertised_with_loopback_last(namespaces: object) -> None:
     with pair() as (near, _):
         shown = subprocess.check_output(near.command(sys.executable, "-c", ADVERTISE), text=True).split()

@@ -1,0 +1,90 @@
+"""The host's network interfaces as they are now, in the order in which other hosts are likely to reach them."""
+
+from __future__ import annotations
+
+import array
+import fcntl
+import socket
+import struct
+import time
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import IPv4Interface, IPv6Address, IPv6Interface
+from pathlib import Path
+from typing import NamedTuple
+
+_SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCETHTOOL = 0x8912, 0x8913, 0x891B, 0x8946
+_IFREQ_BYTES = struct.calcsize("16sLLHBBB0L")
+_IFF_RUNNING = 0x40
+_ETHTOOL_GDRVINFO, _DRVINFO_BYTES = 3, 196
+_GUEST_NAMES = ("docker", "cali", "cilium", "flannel", "kube-", "nodelocaldns", "tunl", "vboxnet", "vmnet")
+"""Of devices for containers and virtual machines, most of which are no bridges."""
+
+
+class Interface(NamedTuple):
+    """One address of the host. `for_guests`: it leads to the host's own containers or virtual machines."""
+
+    address: IPv4Interface | IPv6Interface
+    is_up: bool
+    for_guests: bool
+    has_default_route: bool
+
+
+def interfaces() -> tuple[Interface, ...]:
+    """Return the host's addresses, apart from IPv6's link-local ones. Raises OSError without a free descriptor."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        size = struct.unpack("iP", fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", 0, 0)))[0]
+        table = array.array("B", bytes(size + _IFREQ_BYTES))
+        filled = fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", len(table), table.buffer_info()[0]))
+    return _describe(table.tobytes()[: struct.unpack("iP", filled)[0]], int(time.monotonic()))
+
+
+@lru_cache(maxsize=1)
+def _describe(ipv4_table: bytes, _second: int) -> tuple[Interface, ...]:
+    """Asks the system about each device, so the result serves for a second unless the IPv4 addresses change."""
+    default_routes = {row[0] for row in _rows("route") if row[1] == row[7] == "00000000"}
+    named: list[tuple[bytes, IPv4Interface | IPv6Interface]] = []
+    found = []
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for at in range(0, len(ipv4_table), _IFREQ_BYTES):
+            entry, mask = ipv4_table[at : at + _IFREQ_BYTES], b"\xff" * 4
+            with suppress(OSError):  # the device may just have gone
+                mask = fcntl.ioctl(probe, _SIOCGIFNETMASK, entry)[20:24]
+            named.append((entry[:16], IPv4Interface((entry[20:24], int.from_bytes(mask, "big").bit_count()))))
+        for digits, _, prefix, *_, name in _rows("if_inet6"):
+            if not (host := IPv6Address(int(digits, 16))).is_link_local:
+                named.append((name.encode("latin-1"), IPv6Interface((host, int(prefix, 16)))))
+        for label, address in named:
+            device = label.partition(b"\0")[0].partition(b":")[0]
+            name = device.decode("latin-1")
+            for_guests = name not in default_routes and (name.startswith(_GUEST_NAMES) or _is_bridge(probe, device))
+            found.append(Interface(address, _is_up(probe, device), for_guests, name in default_routes))
+    return tuple(sorted(found, key=_rank))
+
+
+def _rank(each: Interface) -> tuple[bool, ...]:
+    # A bridge may also be the host's way to its LAN, but on the network of its guests the host is the gateway.
+    is_gateway = each.for_guests and int(each.address.ip) == int(each.address.network.network_address) + 1
+    return not each.is_up, each.for_guests, is_gateway, not each.has_default_route
+
+
+def _rows(name: str) -> list[list[str]]:
+    try:
+        return [line.split() for line in Path("/proc/net", name).read_text("latin-1").splitlines() if line.strip()]
+    except OSError:
+        return []
+
+
+def _is_up(probe: socket.socket, device: bytes) -> bool:
+    with suppress(OSError):
+        flags = fcntl.ioctl(probe, _SIOCGIFFLAGS, device.ljust(_IFREQ_BYTES, b"\0"))
+        return bool(struct.unpack_from("H", flags, 16)[0] & _IFF_RUNNING)
+    return True
+
+
+def _is_bridge(probe: socket.socket, device: bytes) -> bool:
+    """Ask for the driver's name, since /sys may show the devices of another network namespace."""
+    info = array.array("B", struct.pack("I", _ETHTOOL_GDRVINFO).ljust(_DRVINFO_BYTES, b"\0"))
+    with suppress(OSError):  # loopback has no driver
+        fcntl.ioctl(probe, _SIOCETHTOOL, struct.pack("16sP", device, info.buffer_info()[0]).ljust(_IFREQ_BYTES, b"\0"))
+    return info.tobytes()[4:].startswith(b"bridge\0")
