@@ -31,6 +31,8 @@ upnp_nat_table_name=filter
 upnp_forward_chain=miniupnpd
 upnp_nat_chain=prerouting_miniupnpd
 upnp_nat_postrouting_chain=postrouting_miniupnpd
+allow 1024-65535 0.0.0.0/0 1024-65535
+deny 0-65535 0.0.0.0/0 0-65535
 """
 
 
@@ -66,7 +68,7 @@ def reaches(net: Internet, node: Node) -> bool:
         return far.run(other.dial(outside(node)[0])) == node.peer_id
 
 
-@pytest.mark.parametrize("listen", ["tcp://0.0.0.0:7400", "tcp://127.0.0.1:0"])
+@pytest.mark.parametrize("listen", ["tcp://0.0.0.0:7400", "tcp://127.0.0.1:0", "tcp://0.0.0.0:443"])
 def test_the_mapped_port_is_an_address_until_the_node_stops(net: Internet, daemon: Server, listen: str) -> None:
     daemon.start()
     with Machine(net.hosts[0]) as home, home.running(Node(identity(1), listen, upnp=True)) as node:
@@ -96,10 +98,29 @@ def test_a_late_router_is_found_and_a_lost_mapping_renewed(
         assert reaches(net, node)
 
 
-def test_another_port_and_a_permanent_lease_are_tried() -> None:
+@pytest.mark.slow
+def test_the_mapping_follows_the_host_to_another_address(
+    net: Internet, daemon: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upnp, "RENEW_INTERVAL_S", 0.1)
+    daemon.start()
+    host, moved = net.hosts[0], INSIDE[0].rpartition(".")[0] + ".77"
+    route = host.run("ip route show default").split()
+    device = route[route.index("dev") + 1]
+    with Machine(host) as home, home.running(Node(identity(1), None, upnp=True)) as node:
+        home.run(until(lambda: outside(node)))
+        host.run(f"ip address flush dev {device}")
+        host.run(f"ip address add {moved}/24 dev {device}")
+        host.run(f"ip route add {' '.join(route)}")
+        home.run(until(lambda: moved in net.routers[0].run("nft list ruleset") and outside(node)))
+        assert not any(f"//{INSIDE[0]}:" in address for address in node.addresses)
+
+
+@pytest.mark.parametrize("refusal", ["ConflictInMappingEntry", "Action not authorized", "Action Failed"])
+def test_another_port_and_a_permanent_lease_are_tried(refusal: str) -> None:
     def add(port: int, *arguments: Any) -> None:
         if arguments[-1] or port == 7400:
-            raise Exception("OnlyPermanentLeasesSupported" if arguments[-1] else "ConflictInMappingEntry")
+            raise Exception("OnlyPermanentLeasesSupported" if arguments[-1] else refusal)
 
     device = SimpleNamespace(
         discover=int, selectigd=int, lanaddr=INSIDE[0], externalipaddress=lambda: PUBLIC, addportmapping=add

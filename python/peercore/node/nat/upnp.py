@@ -15,6 +15,7 @@ from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
 from peercore.node.protocol import Protocol
+from peercore.transports.interfaces import interfaces
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -28,7 +29,11 @@ _DISCOVERY_MS = 1000
 _MAX_RETRY_S = 60.0
 _REMOVE_TIMEOUT_S = 3.0
 _MAX_PORTS = 8
-_FIRST_DYNAMIC_PORT = 49152
+_FIRST_UNPRIVILEGED_PORT, _FIRST_DYNAMIC_PORT = 1024, 49152
+
+
+class MappingRefused(ConnectionError):
+    """The router has responded, and allows none of the outside ports that were tried."""
 
 
 class Router:
@@ -64,10 +69,12 @@ class Router:
             except Exception as error:
                 if lease and "OnlyPermanentLeases" in str(error):
                     lease = 0
-                elif others and "Conflict" in str(error):
+                elif "Miniupnpc" in str(error):  # the library's own errors: the router has not responded
+                    raise
+                elif others:  # routers have many words for a port that is taken or forbidden
                     outside = others.pop()
                 else:
-                    raise
+                    raise MappingRefused(f"the router maps no port to {port}: {error}") from None
             else:
                 self._port = outside
                 return f"tcp://{ip}:{outside}"
@@ -91,27 +98,32 @@ class PortMapping(Protocol):
     def __init__(self, node: Node) -> None:
         super().__init__(node)
         self.tried = asyncio.Event()
-        self._address = ""
+        self._address = self._listener = ""
 
     def on_start(self) -> None:
         """Raises ModuleNotFoundError without the extra."""
         with needs_extra("upnp", "Node(upnp=True)"):
             import miniupnpc
-        self.tried, self._address = asyncio.Event(), ""
+        self.tried, self._address, self._listener = asyncio.Event(), "", ""
         self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self.node.peer_id[:16]}")))
 
     async def _keep(self, router: Router) -> None:
-        loop, retries, port = asyncio.get_running_loop(), 0, 0
+        loop, retries, port, min_port = asyncio.get_running_loop(), 0, 0, 0
         thread = ThreadPoolExecutor(1, "peercore-upnp")  # one, so that the removal follows a call in progress
         try:
             while True:
                 try:
-                    port = self._local_port(await loop.run_in_executor(thread, router.find))
-                    while True:
+                    known = _own_addresses()
+                    port = self._local_port(await loop.run_in_executor(thread, router.find), min_port)
+                    while known <= _own_addresses():  # a router goes on mapping to an address that the host has lost
                         self._set_address(await loop.run_in_executor(thread, router.map, port))
                         retries = 0
                         await asyncio.sleep(RENEW_INTERVAL_S)
+                    continue
                 except Exception as error:
+                    if isinstance(error, MappingRefused) and port < _FIRST_UNPRIVILEGED_PORT:
+                        min_port = _FIRST_UNPRIVILEGED_PORT  # the usual rule forbids these on the inside too
+                        continue
                     if not retries:
                         logger.warning("No port mapping by UPnP, which is tried again: %s", error)
                 self._set_address("")
@@ -133,11 +145,16 @@ class PortMapping(Protocol):
                 host.add_address(address)
         self.tried.set()
 
-    def _local_port(self, ip: str) -> int:
+    def _local_port(self, ip: str, min_port: int) -> int:
         """Return the port of a TCP listener that the router can reach; open one if there is none."""
         for url in (parse_url(address) for address in self.node.addresses if scheme_of(address) == "tcp"):
-            if url.host in (ip, "0.0.0.0", "::"):
+            if url.host in (ip, "0.0.0.0", "::") and url.port >= min_port:
                 return url.port
-        address = self.node._running().listen(f"tcp://{ip}:0")
-        self.node.transport_host.add_address(address)
-        return parse_url(address).port
+        self.node.transport_host.remove_address(self._listener)  # of an address that the host had before
+        self._listener = self.node._running().listen(f"tcp://{ip}:0")
+        self.node.transport_host.add_address(self._listener)
+        return parse_url(self._listener).port
+
+
+def _own_addresses() -> set[object]:
+    return {each.address for each in interfaces() if not each.for_guests}
