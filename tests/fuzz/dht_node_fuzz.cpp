@@ -105,7 +105,8 @@ class Run {
       }
     }
     for (const Outcome& outcome : std::exchange(node_.outcomes(), {})) {
-      require(outcome.ticket == Outcome::kJoined || pending_.erase(outcome.ticket) == 1, "a command ends once");
+      const bool is_unasked = outcome.ticket == Outcome::kJoined || outcome.ticket == Outcome::kClockOffset;
+      require(is_unasked || pending_.erase(outcome.ticket) == 1, "a command ends once");
     }
     require(!node_.table().id_at(mute_), "only those who answer enter the table");
     require(node_.values().bytes() <= kTotalBytes, "the store keeps its limit");

@@ -129,7 +129,10 @@ class DhtHost {
       taken.swap(outcomes_);
     }
     for (const dht::Outcome& outcome : taken) {
-      all.append(py::make_tuple(outcome.ticket, outcome.ok, to_python(outcome.value)));
+      const py::object value = outcome.ticket == dht::Outcome::kClockOffset
+                                   ? py::make_tuple(outcome.peer.host(), outcome.peer.port, outcome.offset.count())
+                                   : to_python(outcome.value);
+      all.append(py::make_tuple(outcome.ticket, outcome.ok, value));
     }
     return all;
   }

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <bit>
+#include <cmath>
 
 #include "peercore/crypto/bytes.hpp"
 
@@ -219,7 +220,18 @@ bool read_response(Reader& in, Response& response) {
     response.stored = in.peek() == 0xC3;
     return true;
   }
-  return in.id(response.id);
+  if (!in.id(response.id)) {
+    return false;
+  }
+  if (const auto clock = in.peek() == 0xCB ? in.get<double>() : std::nullopt; clock && std::isfinite(*clock)) {
+    response.clock = Seconds(*clock);
+  }
+  return true;
+}
+
+Token marked(Token token, std::string_view mark) noexcept {
+  std::copy(mark.rbegin(), mark.rend(), token.rbegin());
+  return token;
 }
 
 void put(std::string& out, std::size_t head, std::uint64_t number = 0, std::size_t size = 0) {
@@ -290,11 +302,9 @@ std::optional<Scalar> decode_value(std::string_view value) {
   return scalar;
 }
 
-Token as_hand_over(Token token) noexcept {
-  constexpr std::string_view kMark = "PCHAND";
-  std::copy(kMark.begin(), kMark.end(), token.end() - kMark.size());
-  return token;
-}
+Token as_hand_over(Token token) noexcept { return marked(token, "PCHAND"); }
+
+Token as_dual_stack(Token token) noexcept { return marked(token, "PCBOTH"); }
 
 bool Response::answers(Method method) const noexcept {
   switch (kind) {
@@ -347,10 +357,10 @@ std::string write_request(const Request& request) {
   return out;
 }
 
-std::string write_id(const Token& token, const Id& id) {
+std::string write_id(const Token& token, const Id& id, std::optional<Seconds> clock) {
   std::string out = begin(kResponse, token);
   put_id(out, id);
-  return out;
+  return clock ? out + encode_value(clock->count()) : out;
 }
 
 std::string write_stored(const Token& token, bool stored) { return begin(kResponse, token) + encode_value(stored); }

@@ -10,7 +10,7 @@ namespace {
 constexpr Seconds kNever{std::numeric_limits<double>::infinity()};
 constexpr Seconds kFirstSeedRetry{0.25};
 constexpr Seconds kMaintenanceInterval{60};
-constexpr std::size_t kChecksPerMaintenance = 8;
+constexpr std::size_t kChecksPerMaintenance = 8, kClockReportsPerMaintenance = 16;
 constexpr std::uint64_t kMaintenancesPerAging = 5;
 
 constexpr std::size_t kReplacements = 8;
@@ -126,7 +126,7 @@ void Node::on_request(const Endpoint& from, const Request& request, std::size_t 
 std::string Node::respond(const Endpoint& from, const Request& request) {
   switch (request.method) {
     case Method::ping:
-      return write_id(request.token, id_);
+      return write_id(request.token, id_, now_.wall);
     case Method::stun:
       return write_endpoint(request.token, from);
     case Method::store: {
@@ -143,7 +143,9 @@ std::string Node::respond(const Endpoint& from, const Request& request) {
     case Method::find_node:
       break;
   }
-  std::vector<Contact> closest = table_.closest(request.key, kReplicas + 1);
+  // A plain node sends to whatever it is told, and under uvloop an address of the other IP version makes it raise.
+  std::vector<Contact> closest =
+      table_.closest(request.key, kReplicas + 1, is_dual_stack(request.token) ? nullptr : &from);
   std::erase_if(closest, [&](const Contact& contact) { return contact.endpoint == from; });
   return write_contacts(request.token, std::span(closest).first(std::min(closest.size(), kReplicas)));
 }
@@ -169,11 +171,13 @@ void Node::on_response(const Endpoint& from, const Response& response) {
   if (found == nullptr) {
     if (response.answers(Method::ping) && (response.token == cookie(from, 0) || response.token == cookie(from, 1))) {
       on_answered({response.id, from}, true);
+      compare_clocks(from, response);
     }
   } else if (!response.answers(found->method)) {
     ++counters_.malformed;
   } else if (const Call call = calls_.take(*found); call.method == Method::ping) {
     on_answered({response.id, call.to.endpoint}, true);
+    compare_clocks(call.to.endpoint, response);
     on_seed(call.to.endpoint, true);
   } else {
     on_answered(call.to, false);
@@ -199,6 +203,14 @@ void Node::on_answered(const Contact& contact, bool id_is_certain) {
     for (const Request& request : std::exchange(stranger->held, {})) {
       send(at, respond(at, request));
     }
+  }
+}
+
+// Signed records expire by the wall clock, so a node whose clock is far off neither finds others nor is found.
+void Node::compare_clocks(const Endpoint& peer, const Response& pong) {
+  const Seconds offset = pong.clock.value_or(now_.wall) - now_.wall;
+  if (std::chrono::abs(offset) > kMaxClockOffset && clock_reports_++ < kClockReportsPerMaintenance) {
+    outcomes_.push_back({.ticket = Outcome::kClockOffset, .value = {}, .peer = peer, .offset = offset});
   }
 }
 
@@ -299,6 +311,7 @@ Seconds Node::deadline() const noexcept {
 void Node::maintain() {
   const Seconds now = now_.monotonic;
   next_maintenance_ = now + kMaintenanceInterval;
+  clock_reports_ = 0;
   strangers_.age();
   if (++maintenances_ % kMaintenancesPerAging == 0) {
     verified_.age();
@@ -331,6 +344,9 @@ void Node::maintain() {
 
 void Node::ask(Call call, bool hands_over) {
   call.token = hands_over ? as_hand_over(tokens_.next()) : tokens_.next();
+  if (config_.ipv4 && config_.ipv6 && (call.method == Method::find_node || call.method == Method::find_value)) {
+    call.token = as_dual_stack(call.token);
+  }
   calls_.add(std::move(call));
 }
 

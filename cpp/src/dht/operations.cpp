@@ -79,9 +79,11 @@ void Node::on_progress(const Call& call, const Response* response) {
   Operation& operation = found->second;
   if (call.method == Method::store) {
     operation.stored = operation.stored || (response != nullptr && response->stored);
+    operation.refused = operation.refused || (response != nullptr && !response->stored);
     const bool was_awaited = response != nullptr ? call.stage < Call::Stage::late : call.stage == Call::Stage::late;
     if (was_awaited && --operation.stores == 0) {
-      finish(operation, {operation.command.ticket, operation.stored, operation.command.value});
+      const bool is_refused = operation.refused && !operation.stored;
+      finish(operation, {operation.command.ticket, operation.stored, is_refused ? "" : operation.command.value});
     }
   } else if (operation.storing) {
     return;

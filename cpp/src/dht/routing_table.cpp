@@ -124,7 +124,7 @@ void RoutingTable::visit_by_distance(const Id& target, Visit visit) const {
   }
 }
 
-std::vector<Contact> RoutingTable::closest(const Id& target, std::size_t count) const {
+std::vector<Contact> RoutingTable::closest(const Id& target, std::size_t count, const Endpoint* like) const {
   std::vector<Contact> found;
   found.reserve(std::min(count, size()));
   std::vector<const Contact*> sorted;
@@ -133,7 +133,9 @@ std::vector<Contact> RoutingTable::closest(const Id& target, std::size_t count) 
     std::transform(entries.begin(), entries.end(), sorted.begin(), [](const Entry& entry) { return &entry.contact; });
     std::sort(sorted.begin(), sorted.end(), [&](auto* one, auto* other) { return closer(one->id, other->id, target); });
     for (std::size_t i = 0; i < sorted.size() && found.size() < count; ++i) {
-      found.push_back(*sorted[i]);
+      if (like == nullptr || sorted[i]->endpoint.is_v4() == like->is_v4()) {
+        found.push_back(*sorted[i]);
+      }
     }
     return found.size() < count;
   });

@@ -103,9 +103,13 @@ def find(
     listen: Listen = None,
 ) -> None:
     """Print the record of each node that has a capability, as a line of JSON."""
+    try:
+        check_capability(capability)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="CAPABILITY") from None
 
     async def work(node: Dht) -> bool:
-        records = await find_providers(node, check_capability(capability))
+        records = await find_providers(node, capability)
         for record in records:
             print_json(dataclasses.asdict(record))
         return bool(records)
@@ -127,7 +131,10 @@ def _ask(
 
 @asynccontextmanager
 async def _joined(listen: str | None, bootstrap: list[str] | None, lan: bool, needs_others: bool) -> AsyncIterator[Dht]:
-    seeds = bootstrap or load_seeds()
+    try:
+        seeds = bootstrap or load_seeds()
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
     if needs_others and not seeds and not lan:
         raise typer.BadParameter("no seed: give --bootstrap udp://host:port or --lan, or set PEERCORE_BOOTSTRAP_FILE")
     try:

@@ -33,6 +33,11 @@ class Address(NamedTuple):
             return False
         return True
 
+    @property
+    def is_group(self) -> bool:
+        """Whether it is a multicast or the broadcast address, at which no node is."""
+        return self.is_numeric and (ipaddress.ip_address(self.host).is_multicast or self.host == "255.255.255.255")
+
 
 def read_address(name: str, text: object, *, any_port: bool = False) -> Address:
     """Return the address in ``udp://host:port`` or ``host:port``. Raises TypeError or ValueError, which say `name`."""

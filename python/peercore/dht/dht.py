@@ -10,6 +10,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base.backoff import backoff_delay
+from peercore.base.clock_offset import check_clock_offset
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
@@ -23,9 +25,11 @@ _Outcome = tuple[bool, Any]
 
 _JOINED = 0
 """The ticket of the outcome that tells of a join through another seed."""
+_CLOCK_OFFSET = 2**64 - 1
+"""That of the outcome that tells how far another node's clock is ahead."""
 _NAME_WAIT_S = 3.0
 """How long `start` waits for names, which are still looked up afterwards."""
-_FIRST_NAME_RETRY_S, _NAME_INTERVAL_S = 2.0, 300.0
+_FIRST_NAME_RETRY_S, _NAME_INTERVAL_S = 2.0, 30.0
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -170,12 +174,8 @@ class Dht:
 
     async def join(self, seeds: Iterable[Address]) -> bool:
         """Add seeds with numeric addresses, and return whether the node has joined through one."""
-        numeric = [(_LOOPBACK_FOR.get(host, host), port) for host, port in seeds]
-        reachable = [(host, port) for host, port in numeric if (self._ipv6 if ":" in host else self._ipv4)]
-        if numeric and not reachable:
-            seed = Address(*numeric[0])
-            logger.warning("%s cannot reach the seed %s: listen on udp://[::] for IPv4 and IPv6", self.address, seed)
-        return (await self._call(_core.Dht.join, reachable))[0]
+        usable = [(_LOOPBACK_FOR.get(seed.host, seed.host), seed.port) for seed in seeds if not self._obstacle(seed)]
+        return (await self._call(_core.Dht.join, usable))[0]
 
     async def get_signed(self, digest: bytes) -> bytes | None:
         """Return the newest valid entries of a record or provider page (docs/formats/dht.md), or None."""
@@ -183,7 +183,10 @@ class Dht:
         return value
 
     async def set_signed(self, digest: bytes, value: bytes) -> bytes | None:
-        """Merge a record or provider page with what the network has, store the result there, and return it."""
+        """Merge a record or provider page with what the network has, store the result there, and return it.
+
+        None means that it was refused: by this node, or by all others that responded.
+        """
         merged: bytes | None = (await self._call(_core.Dht.publish, digest, value))[1]
         return merged
 
@@ -218,6 +221,9 @@ class Dht:
     def _on_outcomes(self, core: _core.Dht) -> None:
         for ticket, ok, value in core.take():
             self._joins += ticket == _JOINED
+            if ticket == _CLOCK_OFFSET:
+                host, port, offset = value
+                check_clock_offset(f"the DHT node {Address(host, port)}", offset)
             if (waiter := self._pending.get(ticket)) is not None and not waiter.done():
                 waiter.set_result((ok, value))
 
@@ -227,7 +233,18 @@ class Dht:
         task.add_done_callback(self._tasks.discard)
         return task
 
+    def _obstacle(self, seed: Address) -> str:
+        """Return why a numeric address cannot be a seed of this node, or an empty text."""
+        if seed.is_group:
+            return "it is a multicast or broadcast address"
+        if not (self._ipv6 if ":" in seed.host else self._ipv4):
+            return f"{self.address} cannot reach it: listen on udp://[::] for IPv4 and IPv6"
+        return ""
+
     async def _join_any(self) -> bool:
+        for seed in self._seeds:
+            if seed.is_numeric and (obstacle := self._obstacle(seed)):
+                logger.warning("The DHT seed %s is skipped, because %s", seed, obstacle)
         names = [seed for seed in self._seeds if not seed.is_numeric]
         numeric = self._spawn(self.join([seed for seed in self._seeds if seed.is_numeric]))
         attempts = {numeric, *(self._spawn(self._join_by_name(name)) for name in names)}
@@ -241,16 +258,20 @@ class Dht:
                 break
         return joined
 
-    async def _join_by_name(self, name: Address, delay: float = 0.0, known: Iterable[Address] = ()) -> bool:
+    async def _join_by_name(self, name: Address, look_ups: int = 0, known: list[Address] | None = None) -> bool:
         """Join, and arrange the next look-up: the name may not exist yet, or move to another host."""
-        await asyncio.sleep(delay)
+        if look_ups:
+            await asyncio.sleep(backoff_delay(look_ups - 1, _FIRST_NAME_RETRY_S, _NAME_INTERVAL_S))
         try:
-            found, delay = await resolve(name), _NAME_INTERVAL_S
+            found = await resolve(name)
+            problem = self._obstacle(found[0]) if all(map(self._obstacle, found)) else ""
         except OSError as error:
-            logger.info("A DHT seed is skipped for now: %s", error)
-            found, delay = [], min(max(2 * delay, _FIRST_NAME_RETRY_S), _NAME_INTERVAL_S)
-        self._spawn(self._join_by_name(name, delay, found))
-        return await self.join(address for address in found if address not in known)
+            found, problem = [], str(error)
+        if problem and found != known:
+            logger.warning("The DHT seed %s is skipped for now: %s", name, problem)
+        self._spawn(self._join_by_name(name, look_ups + 1, found))
+        new = [address for address in found if address not in (known or ())]
+        return bool(new) and await self.join(new)
 
 
 def _digest(key: object) -> bytes:

@@ -7,23 +7,67 @@ import hmac
 import ipaddress
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from peercore.base.extras import needs_extra
+from peercore.base.logs import get_logger
+from peercore.base.waiting import end_task
 from peercore.dht import Dht
 from peercore.dht.addresses import Address, read_address
 from peercore.transports.addresses import advertised
+from peercore.transports.interfaces import Interface, interfaces
+
+logger = get_logger("peercore.discovery")
 
 _FIRST_CONTACT_S, _POLL_S = 1.5, 0.05
 """A responder may delay its response by up to a second."""
 _RESOLVE_MS = 3000
+_WATCH_S = 1.0
 _MAX_JOINING, _MAX_ADDRESSES = 64, 8
 
 
 @asynccontextmanager
 async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[None]:
     """Announce a running DHT node, and join those that others announce. Entering waits briefly for a first contact."""
+
+    async def restart() -> None:
+        await session.aclose()
+        await session.enter_async_context(_announced(dht, network_key))
+
+    async def follow(known: set[Interface] | None) -> None:
+        """Multicast sockets belong to the interfaces that were there when they were opened."""
+        while True:
+            await asyncio.sleep(_WATCH_S)
+            try:
+                if (present := _usable_interfaces()) != known:
+                    await restart()
+                    known = present
+            except (OSError, RuntimeError) as error:  # zeroconf raises the latter if it has no interface
+                if known is not None:
+                    logger.warning("The local network cannot be searched, which is tried again: %s", error)
+                known = None
+
+    async with AsyncExitStack() as session:
+        first = _usable_interfaces()
+        await restart()
+        following = asyncio.ensure_future(follow(first))
+        try:
+            for _ in range(int(_FIRST_CONTACT_S / _POLL_S)):
+                if dht.get_stats()["contacts"]:
+                    break
+                await asyncio.sleep(_POLL_S)
+            yield
+        finally:
+            await end_task(following)
+
+
+def _usable_interfaces() -> set[Interface]:
+    return {each for each in interfaces() if each.is_up}
+
+
+@asynccontextmanager
+async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]:
     with needs_extra("lan", "lan=True"):
         from zeroconf import InterfaceChoice, IPVersion, ServiceStateChange
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
@@ -34,7 +78,7 @@ async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[No
     service, label = f"_{mesh}._udp.local.", secrets.token_hex(8)
     own = read_address("listen", dht.address)
     hosts = [read_address("listen", address).host for address in advertised([dht.address])]
-    hosts = [host for host in hosts if not ipaddress.ip_address(host).is_loopback] or hosts
+    hosts = [host for host in hosts if not ipaddress.ip_address(host).is_loopback][:_MAX_ADDRESSES] or hosts
     info = AsyncServiceInfo(service, f"{label}.{service}", own.port, server=f"{label}.local.", parsed_addresses=hosts)
     is_wildcard = ipaddress.ip_address(own.host).is_unspecified
     version = IPVersion.All if own.host == "::" else IPVersion.V6Only if ":" in own.host else IPVersion.V4Only
@@ -55,10 +99,6 @@ async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[No
             # The name is random, so the second of probing for a conflict is saved.
             tasks.add(asyncio.ensure_future(await mdns.async_register_service(info, cooperating_responders=True)))
             async with AsyncServiceBrowser(mdns.zeroconf, service, handlers=[on_change]):
-                for _ in range(int(_FIRST_CONTACT_S / _POLL_S)):
-                    if dht.get_stats()["contacts"]:
-                        break
-                    await asyncio.sleep(_POLL_S)
                 yield
         finally:
             for task in tasks:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from peercore import _core, cbor
+from peercore.base.clock_offset import warn_of_clock
 from peercore.dht import Dht
 from peercore.identity import Identity, peer_id_of
 
@@ -92,7 +93,9 @@ class Publisher:
             _, number, newest_body = _core.dht_entries(newest)[0]
             if (number, newest_body) != (self._number, body):  # from an earlier run, whose clock was ahead
                 self._number = number + 1
-                await self._store_record()
+                newest = await self._store_record()
+        if is_new and (newest is None or _core.dht_entries(newest)[0][1] < self._number):
+            warn_of_clock(self._dht.address, "The DHT refuses this node's record, as it does if the clock is wrong")
 
     async def withdraw(self, addresses: list[str]) -> None:
         """Give up the capabilities, by a number so low that a successor with the same identity still wins."""

@@ -8,11 +8,16 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from peercore.base.logs import get_logger
-from peercore.base.url import scheme_of
+from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.dht.addresses import read_address
 from peercore.registry import bootstrap
+from peercore.transports.addresses import public_form
+from peercore.transports.schemes import BUILT_IN, NATIVE
 
 logger = get_logger("peercore.discovery")
+
+_OTHER_SCHEMES = (*HTTP_SCHEMES, *NATIVE, *BUILT_IN)
+"""Of the seeds that are meant for the registry or for agents."""
 
 
 def load_seeds(environ: Mapping[str, str] = os.environ) -> list[str]:
@@ -24,26 +29,27 @@ def load_seeds(environ: Mapping[str, str] = os.environ) -> list[str]:
         If the file cannot be read, or is of neither known form.
     """
     words = re.findall(r"""[^,;\s"']+""", re.sub(r"\s*@\s*", "@", environ.get(bootstrap.PEERS_VARIABLE, "")))
-    named: list[tuple[str, Any]] = [
-        (bootstrap.PEERS_VARIABLE, address)
-        for address in (re.sub(r"^[^@/]*@", "", word) for word in words)
-        if scheme_of(address) in ("udp", "")  # the others are the registry's
-    ]
+    named: list[tuple[str, Any]] = [(bootstrap.PEERS_VARIABLE, re.sub(r"^[^@/]*@", "", word)) for word in words]
     if path := bootstrap.file_in(environ):
         named += _in_file(path)
-    seeds = []
+    seeds, others = [], []
     for place, text in named:
+        if isinstance(text, str) and scheme_of(text) in _OTHER_SCHEMES and not place.endswith(".dht_endpoint"):
+            others.append(public_form(text))
+            continue
         try:
             seeds.append(str(read_address(place, text)))
         except (TypeError, ValueError) as error:
             logger.warning("A seed is skipped: %s", error)
+    if others and not seeds:
+        logger.warning("The DHT has no seed: it needs udp://host:port, and the environment names %s", others[:5])
     return list(dict.fromkeys(seeds))
 
 
 def _in_file(path: str) -> Iterator[tuple[str, Any]]:
     document, _ = bootstrap.read_document(path)
     if bootstrap.has_peers(document):
-        yield from ((path, peer.endpoint) for peer in bootstrap.read_peers(path) if scheme_of(peer.endpoint) == "udp")
+        yield from ((path, peer.endpoint) for peer in bootstrap.read_peers(path))
     for name in bootstrap.STACK_LISTS if isinstance(document, dict) else ():
         entries = document.get(name, [])
         if not isinstance(entries, list):

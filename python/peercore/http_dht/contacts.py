@@ -6,9 +6,12 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from typing import Any
 
+from peercore.base.clock_offset import check_clock_offset
 from peercore.base.waiting import end_task
 from peercore.http_dht import wire
 from peercore.http_dht.lookup import LATE_S, Found, look_up
@@ -70,6 +73,9 @@ class Contacts:
             node = NodeInfo(NodeID.from_hex((response or {})["node_id"]), *address)
         except MALFORMED:
             return None
+        with suppress(*MALFORMED):
+            offset = naive(datetime.fromisoformat((response or {})["timestamp"])) - utc_now()
+            check_clock_offset(f"the DHT node {node.endpoint}", offset.total_seconds())
         self._evict(address, keep=node.node_id)
         self.note(node)
         return node.node_id

@@ -27,7 +27,8 @@ def save(path: Path, content: dict[str, Any], logger: logging.Logger) -> None:
 def load(path: Path, readers: Mapping[str, Callable[[Any], object]], logger: logging.Logger) -> None:
     """Give each item of each section, a list or a dict's values, to that section's reader.
 
-    A file that cannot be read whole is renamed, so that the next save does not destroy it.
+    A file that cannot be read whole gets a second name, so that the next save does not destroy it. It keeps its first,
+    because that save may fail.
     """
     problem: Exception | None = None
     try:
@@ -46,7 +47,14 @@ def load(path: Path, readers: Mapping[str, Callable[[Any], object]], logger: log
     if problem is not None:
         aside = f"{path}.damaged-{os.urandom(4).hex()}"
         try:
-            os.rename(path, aside)
+            _keep_as(path, aside)
         except OSError:
             aside = str(path)
         logger.warning("Cannot read all of %s (%.200r); it is kept as %s", path, problem, aside)
+
+
+def _keep_as(path: Path, aside: str) -> None:
+    try:
+        os.link(path, aside)
+    except OSError:  # a file system without hard links
+        os.rename(path, aside)

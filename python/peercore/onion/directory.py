@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from peercore import _core
+from peercore.base.clock_offset import check_clock_offset
 from peercore.base.url import parse_url, scheme_of
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.node.http_peers import EVERYWHERE
@@ -61,7 +62,10 @@ class Directory:
             self._operators[card.peer_id] = operator
 
     def _keep(self, card: Card, schemes: tuple[str, ...], *, replaces_later: bool) -> None:
-        if card.expires > self._clock() + CARD_LIFETIME_S + _MAX_DRIFT_S:
+        # A card may be old, so only one from the future proves an offset.
+        if (ahead := card.expires - CARD_LIFETIME_S - self._clock()) > 0:
+            check_clock_offset(f"the peer {card.peer_id}", ahead)
+        if ahead > _MAX_DRIFT_S:
             raise ValueError(f"the onion card of the peer {card.peer_id} claims to be good for more than two hours")
         if scheme_of(card.address) not in schemes or not _core.Node.is_address(card.address):
             card = replace(card, address="")
@@ -79,7 +83,7 @@ class Directory:
         if card is None:
             raise UnknownPeer(f"no onion key of the peer {peer_id} is known: give its card to `onion.learn`")
         if card.expires <= self._clock():
-            raise UnknownPeer(f"the onion key of the peer {peer_id} has expired: it needs a new card")
+            raise UnknownPeer(f"the onion key of the peer {peer_id} has expired: get a new card, or set the clocks")
         return card
 
     def choose(

@@ -29,6 +29,56 @@ TEST(DhtNode, AStrangerGetsThreeTimesItsBytesUntilItAnswers) {
   EXPECT_EQ(node.table().id_at(stranger), Id{9});
 }
 
+// Makes `contact` known to the node, by answering the ping that its first request causes.
+void introduce(Node& node, const Contact& contact, Time now, std::optional<Seconds> clock = {}) {
+  node.on_datagram(contact.endpoint, write_request({{7}, Method::ping, contact.id, {}, {}}), now);
+  const Token token = std::get<Request>(parse_datagram(node.outgoing().at(0).bytes)).token;
+  node.on_datagram(contact.endpoint, write_id(token, contact.id, clock), now);
+  node.outgoing().clear();
+}
+
+TEST(DhtNode, OnlyAnAskerWithBothIpVersionsGetsContactsOfBoth) {
+  Node node({}, {});
+  const Contact v4{{1}, Network::endpoint(1)}, v6{{2}, *Endpoint::parse("fd00::2", 1)};
+  const Contact asker4{{3}, Network::endpoint(3)}, asker6{{4}, *Endpoint::parse("fd00::4", 1)};
+  for (const Contact& contact : {v4, v6, asker4, asker6}) {
+    introduce(node, contact, {});
+  }
+  const auto found_by = [&](const Contact& asker, const Token& token) {
+    node.on_datagram(asker.endpoint, write_request({token, Method::find_node, asker.id, {}, {}}), {});
+    return std::get<Response>(parse_datagram(node.outgoing().back().bytes)).contacts;
+  };
+  EXPECT_EQ(found_by(asker4, {}), std::vector{v4});
+  EXPECT_EQ(found_by(asker6, {}), std::vector{v6});
+  EXPECT_EQ(found_by(asker4, as_dual_stack({})), (std::vector{v4, v6, asker6}));
+}
+
+TEST(DhtNode, ClocksThatAreFarOffAreReportedButNotWithoutBound) {
+  const Time now{Seconds(0), Seconds(kEpoch)};
+  Node node({}, now);
+  introduce(node, {{1}, Network::endpoint(1)}, now);
+  introduce(node, {{2}, Network::endpoint(2)}, now, now.wall + Node::kMaxClockOffset);
+  EXPECT_TRUE(node.outcomes().empty());
+  for (std::uint8_t index = 3; index < 100; ++index) {
+    introduce(node, {{index}, Network::endpoint(index)}, now, now.wall - Seconds(3600));
+  }
+  ASSERT_EQ(node.outcomes().size(), 16U);
+  EXPECT_EQ(node.outcomes()[0].ticket, Outcome::kClockOffset);
+  EXPECT_EQ(node.outcomes()[0].peer, Network::endpoint(3));
+  EXPECT_EQ(node.outcomes()[0].offset, Seconds(-3600));
+}
+
+TEST(DhtNode, APublicationThatAllOthersRefuseHasNoValue) {
+  Network network(1);
+  network.config.limits.total = 0;
+  network.start({});
+  network.config.limits = {};
+  network.start({Network::endpoint(0)});
+  network.run(Seconds(2));
+  const std::string record = sign_record(key_pair(1), 1, kEpoch + 100, "body");
+  EXPECT_EQ(network.act(1, Action::publish, key_in(record), record).value, "");
+}
+
 TEST(DhtNode, WithoutASeedItSendsNothing) {
   Network network(1);
   network.start({});

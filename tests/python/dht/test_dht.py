@@ -10,16 +10,18 @@ import select
 import socket
 import sys
 import threading
+import time
 from functools import partial
 from typing import Any
 
 import pytest
 import umsgpack
+from clock_warnings import forget_clock_warnings
 from dht_nodes import ANY_PORT, network
 from waiting import SAFETY_S, until
 
 from benchmarks.namespaces import hosts
-from peercore.dht import Dht
+from peercore.dht import Dht, dht
 from peercore.dht.addresses import read_address
 
 VALUES = [0, -1, -(2**63), 2**64 - 1, 1.0, float("inf"), True, False, "", "grün 🌍", "x" * 8137, b"", b"\xff" * 8137]
@@ -148,6 +150,44 @@ async def test_dead_seeds_do_no_harm(monkeypatch: pytest.MonkeyPatch, caplog: py
         async with Dht(ANY_PORT, mute) as alone:
             assert await alone.set("k", 1) is False
     assert [(record.levelno, mute in record.getMessage()) for record in caplog.records] == [(logging.WARNING, True)]
+
+
+async def test_a_seeds_name_is_followed_from_nowhere_to_one_host_and_another(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    names, real = {}, socket.getaddrinfo
+
+    def look_up(host: str, *arguments: Any, **options: Any) -> Any:
+        if host not in names:
+            raise socket.gaierror("no such name")
+        return real(names[host], *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(dht, "_NAME_INTERVAL_S", 0.01)
+    async with Dht(ANY_PORT) as first:
+        port = read_address("seed", first.address).port
+        async with Dht(f"udp://127.0.0.2:{port}") as second, Dht(ANY_PORT, f"seed:{port}"):
+            for host, seed in (("127.0.0.1", first), ("127.0.0.2", second)):
+                names["seed"] = host
+                await until(lambda seed=seed: seed.get_stats()["contacts"])
+    assert caplog.text.count("no such name") == 1
+
+
+async def test_a_seed_of_the_other_ip_version_is_named_though_another_works(caplog: pytest.LogCaptureFixture) -> None:
+    async with Dht(ANY_PORT) as seed, Dht(ANY_PORT, ["udp://[::1]:9", seed.address]):
+        assert "The DHT seed udp://[::1]:9 is skipped" in caplog.text
+
+
+async def test_a_clock_that_is_far_off_is_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    forget_clock_warnings(monkeypatch)
+    async with network() as net:
+        asker = net.socket((await net.ours()).address)
+        asker.ask("ping", asker.id)
+        ping = asker.raw.recv(99)
+        asker.raw.send(b"\1" + ping[1:21] + umsgpack.packb(asker.id) + umsgpack.packb(time.time() - 86_400))
+        await until(lambda: re.search(r"udp://127.0.0.1:\d+ is about 864\d\d s behind", caplog.text))
 
 
 @pytest.mark.parametrize(("host", "key"), [("127.0.0.1", None), ("[::1]", b"k" * 32)])

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+from clock_warnings import forget_clock_warnings
 from dht_nodes import ANY_PORT, network
 from kademlia.utils import digest
 from node_pairs import identity, serving
@@ -48,6 +49,20 @@ async def test_a_peer_that_restarts_is_followed_even_with_its_clock_set_back(mon
         async with net.agent("new", node=Node(identity(1), "tcp://127.0.0.2:0")) as second:
             assert await seeker.node.request(peer_id, "where") == second.node.addresses
             assert (await ids(seeker, "old"), await ids(seeker, "new")) == ([], [peer_id])
+
+
+@pytest.mark.parametrize("offset_s", [-3600, 2 * 86_400])
+async def test_a_record_that_is_refused_for_its_date_is_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, offset_s: int
+) -> None:
+    forget_clock_warnings(monkeypatch)
+    async with network() as net:
+        await net.add_agent()
+        assert not caplog.records
+        now = time.time()
+        monkeypatch.setattr(records.time, "time", lambda: now + offset_s)
+        await net.add_agent("ocr")
+    assert caplog.text.count("as it does if the clock is wrong") == 1
 
 
 async def test_the_record_follows_the_nodes_addresses(monkeypatch: pytest.MonkeyPatch) -> None:

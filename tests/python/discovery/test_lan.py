@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from benchmarks.namespaces import NEAR, pair
+from benchmarks.namespaces import FAR, NEAR, connect, hosts, pair
 
 AGENT = """
 import asyncio, json, sys
@@ -41,3 +41,20 @@ def test_nodes_on_a_lan_find_each_other_without_a_seed(namespaces: None, key: by
         second = subprocess.run(far.command(*command, "find"), capture_output=True, text=True, timeout=60)
     assert (second.stderr, first.returncode) == ("", 0)
     assert json.loads(second.stdout) == [[f"tcp://{NEAR}:7400", "tcp://127.0.0.1:7400"], "hi"]
+
+
+@pytest.mark.slow
+def test_nodes_that_start_before_their_network_find_each_other(namespaces: None) -> None:
+    early = AGENT.format(key=None).replace("while not (found", "print(flush=True)\n            while not (found")
+    command, pipes = [sys.executable, "-c", early], {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        hosts(2) as (near, far),
+        subprocess.Popen(near.command(*command, "wait"), **pipes) as first,
+        subprocess.Popen(far.command(*command, "find"), **pipes) as second,
+    ):
+        try:
+            assert first.stdout.readline() == second.stdout.readline() == b"\n"
+            connect("late0", near, NEAR, far, FAR)
+            assert json.loads(second.communicate(timeout=60)[0])[1] == "hi"
+        finally:
+            second.kill()

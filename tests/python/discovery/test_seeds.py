@@ -40,6 +40,19 @@ def test_the_registrys_variables_give_their_udp_peers(tmp_path: Path) -> None:
     assert load_seeds(environ) == ["udp://c:3", "udp://e:5", "udp://b:2"]
 
 
+@pytest.mark.parametrize(
+    ("peers", "warning"),
+    [
+        ("a@upd://a:1,udp://b:2", "got 'upd://a:1'"),
+        ("a@tcp://a:1", "The DHT has no seed"),
+        ("udp://a", "got 'udp://a'"),
+    ],
+)
+def test_a_seed_that_is_of_no_use_is_named(caplog: pytest.LogCaptureFixture, peers: str, warning: str) -> None:
+    assert set(load_seeds({"PEERCORE_BOOTSTRAP_PEERS": peers})) <= {"udp://b:2"}
+    assert warning in caplog.text
+
+
 def test_a_file_of_another_kind_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(BootstrapError, match=r"nodes\.json"):
         load_seeds(environment(tmp_path, {"nodes": []}))

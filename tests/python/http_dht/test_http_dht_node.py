@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 import sys
 from datetime import timedelta
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
+from clock_warnings import forget_clock_warnings
 from stack_process import python
 from v12_dht import OldNode, request
 
@@ -275,6 +277,34 @@ async def test_a_damaged_file_is_kept_aside(network, tmp_path, caplog, text):
     await (await network.node(NodeID(1))).stop()
     (aside,) = tmp_path.glob("data/dht/*.damaged-*")
     assert (aside.read_text(), aside.name in caplog.text) == (text, True)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_the_file_survives_a_full_disk(network, tmp_path, caplog, is_damaged):
+    node = await network.node(NodeID(1))
+    await node.store(b"k", b"v")
+    await node.stop()
+    (file,) = tmp_path.glob("data/dht/*")
+    if is_damaged:
+        file.write_text(file.read_text().replace('"nodes": []', '"nodes": [1]'))
+    await node.start()
+    with caplog.at_level("ERROR"), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "fsync", lambda _: os.write(full, b"x"))
+        with open("/dev/full", "wb") as device:  # noqa: ASYNC230
+            full = device.fileno()
+            await node.stop()
+    assert "No space left" in caplog.text
+    assert not list(tmp_path.glob("data/dht/*.tmp"))
+    assert (await network.node(NodeID(1), seeds=[])).get_local_value(b"k") == b"v"
+
+
+async def test_a_clock_that_is_far_off_is_logged(network, monkeypatch, caplog):
+    forget_clock_warnings(monkeypatch)
+    await network.node()
+    now = contacts.utc_now()
+    monkeypatch.setattr(contacts, "utc_now", lambda: now - timedelta(hours=1))
+    await network.node()
+    assert "s ahead of this host's" in caplog.text
 
 
 async def test_a_taken_port_raises_and_leaves_it_stopped(network):

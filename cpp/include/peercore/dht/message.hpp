@@ -38,6 +38,9 @@ using Token = std::array<std::uint8_t, 20>;
 /// The token of a store says whether it hands a copy over, which plain nodes need not know.
 [[nodiscard]] Token as_hand_over(Token token) noexcept;
 [[nodiscard]] inline bool is_hand_over(const Token& token) noexcept { return as_hand_over(token) == token; }
+/// That of a find_node or find_value says whether the asker takes contacts of both IPv4 and IPv6, as `want` in BEP 32.
+[[nodiscard]] Token as_dual_stack(Token token) noexcept;
+[[nodiscard]] inline bool is_dual_stack(const Token& token) noexcept { return as_dual_stack(token) == token; }
 
 enum class Method : std::uint8_t { ping, store, find_node, find_value, stun };
 
@@ -55,6 +58,7 @@ struct Response {
   Token token{};
   Kind kind = Kind::id;
   Id id{};
+  std::optional<Seconds> clock;  ///< the sender's wall clock, if it follows the id
   bool stored = false;
   std::vector<Contact> contacts;  ///< at most kReplicas; unusable ones, which plain nodes pass on, are left out
   std::string_view value;         ///< empty if it is of a type that no node may store
@@ -62,13 +66,13 @@ struct Response {
   [[nodiscard]] bool answers(Method method) const noexcept;
 };
 
-/// std::monostate for a malformed datagram. Bytes after the message are ignored. Values point into `datagram`.
+/// std::monostate for a malformed datagram. Other bytes after the message are ignored. Values point into `datagram`.
 [[nodiscard]] std::variant<std::monostate, Request, Response> parse_datagram(std::string_view datagram);
 /// From the beginning of a request.
 [[nodiscard]] std::optional<Token> request_token(std::string_view datagram);
 
 [[nodiscard]] std::string write_request(const Request& request);
-[[nodiscard]] std::string write_id(const Token& token, const Id& id);
+[[nodiscard]] std::string write_id(const Token& token, const Id& id, std::optional<Seconds> clock = {});
 [[nodiscard]] std::string write_stored(const Token& token, bool stored);
 [[nodiscard]] std::string write_contacts(const Token& token, std::span<const Contact> contacts);
 [[nodiscard]] std::string write_value(const Token& token, std::string_view value);

@@ -49,11 +49,15 @@ struct Command {
 struct Outcome {
   /// The ticket of an outcome that nobody asked for: a seed has begun to answer, and the node has joined through it.
   static constexpr std::uint64_t kJoined = 0;
+  /// Of another such outcome: the wall clock of `peer` is more than Node::kMaxClockOffset from this node's.
+  static constexpr std::uint64_t kClockOffset = ~std::uint64_t{0};
 
   std::uint64_t ticket = 0;
   bool ok = false;    ///< set, publish: another node has the value. join: a seed answered
-  std::string value;  ///< get, collect, publish; empty for none
+  std::string value;  ///< get, collect, publish; empty for none, and if all others refused what was published
   unsigned hops = 0;  ///< get: to the node that had the value
+  Endpoint peer{};
+  Seconds offset{0};  ///< how far the peer's clock is ahead
 };
 
 struct Datagram {
@@ -82,6 +86,7 @@ class Node {
   static constexpr std::size_t kMaxSeeds = 256;
   /// Of refreshing buckets and republishing values.
   static constexpr Seconds kRefreshInterval{3600};
+  static constexpr Seconds kMaxClockOffset{120};
 
   Node(const Config& config, Time now);
 
@@ -118,6 +123,7 @@ class Node {
     std::vector<std::pair<Contact, std::string>> found;  ///< publish: who has what
     bool storing = false;                                ///< the lookup is over
     bool stored = false;
+    bool refused = false;
     std::size_t stores = 0;  ///< that are awaited
   };
   /// The transfer of values to a new contact, in the order of their keys.
@@ -150,6 +156,7 @@ class Node {
   std::size_t challenge(const Endpoint& to);
   [[nodiscard]] Token cookie(const Endpoint& endpoint, std::uint64_t periods_ago) const;
   void on_answered(const Contact& contact, bool id_is_certain);
+  void compare_clocks(const Endpoint& peer, const Response& pong);
   void admit(const Contact& contact);
   void on_overdue(const Call& call);
   void fail(Call call);
@@ -200,6 +207,7 @@ class Node {
   Seconds next_maintenance_;
   Seconds next_refresh_;
   std::uint64_t maintenances_ = 0;
+  std::size_t clock_reports_ = 0;  ///< since the last maintenance
   std::vector<Datagram> outgoing_;
   std::vector<Outcome> outcomes_;
   Counters counters_;

@@ -44,8 +44,8 @@ class RoutingTable {
   /// The contact or replacement at `endpoint`, if any.
   [[nodiscard]] std::optional<Id> id_at(const Endpoint& endpoint) const;
 
-  /// Up to `count` contacts, the closest to `target` first.
-  [[nodiscard]] std::vector<Contact> closest(const Id& target, std::size_t count) const;
+  /// Up to `count` contacts, the closest to `target` first. With `like`, only those of its IP version.
+  [[nodiscard]] std::vector<Contact> closest(const Id& target, std::size_t count, const Endpoint* like = nullptr) const;
   /// Whether fewer than `count` contacts are closer to `target` than `id` is.
   [[nodiscard]] bool is_among_closest(const Id& id, const Id& target, std::size_t count) const;
 
