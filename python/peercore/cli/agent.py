@@ -90,7 +90,10 @@ def _check_target(target: str) -> None:
 # Optional[...]: where an old typer meets Python 3.10, it does not know `list[str] | None`.
 Seeds = Annotated[Optional[list[str]], _several("A seed", checked_by(_check_seeds))]  # noqa: UP045
 Listen = Annotated[Optional[list[str]], _several("Where to listen, by default on loopback", ADDRESSES)]  # noqa: UP045
-Allowed = Annotated[Optional[list[str]], _several("Peer id that may call, by default this user", PEER_IDS)]  # noqa: UP045
+Allowed = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    _several("Peer id that may call, by default this user here", PEER_IDS),
+]
 NetworkKey = Annotated[Optional[Path], typer.Option(help="File with a private mesh's key, in hex.")]  # noqa: UP045
 PassRoots = Annotated[
     Optional[bool],  # noqa: UP045
