@@ -31,12 +31,12 @@ class Cards:
         """Return all cards as they are sent."""
         return [card.record for _, card in sorted(self.by_peer.items())]
 
-    def set_own(self, identity: Identity, addresses: list[str], now: float) -> bool:
+    def set_own(self, identity: Identity, addresses: list[str]) -> bool:
         """Sign a new card unless the present one has these addresses. Returns whether it did."""
         old, addresses = self.by_peer.get(identity.peer_id), addresses[:_MAX_ADDRESSES]
         if old is not None and old.addresses == addresses:
             return False
-        serial = max(int(now * 1000), old.serial + 1 if old else 0)
+        serial = old.serial + 1 if old else 0  # a node that has lost its card gets it back, and then outbids it
         return bool(self.merge([records.sign(identity, "card", serial, addresses)], [identity.peer_id]))
 
     def merge(self, cards: Iterable[bytes], members: Collection[str]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 from collections.abc import Awaitable, Callable, Collection
@@ -13,9 +14,11 @@ from peercore.base.waiting import wait_for
 from peercore.groups import records
 from peercore.groups.sending import PIECE_BYTES
 from peercore.node import Protocol
-from peercore.node.errors import LinkLost, NodeError, UnknownPeer
+from peercore.node.errors import LinkLost, NodeError, RequestFailed, UnknownPeer, version_mismatch
 
-_SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded"))
+_SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.2.{name}" for name in ("sync", "forward", "forwarded"))
+_OLD_TYPES = [f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded", "join")]
+_OLD_ANSWER = "expected an array of 9 fields"  # of version 1, to an empty `sync`
 _TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
 _DIAL_TIMEOUT_S = 15.0
 _FORWARD_TIMEOUT_S = 5.0
@@ -42,6 +45,8 @@ class Channel:
         protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
         protocol.claim(_FORWARD, self._on_forward)
         protocol.claim(_FORWARDED, self._on_forwarded)
+        for message_type in _OLD_TYPES:
+            protocol.claim_replaced(message_type, "groups", 1, 2)
 
     def on_link(self, peer: str, up: bool) -> None:
         """Note that a link has opened or closed."""
@@ -53,7 +58,7 @@ class Channel:
         """Return the peer's response. Raises NodeError, TimeoutError or ValueError."""
         known = self._forwarders.pop((group, peer), "")
         if peer in self.linked or (known not in self.linked and await self._dial(peer)):
-            return await self._node.request(peer, _SYNC, payload, timeout=_TIMEOUT_S)
+            return await self.request_directly(peer, _SYNC, payload, _TIMEOUT_S)
         others = [member for member in members if member in self.linked]
         for forwarder in [known] if known in others else random.sample(others, min(len(others), _FORWARDERS_TRIED)):
             try:
@@ -63,6 +68,23 @@ class Channel:
             self._forwarders[group, peer] = forwarder
             return response
         raise LinkLost(f"the member {peer} cannot be reached")
+
+    async def request_directly(self, peer: str, message_type: str, payload: Any, timeout: float) -> Any:
+        """As `Node.request`, but raises VersionMismatch for a peer that runs version 1 of the protocol."""
+        try:
+            response = await self._node.request(peer, message_type, payload, timeout=timeout)
+        except RequestFailed:
+            await self._check_version(peer, timeout)
+            raise
+        if response is None:  # version 2 never responds so, but the program's own handler of "*" may
+            await self._check_version(peer, timeout)
+            raise RequestFailed(f"the peer has no handler of its own for {message_type!r}")
+        return response
+
+    async def _check_version(self, peer: str, timeout: float) -> None:
+        with contextlib.suppress(RequestFailed):
+            if await self._node.request(peer, _OLD_TYPES[0], None, timeout=timeout) == _OLD_ANSWER:
+                raise version_mismatch("groups", peer, 1, 2)
 
     async def _dial(self, peer: str) -> bool:
         """Make one attempt: a request would wait, while the node redials, until it gives up."""

@@ -10,12 +10,13 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from logging import ERROR, WARNING
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
-from peercore.node.errors import LinkLost
+from peercore.node.errors import LinkLost, VersionMismatch
 from peercore.outbox.memory import Entry, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.sender import Sender
@@ -92,9 +93,13 @@ class Delivery:
             return None
         contact.again = contact.absent = True
         contact.failures += 1
-        if contact.failures == 3 and not isinstance(result.exception, LinkLost) and self._throttle.admit() is not None:
+        is_final = isinstance(result.exception, VersionMismatch)
+        is_worth_a_line = contact.failures == (1 if is_final else 3) and not isinstance(result.exception, LinkLost)
+        if is_worth_a_line and self._throttle.admit() is not None:
             text = "The member %s takes no group messages (%.300s); they stay pending"
-            logger.warning(text, contact.peer, result.error, extra={"peer_id": contact.peer})
+            logger.log(
+                ERROR if is_final else WARNING, text, contact.peer, result.error, extra={"peer_id": contact.peer}
+            )
         return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
 
 

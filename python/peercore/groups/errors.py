@@ -16,8 +16,8 @@ class NotAMember(NotPermitted, LookupError):
 
 
 class InvalidToken(GroupError, ValueError):
-    """An invitation is damaged, has expired, or is refused by the inviter."""
+    """An invitation is damaged, has expired, was revoked, or is refused by the inviter."""
 
 
 class BacklogFull(GroupError):
-    """Undelivered messages take `max_backlog_bytes`. The message was not sent."""
+    """Undelivered messages take `max_backlog_bytes`, and no member takes any. The message was not sent."""

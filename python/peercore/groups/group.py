@@ -8,7 +8,8 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base.options import check_choice, check_seconds
-from peercore.groups.invitation import write_token
+from peercore.groups.errors import InvalidToken, NotAMember
+from peercore.groups.invitation import read_token, write_token
 from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
 from peercore.groups.session import Session
 from peercore.identity import check_peer_id
@@ -29,8 +30,9 @@ class GroupMessage:
 class Group:
     """A group of which this node is, or was, a member. `Groups.create`, `join` and `get` return it.
 
-    A change returns when it is on disk and the members that can be reached have it, or after two seconds. The methods
-    raise NotAMember once this node has left or was removed, and NodeClosed when `Groups` is not running.
+    A change returns when it is on disk and the members that can be reached have it, or after two seconds. One
+    that raises GroupError has not happened. The methods raise NotAMember once this node has left or was removed, and
+    NodeClosed when `Groups` is not running.
     """
 
     def __init__(self, protocol: Protocol, session: Session) -> None:
@@ -62,12 +64,17 @@ class Group:
             A bad peer id or role.
         """
         check_peer_id(peer_id)
-        await self._session.change([(peer_id, _role_of(role))])
+        await self._session.change(peer_id, _role_of(role))
 
     async def remove(self, peer_id: str) -> None:
         """Remove a member and change the keys. Its pending messages fail. Raises as `add`, and NotAMember."""
         check_peer_id(peer_id)
-        await self._session.change([(peer_id, None)])
+
+        def check() -> None:
+            if peer_id not in self._replica.roles:
+                raise NotAMember(f"{peer_id} is not a member of the group")
+
+        await self._session.change(peer_id, None, check=check)
 
     async def leave(self) -> None:
         """Leave; what was sent before is still delivered. Raises NotPermitted for the last owner, if others remain."""
@@ -79,7 +86,7 @@ class Group:
         Parameters
         ----------
         ttl
-            Seconds until it expires. It also ends when somebody who joined with it is removed.
+            Seconds until it expires. It also ends with `revoke`, or when one who joined with it is removed or demoted.
 
         Raises
         ------
@@ -92,6 +99,21 @@ class Group:
         history.view.check(self._replica.me, "that joins", role)
         return write_token(self._replica.identity, history, role, expires, self._protocol.advertised_addresses())
 
+    async def revoke(self, token: str) -> None:
+        """End an invitation, whoever has made it. Those who have joined with it stay.
+
+        Raises
+        ------
+        NotPermitted
+            Only owners and admins may.
+        InvalidToken
+            It is damaged, or of another group.
+        """
+        invitation = read_token(token)
+        if invitation.group != self._replica.history.id:
+            raise InvalidToken(f"the token is not of the group {self.name!r}")
+        await self._session.change(invitation.id.hex(), None)
+
     async def send(self, payload: Any) -> Receipt:
         """Send to all other members. With a directory it returns when the message is on disk, else at once.
 
@@ -102,7 +124,7 @@ class Group:
         NotPermitted
             This node is a viewer.
         BacklogFull
-            No room has come free for ten seconds.
+            No member has taken a message for ten seconds, and the backlog is full.
         MessageTooLarge, TypeError, ValueError
             The payload has more than 256 MiB, or `peercore.cbor` cannot encode it.
         """

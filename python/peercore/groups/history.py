@@ -1,206 +1,328 @@
 """A group's member list, as a graph of signed changes in which each names the hashes of those before it.
 
-The list is a function of the set of changes alone, so members that have the same set agree. A change is valid if its
-author was allowed to make it in the list that its parents give. Of valid changes that did not know of each other:
-
-1. One whose author was removed or demoted meanwhile is void, and so is all that rests on a role that it gave.
-   Back-dating a change therefore gains nothing. One who was only demoted still leaves, but that voids nothing.
-2. Removals that would void each other all count, so nobody returns by removing their remover.
-3. Of several roles for one peer the lowest counts, but an admin cannot undo the making of an owner.
-4. If no owner is left, the member who has had the highest remaining role the longest is one.
+A change is valid if its author was allowed to make it in the list that its parents give. The root of the graph is the
+group's first change, and later an owner's checkpoint. A change that a checkpoint has missed is late: it becomes a child
+of the checkpoint, and is valid if the list there allows it.
 """
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import os
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from typing import Any
 
 from peercore.groups import records
+from peercore.groups.changes import Change, View, merge
+from peercore.groups.checkpoint import Checkpoint, write_checkpoint
 from peercore.groups.errors import GroupError, NotAMember, NotPermitted
-from peercore.identity import Identity, check_peer_id
-from peercore.roles import OWNER, RANK, leaves_no_owner, needed_role
+from peercore.identity import Identity
+from peercore.roles import OWNER, RANK, VIEWER, needed_role
 
+COMPACT_AFTER = 1000
+"""Changes after which the senior owner makes a checkpoint. Other owners wait twice as long, and so seldom race."""
 MAX_CHANGES = 10_000
+"""Without a checkpoint, only removals and demotions go beyond this number."""
 MAX_MEMBERS = 1000
 MAX_NAME_BYTES = 1000
 MAX_PARTING_BATCHES = 4096
-_MAX_CHANGE_BYTES = 4096
-_MAX_LEAVE_BYTES = 256 << 10
+_COMPACT_AFTER_BYTES = 4 << 20
 _MAX_HISTORY_BYTES = 32 << 20  # it has to fit into one message
+_MAX_DEPTH_STEP = 1 << 32  # so that nobody can use up the numbers
+_MAX_VOID_CHANGES = 64  # of one message: each costs a merge
 _CACHED_VIEWS = 8
 
 
-@dataclass(eq=False, slots=True)
-class Change:
-    """`author` gives `target` a role, or with None removes it."""
+class BackDated(NotPermitted):
+    """A peer has sent a change whose author has lost the right to it, and cannot vouch for it."""
 
-    id: bytes
-    record: bytes = field(repr=False)
-    author: str
-    target: str
-    role: str | None
-    notes: list[bytes]  # of the first change, the name; of a join, the invitation; of a leave, undelivered batches
-    old_role: str | None
-    author_role: str | None
-    basis: Change | None = field(repr=False)  # what gave the author that role
-    depth: int
-    bit: int  # sets of changes are bit masks
-    past: int  # itself and all that it knew of
-
-    def voids(self, other: Change) -> bool:
-        """Whether this change of the role of `other`'s author takes the right to it, unknown to each other."""
-        if self.past & other.bit or other.past & self.bit:
-            return False
-        if other.author_role == OWNER and self.is_by_admin:
-            return False
-        # A leave voids its author's changes, so it takes the role that it gives up. `_counts` still lets anybody go.
-        needed = other.old_role if other.is_leave else needed_role(other.old_role, other.role, own=False)
-        return RANK[self.role] < RANK[needed]
-
-    @property
-    def is_leave(self) -> bool:
-        """Whether its author removes itself."""
-        return self.role is None and self.author == self.target
-
-    @property
-    def is_by_admin(self) -> bool:
-        """Whether it is somebody else's change, made without an owner's rights."""
-        return self.author_role != OWNER and self.author != self.target
-
-
-class View:
-    """The member list after some changes. latest: the change that counts for each peer, removals included."""
-
-    def __init__(self, latest: dict[str, Change]) -> None:
-        self.latest = latest
-        self.roles = {peer: change.role for peer, change in latest.items() if change.role is not None}
-        if self.roles and OWNER not in self.roles.values():
-            heir = min(self.roles, key=lambda peer: (-RANK[self.roles[peer]], latest[peer].depth, peer))
-            self.roles[heir] = OWNER
-
-    def check(self, author: str, target: str, role: str | None) -> None:
-        """Raise NotPermitted unless `author` may make this change."""
-        own, old = self.roles.get(author), self.roles.get(target)
-        if own is None or (old is None and role is None):
-            raise NotAMember(f"{author if own is None else target} is not a member of the group")
-        if RANK[own] < RANK[needed := needed_role(old, role, own=author == target)]:
-            what = f"remove the {old}" if role is None else f"give the role {role} to the {old or 'peer'}"
-            raise NotPermitted(f"it takes the role {needed} to {what} {target}, and {author} has the role {own}")
-        if leaves_no_owner(self.roles, target, role):
-            raise NotPermitted(f'{target} is the last owner: first add another with role="owner"')
+    def __init__(self, change: Change) -> None:
+        super().__init__(f"{change.author} has lost the role with which it has made a change")
+        self.change = change.id
 
 
 class History:
-    """All changes of one group, from its first record on. Raises ValueError if that is not one."""
+    """The changes of one group since its first record, or since a checkpoint. Raises ValueError for a bad first one."""
 
-    def __init__(self, first: bytes) -> None:
-        self.id = records.id_of(first)
-        author, (parents, target, role, notes) = _read(first)
-        if parents or target != author or role != OWNER or not notes:
+    def __init__(self, first: bytes, checkpoint: Checkpoint | None = None) -> None:
+        start = Change.read(first)
+        if start.parents or start.depth or start.target != start.author or start.role != OWNER or not start.notes:
             raise ValueError("the first change of a group must name it, and make its author the owner")
-        self.name: str = notes[0].decode()
-        self.changes = {self.id: Change(self.id, first, author, author, OWNER, notes, None, OWNER, None, 0, 1, 1)}
-        self.heads = [self.id]
-        self._bytes = len(first)
-        self._views = {1: View({author: self.changes[self.id]})}
+        self.id, self.first = start.id, first
+        self.name = start.notes[0].decode()
+        self.root = checkpoint or Checkpoint(self.id, first, start.author, 0, View({start.author: start}), {}, {}, [])
+        self.changes: dict[bytes, Change] = {}  # after the root; parents come first
+        self.heads = [self.root.id]
+        self.depth = self.root.depth
+        self.lineage = object()  # the same for histories whose `records` begin alike
+        self._bytes = 0
+        self._views: dict[int, View] = {}
 
     @classmethod
     def create(cls, identity: Identity, name: str) -> History:
         """Return the history of a new group."""
         if (size := len(name.encode())) > MAX_NAME_BYTES:
             raise ValueError(f"a group's name may have {MAX_NAME_BYTES} bytes, not {size}")
-        return cls(records.sign(identity, "change", [], identity.peer_id, OWNER, [name.encode(), os.urandom(16)]))
+        notes = [name.encode(), os.urandom(16)]
+        return cls(records.sign(identity, "change", [], identity.peer_id, OWNER, notes, b"", b"", 0, b"", b""))
 
     @classmethod
-    def of(cls, changes: Sequence[bytes]) -> History:
-        """Return the history with these records, in which parents come first. Raises as `add`."""
-        history = cls(changes[0])
-        for record in changes[1:]:
+    def of(cls, all_records: Sequence[bytes]) -> History:
+        """Return the history whose `records` these are. Raises as `add`."""
+        if not all_records:
+            raise ValueError("the group has no first change")
+        checkpoint, changes = _split(records.id_of(all_records[0]), all_records)
+        history = cls(all_records[0], checkpoint)
+        for record in changes:
             history.add(record)
         return history
+
+    def records(self) -> list[bytes]:
+        """Return the first change, the checkpoint if there is one, and the changes."""
+        return [*self._start(), *(change.record for change in self.changes.values())]
+
+    def copy(self) -> History:
+        """Return a history that can be changed without changing this one."""
+        other = copy.copy(self)
+        other.changes, other._views = dict(self.changes), dict(self._views)
+        return other
 
     @property
     def view(self) -> View:
         """The present member list."""
-        return self._view_of((1 << len(self.changes)) - 1)
+        return self._view_of((2 << len(self.changes)) - 1)
+
+    @property
+    def generation(self) -> bytes:
+        """The root's depth and id. Of two roots, the one with the greater value counts."""
+        return self.root.depth.to_bytes(8, "big") + self.root.id
+
+    # -- changes
 
     def change(self, identity: Identity, target: str, role: str | None, notes: Sequence[bytes] = ()) -> None:
         """Make a change. Raises NotPermitted, or GroupError at a limit."""
         view, author = self.view, identity.peer_id
         view.check(author, target, role)
-        if target not in view.roles and len(view.roles) >= MAX_MEMBERS:
+        if role is not None and target not in view.roles and len(view.roles) >= MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members: remove one first")
+        is_full = len(self.changes) >= MAX_CHANGES or self._bytes >= _MAX_HISTORY_BYTES
+        if is_full and RANK[role] >= max(RANK[view.roles.get(target)], 1):
+            raise GroupError(f"the member list has had {len(self.changes)} changes: an owner must run to compact them")
         if target != author and view.roles[author] != view.latest[author].role:
             self.change(identity, author, OWNER)  # or an heir would lose the role by making a second owner
-        self.add(records.sign(identity, "change", self.heads, target, role, list(notes)))
+        replaces = view.latest[target].id if target in view.latest else b""
+        place = self.id, self.root.id, self.depth + 1, replaces, self.view.latest[author].id
+        self.add(records.sign(identity, "change", self.heads, target, role, list(notes), *place))
 
-    def add(self, record: bytes, *, vouched: bool = True) -> None:
-        """Take in a change whose parents are known. Raises ValueError or GroupError if it is not valid.
+    def add(self, record: bytes) -> None:
+        """Take in a change whose parents are known. Raises ValueError or GroupError if it is not valid."""
+        if not self.knows([records.id_of(record)]):
+            self._insert(*self._place(record))
 
-        vouched: it comes from a member. If not, its author must be one now, or a removed admin could go on forking.
+    def add_from(self, sender: str, changes: Iterable[bytes]) -> None:
+        """As `add`, for what a peer has sent. Raises BackDated.
+
+        A back-dated change looks like a concurrent one. So a change whose author has lost its role since is taken only
+        from a witness, who thereby says that it had the change first; or from a member, if it is void anyway.
         """
-        if (change_id := records.id_of(record)) in self.changes:
-            return
-        if len(self.changes) >= MAX_CHANGES or self._bytes + len(record) > _MAX_HISTORY_BYTES:
-            raise GroupError(f"the member list has had {len(self.changes)} changes, the most it can: make a new group")
-        author, (parents, target, role, notes) = _read(record)
-        if not parents or not self.knows(parents):
-            raise ValueError("a change came before its parents")
-        if not vouched and author not in self.view.roles:
-            raise NotAMember(f"{author} is not a member of the group")
-        past, bit = self.past_of(parents), 1 << len(self.changes)
-        view = self._view_of(past)
-        view.check(author, target, role)
-        depth = 1 + max(self.changes[parent].depth for parent in parents)
-        before = view.roles.get(target), view.roles[author], view.latest[author]
-        change = Change(change_id, record, author, target, role, notes, *before, depth, bit, past | bit)
-        self.changes[change_id] = change
-        self._bytes += len(record)
-        self.heads = sorted([change_id, *(head for head in self.heads if not self.changes[head].bit & past)])
-        self._cache(change.past, View({**view.latest, target: change}))
+        roles, void_changes = self.view.roles, 0
+        for record in changes:
+            if self.knows([records.id_of(record)]):
+                continue
+            change, view = self._place(record)
+            if not _is_witness(sender, view, roles):
+                roles = self.view.roles
+                if RANK[roles.get(change.author)] < RANK[VIEWER if change.is_leave else change.author_role]:
+                    trial, void_changes = self.copy(), void_changes + 1
+                    trial._insert(change, view)
+                    has_room = void_changes <= _MAX_VOID_CHANGES and len(self.changes) < MAX_CHANGES
+                    if sender not in roles or not has_room or trial.view.roles != roles:
+                        raise BackDated(change)
+            self._insert(change, view)
+
+    def without(self, refused: bytes, me: str, refuser: str) -> History:
+        """Return it without a change that a witness has called back-dated, if this member is no witness of it."""
+        if (change := self.changes.get(refused)) is None:
+            return self
+        revocations = (each for each in self.changes.values() if each.target == me and each.is_revocation)
+        if all(each.knows(change) or change.knows(each) for each in revocations):
+            return self
+        if not _is_witness(refuser, self._view_of(change.past ^ change.bit), self.view.roles):
+            return self
+        return History.of([*self._start(), *(e.record for e in self.changes.values() if not e.past & change.bit)])
+
+    def _place(self, record: bytes) -> tuple[Change, View]:
+        """Return a valid change with its place in the graph, and the list that it changes."""
+        change = Change.read(record)
+        if change.group not in (None, self.id):
+            raise ValueError("the change is of another group")
+        change.is_late = change.root not in (None, self.root.id)
+        if change.is_late:
+            view = self._check_late(change)
+        else:
+            if not change.parents or not self.knows(change.parents):
+                raise ValueError("a change came before its parents")
+            depths = [self.changes[each].depth for each in change.parents if each in self.changes]
+            depth = 1 + max([self.root.depth, *depths])
+            if change.group is not None and change.depth != depth:
+                raise ValueError(f"a change has the depth {change.depth}, not {depth}")
+            change.depth, change.past = depth, self.past_of(change.parents)
+            view = self._view_of(change.past)
+            view.check(change.author, change.target, change.role)
+        change.old_role, change.author_role = view.roles.get(change.target), view.roles[change.author]
+        change.basis = view.latest[change.author]
+        if not change.is_revocation and change.past.bit_count() > MAX_CHANGES + 1:
+            raise GroupError(f"a change that gives a role follows more than {MAX_CHANGES} others")
+        if change.old_role is not None:
+            change.since, change.invitation = view.latest[change.target].since, view.latest[change.target].invitation
+        elif change.role is not None:
+            change.since, change.invitation = change.depth, change.notes[0][:32] if change.notes else b""
+        change.bit = 2 << len(self.changes)
+        change.past |= change.bit
+        return change, view
+
+    def _check_late(self, change: Change) -> View:
+        view, author = self.root.view, change.author
+        needed = needed_role(view.roles.get(change.target), change.role, own=author == change.target)
+        basis = self.changes.get(change.rests_on or b"")
+        if RANK[view.roles.get(author)] < RANK[needed] and basis is not None and basis.is_late:
+            change.past = basis.past  # the checkpoint has missed the author's role too
+            view = self._view_of(change.past)
+        if self.root.id == self.id or author not in view.roles:
+            raise NotAMember(f"{author} is not a member at the checkpoint")
+        seen = max(self.root.seen.get(author, 0), view.latest[author].depth)
+        if not seen < change.depth < self.depth + _MAX_DEPTH_STEP:
+            raise ValueError("the checkpoint has included the change already")
+        view.check(author, change.target, change.role)
+        last = view.latest.get(change.target)
+        undoes = last is not None and last.is_revocation and RANK[change.role] > RANK[last.role]
+        if last is not None and undoes and last.author != author and last.id != change.replaces:
+            raise NotPermitted(f"the change did not know that {change.target} had lost its role")
+        return view
+
+    def _insert(self, change: Change, view: View) -> None:
+        others = [head for head in self.heads if head in self.changes and not self.changes[head].bit & change.past]
+        self.changes[change.id] = change
+        self.heads = sorted([change.id, *others])
+        self.depth = max(self.depth, change.depth)
+        self._bytes += len(change.record)
+        self._cache(change.past, View({**view.latest, change.target: change}))
+
+    def barred(self, known: Iterable[bytes] = ()) -> set[str]:
+        """Return who was removed or demoted after the root, unknown to these heads, and with what they had joined."""
+        past = self.past_of(known)
+        revocations = [each for each in self.changes.values() if each.is_revocation and each.author != each.target]
+        return {name for e in revocations if not e.bit & past for name in (e.target, e.invitation.hex()) if name}
+
+    # -- checkpoints
+
+    def compacted(self, identity: Identity) -> History:
+        """Return it with a new checkpoint, if one is due and this owner's to make."""
+        load = max(len(self.changes) // COMPACT_AFTER, self._bytes // _COMPACT_AFTER_BYTES)
+        is_owner = self.view.roles.get(identity.peer_id) == OWNER
+        if load and is_owner and (load > 1 or self.view.senior() == identity.peer_id):
+            return self._with_checkpoint(identity, self.depth + 1)
+        return self
+
+    def rebased(
+        self, identity: Identity, sender: str, offered: Sequence[bytes], *, is_trusted: bool = False
+    ) -> tuple[History, Sequence[bytes]]:
+        """Judge the root in what a peer's `missing` has returned. Returns the history to go on with, and the changes.
+
+        The deeper checkpoint counts, if an owner has made it. is_trusted: the sender's word is enough for that.
+        """
+        if not offered or records.id_of(offered[0]) != self.id:
+            return self, offered
+        root, changes = _split(self.id, offered)
+        if (self.id if root is None else root.id) == self.root.id:
+            return self, changes
+        if root is None or (root.depth, root.id) < (self.root.depth, self.root.id):
+            return self, []
+        is_near = root.depth < self.depth + _MAX_DEPTH_STEP
+        if is_trusted or (is_near and root.author in self._owners_after(root.promotions)):
+            history = History(self.first, root)
+            history._carry_over(self.view)
+            return history, changes
+        # Members that had not heard of its author's demotion may have taken it. A deeper one brings them back.
+        view, me = self.view, identity.peer_id
+        is_owner = view.roles.get(me) == root.view.roles.get(me) == OWNER
+        if is_near and is_owner and sender in view.roles and root.author in view.latest:
+            return self._with_checkpoint(identity, max(self.depth, root.depth) + 1), []
+        return self, []
+
+    def _owners_after(self, promotions: list[Change]) -> set[str]:
+        """Return the owners, and whom they have made one without this history's knowing."""
+        view, seen = self.view, self._seen()
+        owners = {peer for peer, role in view.roles.items() if role == OWNER}
+        for change in promotions:
+            known = [view.latest[peer].depth for peer in (change.author, change.target) if peer in view.latest]
+            if change.author in owners and change.depth > max([seen.get(change.author, 0), *known]):
+                owners.add(change.target)
+        return owners
+
+    def _carry_over(self, view: View) -> None:
+        """Add what counted in an earlier history and the checkpoint has missed."""
+        for change in sorted(_with_bases(view.latest.values()), key=lambda change: change.depth):
+            if change.depth > self.root.seen.get(change.author, 0):
+                with contextlib.suppress(ValueError, GroupError):
+                    self.add(change.record)
+
+    def _with_checkpoint(self, identity: Identity, depth: int) -> History:
+        view = self.view
+        chain = _with_bases(view.latest[peer] for peer, role in view.roles.items() if role == OWNER)
+        new = [each for each in self.changes.values() if each in chain and each.role == OWNER and each.group]
+        barred = self.root.barred | dict.fromkeys(self.barred(), depth)
+        record = write_checkpoint(identity, self.id, depth, view, self._seen(), barred, [*self.root.promotions, *new])
+        return History(self.first, Checkpoint.read(record, self.id))
+
+    def _seen(self) -> dict[str, int]:
+        seen = dict(self.root.seen)
+        for change in self.changes.values():
+            seen[change.author] = max(seen.get(change.author, 0), change.depth)
+        return seen
+
+    def _start(self) -> list[bytes]:
+        return [self.first] if self.root.id == self.id else [self.first, self.root.record]
+
+    # -- sets of changes
 
     def knows(self, ids: Iterable[bytes]) -> bool:
         """Whether it has all of these changes."""
-        return all(each in self.changes for each in ids)
+        return all(each in self.changes or each == self.root.id for each in ids)
 
     def past_of(self, ids: Iterable[bytes]) -> int:
         """Return the set of these changes and all before them. Unknown ones are left out."""
-        past = 0
+        past = 1
         for each in ids:
             past |= self.changes[each].past if each in self.changes else 0
         return past
 
-    def missing(self, peer: str, heads: Iterable[bytes]) -> list[bytes]:
-        """Return the records that a peer with these heads lacks; for a former member, none after its removal."""
-        wanted = ~self.past_of(heads) & ((1 << len(self.changes)) - 1)
-        if not wanted:
+    def missing(self, peer: str, generation: bytes, heads: Iterable[bytes]) -> list[bytes]:
+        """Return the records that a peer with these heads lacks; for a former member, no change after its removal."""
+        if generation > self.generation:
+            return []
+        start = [] if generation == self.generation else self._start()
+        wanted = ~(1 if start else self.past_of(heads)) & ((2 << len(self.changes)) - 1)
+        if not wanted and not start:
             return []
         if (latest := self.view.latest.get(peer)) is None:
             if all(change.target != peer for change in self.changes.values()):
-                return []
+                return start if peer in self.root.barred else []
         elif latest.role is None:
             wanted &= sum(each.bit for each in self.changes.values() if each is latest or not each.past & latest.bit)
-        return [change.record for change in self.changes.values() if change.bit & wanted]
-
-    def records_from(self, start: int) -> list[tuple[int, bytes]]:
-        """Return the records that were added after the first `start`, each with its number."""
-        if start == len(self.changes):
-            return []
-        return list(enumerate(change.record for change in self.changes.values()))[start:]
+        return [*start, *(change.record for change in self.changes.values() if change.bit & wanted)]
 
     def _view_of(self, past: int) -> View:
         if (view := self._views.get(past)) is not None:
             return view
-        # Changes that knew of all others apply one after the other. That is also how `add` made the cached views.
+        # Changes that knew of all others apply one after the other. That is also how `_insert` made the cached views.
         changes = [change for change in self.changes.values() if change.bit & past]
         rest, later = past, []
         while changes and changes[-1].past == rest:
             later.append(changes.pop())
             rest ^= later[-1].bit
-        return self._cache(past, View(_merge(changes) | {change.target: change for change in reversed(later)}))
+        latest = self.root.view.latest | merge(changes) | {change.target: change for change in reversed(later)}
+        return self._cache(past, View(latest))
 
     def _cache(self, past: int, view: View) -> View:
         if len(self._views) >= _CACHED_VIEWS:
@@ -209,47 +331,23 @@ class History:
         return view
 
 
-def _read(record: bytes) -> tuple[str, list[Any]]:
-    author, content = records.verify(record, "change", [bytes], str, (str, type(None)), [bytes])
-    parents, target, role, _ = content
-    check_peer_id(target)
-    limit = _MAX_LEAVE_BYTES if role is None and target == author else _MAX_CHANGE_BYTES + 34 * len(parents)
-    if role not in RANK or len(record) > limit:
-        raise ValueError(f"a change has an unknown role, or more than {limit} bytes")
-    return author, content
+def _is_witness(peer: str, then: View, roles: dict[str, str]) -> bool:
+    """Whether a peer is a member, and has lost nothing since an earlier list."""
+    return peer in roles and RANK[roles[peer]] >= RANK[then.roles.get(peer)]
 
 
-def _merge(changes: list[Change]) -> dict[str, Change]:
-    """Return the change that counts for each peer. In `changes`, parents come before their children."""
-    revocations: dict[str, list[Change]] = defaultdict(list)
+def _with_bases(changes: Iterable[Change | None]) -> set[Change]:
+    """Return these changes, and those that gave their authors the right to them."""
+    found: set[Change] = set()
     for change in changes:
-        if RANK[change.role] < RANK[change.old_role]:
-            revocations[change.target].append(change)
-    threats: dict[Change | None, set[Change]] = {None: set()}
-    for change in changes:
-        direct = {each for each in revocations.get(change.author, ()) if each.voids(change)}
-        threats[change] = threats[change.basis] | direct if direct else threats[change.basis]
-
-    undecided = {change for each in revocations.values() for change in each}
-    upheld: set[Change] = set()
-    while undecided:
-        safe = {change for change in undecided if threats[change].isdisjoint(undecided)}
-        upheld |= safe or {threat for change in undecided for threat in threats[change] & undecided}
-        undecided = {change for change in undecided - upheld if threats[change].isdisjoint(upheld)}
-
-    newest: dict[str, list[Change]] = defaultdict(list)
-    for change in changes:
-        if change in upheld or _counts(change, threats[change] & upheld):
-            newest[change.target] = [*(each for each in newest[change.target] if not each.bit & change.past), change]
-    return {peer: _lowest(rivals) for peer, rivals in newest.items()}
+        while change is not None and change not in found:
+            found.add(change)
+            change = change.basis
+    return found
 
 
-def _counts(change: Change, against: set[Change]) -> bool:
-    """Whether a change counts in spite of these revocations: only a leave does, and only against a demotion."""
-    return all(change.is_leave and each.target == change.author and each.role is not None for each in against)
-
-
-def _lowest(rivals: list[Change]) -> Change:
-    if any(change.role == OWNER for change in rivals):
-        rivals = [change for change in rivals if not change.is_by_admin]
-    return min(rivals, key=lambda change: (RANK[change.role], change.is_leave, change.id))
+def _split(group: bytes, all_records: Sequence[bytes]) -> tuple[Checkpoint | None, Sequence[bytes]]:
+    """Return the checkpoint in what `History.records` has returned, and the changes."""
+    if len(all_records) > 1 and records.is_of_kind(all_records[1], "checkpoint"):
+        return Checkpoint.read(all_records[1], group), all_records[2:]
+    return None, all_records[1:]

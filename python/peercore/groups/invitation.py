@@ -7,6 +7,7 @@ import os
 from typing import NamedTuple
 
 from peercore.groups import records
+from peercore.groups.checkpoint import EVERYBODY
 from peercore.groups.errors import InvalidToken
 from peercore.groups.history import History
 from peercore.identity import Identity
@@ -24,23 +25,25 @@ class Invitation(NamedTuple):
     role: str
     expires: float  # in seconds since 1970, by the inviter's clock
     addresses: list[str]
+    root_depth: int | None  # of the inviter's checkpoint; None in a token of version 1
 
     def check(self, history: History, joiner: str, now: float) -> None:
         """Raise InvalidToken unless the invitation still admits `joiner`."""
         if not now < self.expires:
             raise InvalidToken(f"the invitation expired {now - self.expires:.0f} s ago: ask for a new one")
-        # A removed member may hold the token, and could bring it back under another identity.
-        changes, known = history.changes.values(), history.past_of(self.heads)
-        holders = {joiner} | {change.target for change in changes if change.notes == [self.id]}
-        for change in changes:
-            is_removal = change.role is None and not change.is_leave
-            if is_removal and change.target in holders and not change.bit & known:
-                raise InvalidToken("the invitation ended when one of its holders was removed: ask for a new one")
+        barred = history.barred(self.heads)
+        barred |= {name for name, depth in history.root.barred.items() if depth > (self.root_depth or 0)}
+        # Who has lost a role may hold the token, and could use it under another identity.
+        if self.id.hex() in barred or EVERYBODY in barred:
+            raise InvalidToken("the invitation was revoked, or a holder was removed or demoted: ask for a new one")
+        if joiner in barred:
+            raise InvalidToken("this node was removed or demoted after the invitation was made: ask for a new one")
 
 
 def write_token(identity: Identity, history: History, role: str, expires: float, addresses: list[str]) -> str:
     """Return a token as text that is safe in URLs and shells."""
-    record = records.sign(identity, "invitation", history.id, history.heads, role, expires, addresses, os.urandom(8))
+    content = history.id, history.heads, role, expires, addresses, os.urandom(8), history.root.depth
+    record = records.sign(identity, "invitation", *content)
     return _PREFIX + base64.urlsafe_b64encode(record).decode().rstrip("=")
 
 
@@ -53,7 +56,8 @@ def read_token(token: str) -> Invitation:
         record = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
         if base64.urlsafe_b64encode(record).decode().rstrip("=") != text:
             raise ValueError("it is not base64url")
-        inviter, content = records.verify(record, "invitation", bytes, [bytes], str, float, [str], bytes)
+        inviter, content = records.verify(record, "invitation", bytes, [bytes], str, float, [str], bytes, added=[int])
     except ValueError as error:
         raise InvalidToken(f"the token is damaged ({error}): copy all of what invite() returned") from None
-    return Invitation(records.id_of(record), inviter, *content[:-1])
+    del content[-2]  # the nonce
+    return Invitation(records.id_of(record), inviter, *content)

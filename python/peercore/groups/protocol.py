@@ -8,6 +8,7 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -15,16 +16,17 @@ from peercore import cbor
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
+from peercore.base.paths import user_path
 from peercore.groups import records
 from peercore.groups.channel import Channel
 from peercore.groups.delivery import Delivery
-from peercore.groups.errors import GroupError, InvalidToken
+from peercore.groups.errors import GroupError, InvalidToken, NotPermitted
 from peercore.groups.group import Group, GroupMessage
 from peercore.groups.history import MAX_MEMBERS, History
-from peercore.groups.invitation import read_token
-from peercore.groups.records import Request
+from peercore.groups.invitation import Invitation, read_token
+from peercore.groups.records import Offer, Request
 from peercore.groups.replica import Replica, history_for, unknown_group
-from peercore.groups.sending import SendLog
+from peercore.groups.sending import BATCH_OVERHEAD, SendLog
 from peercore.groups.session import SETTLE_S, Session
 from peercore.groups.store import Saved, Store
 from peercore.identity import check_peer_id
@@ -41,10 +43,10 @@ logger = get_logger("peercore.groups")
 
 _Handler = TypeVar("_Handler", bound=Callable[[GroupMessage], object])
 
-_JOIN = "peercore.groups.1.join"
+_JOIN = "peercore.groups.2.join"
 _LOG_COUNTERS = ("sent", "delivered", "failed")
 _TICK_S = 5.0
-_GRACE_PERIOD_S = 5.0  # after the start, what was missed waits so long for a handler
+_MAX_COPIES_IN_MEMORY = 64 << 20  # bytes, of all groups
 _MAX_PARTS_BYTES = 1 << 30  # of all large messages that are arriving
 
 
@@ -59,9 +61,11 @@ class Groups(Protocol):
     directory
         Keeps keys, members and undelivered messages for this node's identity. None keeps nothing.
     max_backlog_bytes
-        Of this node's undelivered messages in each group; on disk with a directory, else in memory.
+        Of this node's undelivered messages in each group; on disk with a directory, else in memory. Also of the
+        copies that it keeps for absent members, in all groups together.
     max_groups
-        Any peer with a link can add this node to a group. Beyond this number it is refused.
+        Of the groups that this node creates or joins. Any peer with a link can add it to others, while it is in fewer
+        than this number in all; one peer gets at most half of the free places.
 
     Raises
     ------
@@ -78,7 +82,7 @@ class Groups(Protocol):
         max_groups: int = 1000,
     ) -> None:
         super().__init__(node)
-        self.directory = None if directory is None else Path(directory).absolute()
+        self.directory = None if directory is None else Path(user_path("directory", directory)).absolute()
         self.max_backlog_bytes = check_int("max_backlog_bytes", max_backlog_bytes)
         self.max_groups = check_int("max_groups", max_groups)
         self._groups: dict[bytes, Group] = {}  # also those that this node is no longer in
@@ -86,7 +90,9 @@ class Groups(Protocol):
         self._channel = Channel(self, self._respond, self._may_forward)
         self._delivery: Delivery
         self._handler: Callable[[GroupMessage], object] | None = None
-        self._grace_period_over = asyncio.Event()
+        self._has_handler = asyncio.Event()
+        self._joining: list[Invitation] = []
+        self._unchecked_bytes = 0  # received since the copies were measured
         self._is_open = self._is_accepting = False
         self._counts: Counter[str] = Counter()
         self.claim(_JOIN, self._on_join)
@@ -97,10 +103,11 @@ class Groups(Protocol):
         """Set the plain or async handler of every group's messages. Works as a decorator.
 
         A sender's next message in a group waits until the handler has returned. Its exceptions are logged.
+        Until there is a handler, messages wait, and are pending at their senders.
         """
         check_handler(handler)
         self._handler = handler
-        self._grace_period_over.set()
+        self._has_handler.set()
         return handler
 
     async def create(self, name: str, members: Iterable[str] = ()) -> Group:
@@ -111,7 +118,7 @@ class Groups(Protocol):
         TypeError, ValueError
             A bad name or peer id.
         GroupError
-            Too many members or groups.
+            Too many members or groups, or a full disk. There is no group then.
         """
         if not isinstance(name, str) or isinstance(members, str):
             raise TypeError('expected a name and a list of peer ids, as in create("team", members=[bob.peer_id])')
@@ -121,8 +128,21 @@ class Groups(Protocol):
         if (count := len({*peers, self.node.peer_id})) > MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members, not {count}")
         self._check_running()
-        group = self._adopt(History.create(self.node.identity, name))
-        await group._session.change((peer, MEMBER) for peer in peers if peer != self.node.peer_id)
+        self._check_room("")
+        history = History.create(self.node.identity, name)
+        for peer in dict.fromkeys(peers):
+            if peer != self.node.peer_id:
+                history.change(self.node.identity, peer, MEMBER)
+        session = self._new_session(history, "")
+        try:
+            await session.saver.save()
+            self._check_room("")  # others may have come meanwhile
+        except BaseException:
+            self._delete_soon(history.id)
+            raise
+        group = self._adopt(session)
+        session.announce()
+        await session.settle()
         return group
 
     async def join(self, token: str, *, timeout: float = 30.0) -> Group:
@@ -134,20 +154,33 @@ class Groups(Protocol):
             It is damaged or has expired, or the inviter refuses it. The text says why.
         LinkLost, asyncio.TimeoutError
             The inviter cannot be reached within `timeout` seconds.
+        VersionMismatch
+            The inviter runs a release before 0.7.0.
+        GroupError
+            This node has created or joined `max_groups` groups.
         """
         invitation, end = read_token(token), time.monotonic() + check_seconds("timeout", timeout)
         self._check_running()
+        if invitation.group not in self._groups:
+            self._check_room("")
+        self._joining.append(invitation)
+        try:
+            return await self._join(token, invitation, timeout, end)
+        finally:
+            self._joining.remove(invitation)
+
+    async def _join(self, token: str, invitation: Invitation, timeout: float, end: float) -> Group:
         if invitation.inviter == self.node.peer_id:
-            refusal = None if self.get(invitation.group.hex()) else "the token is this node's own"
+            refusal = "" if self.get(invitation.group.hex()) else "the token is this node's own"
         else:
             self.learn_addresses(invitation.inviter, invitation.addresses)
             try:
-                refusal = await self.node.request(invitation.inviter, _JOIN, token, timeout=timeout)
+                refusal = await self._channel.request_directly(invitation.inviter, _JOIN, token, timeout)
             except UnknownPeer:
                 raise LinkLost("the inviter does not listen: link to it first, or ask another admin") from None
             except RequestFailed as error:
                 refusal = f"the inviter does not run Groups ({error})"
-        if refusal is not None:
+        if refusal != "":
             raise InvalidToken(f"{refusal!s:.300}")
         await self._delivery.until(lambda: self.get(invitation.group.hex()) is not None, end - time.monotonic())
         if (group := self.get(invitation.group.hex())) is None:
@@ -167,11 +200,17 @@ class Groups(Protocol):
         return [group for group in list(self._groups.values()) if group._session.is_member]
 
     def get_stats(self) -> dict[str, int]:
-        """Return gauges and counters. `delivered` and `failed` count a message once for each recipient."""
+        """Return gauges and counters.
+
+        `pending`, `delivered` and `failed` count a message once for each recipient, and in exactly one of the three.
+        `received` counts the calls of the handler, and `unhandled` the messages that have had to wait for one.
+        """
         logs = [session.log for session in self._sessions()]
         return {
             "groups": len(self.all()),
             "backlog_bytes": sum(log.size for log in logs),
+            "copies_bytes": sum(session.replica.copies.size for session in self._sessions()),
+            "pending": sum(log.pending for log in logs),
             **{name: self._counts[name] + sum(getattr(log, name) for log in logs) for name in _LOG_COUNTERS},
             **{name: self._counts[name] for name in ("received", "refused", "unhandled", "handlers_failed")},
         }
@@ -184,6 +223,10 @@ class Groups(Protocol):
             self._store = Store(self.directory, self.node.peer_id)
             try:
                 self._groups = {saved.id: self._restore(self._store, saved) for saved in self._store.load()}
+            except (ValueError, TypeError, NotPermitted) as error:
+                self.detach()
+                text = f"a group in {self.directory} is damaged ({error}): restore it from a copy"
+                raise GroupError(text) from error
             except BaseException:
                 self.detach()
                 raise
@@ -193,6 +236,7 @@ class Groups(Protocol):
         """Stop at once, and close the directory."""
         super().detach()
         if self._store is not None:
+            self._store.flush_positions()
             self._store.close()
             self._store = None
 
@@ -211,8 +255,7 @@ class Groups(Protocol):
         self._channel.linked.clear()
         self._is_open = self._is_accepting = True
         if self._handler is None:
-            self._grace_period_over = asyncio.Event()
-            self.call_later(_GRACE_PERIOD_S, self._grace_period_over.set)
+            self._has_handler = asyncio.Event()  # the loop may be another
         for session in self._sessions():
             session.start()
         self.every(_TICK_S, self._tick)
@@ -229,6 +272,7 @@ class Groups(Protocol):
         for session in self._sessions() if up else ():
             if (contact := session.contacts.get(peer_id)) is not None:
                 self._delivery.hurry(contact)
+            session.offer(peer_id)
 
     async def find_addresses(self, peer_id: str) -> list[str]:
         cards = [card for each in self._sessions() if (card := each.replica.cards.by_peer.get(peer_id))]
@@ -243,17 +287,29 @@ class Groups(Protocol):
         def is_drained() -> bool:
             return not any(each.retry and not each.absent for s in sessions for each in s.contacts.values())
 
-        await self._delivery.until(is_drained, SETTLE_S)
+        def is_reported() -> bool:
+            return all(each.absent for s in sessions for each in s.contacts.values())
+
+        if await self._delivery.until(is_drained, SETTLE_S):
+            for session in sessions:
+                session.report_progress()
+            await self._delivery.until(is_reported, SETTLE_S / 4)
         self._is_accepting = False
-        if handlers := {task for each in sessions for task in each.handling.values()} - {asyncio.current_task()}:
+        handlers = {task for each in sessions for task in each.handling.tasks.values()} - {asyncio.current_task()}
+        if handlers and self._has_handler.is_set():
             await asyncio.wait(handlers, timeout=SETTLE_S)
         for session in sessions:
-            with contextlib.suppress(GroupError, NodeClosed):  # only cursors, which the recipients know too
-                await session.save()
+            session.replica.prune_copies()
+            with contextlib.suppress(GroupError, NodeClosed):  # only cursors and copies, which others have too
+                await session.saver.save()
+                await session.saver.save_copies()
 
     def _tick(self) -> None:
         for session in self._sessions():
             session.tick()
+        self._limit_copies()
+        if self._store is not None:
+            self._store.flush_positions()
 
     def _check_running(self) -> None:
         if not self._is_open:
@@ -267,73 +323,123 @@ class Groups(Protocol):
     def _session_of(self, group_id: bytes) -> Session | None:
         return self._groups[group_id]._session if group_id in self._groups else None
 
-    def _new_log(self, group: bytes, last: int = 0) -> SendLog:
-        # Numbers start at the time, so that a directory that was restored from a copy does not use one twice.
-        stream = os.urandom(16) if self._store is None else self._store.stream
-        return SendLog(self.node.identity, group, stream, max(last, time.time_ns() // 1000))
-
     def _restore(self, store: Store, saved: Saved) -> Group:
-        try:
-            history = History.of([record for _, record in saved.changes])
-            log = self._new_log(saved.id, max([saved.last, *(batch.last for batch in saved.batches)]))
-            log.restore(saved.batches, saved.cursors or {})
-            replica = Replica(self.node.identity, history, log)
-            replica.cards.merge(saved.cards or (), replica.roles)
-        except (ValueError, GroupError) as error:
-            raise GroupError(f"a group in {self.directory} is damaged ({error}): restore it from a copy") from error
-        for sender, position in store.positions[saved.id].items():
-            replica.inbox_of(sender).handled(*position)
-        return Group(self, Session(self, replica, saved=True))
+        identity, cursors = self.node.identity, saved.cursors or {}
+        history = History.of([record for _, record in saved.changes])
+        log = SendLog(identity, saved.id, max([saved.last, *cursors.values(), *(each.last for each in saved.batches)]))
+        log.restore(saved.batches, cursors)
+        replica = Replica(identity, history, log)
+        replica.cards.merge(saved.cards or (), replica.roles)
+        for sender, stream, number in store.positions[saved.id]:
+            replica.inbox_of(sender).handled(stream, number)
+        copy_ids = store.load_copy_ids(saved.id)
+        for name in copy_ids:
+            for header, batch in store.load_batches(name):
+                replica.copies.add(header, batch)
+        if (added_by := saved.added_by) is None:
+            own = history.view.latest.get(identity.peer_id)
+            added_by = "" if own is None or own.invitation or history.root.author == own.target else own.author
+        session = Session(self, replica, added_by)
+        session.saver.on_restored(copy_ids)
+        return Group(self, session)
 
-    def _adopt(self, history: History) -> Group:
-        if len(self._groups) >= self.max_groups:
-            self._forget_one()
-        replica = Replica(self.node.identity, history, self._new_log(history.id))
-        group = self._groups[history.id] = Group(self, Session(self, replica, saved=False))
-        group._session.update_card()
+    def _new_session(self, history: History, added_by: str) -> Session:
+        identity = self.node.identity
+        return Session(self, Replica(identity, history, SendLog(identity, history.id)), added_by)
+
+    def _adopt(self, session: Session) -> Group:
+        group = self._groups[session.replica.history.id] = Group(self, session)
+        session.update_card()
         self._delivery.notify()
         return group
 
-    def _forget_one(self) -> None:
-        ended = next((each for each in self._sessions() if not each.is_member and not each.contacts), None)
-        if ended is None:
-            raise GroupError(f"{self.node.peer_id} is in {len(self._groups)} groups: leave one, or raise max_groups")
-        del self._groups[ended.replica.history.id]
-        self._counts.update({name: getattr(ended.log, name) for name in _LOG_COUNTERS})
-        if self._store is not None:
-            self.spawn(self._store.delete(ended.replica.history.id))
+    def _check_room(self, added_by: str) -> None:
+        """Raise GroupError unless there is a place for a group that a peer brings, or with "" for one's own."""
+
+        def has_room() -> bool:
+            count = sum(session.added_by == added_by for session in self._sessions())
+            return count < self.max_groups - (len(self._groups) if added_by else 0)
+
+        while not has_room():
+            ended = next((each for each in self._sessions() if not each.is_member and not each.contacts), None)
+            if ended is None:
+                raise GroupError(
+                    f"{self.node.peer_id} is in {len(self._groups)} groups: leave one, or raise max_groups"
+                )
+            del self._groups[ended.replica.history.id]
+            self._counts.update({name: getattr(ended.log, name) for name in _LOG_COUNTERS})
+            self._delete_soon(ended.replica.history.id)
+
+    def _delete_soon(self, group_id: bytes) -> None:
+        async def delete(store: Store) -> None:
+            with contextlib.suppress(GroupError):  # on a full disk it stays, and does no harm
+                await store.delete(group_id)
+
+        if self._store is not None and self.running:
+            self.spawn(delete(self._store))
+
+    def _on_copies_added(self, size: int) -> None:
+        self._unchecked_bytes += size + BATCH_OVERHEAD
+        if self._unchecked_bytes > min(self.max_backlog_bytes, _MAX_COPIES_IN_MEMORY) // 8:
+            self._limit_copies()
+
+    def _limit_copies(self) -> None:
+        self._unchecked_bytes = 0
+        all_copies = [session.replica.copies for session in self._sessions()]
+        for size_of, limit in (
+            (attrgetter("size"), self.max_backlog_bytes),
+            (attrgetter("size_in_memory"), _MAX_COPIES_IN_MEMORY),
+        ):
+            while sum(map(size_of, all_copies)) > limit:
+                max(all_copies, key=size_of).drop_oldest()
+        for session in self._sessions():
+            if session.replica.copies.size_in_memory > _MAX_COPIES_IN_MEMORY // 8:
+                session.save_copies_soon()
 
     # -- what peers ask for. A refusal is a response: an exception would let them fill the log
 
     async def _respond(self, peer: str, payload: Any) -> Any:
         try:
             self._check_running()
-            request = Request.read(payload)
-            if (group := self._groups.get(request.group)) is None:
+            kind, content = records.fields(payload, str, list)
+            if kind == "offer":
+                offer = Offer.read(content)
+                if (session := self._session_of(offer.group)) is None:
+                    raise GroupError("it does not know the group")
+                return await session.handling.take_offer(peer, offer)
+            request = Request.read(content)
+            inviters = [each.inviter for each in self._joining if each.group == request.group]
+            if (session := self._session_of(request.group)) is None:
                 if (history := history_for(self.node.identity, request.group, request.changes)) is None:
                     return unknown_group(self.node.identity)
-                group = self._adopt(history)
-            return await group._session.respond(peer, request)
+                if not inviters:
+                    self._check_room(peer)
+                self._adopt(session := self._new_session(history, "" if inviters else peer))
+            return await session.respond(peer, request, is_trusted=peer in inviters)
         except (ValueError, GroupError, NodeClosed) as error:
             self._counts["refused"] += 1
             return str(error)
 
-    async def _on_join(self, message: Any) -> str | None:
+    async def _on_join(self, message: Any) -> str:
         try:
             invitation, joiner = read_token(*records.fields([message.payload], str)), message.sender
             if invitation.inviter != self.node.peer_id or (group := self.get(invitation.group.hex())) is None:
                 raise InvalidToken("the inviter is no longer in the group: ask another admin")
             session = group._session
-            invitation.check(session.replica.history, joiner, time.time())
+
+            def check() -> None:
+                invitation.check(session.replica.history, joiner, time.time())
+
+            check()
             session.check_member()
             if joiner in session.replica.roles:  # it may have lost its state
                 session.contact(joiner, retry=True, news=True)
             else:
-                await session.change([(joiner, invitation.role)], [invitation.id])
+                await session.change(joiner, invitation.role, [invitation.id], check=check)
         except (ValueError, GroupError, NodeClosed) as error:
             self._counts["refused"] += 1
             return str(error)
-        return None
+        return ""
 
     def _may_forward(self, group_id: bytes, sender: str, target: str) -> bool:
         if (group := self.get(group_id.hex())) is None:
@@ -347,6 +453,10 @@ class Groups(Protocol):
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
 
+    async def _wait_for_handler(self, count: int) -> None:
+        self._counts["unhandled"] += count
+        await self._has_handler.wait()
+
     async def _call_handler(self, group: bytes, sender: str, data: bytes) -> None:
         try:
             message = GroupMessage(group.hex(), sender, cbor.decode(data))
@@ -354,10 +464,7 @@ class Groups(Protocol):
             self._counts["refused"] += 1
             return
         self._counts["received"] += 1
-        if self._handler is None:
-            self._counts["unhandled"] += 1
-            if self._counts["unhandled"] == 1:
-                logger.warning("Group messages are dropped, because there is no handler: call on_message() first")
-        elif (error := await call_hook(self._handler, message)) is not None:
+        assert self._handler is not None
+        if (error := await call_hook(self._handler, message)) is not None:
             self._counts["handlers_failed"] += 1
             logger.error("The handler of %s failed", message, exc_info=error, extra={"peer_id": sender})

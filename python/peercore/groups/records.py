@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.identity import Identity, peer_id_of
 
-VERSION = 1
+VERSION = 2
 _SIGNATURE_BYTES = 64
 
 
@@ -37,15 +38,31 @@ def sign(identity: Identity, kind: str, *content: Any) -> bytes:
     return body + identity.sign(_signed_text(kind, body))
 
 
-def verify(record: bytes, kind: str, *shapes: Any) -> tuple[str, list[Any]]:
-    """Return the peer id of a record's author, and its content."""
-    body, signature = record[:-_SIGNATURE_BYTES], record[-_SIGNATURE_BYTES:]
-    version, public_key, content = fields(cbor.decode(body), int, bytes, list)
-    if version != VERSION:
-        raise ValueError(f"the {kind} has version {version}, and this release reads {VERSION}: upgrade peercore")
-    if not Identity.verify(public_key, _signed_text(kind, body), signature):
+def verify(record: bytes, kind: str, *shapes: Any, added: Sequence[Any] = ()) -> tuple[str, list[Any]]:
+    """Return the peer id of a record's author, and its content.
+
+    added: the shapes of the fields that version 2 has appended. They are None for a record of version 1.
+    """
+    author, content = _parse(record, kind, shapes, added)
+    if not is_of_kind(record, kind):
         raise ValueError(f"the signature of the {kind} is wrong")
-    return peer_id_of(public_key), fields(content, *shapes)
+    return author, content
+
+
+def _parse(record: bytes, kind: str, shapes: Sequence[Any], added: Sequence[Any]) -> tuple[str, list[Any]]:
+    version, public_key, content = fields(cbor.decode(record[:-_SIGNATURE_BYTES]), int, bytes, list)
+    if version not in (1, VERSION):
+        raise ValueError(f"the {kind} has version {version}, and this release reads {VERSION}: upgrade peercore")
+    if version == 1:
+        return peer_id_of(public_key), [*fields(content, *shapes), *(None for _ in added)]
+    return peer_id_of(public_key), fields(content, *shapes, *added)
+
+
+def is_of_kind(record: bytes, kind: str) -> bool:
+    """Whether a record was signed as this kind."""
+    body = record[:-_SIGNATURE_BYTES]
+    _, public_key, _ = fields(cbor.decode(body), int, bytes, list)
+    return Identity.verify(public_key, _signed_text(kind, body), record[-_SIGNATURE_BYTES:])
 
 
 def id_of(record: bytes) -> bytes:
@@ -55,6 +72,35 @@ def id_of(record: bytes) -> bytes:
 
 def _signed_text(kind: str, body: bytes) -> bytes:
     return b"peercore group %b\0%b" % (kind.encode(), body)
+
+
+class Header(NamedTuple):
+    """What the author of a batch has signed. The fields from `depth` on are None in a batch of version 1."""
+
+    author: str
+    group: bytes
+    epoch: bytes
+    stream: bytes
+    first: int
+    last: int
+    key_digest: bytes
+    size: int
+    data_digest: bytes
+    depth: int | None  # of the author's member list: the batch is for those who were admitted by then
+    oldest: int  # the first message that anybody was still owed
+    previous_stream: bytes  # these two name the end of the batch before it
+    previous_last: int
+    newcomers: list[str]  # the recipients for whom this batch is the first
+
+    @classmethod
+    def read(cls, record: bytes, *, is_stored: bool = False) -> Header:
+        """Return the header in a record. is_stored: its signature was checked before."""
+        shapes, added = (bytes, bytes, bytes, int, int, bytes, int, bytes), (int, int, bytes, int, [str])
+        if is_stored:
+            author, content = _parse(record, "batch", shapes, added)
+        else:
+            author, content = verify(record, "batch", *shapes, added=added)
+        return cls(author, *content)
 
 
 class Piece(NamedTuple):
@@ -70,20 +116,25 @@ class Request(NamedTuple):
     """Everything that one member has for another. Repeating it does no harm."""
 
     group: bytes
+    generation: bytes
     heads: list[bytes]
     changes: list[bytes]
     cards_digest: bytes
     cards: list[bytes]
     run: bytes  # the receiver's, from its last response: a forwarder cannot replay this request after a restart
     stream: bytes
+    progress: list[Any]  # empty, or a stream, its last number, and the cursors of those who lack some of it
     waiting: bool  # for messages to be handled: the response may be delayed until they are
     pieces: list[Any]
 
     @classmethod
     def read(cls, value: Any) -> Request:
         """Return the request in a message's payload."""
-        *start, pieces = fields(value, bytes, [bytes], [bytes], bytes, [bytes], bytes, bytes, bool, list)
-        return cls._make([*start, [Piece(*fields(each, bytes, bytes, int, bytes)) for each in pieces]])
+        member_list = bytes, bytes, [bytes], [bytes], bytes, [bytes]
+        *start, progress, waiting, pieces = fields(value, *member_list, bytes, bytes, list, bool, list)
+        for cursor in fields(progress, bytes, int, list)[2] if progress else ():
+            fields(cursor, str, int)
+        return cls._make([*start, progress, waiting, _read_pieces(pieces)])
 
 
 class Response(NamedTuple):
@@ -92,16 +143,55 @@ class Response(NamedTuple):
     public_key: bytes
     run: bytes
     in_sync: bool  # it has every change that the request's heads stand for
+    generation: bytes
     heads: list[bytes]
     changes: list[bytes]
+    back_dated: bytes  # the id of a change that it has refused
     cards_digest: bytes
     cards: list[bytes]
     position: int  # of the last message of the request's stream that was handled
     next_piece: int
-    busy: bool  # its handler is still running
+    busy: bool  # messages wait for its handler
+    has_handler: bool
     refusal: str  # why it does not take the message after `position`
 
     @classmethod
     def read(cls, value: Any) -> Response:
         """Return the response in a message's payload."""
-        return cls(*fields(value, bytes, bytes, bool, [bytes], [bytes], bytes, [bytes], int, int, bool, str))
+        member_list = bool, bytes, [bytes], [bytes], bytes, bytes, [bytes]
+        return cls(*fields(value, bytes, bytes, *member_list, int, int, bool, bool, str))
+
+
+class Offer(NamedTuple):
+    """Copies of a third member's batches, for one that may have missed them. The first offer has no pieces."""
+
+    group: bytes
+    run: bytes
+    newest: bytes  # the last header of the stream that the sender has
+    pieces: list[Any]
+
+    @classmethod
+    def read(cls, value: Any) -> Offer:
+        """Return the offer in a message's payload."""
+        *start, pieces = fields(value, bytes, bytes, bytes, list)
+        return cls._make([*start, _read_pieces(pieces)])
+
+
+class OfferResponse(NamedTuple):
+    """Where the receiver of an offer stands in that stream."""
+
+    public_key: bytes
+    run: bytes
+    position: int
+    next_piece: int
+    busy: bool
+    is_wanted: bool  # it takes this stream from this peer now
+
+    @classmethod
+    def read(cls, value: Any) -> OfferResponse:
+        """Return the response in a message's payload."""
+        return cls(*fields(value, bytes, bytes, int, int, bool, bool))
+
+
+def _read_pieces(pieces: list[Any]) -> list[Piece]:
+    return [Piece(*fields(each, bytes, bytes, int, bytes)) for each in pieces]

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from peercore.groups import records
 from peercore.groups.cards import Cards
+from peercore.groups.copies import Copies, Stream
 from peercore.groups.errors import GroupError, NotAMember
-from peercore.groups.history import MAX_PARTING_BATCHES, History
+from peercore.groups.history import MAX_PARTING_BATCHES, BackDated, History
 from peercore.groups.receiving import Inbox, Incoming
-from peercore.groups.records import Request, Response
-from peercore.groups.sending import PIECE_BYTES, Batch, SendLog
+from peercore.groups.records import Header, Offer, OfferResponse, Piece, Request, Response
+from peercore.groups.sending import Batch, SendLog, first_pieces
 from peercore.identity import Identity, peer_id_of
 from peercore.roles import MEMBER, RANK
 from peercore.sealing import seal
@@ -26,12 +27,20 @@ class _Peer:
 
     public_key: bytes = b""
     run: bytes = b""
+    generation: bytes = b""
     heads: list[bytes] | None = None
+    progress: list[object] | None = None  # the last that it was told
     wants_cards: bool = False
     next_piece: int = 0
     busy: bool = False
     key: bytes = field(default=b"", repr=False)  # the last one that was sealed for it
     sealed_key: bytes = b""
+
+    def piece(self, batch: Batch, number: int, data: bytes) -> tuple[bytes, bytes, int, bytes]:
+        """Return the fields of a Piece, which is slow to make."""
+        if batch.key != self.key:
+            self.key, self.sealed_key = batch.key, seal(self.public_key, batch.key)
+        return batch.header, self.sealed_key, number, data
 
 
 class Replica:
@@ -41,24 +50,34 @@ class Replica:
         self.identity, self.history, self.log = identity, history, log
         self.me = identity.peer_id
         self.cards = Cards()
+        self.copies = Copies()
+        self.progress: list[object] = []  # of the log, as the members are to be told
         self.roles: dict[str, str] = {}
         self.inboxes: dict[str, Inbox] = {}
         self._run = os.urandom(16)
         self._peers: dict[str, _Peer] = defaultdict(_Peer)
+        self._generation = b""
         self._heads: list[bytes] = []
         self._update()
 
     # -- the member list
 
-    def change(self, target: str, role: str | None, notes: Sequence[bytes] = ()) -> None:
-        """As `History.change`. A leave names the undelivered batches, which the others then still accept."""
-        if role is None and target == self.me:
+    def draft(self, target: str, role: str | None, notes: Sequence[bytes] = ()) -> History:
+        """Return the history with a change, for `commit`. Nothing changes here. Raises as `History.change`."""
+        history = self.history.compacted(self.identity).copy()
+        if role is None and target == self.me:  # the others still accept the batches that a leave names
             self.log.close_batch()
             notes = [records.id_of(batch.header) for batch in self.log.batches[:MAX_PARTING_BATCHES]]
-        try:
-            self.history.change(self.identity, target, role, notes)
-        finally:
-            self._update()
+        if role is not None and history.view.roles.get(target) == role:
+            history.view.check(self.me, target, role)
+        else:
+            history.change(self.identity, target, role, notes)
+        return history
+
+    def commit(self, history: History) -> None:
+        """Go on with a history that follows from the present one."""
+        self.history = history
+        self._update()
 
     def may_speak(self, sender: str, batch: bytes) -> bool:
         """Whether a batch of this sender may reach the handler here."""
@@ -69,20 +88,27 @@ class Replica:
         last = self.history.view.latest.get(sender)
         return last is not None and last.is_leave and RANK[last.old_role] >= RANK[MEMBER] and batch in last.notes
 
-    def _merge(self, peer: str, changes: Iterable[bytes], cards: Sequence[bytes]) -> None:
-        vouched = peer in self.roles or self.me not in self.roles  # a former member's list is out of date
-        try:
-            with contextlib.suppress(NotAMember):  # the response tells a former member what it has missed
-                for record in changes:
-                    self.history.add(record, vouched=vouched)
-        finally:
-            self._update()
+    def _merge(self, peer: str, news: Request | Response, *, is_trusted: bool = False) -> bytes:
+        """Take in what a peer has sent, and return the id of a change that is refused as back-dated."""
+        back_dated, cards = b"", news.cards
+        changes: Sequence[bytes] = news.changes
+        # Changes without their root are of no use to a history that has moved on to another.
+        if changes and (news.generation == self.history.generation or records.id_of(changes[0]) == self.history.id):
+            try:
+                self.history, changes = self.history.rebased(self.identity, peer, changes, is_trusted=is_trusted)
+                self.history.add_from(peer, changes)
+            except BackDated as error:
+                back_dated = error.change
+            finally:
+                self.commit(self.history.compacted(self.identity))
         if cards and peer in self.roles:
             self.cards.merge(cards, self.roles)
+        return back_dated
 
     def _update(self) -> None:
-        if self._heads == self.history.heads:
+        if (self._generation, self._heads) == (self.history.generation, self.history.heads):
             return
+        self._generation = self.history.generation  # a late change can be the head before and after a checkpoint
         view, self._heads = self.history.view, self.history.heads
         self.roles = view.roles
         if self.me in self.roles:
@@ -91,41 +117,33 @@ class Replica:
             recipients = [peer for peer in self.log.cursors if peer in self.roles]
         else:
             recipients = []
-        self.log.begin_epoch(records.digest(b"".join(self._heads)), recipients)
+        self.log.begin_epoch(records.digest(self._generation + b"".join(self._heads)), self.history.depth, recipients)
         self.cards.keep_only(self.roles)
+        self.copies.members = {peer: view.latest[peer].since for peer in recipients if self.me in self.roles}
 
     # -- asking
 
     def next_pieces(self, peer: str) -> list[tuple[Batch, int]]:
         """Return the pieces to send to a peer next, as batch and number."""
-        state, room = self._peers[peer], PIECE_BYTES
-        chosen: list[tuple[Batch, int]] = []
-        for batch in self.log.due(peer) if state.run and not state.busy else ():
-            room -= batch.size
-            if not chosen:
-                chosen.append((batch, state.next_piece if state.next_piece < batch.piece_count else 0))
-            elif room >= 0:
-                chosen.append((batch, 0))
-            else:
-                break
-        return chosen
+        state = self._peers[peer]
+        return first_pieces(self.log.due(peer), state.next_piece) if state.run and not state.busy else []
 
     def request(self, peer: str, pieces: list[tuple[Batch, int]], contents: list[bytes]) -> Request:
         """Return the request for a peer, with its `next_pieces` and their data."""
-        state, cursor, sent = self._peers[peer], self.log.cursor_of(peer), []
-        for (batch, number), data in zip(pieces, contents, strict=False):
-            if batch.last > cursor:  # it may have been removed while they were read
-                if batch.key != state.key:
-                    state.key, state.sealed_key = batch.key, seal(state.public_key, batch.key)
-                sent.append((batch.header, state.sealed_key, number, data))  # a Piece, which is slow to make
+        state, cursor = self._peers[peer], self.log.cursor_of(peer)
+        stream = self.log.next_stream(peer)
+        # The peer may have been removed while the pieces were read.
+        sent = [state.piece(*each, data) for each, data in zip(pieces, contents, strict=False) if each[0].last > cursor]
         return Request(
             group=self.history.id,
+            generation=self.history.generation,
             heads=self._heads,
-            changes=[] if state.heads is None else self.history.missing(peer, state.heads),
+            changes=[] if state.heads is None else self.history.missing(peer, state.generation, state.heads),
             cards_digest=self.cards.digest,
             cards=self.cards.records() if state.wants_cards and peer in self.roles else [],
             run=state.run,
-            stream=self.log.stream,
+            stream=pieces[0][0].stream if sent else stream,
+            progress=self.progress if state.progress is not self.progress and peer in self.roles else [],
             waiting=bool(sent) or state.busy,
             pieces=sent,
         )
@@ -135,16 +153,22 @@ class Replica:
         if peer_id_of(response.public_key) != peer:
             raise ValueError("the response has another peer's public key")
         state, log = self._peers[peer], self.log
-        self._merge(peer, response.changes, response.cards)
-        if not response.in_sync and state.heads == response.heads:
+        heads = self._heads
+        self._merge(peer, response)
+        if response.back_dated:
+            self.commit(self.history.without(response.back_dated, self.me, peer))
+        is_stuck = (state.generation, state.heads, heads) == (response.generation, response.heads, self._heads)
+        if not response.in_sync and is_stuck:
             raise GroupError("it does not accept this node's member list")
+        state.generation = response.generation
         state.heads = [*request.heads, *response.heads] if response.in_sync else response.heads
+        state.progress = request.progress or state.progress
         state.public_key, state.run, state.busy = response.public_key, response.run, response.busy
         differ = response.cards_digest != self.cards.digest and self.me in self.roles and peer in self.roles
         state.wants_cards = differ and not request.cards
         before = log.cursor_of(peer), state.next_piece
         state.next_piece = response.next_piece
-        log.advance(peer, min(response.position, log.released))
+        log.confirm(peer, request.stream, response.position)
         if response.refusal and (refused := next(log.due(peer), None)):
             log.advance(peer, refused.last, failed=True)
         was_due = request.pieces and response.in_sync and request.run == response.run and peer in log.cursors
@@ -165,52 +189,116 @@ class Replica:
 
     # -- responding
 
-    def on_request(self, peer: str, request: Request) -> None:
-        """Take in a request's changes and cards. Raises ValueError or GroupError."""
-        self._merge(peer, request.changes, request.cards)
+    def on_request(self, peer: str, request: Request, *, is_trusted: bool = False) -> bytes:
+        """Take in all of a request but its pieces, and return the response's `back_dated`.
+
+        is_trusted: this node has asked the peer to let it in. Raises ValueError or GroupError.
+        """
+        if request.progress:
+            self.copies.on_progress(peer, *request.progress)
+        return self._merge(peer, request, is_trusted=is_trusted)
 
     def inbox_of(self, peer: str) -> Inbox:
         """Return the inbox for a sender; a stranger's is not kept."""
         if (inbox := self.inboxes.get(peer)) is None:
-            inbox = Inbox(self.identity, self.history.id, peer)
+            inbox = Inbox(self.identity, self.history.id, peer, self.copies.add)
             if peer in self.history.view.latest:
                 self.inboxes[peer] = inbox
         return inbox
 
     def receive(self, peer: str, request: Request) -> tuple[list[Incoming], str]:
         """Return the new messages in a request, or if there are none, why the next one is refused."""
-        messages: list[Incoming] = []
-        if request.run != self._run or not self.history.knows(request.heads):
-            return messages, ""
-        inbox = self.inbox_of(peer)
-        for piece in request.pieces:
-            if not self.may_speak(peer, records.id_of(piece.header)):
-                return messages, "" if messages else "the sender may not send to this member"
-            after = messages[-1].number if messages else inbox.positions.get(request.stream, 0)
-            try:
-                messages += inbox.receive(request.stream, piece, after)
-            except ValueError as error:
-                inbox.forget_parts()
-                return messages, "" if messages else str(error)
-        return messages, ""
+        if request.run != self._run or not self._is_in_sync(request):
+            return [], ""
+        return self._unpack(peer, request.stream, request.pieces, None)
 
-    def response(self, peer: str, request: Request, *, busy: bool = False, refusal: str = "") -> Response:
+    def response(
+        self, peer: str, request: Request, back_dated: bytes, refusal: str, *, busy: bool, has_handler: bool
+    ) -> Response:
         """Return the response to a request that `on_request` has had."""
-        in_sync, is_member, inbox = self.history.knows(request.heads), peer in self.roles, self.inbox_of(peer)
+        history, inbox = self.history, self.inbox_of(peer)
+        in_sync, is_member = self._is_in_sync(request), peer in self.roles
+        # A member with unknown heads sends those first. Until then there is no telling what it lacks.
+        tells = in_sync or not is_member or back_dated or request.generation != history.generation
         return Response(
             public_key=self.identity.public_key,
             run=self._run,
             in_sync=in_sync,
+            generation=history.generation,
             heads=self._heads,
-            # A member with unknown heads sends those first. Until then there is no telling what it lacks.
-            changes=self.history.missing(peer, request.heads) if in_sync or not is_member else [],
+            changes=history.missing(peer, request.generation, request.heads) if tells else [],
+            back_dated=back_dated,
             cards_digest=self.cards.digest,
             cards=self.cards.records() if is_member and request.cards_digest != self.cards.digest else [],
             position=inbox.positions.get(request.stream, 0),
             next_piece=len(inbox.parts),
             busy=busy,
+            has_handler=has_handler,
             refusal=refusal,
         )
+
+    def _is_in_sync(self, request: Request) -> bool:
+        return request.generation == self.history.generation and self.history.knows(request.heads)
+
+    def _unpack(
+        self, author: str, stream: bytes, pieces: list[Piece], oldest: int | None
+    ) -> tuple[list[Incoming], str]:
+        messages: list[Incoming] = []
+        inbox = self.inbox_of(author)
+        for piece in pieces:
+            if not self.may_speak(author, records.id_of(piece.header)):
+                return messages, "" if messages else "the sender may not send to this member"
+            after = messages[-1].number if messages else inbox.positions.get(stream, 0)
+            try:
+                messages += inbox.receive(stream, piece, after, oldest)
+            except ValueError as error:
+                if oldest is None:  # a third member must not spoil what the author is sending
+                    inbox.forget_parts()
+                return messages, "" if messages else str(error)
+        return messages, ""
+
+    # -- copies, for a member that has missed them
+
+    def prune_copies(self) -> None:
+        """Drop the copies that nobody needs or would accept."""
+        self.copies.prune(lambda author, batch: self.may_speak(author, records.id_of(batch.header)))
+
+    def offer(
+        self, stream: Stream, last: OfferResponse | None, pieces: list[tuple[Batch, int]], contents: list[bytes]
+    ) -> Offer:
+        """Return an offer, with the pieces that `on_offer_response` has chosen and their data."""
+        state = _Peer(last.public_key, last.run) if last else _Peer()
+        sent: list[Any] = [state.piece(*each, data) for each, data in zip(pieces, contents, strict=False)]
+        return Offer(self.history.id, state.run, stream.newest, sent)
+
+    def on_offer_response(self, peer: str, stream: Stream, response: OfferResponse) -> list[tuple[Batch, int]]:
+        """Take in a response, and return the pieces to offer next. Raises ValueError."""
+        if peer_id_of(response.public_key) != peer:
+            raise ValueError("the response has another peer's public key")
+        stream.confirm(peer, response.position)
+        is_ready = response.is_wanted and not response.busy
+        return first_pieces(self.copies.due(stream, peer), response.next_piece) if is_ready else []
+
+    def check_offer(self, peer: str, offer: Offer) -> Header:
+        """Return the newest header in an offer. Raises ValueError, or GroupError unless a member makes it."""
+        if peer not in self.roles:
+            raise NotAMember(f"{peer} is not a member of the group")
+        newest = Header.read(offer.newest)
+        if newest.group != self.history.id or newest.depth is None or newest.author == self.me:
+            raise ValueError("the offer is of another group, of version 1, or of this node's own messages")
+        return newest
+
+    def receive_copies(self, offer: Offer, newest: Header) -> tuple[list[Incoming], str]:
+        """As `receive`, for an offer."""
+        if offer.run != self._run:
+            return [], ""
+        return self._unpack(newest.author, newest.stream, offer.pieces, newest.oldest)
+
+    def offer_response(self, newest: Header, *, busy: bool, is_wanted: bool) -> OfferResponse:
+        """Return the response to an offer."""
+        inbox = self.inbox_of(newest.author)
+        position = inbox.positions.get(newest.stream, 0)
+        return OfferResponse(self.identity.public_key, self._run, position, len(inbox.parts), busy, is_wanted)
 
 
 def history_for(identity: Identity, group: bytes, changes: Sequence[bytes]) -> History | None:
@@ -223,4 +311,4 @@ def history_for(identity: Identity, group: bytes, changes: Sequence[bytes]) -> H
 
 def unknown_group(identity: Identity) -> Response:
     """Return the response that asks for a group's whole history."""
-    return Response(identity.public_key, b"", False, [], [], b"", [], 0, 0, False, "")
+    return Response(identity.public_key, b"", False, b"", [], [], b"", b"", [], 0, 0, False, True, "")

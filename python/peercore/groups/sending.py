@@ -1,6 +1,7 @@
 """One member's messages to a group: encrypted and signed once, in batches, and kept until all have them.
 
-Messages are numbered, and each recipient has a cursor: the number up to which nothing more is owed to it.
+Messages are numbered, and each recipient has a cursor: the number up to which nothing more is owed to it. Each run
+signs with a new stream, so a directory that was restored from a copy uses no number twice in one stream.
 """
 
 from __future__ import annotations
@@ -38,10 +39,27 @@ class Batch:
     size: int = BATCH_OVERHEAD
     header: bytes = b""
     piece_count: int = 0
+    stream: bytes = b""
+    depth: int = 0  # as in its header
     pieces: list[bytes] | None = field(default=None, repr=False)  # None: they are only on disk
     waiting: int = 0  # recipients that are owed some of it
     failed: dict[str, int] = field(default_factory=dict)  # recipient -> the first message that it does not get
     done: asyncio.Event | None = None
+
+
+def first_pieces(batches: Iterable[Batch], next_piece: int) -> list[tuple[Batch, int]]:
+    """Return the pieces for one request, as batch and number. They are all of one stream."""
+    chosen: list[tuple[Batch, int]] = []
+    room = PIECE_BYTES
+    for batch in batches:
+        room -= batch.size
+        if not chosen:
+            chosen.append((batch, next_piece if next_piece < batch.piece_count else 0))
+        elif room >= 0 and batch.stream == chosen[0][0].stream:
+            chosen.append((batch, 0))
+        else:
+            break
+    return chosen
 
 
 class SendLog:
@@ -50,8 +68,8 @@ class SendLog:
     A batch is open, then closed, then `stored`, then `released` to the recipients; those two are message numbers.
     """
 
-    def __init__(self, identity: Identity, group: bytes, stream: bytes, last: int) -> None:
-        self.stream = stream
+    def __init__(self, identity: Identity, group: bytes, last: int = 0) -> None:
+        self.stream = os.urandom(16)
         self.last = self.stored = self.released = last
         self.batches: list[Batch] = []
         self.cursors: dict[str, int] = {}
@@ -63,21 +81,36 @@ class SendLog:
         self._identity = identity
         self._group = group
         self._epoch = self._key = b""
+        self._depth = 0
         self._open: list[bytes] = []
+        self._admitted: dict[str, int] = {}  # recipient -> its first cursor
+        self._stream_ends: dict[bytes, int] = {}  # of earlier runs
 
-    def begin_epoch(self, epoch: bytes, recipients: Iterable[str]) -> None:
+    @property
+    def pending(self) -> int:
+        """Messages times recipients that are neither delivered nor failed."""
+        totals = [0, *itertools.accumulate(batch.last - batch.first + 1 for batch in self.batches)]
+        count = 0
+        for cursor in self.cursors.values():
+            if (at := bisect.bisect(self.batches, cursor, key=_LAST)) < len(self.batches):
+                count += totals[-1] - totals[at] - max(cursor + 1 - self.batches[at].first, 0)
+        return count
+
+    def begin_epoch(self, epoch: bytes, depth: int, recipients: Iterable[str]) -> None:
         """Use a new key from now on. New recipients get only what is later, and former ones nothing more."""
         self.close_batch()
-        self._epoch, self._key, self.recipients = epoch, os.urandom(32), tuple(recipients)
+        self._epoch, self._depth, self._key, self.recipients = epoch, depth, os.urandom(32), tuple(recipients)
         for peer in self.cursors.keys() - self.recipients:
             self.drop(peer)
         for peer in self.recipients:
-            self.cursors.setdefault(peer, self.last)
+            if peer not in self.cursors:
+                self.cursors[peer] = self._admitted[peer] = self.last
 
     def drop(self, peer: str) -> None:
         """Give up what a recipient is owed, and forget it."""
         self.advance(peer, self.last, failed=True)
         del self.cursors[peer]
+        self._admitted.pop(peer, None)
 
     def restore(self, batches: list[Batch], cursors: dict[str, int]) -> None:
         """Go on with what an earlier run has left."""
@@ -86,6 +119,7 @@ class SendLog:
         for batch in batches:
             batch.waiting = bisect.bisect_left(ordered, batch.last)
             self.size += batch.size
+            self._stream_ends[batch.stream] = batch.last
         self._prune()
 
     def append(self, message: bytes) -> Receipt:
@@ -95,7 +129,9 @@ class SendLog:
         self.last += 1
         self.sent += 1
         if not self._open:
-            self.batches.append(Batch(self.last, self.last, self._key, waiting=len(self.recipients)))
+            self.batches.append(
+                Batch(self.last, self.last, self._key, stream=self.stream, waiting=len(self.recipients))
+            )
             self.size += BATCH_OVERHEAD
         self._open.append(message)
         batch = self.batches[-1]
@@ -113,7 +149,12 @@ class SendLog:
         batch, messages, self._open = self.batches[-1], self._open, []
         context = [self._group, self._epoch, self.stream, batch.first, batch.last, records.digest(batch.key)]
         data = _core.aead_encrypt(batch.key, cbor.encode([self._identity.peer_id, *context]), cbor.encode(messages))
-        batch.header = records.sign(self._identity, "batch", *context, len(data), records.digest(data))
+        order: list[object] = [self._depth, self.batches[0].first, b"", 0, []]
+        if len(self.batches) > 1:
+            previous = self.batches[-2]
+            newcomers = [peer for peer, cursor in self._admitted.items() if cursor >= previous.last]
+            order[2:] = previous.stream, previous.last, newcomers
+        batch.header = records.sign(self._identity, "batch", *context, len(data), records.digest(data), *order)
         batch.pieces = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
         batch.piece_count = len(batch.pieces)
         self._prune()
@@ -130,6 +171,20 @@ class SendLog:
     def cursor_of(self, peer: str) -> int:
         """Return a peer's cursor; nothing is owed to one that has none."""
         return self.cursors.get(peer, self.last)
+
+    def next_stream(self, peer: str) -> bytes:
+        """Return the stream of the next message that a peer is owed."""
+        batch = next(self.due(peer), None) if self._stream_ends else None
+        return self.stream if batch is None else batch.stream
+
+    def confirm(self, peer: str, stream: bytes, position: int) -> None:
+        """Record that a recipient has handled a stream up to a number."""
+        self.advance(peer, min(position, self._stream_ends.get(stream, self.released)))
+
+    def progress(self) -> list[object]:
+        """Return who still lacks something of this run, as a request says it. Empty if nothing was sent."""
+        behind = [[peer, cursor] for peer, cursor in self.cursors.items() if cursor < self.released]
+        return [self.stream, self.released, behind] if self.sent else []
 
     def advance(self, peer: str, number: int, *, failed: bool = False) -> None:
         """Record that a recipient has the messages up to `number`, or will never get them."""
@@ -153,10 +208,15 @@ class SendLog:
         self.cursors[peer] = number
         self._prune()
 
-    def discard(self, first: int, last: int) -> None:
-        """Take back batches that could not be stored."""
-        kept = [batch for batch in self.batches if not first <= batch.first <= last]
-        self.batches, self.size = kept, sum(batch.size for batch in kept)
+    def discard(self) -> None:
+        """Take back the messages that are not stored."""
+        self.close_batch()
+        while self.batches and self.batches[-1].last > self.stored:
+            batch = self.batches.pop()
+            self.size -= batch.size
+            self.failed -= len(batch.failed) * (batch.last - batch.first + 1)
+        self.sent -= self.last - self.stored
+        self.stored = self.last
 
     def end_waits(self) -> None:
         """Wake all who wait for a receipt."""
@@ -185,7 +245,8 @@ class Receipt:
     def status(self) -> dict[str, str]:
         """Each other member at the time of sending -> "delivered", "pending" or "failed".
 
-        "delivered": its handler has run. "failed": it left or was removed first, or refused the message.
+        "delivered": its handler has run. "failed": it left or was removed first, refused the message, or stayed away
+        until the backlog was full.
         """
         number, batch = self._number, self._batch
         status = dict.fromkeys(self._recipients, "delivered")

@@ -1,62 +1,60 @@
-"""A replica on a running node: when it is saved, whom it contacts, and how its messages reach the handler."""
+"""A replica on a running node: how it changes, whom it contacts, and when it sends."""
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 import time
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from peercore.base.logs import get_logger
 from peercore.base.wait_queue import WaitQueue
+from peercore.groups.copies import Stream
 from peercore.groups.delivery import Contact
 from peercore.groups.errors import BacklogFull, GroupError, NotAMember, NotPermitted
-from peercore.groups.receiving import Incoming
-from peercore.groups.records import Request, Response
+from peercore.groups.handling import Handling
+from peercore.groups.records import OfferResponse, Request, Response
 from peercore.groups.replica import Replica
+from peercore.groups.saving import Saver
 from peercore.groups.sending import Batch, Receipt
-from peercore.groups.store import Saved
-from peercore.node.errors import NodeClosed
+from peercore.node.errors import LinkLost, NodeClosed
 from peercore.roles import VIEWER
 
 if TYPE_CHECKING:
     from peercore.groups.protocol import Groups
 
+logger = get_logger("peercore.groups")
+
 SETTLE_S = 2.0
 """How long a change, or the end, waits for members that neither respond nor fail."""
-_POLL_S = 1.0  # a response waits so long for the handler; a removal can then reach a member whose handler is stuck
 _ROOM_TIMEOUT_S = 10.0
+_AWAY_AFTER_FAILURES = 8  # their back-offs take about as long as that timeout
 _LINGER_S = 0.001  # for each recipient, between two rounds of requests: more messages share one
 _MAX_LINGER_S = 0.05
 _GOSSIP_FANOUT = 3
-_CACHED_BYTES = 16 << 20  # of the newest stored batches
-_PARTS_TIMEOUT_S = 150.0
+_QUIET_TICKS = 2  # after which the copies of a linked author's messages are offered too
+_OFFER_ATTEMPTS = 4
 
 
 class Session:
-    """One group of a `Groups`. saved: the replica was read from the store."""
+    """One group of a `Groups`. added_by: the peer that has brought it, or "" if this node has created or joined it."""
 
-    def __init__(self, host: Groups, replica: Replica, *, saved: bool) -> None:
-        self.replica, self.log, self._is_restored = replica, replica.log, saved
+    def __init__(self, host: Groups, replica: Replica, added_by: str) -> None:
+        self.replica, self.log, self.added_by = replica, replica.log, added_by
         self.contacts: dict[str, Contact] = {}
-        self.handling: dict[str, asyncio.Task[None]] = {}  # by sender
+        self.saver = Saver(host, replica, added_by, self._release_soon)
+        self.handling = Handling(host, replica)
         self._host = host
         self._id = replica.history.id
-        self._saved_changes = len(replica.history.changes) if saved else 0
-        self._saved_cards = replica.cards.digest if saved else None
-        self._saved_cursors: dict[str, int] | None = None
-        self._is_dirty = False
-        self._next_save: asyncio.Future[GroupError | None] | None = None
-        self._saver: asyncio.Task[None] | None = None
-        self._cached: deque[Batch] = deque()
-        self._cached_bytes = 0
+        self._offers: dict[str, Contact] = {}
+        self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it confirms something
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
         self._room = WaitQueue()
-        self._last_piece_at: dict[str, float] = {}
         self.log.on_wait = self._on_wait
 
     @property
@@ -78,6 +76,8 @@ class Session:
     def start(self) -> None:
         """Catch up with every member."""
         self.contacts.clear()
+        self._offers.clear()
+        self.saver.lock = asyncio.Lock()  # the loop may be another
         self._learn_addresses(self.replica.cards.by_peer)
         self.update_card()
         self.announce()
@@ -95,17 +95,34 @@ class Session:
         if self.update_card():
             self.announce()
         self._gossip(1)
-        for peer, inbox in self.replica.inboxes.items():
-            if inbox.parts and time.monotonic() - self._last_piece_at[peer] > _PARTS_TIMEOUT_S:
-                inbox.forget_parts()
-        if self._is_dirty:
-            self._save_soon()
+        self.handling.tick()
+        self.report_progress()
+        for stream in self.replica.copies.streams.values():
+            stream.quiet_ticks += 1
+        self.replica.prune_copies()
+        if self.replica.copies.streams:
+            peers = random.sample(self.log.recipients, len(self.log.recipients))
+            for peer in itertools.islice(filter(self._streams_for, peers), _GOSSIP_FANOUT):
+                self.offer(peer)
+        if self.saver.is_dirty:
+            self.saver.save_soon()
+        self.save_copies_soon()
+
+    def save_copies_soon(self) -> None:
+        """Bring the copies on disk up to date. If the disk is full, they stay in memory."""
+
+        async def save() -> None:
+            with suppress(GroupError):
+                await self.saver.save_copies()
+
+        if self._host._store is not None and self.saver.has_new_copies:
+            self._host.spawn(save())
 
     def update_card(self) -> bool:
         """Put the node's present addresses on its card. Returns whether they have changed."""
         addresses = self._host.advertised_addresses()
-        changed = self.is_member and self.replica.cards.set_own(self.replica.identity, addresses, time.time())
-        self._is_dirty |= changed
+        changed = self.is_member and self.replica.cards.set_own(self.replica.identity, addresses)
+        self.saver.is_dirty |= changed
         return changed
 
     # -- whom to contact
@@ -123,6 +140,13 @@ class Session:
         if news:
             contact.informed = False
             self._host._delivery.hurry(contact)
+
+    def report_progress(self) -> None:
+        """Tell the members who still lacks this node's messages, so that they keep copies for no other."""
+        if len(self.log.recipients) > 1 and (progress := self.log.progress()) != self.replica.progress:
+            self.replica.progress = progress
+            for peer in self.log.cursors:
+                self.contact(peer)
 
     async def settle(self) -> None:
         """Wait until the members that can be reached know what this node does."""
@@ -154,29 +178,47 @@ class Session:
             yield
         finally:
             if self._host._is_open and (replica.roles is not roles or replica.cards.digest != cards_digest):
-                self._is_dirty = True
-                self.update_card()
+                self.saver.is_dirty, has_new_card = True, self.update_card()
                 now = replica.cards.by_peer
                 self._learn_addresses(peer for peer, card in now.items() if card is not cards.get(peer))
                 for peer in roles.keys() - replica.roles.keys() - {replica.me}:
                     self.contact(peer, news=True)
                 is_first_card = source in now and source not in cards
-                if source == replica.me or (is_first_card and replica.history.view.latest[source].author == replica.me):
+                is_own_recruit = is_first_card and replica.history.view.latest[source].author == replica.me
+                if source == replica.me or has_new_card or is_own_recruit:
                     self.announce()
                 else:
                     self._gossip(_GOSSIP_FANOUT if replica.roles is not roles else 0)
                 self._host._delivery.notify()
 
-    async def change(self, changes: Iterable[tuple[str, str | None]], notes: Sequence[bytes] = ()) -> None:
-        """Give peers roles, and return when that is on disk and the members that can be reached have it."""
+    async def change(
+        self, target: str, role: str | None, notes: Sequence[bytes] = (), *, check: Callable[[], None] = lambda: None
+    ) -> None:
+        """Give a peer a role, and return when that is on disk and the members that can be reached have it.
+
+        Nothing counts before it is on disk, so a change that raises has not happened. `check` may raise to refuse
+        it, and runs when the changes before it are done.
+        """
+
+        async def commit() -> Exception | None:
+            async with self.saver.lock:
+                try:
+                    check()
+                    draft = self.replica.draft(target, role, notes)
+                    await self.saver.write(draft, [])
+                except (ValueError, GroupError) as error:
+                    return error
+                with self._acting_on_news(self.replica.me):
+                    self.replica.commit(draft)
+            return None
+
         self.check_member()
-        with self._acting_on_news(self.replica.me):
-            for target, role in changes:
-                if role is not None and self.replica.roles.get(target) == role:
-                    self.replica.history.view.check(self.replica.me, target, role)
-                else:
-                    self.replica.change(target, role, notes)
-        await self.save()
+        committing = self._host.spawn(commit())  # a cancelled caller must not part the disk from the replica
+        await asyncio.wait([committing])
+        if committing.cancelled():
+            raise NodeClosed("Groups has stopped during the change: its next start shows whether that was stored")
+        if (error := committing.result()) is not None:
+            raise error
         self.release()
         await self.settle()
 
@@ -184,25 +226,82 @@ class Session:
         replica, peer = self.replica, contact.peer
         try:
             wanted = replica.next_pieces(peer)
-            data = [batch.pieces[number] for batch, number in wanted if batch.pieces is not None]
-            if len(data) < len(wanted) and self._host._store is not None:
-                data = await self._host._store.read_pieces(self._id, [(batch.last, number) for batch, number in wanted])
-            request = replica.request(peer, wanted, data)
-            payload = await self._host._channel.request(self._id, peer, request, replica.roles)
-            if type(payload) is str:
-                raise GroupError(payload)
-            response = Response.read(payload)
-            with self._acting_on_news(peer):
-                more = replica.on_response(peer, request, response)
+            request = replica.request(peer, wanted, await self._read(self._id, wanted))
+            response = Response.read(await self._ask(peer, "sync", request))
+            async with self.saver.lock if response.changes or response.back_dated else nullcontext():
+                with self._acting_on_news(peer):
+                    more = replica.on_response(peer, request, response)
+            if self.saver.has_new_history:
+                self.saver.save_soon()
+            if response.busy and not response.has_handler and any(self.log.due(peer)):
+                raise GroupError("it has no handler: its program has to call on_message()")
         except BaseException:
             replica.on_failure(peer)
             contact.retry &= peer in self.log.cursors
             raise
-        self._is_dirty |= request.waiting or not self.is_member
-        if self._saved_changes < len(replica.history.changes):
-            self._save_soon()
+        self.saver.is_dirty |= request.waiting or not self.is_member
         contact.informed = response.in_sync and not contact.again and not replica.wants_cards(peer)
         return more
+
+    async def respond(self, peer: str, request: Request, *, is_trusted: bool) -> Response:
+        """Take in a request. Raises ValueError or GroupError."""
+        replica = self.replica
+        async with self.saver.lock if request.changes else nullcontext():
+            with self._acting_on_news(peer):
+                back_dated = replica.on_request(peer, request, is_trusted=is_trusted)
+        if self._host._store is not None and self.saver.has_new_history and request.changes:
+            with suppress(GroupError):  # another member's change has happened, so it holds here on a full disk too
+                await self.saver.save()
+        refusal = await self.handling.take_request(peer, request)
+        busy, has_handler = peer in self.handling.tasks, self._host._has_handler.is_set()
+        return replica.response(peer, request, back_dated, refusal, busy=busy, has_handler=has_handler)
+
+    async def _ask(self, peer: str, kind: str, payload: Any) -> Any:
+        response = await self._host._channel.request(self._id, peer, [kind, payload], self.replica.roles)
+        if type(response) is str:
+            raise GroupError(response)
+        return response
+
+    async def _read(self, name: bytes, wanted: list[tuple[Batch, int]]) -> list[bytes]:
+        data = [batch.pieces[number] for batch, number in wanted if batch.pieces is not None]
+        if len(data) == len(wanted) or self._host._store is None:
+            return data
+        in_memory = [batch.pieces[number] if batch.pieces else b"" for batch, number in wanted]
+        stored = await self._host._store.read_pieces(name, [(batch.last, number) for batch, number in wanted])
+        return [each or other for each, other in zip(in_memory, stored, strict=True)]
+
+    # -- passing on copies
+
+    def offer(self, peer: str) -> None:
+        """Give a member what it lacks of the messages whose authors are gone or silent."""
+        if self._streams_for(peer):
+            contact = self._offers.get(peer) or Contact(peer, self._offer_all, self._offers)
+            self._host._delivery.add(contact)
+            self._host._delivery.hurry(contact)
+
+    def _streams_for(self, peer: str) -> list[Stream]:
+        copies, linked = self.replica.copies, self._host._channel.linked
+        idle = (s for s in copies.streams.values() if s.author not in linked or s.quiet_ticks >= _QUIET_TICKS)
+        return [stream for stream in idle if any(copies.due(stream, peer))]
+
+    async def _offer_all(self, contact: Contact) -> bool:
+        contact.retry = contact.failures < _OFFER_ATTEMPTS - 1  # after those, a tick starts again
+        taken = [await self._offer_stream(contact.peer, stream) for stream in self._streams_for(contact.peer)]
+        if not all(taken):
+            raise LinkLost("it takes no copies now")  # its member list may be old, or it gets them from another
+        return False
+
+    async def _offer_stream(self, peer: str, stream: Stream) -> bool:
+        replica, last = self.replica, None
+        wanted: list[tuple[Batch, int]] = []
+        while any(replica.copies.due(stream, peer)):
+            offer = replica.offer(stream, last, wanted, await self._read(stream.id, wanted))
+            response = OfferResponse.read(await self._ask(peer, "offer", offer))
+            wanted = replica.on_offer_response(peer, stream, response)
+            if not response.is_wanted or (response == last and not response.busy):
+                break
+            last = response
+        return not any(replica.copies.due(stream, peer))
 
     # -- sending
 
@@ -213,7 +312,7 @@ class Session:
             await self._wait_for_room(len(message))
         receipt = self.log.append(message)
         if self._host._store is not None:
-            await self.save()
+            await self.saver.save()
         else:
             self._release_soon()
             if not self.log.batches or self.log.batches[-1].header:  # a loop of sends must let the full batch leave
@@ -262,111 +361,39 @@ class Session:
             while not self._has_room(size):
                 self._check_sender()
                 self.release()
+                if self._give_up_oldest(has_waited=False):
+                    continue
                 has_shrunk = partial(lambda before: log.size < before, log.size)
                 if not await self._host._delivery.until(has_shrunk, end - time.monotonic()):
-                    slowest = min(log.cursors, key=log.cursor_of, default="the disk")
-                    raise BacklogFull(
-                        f"{log.size} bytes wait for {slowest}, and max_backlog_bytes is "
-                        f"{self._host.max_backlog_bytes}: remove that member, or try again when it is back"
-                    )
+                    self._check_sender()
+                    if not self._give_up_oldest(has_waited=True):
+                        slowest = min(log.cursors, key=log.cursor_of, default="the disk")
+                        raise BacklogFull(
+                            f"{log.size} bytes wait for {slowest} and all other members, and max_backlog_bytes is "
+                            f"{self._host.max_backlog_bytes}: try again when one of them is back"
+                        )
                 end = time.monotonic() + _ROOM_TIMEOUT_S
         finally:
             self._room.remove(waiter)
         self._check_sender()
 
-    # -- receiving
+    def _give_up_oldest(self, *, has_waited: bool) -> bool:
+        """Let the oldest batch fail for the members that are away, if they hold up one that is there."""
+        log = self.log
+        if (last := log.batches[0].last) > log.released:
+            return False
+        behind = {peer for peer, cursor in log.cursors.items() if cursor < last}
+        away = set(filter(self._is_away, log.cursors))
+        if not behind or not log.cursors.keys() - behind - away or not (has_waited or behind <= away):
+            return False
+        for peer in behind:
+            if self._given_up.get(peer) != log.cursor_of(peer):
+                text = "The backlog of the group %r is full: its oldest messages fail for %s, which takes none"
+                logger.warning(text, self.replica.history.name, peer, extra={"peer_id": peer})
+            log.advance(peer, last, failed=True)
+            self._given_up[peer] = last
+        return True
 
-    async def respond(self, peer: str, request: Request) -> Response:
-        """Take in a request. Raises ValueError or GroupError."""
-        replica = self.replica
-        with self._acting_on_news(peer):
-            replica.on_request(peer, request)
-        if self._host._store is not None and self._saved_changes < len(replica.history.changes):
-            await self.save()
-        refusal = ""
-        if peer not in self.handling and request.pieces and self._host._is_accepting:
-            messages, refusal = replica.receive(peer, request)
-            if messages:
-                self.handling[peer] = self._host.spawn(self._handle(peer, request.stream, messages))
-                self.handling[peer].add_done_callback(lambda _: self.handling.pop(peer))
-            if (inbox := replica.inbox_of(peer)).parts:
-                self._last_piece_at[peer] = time.monotonic()
-                if len(inbox.parts) == 1 and not self._host._has_room_for_parts():
-                    inbox.forget_parts()
-            self._host._counts["refused"] += bool(refusal)
-        if request.waiting and peer in self.handling:
-            await asyncio.wait([self.handling[peer]], timeout=_POLL_S)
-        return replica.response(peer, request, busy=peer in self.handling, refusal=refusal)
-
-    async def _handle(self, sender: str, stream: bytes, messages: list[Incoming]) -> None:
-        host, inbox = self._host, self.replica.inbox_of(sender)
-        if self._is_restored:
-            await host._grace_period_over.wait()
-        for message in messages:
-            if not (host._is_accepting and self.replica.may_speak(sender, message.batch)):
-                break
-            await host._call_handler(self._id, sender, message.data)
-            inbox.handled(stream, message.number)
-            if host._store is not None:
-                host._store.write_position(self._id, sender, stream, message.number)
-
-    # -- saving
-
-    async def save(self) -> None:
-        """Return when all that has happened so far is on disk. Raises GroupError."""
-        if (saving := self._save_soon()) is not None and (error := await asyncio.shield(saving)):
-            raise GroupError(*error.args)
-
-    def _save_soon(self) -> asyncio.Future[GroupError | None] | None:
-        if self._next_save is None and self._host._store is not None:
-            if self._saver is None:
-                self._saver = self._host.spawn(self._keep_saving())
-                self._saver.add_done_callback(self._saver_ended)
-            self._next_save = asyncio.get_running_loop().create_future()
-        return self._next_save
-
-    async def _keep_saving(self) -> None:
-        while (done := self._next_save) is not None:
-            self._next_save = None
-            result: GroupError | None = GroupError("Groups has stopped while it was writing")
-            try:
-                await self._write()
-                result = None
-            except GroupError as error:
-                result, self._is_dirty = error, True
-            finally:
-                done.set_result(result)
-        self._saver = None
-
-    def _saver_ended(self, task: asyncio.Task[None]) -> None:
-        if self._saver is task:  # it was cancelled
-            if self._next_save is not None:
-                self._next_save.set_result(GroupError("Groups has stopped before it could write"))
-            self._saver = self._next_save = None
-
-    async def _write(self) -> None:
-        """Write one transaction, which all sends since the last one share."""
-        replica, log, store = self.replica, self.log, self._host._store
-        assert store is not None
-        log.close_batch()
-        history, cards_digest, last = replica.history, replica.cards.digest, log.last
-        count, self._is_dirty = len(history.changes), False
-        cards = None if cards_digest == self._saved_cards else replica.cards.records()
-        changes = history.records_from(self._saved_changes)
-        batches = list(log.between(log.stored, last))
-        cursors = dict(log.cursors)
-        new_cursors = None if cursors == self._saved_cursors else cursors
-        try:
-            await store.write(Saved(self._id, last, new_cursors, cards, changes, batches))
-        except GroupError:
-            log.discard(log.stored + 1, last)
-            raise
-        self._saved_changes, self._saved_cards, self._saved_cursors, log.stored = count, cards_digest, cursors, last
-        self._cached += batches
-        self._cached_bytes += sum(batch.size for batch in batches)
-        while self._cached_bytes > _CACHED_BYTES:
-            oldest = self._cached.popleft()
-            oldest.pieces = None
-            self._cached_bytes -= oldest.size
-        if batches:
-            self._release_soon()
+    def _is_away(self, peer: str) -> bool:
+        failures = self.contacts[peer].failures if peer in self.contacts else 0
+        return failures >= _AWAY_AFTER_FAILURES or self._given_up.get(peer) == self.log.cursor_of(peer)

@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 import os
 import sqlite3
+import stat
 import struct
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.groups.errors import GroupError
+from peercore.groups.receiving import MAX_STREAMS
+from peercore.groups.records import Header, fields
 from peercore.groups.sending import Batch
 
-_VERSION = 1
+_VERSION = 2
 _TABLES = (
     "node (peer_id TEXT NOT NULL, stream BLOB NOT NULL)",
     "groups (id BLOB PRIMARY KEY, last INTEGER NOT NULL, cursors BLOB NOT NULL)",
@@ -27,6 +30,10 @@ _TABLES = (
     " PRIMARY KEY (id, last))",
     "pieces (id BLOB, last INTEGER, number INTEGER, data BLOB NOT NULL, PRIMARY KEY (id, last, number))",
 )
+_UPGRADE = (  # from version 1
+    "ALTER TABLE groups ADD COLUMN added_by TEXT",
+    "CREATE TABLE copies (stream BLOB PRIMARY KEY, id BLOB NOT NULL)",  # `stream` is the id of its batches and pieces
+)
 _POSITION = struct.Struct(">32s32s16sQ40x")  # group, sender, stream, number; no record crosses a disk sector
 
 
@@ -34,10 +41,11 @@ class Saved(NamedTuple):
     """A group as it is read; or as it is written, with only those changes and batches that are new."""
 
     id: bytes
+    added_by: str | None  # "" if this node has created or joined it; None in version 1
     last: int
     cursors: dict[str, int] | None  # None, here and for the cards: unchanged
     cards: list[bytes] | None
-    changes: list[tuple[int, bytes]]
+    changes: list[tuple[int, bytes]]  # with number 0 they replace all
     batches: list[Batch]
 
 
@@ -46,20 +54,25 @@ class Store:
 
     def __init__(self, directory: Path, peer_id: str) -> None:
         self._path = directory / "groups.db"
-        self.positions: dict[bytes, dict[str, tuple[bytes, int]]] = defaultdict(dict)  # as they were at the start
-        self._slots: dict[tuple[bytes, str], int] = {}
+        self.positions: dict[bytes, list[tuple[str, bytes, int]]] = defaultdict(list)  # as they were at the start
+        self._slots: dict[tuple[bytes, str], dict[bytes, int]] = defaultdict(dict)  # by group and sender, then stream
+        self._slot_count = 0
+        self._unwritten: dict[int, bytes] = {}  # by slot
         with ExitStack() as stack:
             try:
                 directory.mkdir(mode=0o700, parents=True, exist_ok=True)
                 # Closing a descriptor of the database would drop the lock of another Store in this process.
                 if not self._path.exists():
                     self._path.touch(0o600)
-                self._path.chmod(0o600)  # SQLite's log gets the same mode
+                _make_private(directory)  # SQLite's log gets the mode of the database
+                descriptors = stack.enter_context(ExitStack())  # so these are closed after it
                 self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
                 stack.callback(self._db.close)
-                self.stream = self._prepare(peer_id)
+                self._prepare(peer_id)
+                self._file = os.open(self._path, os.O_RDWR)
+                descriptors.callback(os.close, self._file)
                 self._positions = os.open(directory / "positions", os.O_RDWR | os.O_CREAT, 0o600)
-                stack.callback(os.close, self._positions)
+                descriptors.callback(os.close, self._positions)
                 self._read_positions()
             except (OSError, sqlite3.Error) as error:
                 raise self._unusable(error) from error
@@ -67,97 +80,203 @@ class Store:
             self.close = stack.pop_all().close
 
     def load(self) -> Iterator[Saved]:
-        """Yield every group. The pieces of its batches stay on disk."""
-        query = self._db.execute
-        try:
-            for group, last, cursors, cards in query("SELECT * FROM groups NATURAL JOIN cards").fetchall():
-                changes = query("SELECT number, record FROM changes WHERE id = ? ORDER BY 1", (group,)).fetchall()
-                columns = "first, last, key, size, header, pieces"
-                rows = query(f"SELECT {columns} FROM batches WHERE id = ? ORDER BY last", (group,))
-                yield Saved(group, last, cbor.decode(cursors), cbor.decode(cards), changes, [Batch(*r) for r in rows])
-        except sqlite3.Error as error:
-            raise self._unusable(error) from error
+        """Yield every group. The pieces of its batches stay on disk. Raises ValueError too."""
+        groups = self._read("SELECT id, added_by, last, cursors, records FROM groups NATURAL JOIN cards")
+        for group, added_by, last, *encoded in groups:
+            changes = self._read("SELECT number, record FROM changes WHERE id = ? ORDER BY 1", group)
+            cursors, cards = fields([cbor.decode(each) for each in encoded], dict, [bytes])
+            batches = [batch for _, batch in self.load_batches(group)]
+            yield Saved(group, added_by, last, cursors, cards, changes, batches)
+
+    def load_copy_ids(self, group: bytes) -> list[bytes]:
+        """Return the ids of the streams of which a group has copies, oldest first."""
+        return [name for (name,) in self._read("SELECT stream FROM copies WHERE id = ? ORDER BY rowid", group)]
+
+    def load_batches(self, name: bytes) -> Iterator[tuple[Header, Batch]]:
+        """Yield the batches of a group's own log, or of a stream of copies."""
+        for row in self._read(
+            "SELECT first, last, key, size, header, pieces FROM batches WHERE id = ? ORDER BY 2", name
+        ):
+            batch = Batch(*fields(list(row), int, int, bytes, int, bytes, int))
+            header = Header.read(batch.header, is_stored=True)
+            batch.stream, batch.depth = header.stream, header.depth or 0
+            yield header, batch
 
     async def write(self, saved: Saved) -> None:
         """Write all or nothing, and return when it is on disk. Deletes the batches that every cursor has passed."""
-        batches = [(saved.id, b.last, b.first, b.key, b.size, b.header, b.piece_count) for b in saved.batches]
-        pieces = [(saved.id, b.last, number, data) for b in saved.batches for number, data in enumerate(b.pieces or ())]
+        insert_batches = _inserter({saved.id: saved.batches})
 
-        def write() -> None:
-            with self._db as db:
-                if saved.cursors is not None:
-                    row = saved.id, saved.last, cbor.encode(saved.cursors)
-                    db.execute("REPLACE INTO groups VALUES (?, ?, ?)", row)
-                    ended = min(saved.cursors.values(), default=saved.last)
-                    for table in ("batches", "pieces"):
-                        db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (saved.id, ended))
-                if saved.cards is not None:
-                    db.execute("REPLACE INTO cards VALUES (?, ?)", (saved.id, cbor.encode(saved.cards)))
-                db.executemany("REPLACE INTO changes VALUES (?, ?, ?)", [(saved.id, *each) for each in saved.changes])
-                db.executemany("REPLACE INTO batches VALUES (?, ?, ?, ?, ?, ?, ?)", batches)
-                db.executemany("REPLACE INTO pieces VALUES (?, ?, ?, ?)", pieces)
+        def write(db: sqlite3.Connection) -> None:
+            if saved.cursors is not None:
+                row = saved.id, saved.last, cbor.encode(saved.cursors), saved.added_by
+                db.execute("REPLACE INTO groups VALUES (?, ?, ?, ?)", row)
+                _delete_batches(db, saved.id, min(saved.cursors.values(), default=saved.last))
+            if saved.cards is not None:
+                db.execute("REPLACE INTO cards VALUES (?, ?)", (saved.id, cbor.encode(saved.cards)))
+            if saved.changes:
+                db.execute("DELETE FROM changes WHERE id = ? AND number >= ?", (saved.id, saved.changes[0][0]))
+                db.executemany("INSERT INTO changes VALUES (?, ?, ?)", [(saved.id, *each) for each in saved.changes])
+            insert_batches(db)
 
-        try:
-            await asyncio.wrap_future(self._thread.submit(write))
-        except sqlite3.Error as error:
-            raise GroupError(f"{self._path} cannot be written: {error}") from error
+        await self._transact(write)
 
-    async def read_pieces(self, group: bytes, wanted: list[tuple[int, int]]) -> list[bytes]:
+    async def write_copies(self, group: bytes, streams: dict[bytes, list[Batch]]) -> None:
+        """Add batches to streams of copies."""
+        insert_batches = _inserter(streams)
+
+        def write(db: sqlite3.Connection) -> None:
+            db.executemany("INSERT OR IGNORE INTO copies VALUES (?, ?)", [(name, group) for name in streams])
+            insert_batches(db)
+
+        await self._transact(write)
+
+    async def drop_copies(self, firsts: dict[bytes, int | None]) -> None:
+        """Delete what streams of copies have before a number; with None, all."""
+
+        def drop(db: sqlite3.Connection) -> None:
+            for name, first in firsts.items():
+                _delete_batches(db, name, None if first is None else first - 1)
+                if first is None:
+                    db.execute("DELETE FROM copies WHERE stream = ?", (name,))
+
+        await self._transact(drop)
+
+    async def read_pieces(self, name: bytes, wanted: list[tuple[int, int]]) -> list[bytes]:
         """Return pieces, each named by its batch's `last` and its number; b"" for one that has been deleted."""
 
         def read() -> list[bytes]:
             query = "SELECT data FROM pieces WHERE id = ? AND last = ? AND number = ?"
-            return [(self._db.execute(query, (group, *each)).fetchone() or [b""])[0] for each in wanted]
+            return [(self._db.execute(query, (name, *each)).fetchone() or [b""])[0] for each in wanted]
 
         return await asyncio.wrap_future(self._thread.submit(read))
 
     async def delete(self, group: bytes) -> None:
         """Forget a group."""
 
-        def delete() -> None:
-            with self._db as db:
-                for table in ("groups", "cards", "changes", "batches", "pieces"):
-                    db.execute(f"DELETE FROM {table} WHERE id = ?", (group,))
+        def delete(db: sqlite3.Connection) -> None:
+            for name in [group, *self.load_copy_ids(group)]:
+                _delete_batches(db, name, None)
+            for table in ("groups", "cards", "changes", "copies"):
+                db.execute(f"DELETE FROM {table} WHERE id = ?", (group,))
 
-        await asyncio.wrap_future(self._thread.submit(delete))
+        await self._transact(delete)
 
     def write_position(self, group: bytes, sender: str, stream: bytes, number: int) -> None:
         """Note that a message was handled. One write and no sync: to lose it costs a repeat, never a message."""
-        slot = self._slots.setdefault((group, sender), len(self._slots))
-        os.pwrite(self._positions, _POSITION.pack(group, bytes.fromhex(sender), stream, number), slot * _POSITION.size)
+        slots = self._slots[group, sender]
+        if stream not in slots:
+            if len(slots) >= MAX_STREAMS:
+                slots[stream] = slots.pop(next(iter(slots)))
+            else:
+                slots[stream], self._slot_count = self._slot_count, self._slot_count + 1
+        self._unwritten[slots[stream]] = _POSITION.pack(group, bytes.fromhex(sender), stream, number)
+        self.flush_positions()
 
-    def _prepare(self, peer_id: str) -> bytes:
+    def flush_positions(self) -> None:
+        """Write the positions for which a full disk had no room."""
+        while self._unwritten:
+            slot, record = self._unwritten.popitem()
+            try:
+                os.pwrite(self._positions, record, slot * _POSITION.size)
+            except OSError:
+                self._unwritten[slot] = record
+                return
+
+    def _read(self, query: str, *arguments: object) -> list[Any]:
+        try:
+            return self._db.execute(query, arguments).fetchall()
+        except sqlite3.Error as error:
+            raise self._unusable(error) from error
+
+    async def _transact(self, work: Callable[[sqlite3.Connection], None]) -> None:
+        def attempt() -> None:
+            with self._db:
+                work(self._db)
+                self._reserve()
+
+        def run() -> None:
+            try:
+                attempt()
+            except sqlite3.OperationalError:
+                # On a full disk SQLite's log cannot grow. Once it is copied to the database, its room is used again.
+                self._db.execute("PRAGMA wal_checkpoint(RESTART)")
+                attempt()
+
+        try:
+            await asyncio.wrap_future(self._thread.submit(run))
+        except (sqlite3.Error, OSError) as error:
+            raise GroupError(f"{self._path} cannot be written: {error}") from error
+
+    def _reserve(self) -> None:
+        """Give the database the room that its log will need there. Without it, a full disk would stay full for good."""
+        size = self._db.execute("PRAGMA page_count").fetchone()[0] * self._page_size
+        if size > (present := os.fstat(self._file).st_size) and hasattr(os, "posix_fallocate"):
+            os.posix_fallocate(self._file, present, size - present)
+
+    def _prepare(self, peer_id: str) -> None:
         db = self._db
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
         (version,) = db.execute("PRAGMA user_version").fetchone()
+        (self._page_size,) = db.execute("PRAGMA page_size").fetchone()
         if version > _VERSION:
             raise GroupError(f"{self._path} has version {version}, and this release reads {_VERSION}: upgrade peercore")
         if not version and db.execute("SELECT 1 FROM sqlite_master").fetchone():
             raise GroupError(f"{self._path} is another program's database: choose another directory")
         for setting in ("journal_mode = WAL", "synchronous = FULL", f"journal_size_limit = {16 << 20}"):
             db.execute(f"PRAGMA {setting}")
+        db.execute("PRAGMA secure_delete = FAST")  # to overwrite whole pages of ciphertext would need room in the log
         with db:
             db.execute("BEGIN EXCLUSIVE")
             if not version:
                 for table in _TABLES:
                     db.execute(f"CREATE TABLE {table}")
-                db.execute("INSERT INTO node VALUES (?, ?)", (peer_id, os.urandom(16)))
-                db.execute(f"PRAGMA user_version = {_VERSION}")
-            owner, stream = db.execute("SELECT * FROM node").fetchone()
-        if owner != peer_id:
-            raise GroupError(
-                f"{self._path} belongs to the node {owner}, not {peer_id}: use that identity, or another directory"
-            )
-        return bytes(stream)
+                db.execute("INSERT INTO node VALUES (?, ?)", (peer_id, b""))  # only version 1 uses the stream
+            (owner,) = db.execute("SELECT peer_id FROM node").fetchone() or [None]
+            if owner != peer_id:
+                raise GroupError(
+                    f"{self._path} belongs to the node {owner}, not {peer_id}: use that identity, or another directory"
+                )
+            if version < _VERSION:
+                for statement in (*_UPGRADE, f"PRAGMA user_version = {_VERSION}"):
+                    db.execute(statement)
 
     def _read_positions(self) -> None:
-        data = os.pread(self._positions, os.fstat(self._positions).st_size // _POSITION.size * _POSITION.size, 0)
+        self._slot_count = os.fstat(self._positions).st_size // _POSITION.size
+        data = os.pread(self._positions, self._slot_count * _POSITION.size, 0)
         for slot, (group, sender, stream, number) in enumerate(_POSITION.iter_unpack(data)):
-            is_hole = (group, sender.hex()) in self._slots  # a power failure can leave several records of zeros
-            self._slots[group, str(slot) if is_hole else sender.hex()] = slot
-            self.positions[group][sender.hex()] = stream, number
+            self._slots[group, sender.hex()][stream] = slot
+            self.positions[group].append((sender.hex(), stream, number))
 
     def _unusable(self, error: Exception) -> GroupError:
         if "locked" in str(error):
             return GroupError(f"{self._path} is in use by another Groups: give each node its own directory")
+        if "full" in str(error) or "No space" in str(error):
+            return GroupError(f"{self._path} cannot be opened ({error}): make room on its disk")
         return GroupError(f"{self._path} cannot be used ({error}): restore it from a copy, or choose another directory")
+
+
+def _make_private(directory: Path) -> None:
+    status = directory.stat()
+    if status.st_uid == os.geteuid() and not status.st_mode & stat.S_ISVTX:  # not a shared one, such as /tmp
+        directory.chmod(0o700)
+    for name in ("groups.db", "groups.db-wal", "positions"):
+        with suppress(FileNotFoundError):
+            (directory / name).chmod(0o600)
+
+
+def _inserter(batches: dict[bytes, list[Batch]]) -> Callable[[sqlite3.Connection], None]:
+    """Return what inserts these batches. It reads them now, since their pieces may be freed before it runs."""
+    named = [(name, batch) for name, each in batches.items() for batch in each]
+    rows = [(name, b.last, b.first, b.key, b.size, b.header, b.piece_count) for name, b in named]
+    pieces = [(name, b.last, number, data) for name, b in named for number, data in enumerate(b.pieces or ())]
+
+    def insert(db: sqlite3.Connection) -> None:
+        db.executemany("REPLACE INTO batches VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
+        db.executemany("REPLACE INTO pieces VALUES (?, ?, ?, ?)", pieces)
+
+    return insert
+
+
+def _delete_batches(db: sqlite3.Connection, name: bytes, last: int | None) -> None:
+    for table in ("batches", "pieces"):
+        db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (name, 2**63 - 1 if last is None else last))

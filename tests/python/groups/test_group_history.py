@@ -1,18 +1,19 @@
 """The member list: its rules, and that any order of the same changes gives one list."""
 
+import contextlib
 import random
 
 import pytest
 from node_pairs import identity
 
-from peercore.groups import GroupError, NotAMember, NotPermitted, history, records
-from peercore.groups.history import History
+from peercore.groups import GroupError, NotPermitted, history, records
+from peercore.groups.history import BackDated, History
 
 OWNER, ANN, BEN, CAT, DAN, EVE = PEOPLE = [identity(number) for number in range(1, 7)]
 
 
 def records_of(one: History) -> list[bytes]:
-    return [change.record for change in one.changes.values()]
+    return one.records()
 
 
 def fork(one: History, *changes: tuple) -> History:
@@ -31,7 +32,9 @@ def merged(left: History, right: History) -> dict:
 
 @pytest.fixture
 def team() -> History:
-    first = records.sign(OWNER, "change", [], OWNER.peer_id, "owner", [b"no nonce: seeds repeat"])
+    first = records.sign(
+        OWNER, "change", [], OWNER.peer_id, "owner", [b"no nonce: seeds repeat"], b"", b"", 0, b"", b""
+    )
     return fork(History(first), (OWNER, ANN, "admin"), (OWNER, BEN, "admin"), (OWNER, CAT, "member"))
 
 
@@ -47,14 +50,15 @@ def team() -> History:
         (OWNER, OWNER, None, "last owner"),
         (OWNER, OWNER, "admin", "last owner"),
         (DAN, DAN, "member", "not a member"),
-        (OWNER, DAN, None, "not a member"),
+        (CAT, DAN, None, "takes the role admin to remove the invitation"),
     ],
 )
 def test_a_change_against_the_rules_is_neither_made_nor_accepted(team, author, target, role, reason):
     with pytest.raises(NotPermitted, match=reason):
         team.change(author, target.peer_id, role)
+    place = team.id, team.id, team.depth + 1, b"", b""
     with pytest.raises(NotPermitted, match=reason):
-        team.add(records.sign(author, "change", team.heads, target.peer_id, role, []))
+        team.add(records.sign(author, "change", team.heads, target.peer_id, role, [], *place))
 
 
 def test_concurrent_changes_of_two_admins_both_count(team):
@@ -81,10 +85,10 @@ def test_what_an_admin_did_before_its_removal_stays(team):
     assert DAN in merged(fork(before, (OWNER, ANN, None)), fork(before, (BEN, EVE, "member")))
 
 
-@pytest.mark.parametrize("attack", [[(ANN, BEN, None)], [(ANN, EVE, "admin"), (EVE, BEN, None)]])
-def test_nobody_returns_by_removing_their_remover(team, attack):
-    back_dated = fork(team, (ANN, DAN, "admin"), (ANN, CAT, None), *attack)
-    assert merged(fork(team, (BEN, ANN, None)), back_dated) == {OWNER: "owner", CAT: "member"}
+@pytest.mark.parametrize("attack", [[(BEN, ANN, None)], [(BEN, EVE, "admin"), (EVE, ANN, None)]])
+def test_of_two_who_remove_each_other_the_senior_stays(team, attack):
+    back_dated = fork(team, (BEN, DAN, "admin"), (BEN, CAT, None), *attack)
+    assert merged(fork(team, (ANN, BEN, None)), back_dated) == {OWNER: "owner", ANN: "admin", CAT: "member"}
 
 
 def test_a_demoted_admin_can_leave_but_undoes_nothing_by_back_dating_that(team):
@@ -109,15 +113,32 @@ def test_when_all_owners_leave_at_once_the_senior_admin_is_owner_and_stays_so(te
     assert merged(later, both) == {ANN: "owner", BEN: "admin", CAT: "owner"}
 
 
-def test_a_removed_admins_fork_needs_a_member_to_vouch_for_it(team):
-    with pytest.raises(NotAMember):
-        fork(team, (BEN, ANN, None)).add(records_of(fork(team, (ANN, BEN, None)))[-1], vouched=False)
+@pytest.mark.parametrize("role", [None, "viewer", "admin"])
+@pytest.mark.parametrize(
+    "attack",
+    [[(OWNER, BEN, None)], [(OWNER, BEN, "member")], [(OWNER, EVE, "owner"), (EVE, BEN, None), (EVE, OWNER, None)]],
+)
+@pytest.mark.parametrize("age", ["before", "after"], ids=lambda age: f"{age} the promotion")
+def test_the_founder_cannot_back_date_its_way_back_either(team, role, attack, age):
+    promoted = fork(team, (OWNER, BEN, "owner"))
+    honest = fork(promoted, (BEN, OWNER, role))
+    roles = honest.view.roles
+    for sender in (OWNER, EVE):
+        with contextlib.suppress(BackDated):  # unless it is void anyway
+            honest.add_from(sender.peer_id, records_of(fork(team if age == "before" else promoted, *attack))[1:])
+        assert honest.view.roles == roles
+
+
+def test_a_witness_brings_a_change_that_was_concurrent(team):
+    left, right = fork(team, (BEN, ANN, None)), fork(team, (ANN, BEN, None))
+    left.add_from(CAT.peer_id, records_of(right))
+    assert (left.view.roles.get(ANN.peer_id), left.view.roles.get(BEN.peer_id)) == ("admin", None)
 
 
 def test_a_former_member_sees_no_change_after_its_removal_and_a_stranger_none(team):
     later = fork(team, (ANN, CAT, None), (ANN, DAN, "member"))
-    assert later.missing(CAT.peer_id, team.heads) == records_of(later)[-2:-1]
-    assert later.missing(EVE.peer_id, []) == []
+    assert later.missing(CAT.peer_id, team.generation, team.heads) == records_of(later)[-2:-1]
+    assert later.missing(EVE.peer_id, b"", []) == []
 
 
 def test_no_byte_of_a_change_can_be_altered(team):
@@ -127,10 +148,49 @@ def test_no_byte_of_a_change_can_be_altered(team):
             team.add(record[:at] + bytes([record[at] ^ 1]) + record[at + 1 :])
 
 
-def test_the_history_is_bounded(team, monkeypatch):
+def test_without_an_owner_a_long_history_still_takes_removals(team, monkeypatch):
     monkeypatch.setattr(history, "MAX_CHANGES", len(team.changes))
-    with pytest.raises(GroupError, match="make a new group"):
-        team.change(OWNER, DAN.peer_id, "member")
+    with pytest.raises(GroupError, match="an owner must run"):
+        team.change(ANN, DAN.peer_id, "member")
+    assert CAT not in merged(team, fork(team, (ANN, BEN, "viewer"), (ANN, BEN, None), (ANN, CAT, None)))
+
+
+def compacted(one: History, owner=OWNER) -> History:
+    return one._with_checkpoint(owner, one.depth + 1)
+
+
+def told(one: History, other: History, me=CAT, sender=OWNER) -> History:
+    """What a member has after another has sent it all."""
+    one, changes = one.copy().rebased(me, sender.peer_id, records_of(other))
+    one.add_from(sender.peer_id, changes)
+    return one
+
+
+def test_changes_that_a_checkpoint_has_missed_still_count(team):
+    missed = fork(team, (ANN, DAN, "admin"), (DAN, BEN, None))
+    owners = compacted(fork(team, (OWNER, EVE, "viewer")))
+    both = told(missed, owners)
+    assert both.root.id == owners.root.id
+    expected = {OWNER: "owner", ANN: "admin", CAT: "member", DAN: "admin", EVE: "viewer"}
+    for each in (both, told(owners, both, OWNER, CAT), History.of(records_of(both))):
+        assert each.view.roles == {who.peer_id: role for who, role in expected.items()}
+
+
+def test_a_change_from_before_a_checkpoint_cannot_be_replayed_after_it(team):
+    added = fork(team, (ANN, DAN, "admin"))
+    owners = compacted(fork(added, (ANN, DAN, None), (OWNER, BEN, "viewer")))
+    for record in (records_of(added)[-1], records_of(fork(team, (BEN, EVE, "admin")))[-1]):
+        with pytest.raises((ValueError, NotPermitted)):
+            owners.add(record)
+
+
+def test_a_checkpoint_counts_only_if_an_owner_has_made_it(team):
+    promoted = fork(team, (OWNER, ANN, "owner"))
+    handed_over = fork(promoted, (ANN, OWNER, "viewer"))
+    assert told(team, compacted(handed_over, ANN)).view.roles == handed_over.view.roles
+    from_an_old_copy = compacted(fork(promoted, (OWNER, ANN, None), (OWNER, EVE, "owner")))
+    for forged in (from_an_old_copy, compacted(from_an_old_copy, EVE)):
+        assert told(handed_over, forged).view.roles == handed_over.view.roles
 
 
 @pytest.mark.parametrize("seed", [*range(12), *(pytest.param(n, marks=pytest.mark.slow) for n in range(12, 200))])

@@ -1,18 +1,20 @@
 """Members without sockets: keys, forgeries, malformed input, and random histories with lost responses."""
 
+import base64
 import contextlib
 import itertools
-import os
 import random
+from collections import Counter
 
 import pytest
 from nacl.secret import Aead
 from node_pairs import identity
 
 from peercore import cbor
-from peercore.groups import GroupError, NotPermitted, records
+from peercore.groups import GroupError, NotPermitted, history, records
 from peercore.groups.history import History
-from peercore.groups.records import Request, Response
+from peercore.groups.invitation import read_token, write_token
+from peercore.groups.records import Offer, OfferResponse, Request, Response
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import PIECE_BYTES, SendLog
 from peercore.sealing import unseal
@@ -26,7 +28,10 @@ class Member:
         self.id, self.replica, self.got = self.identity.peer_id, None, []
 
     def adopt(self, history):
-        self.replica = Replica(self.identity, history, SendLog(self.identity, history.id, os.urandom(16), 0))
+        self.replica = Replica(self.identity, history, SendLog(self.identity, history.id))
+
+    def change(self, target, role):
+        self.replica.commit(self.replica.draft(target, role))
 
     def send(self, payload):
         log = self.replica.log
@@ -43,15 +48,41 @@ class Member:
     def respond(self, peer, request):
         request = Request.read(cbor.decode(cbor.encode(request)))
         if self.replica is None:
-            if (history := history_for(self.identity, request.group, request.changes)) is None:
+            if (found := history_for(self.identity, request.group, request.changes)) is None:
                 return unknown_group(self.identity)
-            self.adopt(history)
-        self.replica.on_request(peer, request)
+            self.adopt(found)
+        try:
+            back_dated = self.replica.on_request(peer, request)
+        except ValueError as error:  # it has dropped a change since its last response; the sender will ask again
+            raise GroupError(error) if "before its parents" in str(error) else error from None
         messages, refusal = self.replica.receive(peer, request)
+        self.handle(peer, request.stream, messages)
+        response = self.replica.response(peer, request, back_dated, refusal, busy=False, has_handler=True)
+        return Response.read(cbor.decode(cbor.encode(response)))
+
+    def handle(self, author, stream, messages):
         for message in messages:
-            self.got.append((peer, cbor.decode(message.data)))
-            self.replica.inbox_of(peer).handled(request.stream, message.number)
-        return Response.read(cbor.decode(cbor.encode(self.replica.response(peer, request, refusal=refusal))))
+            self.got.append((author, cbor.decode(message.data)))
+            self.replica.inbox_of(author).handled(stream, message.number)
+
+    def take_offer(self, peer, offer):
+        offer = Offer.read(cbor.decode(cbor.encode(offer)))
+        newest = self.replica.check_offer(peer, offer)
+        messages, refusal = self.replica.receive_copies(offer, newest)
+        self.handle(newest.author, newest.stream, messages)
+        response = self.replica.offer_response(newest, busy=False, is_wanted=not refusal)
+        return OfferResponse.read(cbor.decode(cbor.encode(response)))
+
+    def pass_on(self, other):
+        """Offer all copies, and return the offers."""
+        replica, offers = self.replica, []
+        for stream in replica.copies.streams.values():
+            last, pieces = None, []
+            while any(replica.copies.due(stream, other.id)) and (last is None or pieces):
+                offers.append(replica.offer(stream, last, pieces, [batch.pieces[number] for batch, number in pieces]))
+                last = other.take_offer(self.id, offers[-1])
+                pieces = replica.on_offer_response(other.id, stream, last)
+        return offers
 
     def exchange(self, other):
         request = self.request(other)
@@ -67,9 +98,10 @@ class Member:
 
 def group_of(count, role="member"):
     first, *others = members = [Member(number) for number in range(1, count + 1)]
-    first.adopt(History(records.sign(first.identity, "change", [], first.id, "owner", [b"no nonce: seeds repeat"])))
+    content = [], first.id, "owner", [b"no nonce: seeds repeat"], b"", b"", 0, b"", b""
+    first.adopt(History(records.sign(first.identity, "change", *content)))
     for other in others:
-        first.replica.change(other.id, role)
+        first.change(other.id, role)
     for member in members:
         member.sync(*(other for other in members if other is not member))
     return members
@@ -97,7 +129,7 @@ def test_every_member_changes_its_key_when_it_learns_of_a_removal_or_an_addition
         ben.send("x")
         keys.append(key_in(ben.request(ann), ann))
         ben.sync(ann)
-        ann.replica.change(target, role)
+        ann.change(target, role)
         ann.sync(ben)
     assert len(set(keys)) == 3
 
@@ -105,7 +137,7 @@ def test_every_member_changes_its_key_when_it_learns_of_a_removal_or_an_addition
 def test_who_was_removed_neither_reads_nor_speaks():
     ann, ben, cat = group_of(3)
     pending, late = ann.send("before"), cat.send("unaware")
-    ann.replica.change(cat.id, None)
+    ann.change(cat.id, None)
     ann.send("after")
     assert ben.respond(ann.id, ann.request(ben)).position == 2
     assert ben.respond(cat.id, cat.request(ben)).refusal
@@ -118,7 +150,7 @@ def test_who_was_removed_neither_reads_nor_speaks():
 def test_who_joins_gets_only_what_is_later():
     (ann, ben), cat = group_of(2), Member(9)
     ann.send("before")
-    ann.replica.change(cat.id, "viewer")
+    ann.change(cat.id, "viewer")
     ann.send("after")
     ann.sync(cat)
     assert cat.got == [(ann.id, "after")]
@@ -130,7 +162,7 @@ def test_who_joins_gets_only_what_is_later():
 def test_what_was_sent_before_leaving_arrives_after_the_news_but_nothing_later():
     ann, ben, cat = group_of(3)
     cat.send("bye")
-    cat.replica.change(cat.id, None)
+    cat.change(cat.id, None)
     cat.sync(ann)
     ann.sync(ben)
     late = cat.send("one more")
@@ -155,10 +187,114 @@ def test_no_member_speaks_as_another_and_replays_are_dropped():
     assert cat.got == [(ann.id, "ann's")]
 
 
+def test_a_member_gets_copies_in_order_and_only_from_its_admission_on():
+    (ann, ben, cat), dan = group_of(3), Member(9)
+    ben.send(1)
+    ann.change(dan.id, "viewer")
+    ann.sync(ben, cat, dan)
+    receipt = ben.send(2)
+    ben.sync(ann)
+    ann.pass_on(dan)
+    assert dan.got == [(ben.id, 2)]
+    dan.pass_on(cat)
+    assert cat.got == []  # or the author would take the first for delivered
+    ann.pass_on(cat)
+    ben.sync(cat, dan)
+    assert (cat.got, set(receipt.status.values())) == ([(ben.id, 1), (ben.id, 2)], {"delivered"})
+
+
+def test_copies_are_dropped_when_all_have_them_or_their_author_is_removed():
+    ann, ben, cat = group_of(3)
+    for others in ([ann], [ann, cat]):
+        ben.send("x")
+        ben.sync(*others)
+        ben.replica.progress = ben.replica.log.progress()
+        ben.sync(ann)
+        ann.replica.prune_copies()
+        assert bool(ann.replica.copies.size) == (cat not in others)
+    ben.send("last")
+    ben.sync(ann)
+    ann.change(ben.id, None)
+    ann.replica.prune_copies()
+    assert (ann.replica.copies.streams, ann.replica.copies.size_in_memory) == ({}, 0)
+
+
+@pytest.mark.parametrize("first_to_tell", [0, 1], ids=["senior", "junior"])
+@pytest.mark.parametrize("role", [None, "viewer"])
+def test_of_two_owners_who_revoke_each_other_at_once_the_first_to_tell_a_member_stays(first_to_tell, role):
+    ann, ben, cat = members = group_of(3)
+    ann.change(ben.id, "owner")
+    ann.sync(ben, cat)
+    ann.change(ben.id, role)
+    ben.change(ann.id, role)
+    winner, loser = members[first_to_tell], members[1 - first_to_tell]
+    for one in [winner, loser] * 3:
+        one.sync(cat)
+    for one in members:
+        assert (one.replica.roles[winner.id], one.replica.roles.get(loser.id)) == ("owner", role)
+
+
+def mutated(value, chance):
+    """Return a value with one part, at any depth, replaced, left out or cut."""
+    if isinstance(value, (list, tuple)) and value and chance.random() < 0.85:
+        at = chance.randrange(len(value))
+        return [*value[:at], *[mutated(value[at], chance)] * (chance.random() < 0.9), *value[at + 1 :]]
+    if isinstance(value, bytes) and chance.random() < 0.5:
+        return value[: chance.randrange(len(value) + 1)]
+    return chance.choice([None, True, 0, 1, -1, 2**63 - 1, 2**64, 1.5, "", "owner", b"", bytes(32), [], [[]], {}])
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
+    chance, (ann, ben, cat) = random.Random(seed), group_of(3)
+    ann.send("whole")
+    ann.sync(ben)
+    offer, own = ben.pass_on(cat)[-1], ann.replica.history
+    change, checkpoint = own.records()[-1], own._with_checkpoint(ann.identity, 9).root.record
+    token = write_token(ann.identity, own, "member", 1e12, ["tcp://127.0.0.1:1"])
+    invitation = base64.urlsafe_b64decode(token.removeprefix("group-") + "===")
+    request, (piece,) = ann.request(cat)._replace(progress=ann.replica.log.progress()), offer.pieces
+
+    def resigned(record, kind):
+        content = mutated(cbor.decode(record[:-64])[2], chance)
+        return records.sign(ann.identity, kind, *(content if isinstance(content, list) else [content]))
+
+    def as_token(record):
+        return base64.urlsafe_b64encode(record).decode().rstrip("=")
+
+    attempts = [
+        lambda: cat.respond(ann.id, mutated(request, chance)),
+        lambda: cat.respond(ann.id, request._replace(changes=[resigned(change, "change")])),
+        lambda: cat.respond(ann.id, request._replace(changes=[own.first, resigned(checkpoint, "checkpoint")])),
+        lambda: cat.respond(
+            ann.id, request._replace(cards=[records.sign(ann.identity, "card", mutated(1, chance), [])])
+        ),
+        lambda: cat.take_offer(ben.id, mutated(offer, chance)),
+        lambda: cat.take_offer(ben.id, offer._replace(newest=resigned(offer.newest, "batch"))),
+        lambda: cat.take_offer(ben.id, offer._replace(pieces=[[resigned(piece[0], "batch"), *piece[1:]]])),
+        lambda: OfferResponse.read(mutated(list(cat.take_offer(ben.id, offer)), chance)),
+        lambda: Response.read(mutated(list(cat.respond(ann.id, request)), chance)),
+        lambda: History.of([resigned(own.first, "change")]),
+        lambda: History.of([own.first, resigned(checkpoint, "checkpoint")]),
+        lambda: read_token(as_token(resigned(invitation, "invitation"))).check(own, cat.id, 0.0),
+    ]
+    for attempt in attempts:
+        refused = 0
+        for _ in range(100):
+            cat.replica.commit(own.copy())
+            try:
+                attempt()
+            except (ValueError, GroupError):
+                refused += 1
+            assert History.of(cat.replica.history.records()).view.roles == cat.replica.roles
+        assert refused or attempt is attempts[6]  # a bad piece is refused in the response
+    assert cat.got == [(ann.id, "whole")]
+
+
 def test_damaged_requests_and_responses_are_refused_and_deliver_nothing_else():
     chance, (ann, ben) = random.Random(1), group_of(2)
-    ann.replica.cards.set_own(ann.identity, ["tcp://127.0.0.1:1"], 0.0)
-    ann.replica.change(identity(9).peer_id, "member")
+    ann.replica.cards.set_own(ann.identity, ["tcp://127.0.0.1:1"])
+    ann.change(identity(9).peer_id, "member")
     ann.send("whole")
     request = ann.request(ben)._replace(cards=ann.replica.cards.records())
 
@@ -180,28 +316,38 @@ def test_damaged_requests_and_responses_are_refused_and_deliver_nothing_else():
 
 def test_a_record_of_a_later_version_is_named(monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(records, "VERSION", 2)
+        patch.setattr(records, "VERSION", 3)
         record = records.sign(identity(1), "card")
-    with pytest.raises(ValueError, match="version 2, and this release reads 1"):
+    with pytest.raises(ValueError, match="version 3, and this release reads 2"):
         records.verify(record, "card")
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 150))])
-def test_random_histories_deliver_once_and_in_order(seed):
+@pytest.mark.parametrize("compact_after", [3, 1000])
+def test_random_histories_converge_and_deliver_once_and_in_order(seed, compact_after, monkeypatch):
+    monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)
     chance, members, sent = random.Random(seed), group_of(5, "admin"), []
+    readmitted = set()  # a copy may reach them of a message whose author had them for removed
     for number in range(300):
         one, other = chance.sample(members, 2)
         dice = chance.random()
-        if dice < 0.06:
+        if dice < 0.1:
             with contextlib.suppress(NotPermitted):
                 role = chance.choice(["owner", "admin", "admin", "member", "viewer", None])
-                one.replica.change(chance.choice(members).id, role)
+                one.change((target := chance.choice(members)).id, role)
+                readmitted |= {target} if role is None else set()
         elif dice < 0.3:
             if one.replica.roles.get(one.id, "viewer") != "viewer":
-                sent.append((one, number, one.send([number, bytes(2 * PIECE_BYTES if dice < 0.065 else 1)])))
+                sent.append((one, number, one.send([number, bytes(2 * PIECE_BYTES if dice < 0.105 else 1)])))
         elif dice < 0.45:  # the response is lost
-            other.respond(one.id, one.request(other))
+            with contextlib.suppress(GroupError):
+                other.respond(one.id, one.request(other))
             one.replica.on_failure(other.id)
+        elif dice < 0.55:
+            one.replica.progress = one.replica.log.progress()
+            one.replica.prune_copies()
+            with contextlib.suppress(GroupError):
+                one.pass_on(other)
         else:
             with contextlib.suppress(GroupError):
                 one.exchange(other)
@@ -215,10 +361,15 @@ def test_random_histories_deliver_once_and_in_order(seed):
             assert one.replica.roles == other.replica.roles
     listed = {one: [each for each in members if each.id in one.replica.roles] for one in members}
     agreed = [one for one in members if one not in inside or all(one in listed[each] for each in listed[one])]
+    for one in members:
+        statuses = Counter(status for sender, _, each in sent if sender is one for status in each.status.values())
+        log = one.replica.log
+        assert statuses == Counter(delivered=log.delivered, failed=log.failed, pending=log.pending)
+        assert History.of(one.replica.history.records()).view.roles == one.replica.roles
     for sender, receiver in itertools.permutations(members, 2):
         got = [payload[0] for peer, payload in receiver.got if peer == sender.id]
         status = {number: each.status.get(receiver.id) for one, number, each in sent if one is sender}
         assert got == sorted(set(got))
         assert {number for number in status if status[number] == "delivered"} <= set(got)
-        assert all(status[number] for number in got)
+        assert all(status[number] for number in got) or receiver in readmitted
         assert sender not in agreed or ("pending" not in status.values() and sender.replica.log.size == 0)

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import shutil
 import sqlite3
 import stat
 import sys
@@ -14,53 +13,9 @@ from node_pairs import identity
 from waiting import SAFETY_S, until
 
 from peercore import Node
-from peercore.groups import BacklogFull, GroupError, Groups, InvalidToken, NotAMember, NotPermitted, records, session
+from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, handling, records
 from peercore.node.errors import NodeClosed
-
-SAMPLE = Path(__file__).parents[2] / "data" / "groups" / "version_1"
-
-
-class Member:
-    def __init__(self, number, directory=None, listen="tcp://127.0.0.1:0", **options):
-        self.node = Node(identity(number), listen)
-        self.id, self.got, self._stack = self.node.peer_id, [], contextlib.AsyncExitStack()
-        self.groups = Groups(self.node, directory, **options)
-        self.groups.on_message(lambda message: self.got.append(message.payload))
-
-    async def start(self):
-        await self._stack.enter_async_context(self.node)
-        await self._stack.enter_async_context(self.groups)
-        return self
-
-    async def stop(self):
-        await self._stack.aclose()
-
-    @property
-    def team(self):
-        return self.groups.all()[0]
-
-    async def create(self, *others):
-        for other in others:
-            self.node.add_peer(other.id, other.node.addresses[0])
-        team = await self.groups.create("team", members=[other.id for other in others])
-        await until(lambda: all(other.groups.get(team.id) for other in others))
-        return team
-
-
-@pytest.fixture
-async def start():
-    members = []
-
-    async def start(*arguments, **options):
-        members.append(Member(*arguments, **options))
-        return await members[-1].start()
-
-    yield start
-    await asyncio.gather(*(member.stop() for member in members))
-
-
-async def delivered(receipt):
-    return {peer for peer, status in (await receipt.wait(SAFETY_S)).items() if status == "delivered"}
+from tests.python.groups.members import delivered
 
 
 async def test_members_who_know_only_the_creator_reach_each_other(start):
@@ -166,19 +121,15 @@ async def test_async_handlers_run_one_after_the_other_and_may_fail_or_send(start
 
 
 async def test_a_stuck_member_holds_up_nobody_and_can_be_removed(start, monkeypatch):
-    monkeypatch.setattr(session, "_POLL_S", 0.01)
-    monkeypatch.setattr(session, "_ROOM_TIMEOUT_S", 0.05)
-    ann, ben, cat = await start(1, max_backlog_bytes=10_000), await start(2), await start(3)
+    monkeypatch.setattr(handling, "_POLL_S", 0.01)
+    ann, ben, cat = await start(1), await start(2), await start(3)
     team, go_on = await ann.create(ben, cat), asyncio.Event()
     cat.groups.on_message(lambda _: go_on.wait())
-    receipt = await team.send(bytes(6000))
+    receipt = await team.send("x")
     await until(lambda: ben.got)
-    with pytest.raises(BacklogFull, match="bytes wait for"):
-        await team.send(bytes(6000))
     await team.remove(cat.id)
     await until(lambda: not cat.groups.all())
     assert await receipt.wait(SAFETY_S) == {ben.id: "delivered", cat.id: "failed"}
-    assert await delivered(await team.send(bytes(6000))) == {ben.id}
     go_on.set()
 
 
@@ -217,7 +168,7 @@ async def test_a_member_without_a_directory_gets_its_group_back_and_is_heard(sta
 async def test_a_message_that_cannot_be_stored_is_not_sent(start, tmp_path):
     ann, ben = await start(1, tmp_path), await start(2)
     team = await ann.create(ben)
-    await team._session.save()
+    await team._session.saver.save()
     ann.groups._store._db.execute("PRAGMA max_page_count = 100")
     with pytest.raises(GroupError, match="cannot be written: database or disk is full"):
         await team.send(bytes(2_000_000))
@@ -233,20 +184,13 @@ async def test_a_directory_that_cannot_be_used_is_named_and_left_alone(start, tm
     with pytest.raises(GroupError, match=f"belongs to the node {ann.id}"):
         await start(2, tmp_path)
     with contextlib.closing(sqlite3.connect(tmp_path / "groups.db")) as db:
-        db.execute("PRAGMA user_version = 2")
-    with pytest.raises(GroupError, match="has version 2"):
+        db.execute("PRAGMA user_version = 3")
+    with pytest.raises(GroupError, match="has version 3"):
         await start(1, tmp_path)
     (tmp_path / "groups.db").write_text("something else " * 100)
     with pytest.raises(GroupError, match="not a database"):
         await start(1, tmp_path)
     assert (tmp_path / "groups.db").read_text() == "something else " * 100
-
-
-async def test_a_directory_of_version_1_opens_and_delivers(start, tmp_path):
-    ann, ben = await start(1, shutil.copytree(SAMPLE, tmp_path / "ann")), await start(2)
-    ann.node.add_peer(ben.id, ben.node.addresses[0])
-    await until(lambda: ben.got == ["kept", {"n": 2}])
-    assert (ben.team.name, ben.team.members) == ("sample", {ann.id: "owner", ben.id: "admin"})
 
 
 async def test_bad_arguments_and_limits_are_named(start):

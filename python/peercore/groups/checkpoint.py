@@ -1,0 +1,84 @@
+"""Checkpoints: an owner's signed summary of a member list, which takes the place of the changes that led to it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from peercore.groups import records
+from peercore.groups.changes import Change, View
+from peercore.identity import Identity
+from peercore.roles import OWNER, RANK
+
+EVERYBODY = ""
+"""The key in `barred` that stands for all that had to be left out."""
+_MAX_FORMER_MEMBERS = 1000
+_MAX_FORMER_BYTES = 2 << 20
+_MAX_BARRED = 10_000
+_MAX_PROMOTIONS = 256
+
+
+class Checkpoint(NamedTuple):
+    """What a checkpoint says. The first change of a group is read as one too."""
+
+    id: bytes
+    record: bytes
+    author: str
+    depth: int
+    view: View
+    seen: dict[str, int]  # member -> the depth of its last change that is included
+    barred: dict[str, int]  # peer or invitation -> the depth of the first checkpoint after its last revocation
+    promotions: list[Change]  # to owner, oldest first: they prove the author to a member that was away
+
+    @classmethod
+    def read(cls, record: bytes, group: bytes) -> Checkpoint:
+        """Return the checkpoint in a record, whoever has signed it. Raises ValueError."""
+        author, content = records.verify(record, "checkpoint", bytes, int, [list], [list], [list], [bytes])
+        signed_group, depth, entries, seen, barred, promotions = content
+        view = View({change.target: change for change in map(_read_entry, entries)})
+        if signed_group != group or view.roles.get(author) != OWNER:
+            raise ValueError("the checkpoint is of another group, or its author is no owner in it")
+        owners = [Change.read(each) for each in promotions]
+        if any(change.group != group or change.role != OWNER for change in owners):
+            raise ValueError("the checkpoint lists a change as a promotion that is none")
+        return cls(records.id_of(record), record, author, depth, view, _read_depths(seen), _read_depths(barred), owners)
+
+
+def write_checkpoint(
+    identity: Identity,
+    group: bytes,
+    depth: int,
+    view: View,
+    seen: dict[str, int],
+    barred: dict[str, int],
+    promotions: Iterable[Change],
+) -> bytes:
+    """Return the record of a checkpoint. Of what grows with the group's age it keeps the newest."""
+    kept = [change for change in view.latest.values() if change.role is not None]
+    former = sorted((each for each in view.latest.values() if each.role is None), key=lambda each: -each.depth)
+    room = _MAX_FORMER_BYTES
+    for change in former[:_MAX_FORMER_MEMBERS]:
+        if len(change.record) <= room:
+            room -= len(change.record)
+            kept.append(change)
+    newest = sorted(barred.items(), key=lambda item: -item[1])
+    barred = dict(newest[:_MAX_BARRED])
+    if len(newest) > _MAX_BARRED:
+        barred[EVERYBODY] = max(barred.get(EVERYBODY, 0), newest[_MAX_BARRED][1])
+    entries = [[each.record, each.old_role, each.depth, each.since, each.invitation] for each in kept]
+    depths = [each for each in seen.items() if each[0] in view.roles]
+    owners = [change.record for change in promotions][-_MAX_PROMOTIONS:]
+    return records.sign(identity, "checkpoint", group, depth, entries, depths, list(barred.items()), owners)
+
+
+def _read_entry(entry: Any) -> Change:
+    record, *rest = records.fields(entry, bytes, (str, type(None)), int, int, bytes)
+    change = Change.read(record)
+    change.old_role, change.depth, change.since, change.invitation = rest
+    if change.old_role not in RANK:
+        raise ValueError("the checkpoint has an unknown role")
+    return change
+
+
+def _read_depths(pairs: list[Any]) -> dict[str, int]:
+    return dict(records.fields(pair, str, int) for pair in pairs)

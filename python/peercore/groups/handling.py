@@ -1,0 +1,93 @@
+"""How a group's messages reach the handler: one sender's one after the other, whoever brings them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING
+
+from peercore.groups import records
+from peercore.groups.receiving import Incoming
+from peercore.groups.records import Offer, OfferResponse, Request
+from peercore.groups.replica import Replica
+
+if TYPE_CHECKING:
+    from peercore.groups.protocol import Groups
+
+_POLL_S = 1.0  # a response waits so long for the handler; a removal can then reach a member whose handler is stuck
+_PARTS_TIMEOUT_S = 150.0
+_SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the others' copies are declined
+
+
+class Handling:
+    """The receiving side of one group. A message's position is confirmed only after its handler has run."""
+
+    def __init__(self, host: Groups, replica: Replica) -> None:
+        self.tasks: dict[str, asyncio.Task[None]] = {}  # by author
+        self._host, self._replica = host, replica
+        self._sources: dict[str, tuple[str, float]] = {}  # author -> who has brought its last piece, and when
+
+    def tick(self) -> None:
+        """Free the large messages that have stopped arriving."""
+        for author, (_, at) in list(self._sources.items()):
+            if time.monotonic() - at > _PARTS_TIMEOUT_S:
+                self._replica.inbox_of(author).forget_parts()
+                del self._sources[author]
+
+    async def take_request(self, peer: str, request: Request) -> str:
+        """Take in the pieces of a request, and return why the next message is refused, if it is."""
+        refusal = ""
+        if request.pieces and self._is_ready_for(peer):
+            messages, refusal = self._replica.receive(peer, request)
+            self._start(peer, peer, request.stream, messages)
+            self._host._counts["refused"] += bool(refusal)
+        if request.waiting:
+            await self._poll(peer)
+        return refusal
+
+    async def take_offer(self, peer: str, offer: Offer) -> OfferResponse:
+        """Take in an offer of copies. Raises ValueError or GroupError."""
+        replica = self._replica
+        newest = replica.check_offer(peer, offer)
+        author = newest.author
+        source, at = self._sources.get(author, (peer, 0.0))
+        is_wanted = source == peer or time.monotonic() - at > _SOURCE_TIMEOUT_S
+        is_wanted &= replica.may_speak(author, records.id_of(offer.newest)) and self._host._has_handler.is_set()
+        if is_wanted and offer.pieces and self._is_ready_for(author):
+            messages, refusal = replica.receive_copies(offer, newest)
+            self._start(peer, author, newest.stream, messages)
+            is_wanted = not refusal
+        if is_wanted:
+            await self._poll(author)
+        return replica.offer_response(newest, busy=author in self.tasks, is_wanted=is_wanted)
+
+    def _is_ready_for(self, author: str) -> bool:
+        return author not in self.tasks and self._host._is_accepting
+
+    async def _poll(self, author: str) -> None:
+        if author in self.tasks and self._host._has_handler.is_set():
+            await asyncio.wait([self.tasks[author]], timeout=_POLL_S)
+
+    def _start(self, source: str, author: str, stream: bytes, messages: list[Incoming]) -> None:
+        inbox = self._replica.inbox_of(author)
+        if messages or inbox.parts:
+            self._sources[author] = source, time.monotonic()
+        if messages:
+            self.tasks[author] = self._host.spawn(self._handle(author, stream, messages))
+            self.tasks[author].add_done_callback(lambda _: self.tasks.pop(author))
+            self._host._on_copies_added(sum(len(message.data) for message in messages))
+        if len(inbox.parts) == 1 and not self._host._has_room_for_parts():
+            inbox.forget_parts()
+
+    async def _handle(self, author: str, stream: bytes, messages: list[Incoming]) -> None:
+        host, replica = self._host, self._replica
+        group, inbox = replica.history.id, replica.inbox_of(author)
+        if not host._has_handler.is_set():
+            await host._wait_for_handler(len(messages))
+        for message in messages:
+            if not (host._is_accepting and replica.may_speak(author, message.batch)):
+                break
+            await host._call_handler(group, author, message.data)
+            inbox.handled(stream, message.number)
+            if host._store is not None:
+                host._store.write_position(group, author, stream, message.number)

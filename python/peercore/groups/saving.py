@@ -1,0 +1,148 @@
+"""When a replica is written to the store. Sends that wait at the same time share one transaction."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from peercore.groups.errors import GroupError
+from peercore.groups.history import History
+from peercore.groups.replica import Replica
+from peercore.groups.sending import Batch
+from peercore.groups.store import Saved
+
+if TYPE_CHECKING:
+    from peercore.groups.protocol import Groups
+
+_CACHED_BYTES = 16 << 20  # of the newest stored batches
+
+
+class Saver:
+    """Saves one group; without a store it does nothing. on_stored: new batches are on disk."""
+
+    def __init__(self, host: Groups, replica: Replica, added_by: str, on_stored: Callable[[], None]) -> None:
+        self.lock = asyncio.Lock()  # held for a write, and to change the history
+        self.is_dirty = False
+        self._host, self._replica, self._added_by, self._on_stored = host, replica, added_by, on_stored
+        self._lineage: object = None  # these describe what is on disk
+        self._record_count = 0
+        self._heads: list[bytes] = []
+        self._cards_digest: bytes | None = None
+        self._cursors: dict[str, int] | None = None
+        self._copies: dict[bytes, tuple[int, int]] = {}  # stream -> its first and last number
+        self._next_save: asyncio.Future[GroupError | None] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._cached: deque[Batch] = deque()
+        self._cached_bytes = 0
+
+    @property
+    def has_new_history(self) -> bool:
+        """Whether the member list differs from that on disk."""
+        history = self._replica.history
+        return history.lineage is not self._lineage or history.heads != self._heads
+
+    @property
+    def has_new_copies(self) -> bool:
+        """Whether the copies differ from those on disk."""
+        return self._copies != self._copy_ranges()
+
+    def on_restored(self, copy_ids: list[bytes]) -> None:
+        """Note that the replica was read from the store, which has copies of these streams."""
+        history = self._replica.history
+        self._lineage, self._record_count, self._heads = history.lineage, len(history.records()), history.heads
+        self._cards_digest, self._copies = self._replica.cards.digest, dict.fromkeys(copy_ids, (0, 0))
+        self._copies |= self._copy_ranges()
+
+    async def save(self) -> None:
+        """Return when all that has happened so far, but for copies, is on disk. Raises GroupError."""
+        if (saving := self.save_soon()) is not None and (error := await asyncio.shield(saving)):
+            raise GroupError(*error.args)
+
+    def save_soon(self) -> asyncio.Future[GroupError | None] | None:
+        """As `save`, without waiting."""
+        if self._next_save is None and self._host._store is not None:
+            if self._task is None:
+                self._task = self._host.spawn(self._keep_saving())
+                self._task.add_done_callback(self._task_ended)
+            self._next_save = asyncio.get_running_loop().create_future()
+        return self._next_save
+
+    async def write(self, history: History, batches: list[Batch]) -> None:
+        """Write the replica with this history in one transaction. The caller holds `lock`. Raises GroupError."""
+        replica, log, store = self._replica, self._replica.log, self._host._store
+        if store is None:
+            return
+        start = self._record_count if history.lineage is self._lineage else 0
+        changes = [] if start and history.heads == self._heads else list(enumerate(history.records()))[start:]
+        cards_digest, cursors = replica.cards.digest, dict(log.cursors)
+        cards = None if cards_digest == self._cards_digest else replica.cards.records()
+        new_cursors = None if cursors == self._cursors else cursors
+        await store.write(Saved(history.id, self._added_by, log.last, new_cursors, cards, changes, batches))
+        self._lineage, self._record_count, self._heads = history.lineage, start + len(changes), history.heads
+        self._cards_digest, self._cursors = cards_digest, cursors
+
+    async def save_copies(self) -> None:
+        """Write the copies that are new, and delete those that were dropped. Raises GroupError."""
+        copies, store = self._replica.copies, self._host._store
+        async with self.lock:
+            if store is None or (ranges := self._copy_ranges()) == self._copies:
+                return
+            firsts = {name: ranges[name][0] if name in ranges else None for name in self._copies}
+            await store.drop_copies(firsts)  # by itself, since it makes room on a full disk
+            new = {each.id: [b for b in each.batches if b.pieces is not None] for each in copies.streams.values()}
+            ranges = self._copy_ranges()
+            await store.write_copies(self._replica.history.id, new)
+            self._copies = dict.fromkeys([name for name, first in firsts.items() if first], (0, 0)) | ranges
+            for batches in new.values():
+                for batch in batches:
+                    copies.on_stored(batch)
+
+    def _copy_ranges(self) -> dict[bytes, tuple[int, int]]:
+        return {
+            each.id: (each.batches[0].first, each.batches[-1].last) for each in self._replica.copies.streams.values()
+        }
+
+    async def _keep_saving(self) -> None:
+        while self._next_save is not None:
+            async with self.lock:
+                done, self._next_save = self._next_save, None
+                result: GroupError | None = GroupError("Groups has stopped while it was writing")
+                try:
+                    await self._write_log()
+                    result = None
+                except GroupError as error:
+                    # The messages that came meanwhile name the lost ones as their predecessors, so they fail too.
+                    result, self.is_dirty = error, True
+                    self._replica.log.discard()
+                    self._fail_next(error)
+                finally:
+                    done.set_result(result)
+        self._task = None
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        if self._task is task:  # it was cancelled
+            self._task = None
+            self._replica.log.discard()
+            self._fail_next(GroupError("Groups has stopped before it could write"))
+
+    def _fail_next(self, error: GroupError) -> None:
+        if self._next_save is not None:
+            self._next_save.set_result(error)
+            self._next_save = None
+
+    async def _write_log(self) -> None:
+        log, self.is_dirty = self._replica.log, False
+        log.close_batch()
+        last, batches = log.last, list(log.between(log.stored, log.last))
+        await self.write(self._replica.history, batches)
+        log.stored = last
+        self._cached += batches
+        self._cached_bytes += sum(batch.size for batch in batches)
+        while self._cached_bytes > _CACHED_BYTES:
+            oldest = self._cached.popleft()
+            oldest.pieces = None
+            self._cached_bytes -= oldest.size
+        if batches:
+            self._on_stored()

@@ -1,0 +1,265 @@
+"""Groups with absent members, full disks, old tokens and copies, strangers, and peers of an older release."""
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from node_pairs import identity
+from waiting import SAFETY_S, until
+
+from peercore import Node
+from peercore.groups import BacklogFull, GroupError, Groups, InvalidToken, NotPermitted, history, protocol, session
+from peercore.node.errors import VersionMismatch
+from tests.python.groups.members import delivered
+
+ROOT = Path(__file__).parents[3]
+
+
+async def test_messages_wait_for_a_handler_and_are_pending_until_it_has_run(start):
+    ann, got = await start(1), []
+    team = await ann.create()
+    async with Node(identity(2)) as node, Groups(node) as groups:
+        await groups.join(team.invite())
+        receipts = [await team.send(number) for number in range(3)]
+        await until(lambda: groups.get_stats()["unhandled"])
+        assert [each.status for each in receipts] == [{node.peer_id: "pending"}] * 3
+        assert (ann.groups.get_stats()["pending"], groups.get_stats()["received"]) == (3, 0)
+        groups.on_message(lambda message: got.append(message.payload))
+        assert await delivered(receipts[-1]) == {node.peer_id}
+    assert got == [0, 1, 2]
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+async def test_a_member_gets_what_a_gone_sender_said_from_another_that_has_restarted(start, tmp_path, leaves):
+    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
+    await ann.create(ben, cat)
+    await delivered(await cat.team.send("all have this"))
+    await ben.stop()
+    payloads = [1, os.urandom(2_500_000), 3]
+    for payload in payloads:  # each in a run of its own
+        await cat.team.send(payload)
+        await until(lambda: ann.got[-1] == payload)  # noqa: B023
+        await cat.stop()
+        cat = await start(3, tmp_path / "cat")
+    if leaves:
+        await cat.team.leave()
+    address = ann.node.addresses[0]
+    await cat.stop()
+    await ann.stop()
+    ann, ben = await start(1, tmp_path / "ann", address), await start(2, tmp_path / "ben")
+    await until(lambda: len(ben.got) == 3)
+    if not leaves:  # its sender learns that, and repeats nothing
+        cat = await start(3, tmp_path / "cat")
+        await until(lambda: not cat.groups.get_stats()["pending"])
+    assert ben.got == payloads
+
+
+async def test_copies_are_bounded_and_go_when_the_absent_member_has_them(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(protocol, "_TICK_S", 0.05)
+    ann, ben, cat = await start(1), await start(2, max_backlog_bytes=50_000), await start(3, tmp_path)
+    team = await ann.create(ben, cat)
+    await cat.stop()
+    for count in range(1, 11):
+        await team.send(bytes(10_000))
+        await until(lambda: len(ben.got) == count)  # noqa: B023
+    assert 0 < ben.groups.get_stats()["copies_bytes"] <= 50_000
+    cat = await start(3, tmp_path)
+    await until(lambda: len(cat.got) == 10 and not ben.groups.get_stats()["copies_bytes"])
+
+
+async def test_an_absent_member_stops_nobody_and_the_counters_say_what_it_lost(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(session, "_ROOM_TIMEOUT_S", 0.3)
+    ann, ben, cat = await start(1, max_backlog_bytes=25_000), await start(2), await start(3, tmp_path)
+    team, receipts = await ann.create(ben, cat), []
+    await cat.stop()
+    for number in range(10):
+        receipts.append(await team.send([number, bytes(10_000)]))
+        await until(lambda: receipts[-1].status[ben.id] == "delivered")
+    assert [each.status[cat.id] for each in receipts] == ["failed"] * 8 + ["pending"] * 2
+    await ben.stop()
+    for _ in range(2):
+        await team.send([None, bytes(10_000)])
+    with pytest.raises(BacklogFull, match="all other members"):  # nobody would gain from a loss now
+        await team.send([None, bytes(10_000)])
+    stats = ann.groups.get_stats()
+    assert stats["delivered"] + stats["failed"] + stats["pending"] == 2 * stats["sent"]
+
+
+async def test_a_sender_that_starts_from_an_old_copy_is_heard_whatever_its_clock_says(start, tmp_path, monkeypatch):
+    ann, ben = await start(1, tmp_path / "ann"), await start(2)
+    await ann.create(ben)
+    await ann.stop()
+    shutil.copytree(tmp_path / "ann", tmp_path / "copy")
+    monkeypatch.setattr("time.time_ns", lambda: 0)
+    for folder in ("ann", "copy"):
+        ann = await start(1, tmp_path / folder)
+        assert await delivered(await ann.team.send(folder)) == {ben.id}
+        await ann.stop()
+    assert ben.got == ["ann", "copy"]
+
+
+@pytest.fixture
+def disk(tmp_path):
+    """A file system of 4 MB, which a process keeps mounted in a namespace of its own."""
+    script = 'mount -t tmpfs -o size=4m tmpfs "$0" && echo && exec cat'
+    command = [shutil.which("unshare"), "-rm", "sh", "-c", script, tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as keeper:
+        assert keeper.stdout.readline(), "this test needs user namespaces"
+        yield keeper.pid, tmp_path
+
+
+@pytest.mark.slow
+def test_a_full_disk_refuses_changes_and_still_delivers(disk):
+    pid, path = disk
+    enter = [shutil.which("nsenter"), "-t", str(pid), "-U", "-m", "--preserve-credentials"]
+    command = [*enter, sys.executable, Path(__file__).with_name("full_disk.py"), path]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT), *sys.path])}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * SAFETY_S, check=False)
+    assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
+
+
+@pytest.mark.parametrize("compact_after", [1, 1000])
+async def test_a_token_ends_when_it_is_revoked_or_its_holder_is_demoted(start, tmp_path, monkeypatch, compact_after):
+    monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)
+    ann, ben, cat = await start(1, tmp_path), await start(2), await start(3)
+    team = await ann.create()
+    used, unused, revoked, good = (team.invite(role="admin") for _ in range(4))
+    await ben.groups.join(used)
+    await ben.team.revoke(revoked)
+    await team.add(ben.id, "viewer")
+    await until(lambda: ben.team.members[ben.id] == "viewer")
+    with pytest.raises(NotPermitted):
+        await ben.team.revoke(good)
+    await ben.team.leave()
+    await until(lambda: team.members == {ann.id: "owner"})
+    address = ann.node.addresses[0]
+    await ann.stop()
+    ann = await start(1, tmp_path, address)
+    for member, token in [(ben, used), (ben, unused), (cat, used), (cat, revoked)]:
+        with pytest.raises(InvalidToken, match="removed or demoted"):
+            await member.groups.join(token)
+    assert (await cat.groups.join(good)).members[cat.id] == "admin"
+    assert (await ben.groups.join(ann.team.invite())).members[ben.id] == "member"
+
+
+@pytest.mark.parametrize("role", ["viewer", None])
+async def test_a_founder_cannot_undo_its_demotion_from_an_old_copy(start, tmp_path, role):
+    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2), await start(3)
+    team = await ann.create(ben, cat)
+    await team.add(ben.id, "owner")
+    await until(lambda: ben.team.members[ben.id] == "owner")
+    await ann.stop()
+    await (ben.team.add(ann.id, role) if role else ben.team.remove(ann.id))
+    expected = ben.team.members
+    await until(lambda: cat.team.members == expected)
+    async with Node(identity(1), None, allow=[]) as node, Groups(node, tmp_path / "ann") as groups:
+        await groups.get(team.id).remove(ben.id)
+    ann = await start(1, tmp_path / "ann")
+    await until(lambda: [each.members for each in ann.groups.all()] == ([expected] if role else []))
+    assert ben.team.members == cat.team.members == expected
+
+
+async def test_a_long_history_is_compacted_and_a_member_that_was_away_follows(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(history, "COMPACT_AFTER", 10)
+    monkeypatch.setattr(history, "MAX_CHANGES", 30)
+    ann, ben, cat, dan = await start(1), await start(2), await start(3, tmp_path), await start(4)
+    team, other = await ann.create(ben, cat, dan), identity(9).peer_id
+    await cat.stop()
+    await team.add(ben.id, "owner")
+    await team.leave()
+    await until(lambda: ann.id not in ben.team.members)
+    await asyncio.gather(*(ben.team.remove(other) if n % 2 else ben.team.add(other) for n in range(100)))
+    await ben.team.remove(dan.id)
+    assert len(ben.team._replica.history.records()) < 15
+    for _ in range(2):  # the second time it reads the checkpoint from its directory
+        cat = await start(3, tmp_path)
+        assert await delivered(await ben.team.send("x")) == {cat.id}
+        assert cat.team.members == {ben.id: "owner", cat.id: "member"}
+        await cat.stop()
+    await until(lambda: not dan.groups.all())
+
+
+async def test_strangers_leave_room_for_each_other_and_for_a_nodes_own_groups(start, tmp_path):
+    ann, friend, counts = await start(1, tmp_path, max_groups=4), await start(2), []
+    for number in (3, 4, 5, 6):
+        stranger = await start(number)
+        stranger.node.add_peer(ann.id, ann.node.addresses[0])
+        await asyncio.gather(*(stranger.groups.create("spam", [ann.id]) for _ in range(4)))
+        counts.append(len(ann.groups.all()))
+        await stranger.stop()
+    assert counts == [2, 3, 4, 4]
+    await ann.stop()
+    ann, team = await start(1, tmp_path, max_groups=4), await friend.create()
+    for _ in range(3):
+        await ann.create()
+    await ann.groups.join(team.invite())
+    another = await friend.create()
+    with pytest.raises(GroupError, match="max_groups"):
+        await ann.groups.join(another.invite())
+    assert ann.id not in another.members
+
+
+@pytest.mark.parametrize("version", [1, 2])
+async def test_a_kept_directory_becomes_private_and_delivers(start, tmp_path, monkeypatch, version):
+    folder = shutil.copytree(ROOT / "tests" / "data" / "groups" / f"version_{version}", tmp_path / "ann")
+    for path in (folder, *folder.iterdir()):
+        path.chmod(0o755)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    ann, ben = await start(1, "~/ann"), await start(2)
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())] == [0o700, 0o600, 0o600, 0o600]
+    ann.node.add_peer(ben.id, ben.node.addresses[0])
+    expected = ["kept", {"n": 2}, "a copy"][: version + 1]
+    await until(lambda: len(ben.got) == len(expected))
+    assert sorted(map(str, ben.got)) == sorted(map(str, expected))
+    assert (ben.team.name, ben.team.members[ann.id], ben.team.members[ben.id]) == ("sample", "owner", "admin")
+
+
+OLD_MEMBER = """
+import asyncio, sys
+from peercore import Identity, Node
+from peercore.groups import Groups
+
+async def main(peer_id, address):
+    async with Node(Identity.create()) as node, Groups(node) as groups:
+        node.add_peer(peer_id, address)
+        team = await groups.create("old", [peer_id])
+        print(node.peer_id, team.invite(), flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.slow
+async def test_a_member_of_release_0_6_0_is_named_with_both_versions(start, caplog):
+    ann, release = await start(1), ROOT / "build" / "released" / "0.6.0"
+    assert release.is_dir(), "`make released` builds it"
+    old = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-c", OLD_MEMBER, ann.id, ann.node.addresses[0]),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env={**os.environ, "PYTHONPATH": str(release)},
+    )
+    try:
+        old_id, token = (await old.stdout.readline()).decode().split()
+        text = f"node {old_id} speaks version 1 of the groups protocol, and its peer version 2"
+
+        def loggers():
+            return {each.name for each in caplog.records if each.levelno == logging.ERROR and text in each.getMessage()}
+
+        await until(lambda: loggers() == {"peercore.node"})
+        with pytest.raises(VersionMismatch, match=text):
+            await ann.groups.join(token)
+        await ann.groups.create("new", [old_id])
+        await until(lambda: "peercore.groups" in loggers())
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            old.kill()
+        await old.wait()
