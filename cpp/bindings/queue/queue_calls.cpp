@@ -16,10 +16,28 @@ auto& calls_by_loop() {
   return *calls;
 }
 
+// SQLite's names for the ways in which a write finds no room: no block, no quota, no inode for the journal.
+const char* sqlite_name_of(Errc code) noexcept {
+  switch (code) {
+    case Errc::store_full:
+      return "SQLITE_FULL";
+    case Errc::store_io:
+      return "SQLITE_IOERR";
+    case Errc::store_cannot_open:
+      return "SQLITE_CANTOPEN";
+    default:
+      return nullptr;
+  }
+}
+
 void resolve(const py::object& future, Result<storage::Response>& response, const py::object& context) {
+  const char* sqlite_name = response ? nullptr : sqlite_name_of(response.error().code);
   try {
     set_future_result(future.ptr(), response_to_python(value_or_raise(std::move(response)), context).ptr());
   } catch (const py::error_already_set& error) {
+    if (sqlite_name != nullptr) {
+      py::setattr(error.value(), "sqlite_errorname", py::str(sqlite_name));  // as sqlite3 does since Python 3.11
+    }
     set_future_exception(future.ptr(), error.value().ptr());
   }
 }

@@ -158,6 +158,7 @@ storage::EngineOptions options_of(const std::string& path, const py::dict& given
   storage::EngineOptions options;
   options.path = path;
   options.read_only = given["read_only"].cast<bool>();
+  options.private_file = !given.contains("shared_file") || !given["shared_file"].cast<bool>();
   options.journal = journal_of(given["journal_mode"].cast<std::optional<std::string>>());
   options.busy_timeout =
       std::chrono::duration_cast<std::chrono::milliseconds>(duration_of(given["busy_timeout"].cast<double>()));
@@ -349,6 +350,15 @@ void define_reads(Class& type) {
     return engine.read(
         io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch(rows, now); }, factory);
   });
+  type.def("all_pending_rows", [](Engine& engine, LoopIo& io, const std::string& recipient, const MaybeTime& at) {
+    return engine.read(io,
+                       [=, now = instant_of(at)](Queue& queue) { return queue.pending_rows(recipient, now, true); });
+  });
+  type.def("fetch_any",
+           [](Engine& engine, LoopIo& io, const py::object& factory, std::int64_t row, const MaybeTime& at) {
+             return engine.read(
+                 io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch({row}, now, true); }, factory);
+           });
   type.def("due", [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit,
                      bool include_offline, const MaybeTime& at) {
     return engine.read(

@@ -10,6 +10,7 @@ namespace {
 
 constexpr std::string_view kOnline = "online";
 constexpr std::string_view kOffline = "offline";
+constexpr std::size_t kMaxRemembered = 65'536;  // recipients in `created_until_`
 
 bool is_final(Status status) noexcept { return status != Status::pending; }
 
@@ -55,7 +56,6 @@ Result<void> Queue::enqueue(const NewMessage& message, Instant now, std::chrono:
     ++unsettled_.refused_full;
     return Error{Errc::queue_too_small, oversize(message) + "all that the queue may hold"};
   }
-  const std::string created_at = config_.precise_created_at ? to_text(now) : to_seconds_text(now);
   const std::string expires_at = to_text(message.expires_at);
   const auto room = room_for(message);
   if (!room) {
@@ -74,7 +74,11 @@ Result<void> Queue::enqueue(const NewMessage& message, Instant now, std::chrono:
       return made;
     }
   }
-  const auto inserted = store_.insert(message, created_at, expires_at);
+  const auto created_at = creation_time(message.recipient_id, now);
+  if (!created_at) {
+    return created_at.error();
+  }
+  const auto inserted = store_.insert(message, created_at.value(), expires_at);
   if (!inserted) {
     return inserted.error();
   }
@@ -87,6 +91,26 @@ Result<void> Queue::enqueue(const NewMessage& message, Instant now, std::chrono:
   }
   ++unsettled_.enqueued;
   return {};
+}
+
+// The file's order is by `created_at`. After the clock was set back, a message would overtake those that wait.
+Result<std::string> Queue::creation_time(const std::string& recipient, Instant now) {
+  std::string text = config_.precise_created_at ? to_text(now) : to_seconds_text(now);
+  if (created_until_.size() >= kMaxRemembered) {
+    created_until_.clear();
+  }
+  const auto known = created_until_.find(recipient);
+  if (known != created_until_.end() && known->second <= text) {
+    return known->second = text;
+  }
+  auto last = store_.last_created_at(recipient);
+  if (!last) {
+    return last;
+  }
+  if (const auto instant = parse_instant(last.value()); instant && *instant > now && last.value() > text) {
+    text = std::move(last).value();
+  }
+  return created_until_[recipient] = text;
 }
 
 Result<void> Queue::same_content(const NewMessage& message) {
@@ -297,11 +321,12 @@ Result<void> Queue::fail(const MessageState& state, const std::string& message_i
 
 // ---- lists
 
-Selection Queue::selection(std::string_view recipient, std::size_t limit, std::string_view now) const noexcept {
+Selection Queue::selection(std::string_view recipient, std::size_t limit, std::string_view now,
+                           bool with_leased) const noexcept {
   Selection selection;
   selection.recipient = recipient;
   selection.limit = limit;
-  selection.not_leased_at = now;
+  selection.not_leased_at = with_leased ? std::string_view() : now;
   selection.with_unreadable = config_.return_unreadable;
   if (!config_.return_expired) {
     selection.not_expired_at = now;
@@ -314,14 +339,14 @@ Result<std::vector<Message>> Queue::pending(const std::string& recipient, std::s
   return store_.pending(selection(recipient, limit, text));
 }
 
-Result<std::vector<std::int64_t>> Queue::pending_rows(const std::string& recipient, Instant now) {
+Result<std::vector<std::int64_t>> Queue::pending_rows(const std::string& recipient, Instant now, bool with_leased) {
   const std::string text = to_text(now);
-  return store_.pending_rows(selection(recipient, Limits::kUnlimited, text));
+  return store_.pending_rows(selection(recipient, Limits::kUnlimited, text, with_leased));
 }
 
-Result<std::vector<Message>> Queue::fetch(const std::vector<std::int64_t>& rows, Instant now) {
+Result<std::vector<Message>> Queue::fetch(const std::vector<std::int64_t>& rows, Instant now, bool with_leased) {
   const std::string text = to_text(now);
-  return store_.fetch(rows, selection({}, rows.size(), text));
+  return store_.fetch(rows, selection({}, rows.size(), text, with_leased));
 }
 
 Result<std::vector<Message>> Queue::due(std::size_t limit, bool include_offline, Instant now) {
@@ -419,6 +444,7 @@ Result<bool> Queue::sweep_orphans(std::size_t limit) {
 
 Result<std::int64_t> Queue::replay(const Filter& filter, Instant expires_at, Instant now) {
   usage_.forget();
+  created_until_.clear();
   return store_.revive(filter, to_text(expires_at), to_text(now));
 }
 
@@ -433,6 +459,7 @@ Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<st
                                                             const std::vector<Record>& records,
                                                             const History& history) {
   usage_.forget();
+  created_until_.clear();
   expired_until_.clear();
   const auto id = position_of(columns, "message_id");
   const std::pair<std::string_view, const std::string Message::*> compared[] = {
@@ -476,6 +503,7 @@ Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<st
 // ---- the transaction's end
 
 void Queue::foreign_change(bool recount) noexcept {
+  created_until_.clear();
   if (recount || usage_.row_bound().value_or(0) <= kQuicklyCounted) {
     usage_.forget();
   } else {
@@ -490,6 +518,7 @@ void Queue::committed() noexcept {
 
 void Queue::rolled_back() noexcept {
   usage_.forget();
+  created_until_.clear();
   expired_until_.clear();
   orphans_ = true;
   unsettled_ = {};

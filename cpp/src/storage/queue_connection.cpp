@@ -16,6 +16,14 @@ constexpr const char* kDurableJournal = "PRAGMA journal_mode = PERSIST; PRAGMA j
 // file without readers for that, and would wait for those that wait for its commit. So up to 256 MiB stay in memory.
 constexpr const char* kSpillLate = "PRAGMA cache_spill = -262144";
 
+// Deleting a row frees room only once its journal is written. This much is enough for a few rows of any size.
+constexpr std::int64_t kJournalReserve = 256 << 10U;
+// Another connection may remove the journal, and the reserve with it.
+constexpr std::chrono::seconds kReserveEvery{1};
+
+// Debian's SQLite overwrites what is deleted, for which it copies all of it to the journal first.
+constexpr const char* kDeleteCheaply = "PRAGMA secure_delete = FAST";
+
 bool is_disk_error(Errc code) noexcept {
   return code == Errc::store_io || code == Errc::store_cannot_open || code == Errc::store_corrupt ||
          code == Errc::store_not_a_database || code == Errc::store_failed;
@@ -30,6 +38,9 @@ Result<void> QueueConnection::ensure_open() {
   const OpenMode mode = options_.read_only      ? OpenMode::read
                         : role_ == Role::writer ? OpenMode::create
                                                 : OpenMode::write;
+  if (mode == OpenMode::create && options_.private_file && options_.vfs.empty()) {
+    create_private_file(options_.path);
+  }
   auto opened = Database::open(options_.path, mode, options_.vfs);
   if (!opened) {
     return opened.error();
@@ -129,6 +140,9 @@ Result<void> QueueConnection::begin() {
   if (auto ready = ensure_open(); !ready) {
     return ready;
   }
+  if (disk_was_full_ && !open_->deletes_cheaply) {
+    open_->deletes_cheaply = open_->database.execute(kDeleteCheaply).ok();
+  }
   const bool exclusive = role_ == Role::writer && !options_.read_only;
   const std::uint64_t waits = busy_waits_;
   if (auto begun = open_->database.execute(exclusive ? "BEGIN IMMEDIATE" : "BEGIN"); !begun) {
@@ -192,7 +206,18 @@ Result<Response> QueueConnection::try_once(const Work& work, bool& dirty) {
   return response;
 }
 
+// Before the commit, which may take the disk's last blocks.
+void QueueConnection::keep_reserve() noexcept {
+  if (const std::int64_t changes = open_->database.total_changes();
+      changes != std::exchange(open_->seen_changes, changes) && !open_->wal && options_.vfs.empty() && held_since_ &&
+      *held_since_ >= open_->reserve_at) {
+    open_->database.reserve_journal(kJournalReserve);
+    open_->reserve_at = *held_since_ + kReserveEvery;
+  }
+}
+
 Result<void> QueueConnection::commit() {
+  keep_reserve();
   if (auto done = open_->database.execute("COMMIT"); !done) {
     roll_back(done.error());
     return done;
@@ -206,6 +231,8 @@ void QueueConnection::roll_back(const Error& because) noexcept {
   if (open_ == nullptr) {
     return;
   }
+  // SQLite reports a used-up quota as an I/O error.
+  disk_was_full_ = disk_was_full_ || because.code == Errc::store_full || because.code == Errc::store_io;
   open_->queue.rolled_back();
   open_->store.rolled_back();
   const bool undone = !open_->database.in_transaction() || open_->database.execute("ROLLBACK").ok();

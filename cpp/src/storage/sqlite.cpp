@@ -1,8 +1,12 @@
 #include "peercore/storage/sqlite.hpp"
 
+#include <fcntl.h>
 #include <sqlite3.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <random>
 #include <thread>
 #include <utility>
@@ -40,6 +44,21 @@ Errc code_of(int status) noexcept {
 }  // namespace
 
 const char* sqlite_version() noexcept { return sqlite3_libversion(); }
+
+void create_private_file(const std::string& path) {
+  if (path == ":memory:" || path.starts_with("file:")) {
+    return;
+  }
+  // Without a descriptor: closing one would drop the locks that another thread has taken on the file meanwhile.
+  constexpr mode_t kMode = S_IRUSR | S_IWUSR;
+  if (::mknod(path.c_str(), S_IFREG | kMode, 0) == 0 || ::access(path.c_str(), F_OK) == 0) {
+    return;
+  }
+  // The path is a link to a file that is not there yet, or the file system has no mknod.
+  if (const int file = ::open(path.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, kMode); file >= 0) {
+    ::close(file);
+  }
+}
 
 // ---- waiting for locks
 
@@ -149,6 +168,23 @@ std::int64_t Database::total_changes() const noexcept { return sqlite3_total_cha
 bool Database::moved() const noexcept {
   int moved = 0;
   return sqlite3_file_control(handle_, "main", SQLITE_FCNTL_HAS_MOVED, &moved) == SQLITE_OK && moved != 0;
+}
+
+void Database::reserve_journal(std::int64_t bytes) const noexcept {
+  constexpr std::int64_t kSmallestUseful = 32 << 10U;
+  const char* name = sqlite3_db_filename(handle_, "main");
+  if (name == nullptr || *name == '\0') {
+    return;
+  }
+  // SQLite takes no lock on a journal, so closing it drops none. Its length and content stay as they are.
+  const int file = ::open(sqlite3_filename_journal(name), O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
+  if (file < 0) {
+    return;
+  }
+  while (bytes >= kSmallestUseful && ::fallocate(file, FALLOC_FL_KEEP_SIZE, 0, bytes) != 0 && errno != EOPNOTSUPP) {
+    bytes /= 2;
+  }
+  ::close(file);
 }
 
 Error Database::error() const {

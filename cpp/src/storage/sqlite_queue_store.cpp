@@ -129,6 +129,15 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
   return ran ? Result<bool>(ran.value() > 0) : ran.error();
 }
 
+Result<std::string> SqliteQueueStore::last_created_at(std::string_view recipient) {
+  std::string found;
+  const auto ran = statement(
+                       "SELECT created_at FROM messages "
+                       "WHERE recipient_id = ? AND status = 'pending' ORDER BY id DESC LIMIT 1")
+                       .for_each([&](Statement& row) { found = row.text(0); }, recipient);
+  return ran ? Result<std::string>(std::move(found)) : ran.error();
+}
+
 Result<std::optional<Message>> SqliteQueueStore::find(std::string_view message_id) {
   std::optional<Message> found;
   const auto ran = statement(std::string("SELECT ") + kColumns + " FROM messages m WHERE m.message_id = ?")

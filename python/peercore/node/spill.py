@@ -25,6 +25,7 @@ from peercore.queue.delivery import DeliveryWorker
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
 _PROBE_INTERVAL_S = 5.0  # between checks whether a peer is back; the queue's back-off grows to five minutes
+_CLEANUP_S = 3600.0  # or delivered and expired messages would fill the disk
 _CBOR = "peercore cbor"
 _COMPRESS = "compress"
 _STORED_PRIORITIES = (1, 3, 5, 7, 9)  # from critical to background
@@ -50,6 +51,7 @@ class Spill:
             queue,
             self._deliver,
             concurrency=_CONCURRENCY,
+            cleanup_interval=_CLEANUP_S,
             on_delivered=self._ended,
             on_failed=lambda message, _: self._probe_later(message.recipient_id),
             on_dead=lambda message, _: self._ended(message),
@@ -92,7 +94,8 @@ class Spill:
         if not options.compress:
             stored[_COMPRESS] = False
         message_id = str(uuid.uuid4())
-        if options.priority >= self._last.get(peer_id, (DEFAULT_OPTIONS.priority, ""))[0]:
+        previous = self._last.get(peer_id, (DEFAULT_OPTIONS.priority, ""))
+        if options.priority >= previous[0]:
             self._last[peer_id] = (options.priority, message_id)
         self._waiting[peer_id] += 1
         try:
@@ -108,6 +111,8 @@ class Spill:
         except BaseException as error:
             if not isinstance(error, asyncio.CancelledError):  # which may come when the message is on disk already
                 self._waiting[peer_id] -= 1
+                if message_id in self._last.get(peer_id, ()):
+                    self._last[peer_id] = previous
             if isinstance(error, PayloadTooLarge | QueueFull):
                 kind = MessageTooLarge if isinstance(error, PayloadTooLarge) else SendQueueFull
                 raise kind(f"a message to the peer {peer_id} cannot be stored: {error}") from error

@@ -13,8 +13,10 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int, check_seconds
 from peercore.outbox.outbox import Outbox, Settings
+from peercore.outbox.schedule import Phase
 from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.store import SendResult, Verdict
+from peercore.queue.full_disk import FullDiskStore
 
 if TYPE_CHECKING:
     from peercore.queue.messages import QueuedMessage
@@ -40,8 +42,9 @@ class DeliveryWorker:
     one at a time, and nothing else meanwhile (for up to 10 s each). Only a death during such a send counts as a failed
     attempt; the fifth is the last, whatever `max_retries` says.
 
-    While the queue fails (file locked, disk full) the worker keeps trying, and logs the beginning and the end. It
-    belongs to the event loop that called `start`, and may be started again after `stop`, also on another loop.
+    While the queue fails (file locked, server away) the worker keeps trying, and logs the beginning and the end. On a
+    full disk it goes on delivering, and records the results when there is room. It belongs to the event loop that
+    called `start`, and may be started again after `stop`, also on another loop.
 
     Parameters
     ----------
@@ -151,7 +154,8 @@ class DeliveryWorker:
                 return
             else:
                 raise RuntimeError(f"{self.name} runs on another event loop; stop it first")
-        self._outbox = Outbox(self._queue._outbox_store(), self._sender, self._settings, self._counters)
+        self._store = FullDiskStore(self._queue, self.name, self._counters, self._claimed)
+        self._outbox = Outbox(self._store, self._sender, self._settings, self._counters)
 
     async def stop(self) -> None:
         """End delivery and release every lease. Does nothing if it does not run.
@@ -161,6 +165,7 @@ class DeliveryWorker:
         """
         if (outbox := self._live()) is None:
             return
+        store = self._store
         outbox.request_stop()
         if not outbox.is_caller():
             try:
@@ -168,6 +173,9 @@ class DeliveryWorker:
             except asyncio.CancelledError:
                 outbox.abort()
                 raise
+            if left := await store.flush():
+                text = "%s: the results of %d messages could not be recorded: they will be sent again"
+                logger.warning(text, self.name, left, extra={"worker": self.name})
 
     async def run(self) -> None:
         """Deliver until `stop` is called or this call is cancelled, which stops the worker first."""
@@ -226,6 +234,10 @@ class DeliveryWorker:
     def _live(self) -> Outbox | None:
         outbox = self._outbox
         return None if outbox is None or outbox.has_ended() else outbox
+
+    def _claimed(self) -> list[QueuedMessage]:
+        leases = self._outbox.schedule.leases if self._outbox is not None else {}
+        return [lease.message for lease in leases if lease.phase is not Phase.REPORTING]
 
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
         name, message_id, peer_id = self.name, message.message_id, message.recipient_id

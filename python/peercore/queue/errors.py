@@ -23,3 +23,13 @@ class SchemaVersionError(sqlite3.DatabaseError):
 
 class NoQueue(sqlite3.OperationalError):
     """The server's database has no queue, and a read-only one makes none."""
+
+
+def is_disk_full(error: BaseException) -> bool:
+    """Whether a write to a queue's file found no room. Nothing was changed."""
+    return getattr(error, "sqlite_errorname", None) == "SQLITE_FULL"
+
+
+def is_write_failure(error: BaseException) -> bool:
+    """Whether a queue's file could not be written: also for a used-up quota, or no inode for the journal."""
+    return getattr(error, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN")

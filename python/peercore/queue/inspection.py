@@ -9,7 +9,7 @@ from datetime import datetime, timezone
 from typing import Any
 
 from peercore import _core
-from peercore.queue.codec import US_PER_HOUR, text
+from peercore.queue.codec import US_PER_HOUR, known_id, reason, text
 from peercore.queue.handle import QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, Record, attempt, normalized
@@ -118,6 +118,14 @@ class QueueInspection(QueueHandle):
         if dry_run:
             return counts
         return {each: await self._write_in_slices("purge", {**filter_, "status": each}) for each in counts}
+
+    async def _delete(self, message_id: str) -> None:
+        """Delete one message."""
+        await self._write("purge", _filter(message_ids=[message_id]), 1)
+
+    async def _give_up(self, message_id: str, error: str) -> None:
+        """Make a pending message a dead letter, however many attempts it has left."""
+        await self._write("mark_failed", known_id(message_id), reason(error), "", self._now(), 0.0, True, True)
 
     async def import_records(self, records: Iterable[Mapping[str, Any]]) -> tuple[int, int]:
         """Add rows as `records()` gives them, under new row ids: (added, already there). All or nothing.

@@ -110,7 +110,8 @@ class QueueOptions:
             "read_only",
         )
         given = {name: getattr(self, name) for name in names}
-        return {**given, "busy_timeout": float(self.busy_timeout), "reopen_final": self.v1_2, "vfs": ""}
+        as_v1_2 = dict.fromkeys(("reopen_final", "shared_file"), self.v1_2)
+        return {**given, **as_v1_2, "busy_timeout": float(self.busy_timeout), "vfs": ""}
 
 
 def keyword_parameters() -> list[inspect.Parameter]:

@@ -44,6 +44,16 @@ class FakeStore final : public QueueStore, public FakeTable {
     return true;
   }
 
+  Result<std::string> last_created_at(std::string_view recipient) override {
+    std::string found;
+    for (const Row& each : rows) {
+      if (each.recipient_id == recipient && each.status == Status::pending) {
+        found = each.created_at.value_or("");
+      }
+    }
+    return found;
+  }
+
   Result<std::optional<Message>> find(std::string_view message_id) override {
     if (fails()) {
       return Errc::store_io;

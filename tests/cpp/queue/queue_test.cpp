@@ -211,11 +211,11 @@ TEST(QueueDelivered, EndsTheLease) {
 
 // ---- lists
 
-TEST(QueueLists, AreOrderedByPriorityTimeAndInsertion) {
+TEST(QueueLists, AreOrderedByPriorityAndInsertionWhenTheClockIsSetBack) {
   Rules rules;
-  rules.put("late", "bob", 5, kNow + 2s);
-  rules.put("first", "bob", 5, kNow);
-  rules.put("second", "bob", 5, kNow + 900ms);
+  rules.put("first", "bob", 5, kNow + 2s);
+  rules.put("second", "bob", 5, kNow);
+  rules.put("late", "bob", 5, kNow + 900ms);
   rules.put("urgent", "bob", 1, kNow + 5s);
   rules.put("other", "carol", 0, kNow);
   EXPECT_THAT(rules.pending(kNow + 5s), ElementsAre("urgent", "first", "second", "late"));

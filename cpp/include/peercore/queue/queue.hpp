@@ -4,6 +4,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <unordered_map>
 #include <utility>
 #include <vector>
 
@@ -130,8 +131,11 @@ class Queue {
   /// Nothing for an unreadable row, unless the configuration wants those.
   [[nodiscard]] Result<std::optional<Message>> find(const std::string& message_id);
   [[nodiscard]] Result<std::vector<Message>> pending(const std::string& recipient, std::size_t limit, Instant now);
-  [[nodiscard]] Result<std::vector<std::int64_t>> pending_rows(const std::string& recipient, Instant now);
-  [[nodiscard]] Result<std::vector<Message>> fetch(const std::vector<std::int64_t>& rows, Instant now);
+  /// `with_leased`, here and in `fetch`: for a worker that delivers while no lease can be written or ended.
+  [[nodiscard]] Result<std::vector<std::int64_t>> pending_rows(const std::string& recipient, Instant now,
+                                                               bool with_leased = false);
+  [[nodiscard]] Result<std::vector<Message>> fetch(const std::vector<std::int64_t>& rows, Instant now,
+                                                   bool with_leased = false);
   [[nodiscard]] Result<std::vector<Message>> due(std::size_t limit, bool include_offline, Instant now);
   [[nodiscard]] QueueStore& store() noexcept { return store_; }
 
@@ -153,6 +157,7 @@ class Queue {
     Lease lease;
   };
 
+  [[nodiscard]] Result<std::string> creation_time(const std::string& recipient, Instant now);
   [[nodiscard]] Result<void> same_content(const NewMessage& message);
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
   [[nodiscard]] Result<bool> drop_expired_before(const std::string& now);
@@ -165,11 +170,14 @@ class Queue {
                                              const Lease& lease, Instant now, Claim& claim);
   [[nodiscard]] Result<void> note_suspect(Message& message, Instant now, Claim& claim);
   [[nodiscard]] Result<std::optional<HeldLease>> held_by(const std::string& owner, const std::string& message_id);
-  [[nodiscard]] Selection selection(std::string_view recipient, std::size_t limit, std::string_view now) const noexcept;
+  [[nodiscard]] Selection selection(std::string_view recipient, std::size_t limit, std::string_view now,
+                                    bool with_leased = false) const noexcept;
 
   QueueStore& store_;
   Config config_;
   UsageTable usage_;
+  /// By recipient, a time that its last pending message was not created after. Saves a query for each message.
+  std::unordered_map<std::string, std::string> created_until_;
   Counters counters_;          ///< committed
   Counters unsettled_;         ///< of the open transaction
   bool orphans_ = false;       ///< rows were deleted whose attempts and leases may still be there

@@ -70,6 +70,8 @@ class QueueStore {
   // -- single messages
   /// False, and no change, when the message id is there already.
   virtual Result<bool> insert(const NewMessage& message, std::string_view created_at, std::string_view expires_at) = 0;
+  /// The `created_at` of the recipient's pending message that was inserted last; empty if there is none.
+  virtual Result<std::string> last_created_at(std::string_view recipient) = 0;
   virtual Result<std::optional<Message>> find(std::string_view message_id) = 0;
   virtual Result<std::optional<MessageState>> state(std::string_view message_id, bool with_bytes) = 0;
   virtual Result<void> set_delivered(std::int64_t row, std::string_view at) = 0;

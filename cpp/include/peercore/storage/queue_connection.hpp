@@ -62,7 +62,10 @@ class QueueConnection {
     queue::Queue queue;
     Statement data_version;
     std::int64_t seen_version = kNeverSeen;
+    std::int64_t seen_changes = 0;
     bool wal = false;
+    bool deletes_cheaply = false;
+    std::chrono::steady_clock::time_point reserve_at{};  ///< when the journal's reserve is next looked after
   };
   /// Another process's writes make the counts stale; recounting is worth it only now and then.
   static constexpr std::chrono::seconds kRecountEvery{1};
@@ -72,6 +75,7 @@ class QueueConnection {
   [[nodiscard]] Result<void> set_journal(Database& database) const;
   [[nodiscard]] Result<void> notice_others();
   [[nodiscard]] Result<Response> try_once(const Work& work, bool& dirty);
+  void keep_reserve() noexcept;
   void let_go() noexcept;
 
   const EngineOptions& options_;
@@ -81,6 +85,7 @@ class QueueConnection {
   std::atomic<std::uint64_t> busy_waits_{0};
   std::chrono::steady_clock::time_point recounted_{};
   bool counts_are_stale_ = false;
+  bool disk_was_full_ = false;
   LockFairness fairness_;
   bool others_wrote_ = false;  ///< before this transaction, or they made it wait
   std::optional<std::chrono::steady_clock::time_point> held_since_;

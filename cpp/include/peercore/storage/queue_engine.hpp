@@ -22,6 +22,8 @@ struct EngineOptions {
   std::chrono::milliseconds busy_timeout{5000};
   /// Nothing is created or changed; a change fails with Errc::store_read_only.
   bool read_only = false;
+  /// A file that the engine creates has mode 0600. False: 0644, less the umask, as SQLite and v1.2 make it.
+  bool private_file = true;
   /// Max rows in one transaction, so that it holds the lock for tens of milliseconds only.
   std::size_t max_batch = 2048;
   /// How long an open transaction waits for the rest of a loop's turn (see `begin_turn`).

@@ -32,6 +32,10 @@ enum class OpenMode : std::uint8_t {
   read     ///< reads; nothing is created
 };
 
+/// Makes an empty file that only its owner can read, unless `path` exists or is a name that SQLite gives a meaning to.
+/// SQLite gives a journal the mode of its database. A failure is left for `Database::open` to report.
+void create_private_file(const std::string& path);
+
 /// One SQLite connection. Closes itself. Not thread-safe: one thread at a time.
 class Database {
  public:
@@ -58,6 +62,9 @@ class Database {
   [[nodiscard]] std::int64_t changes() const noexcept;
   /// Whether the file was removed or replaced: what this connection writes is lost.
   [[nodiscard]] bool moved() const noexcept;
+  /// Has the file system set blocks aside for the rollback journal, if there is one, so that small transactions still
+  /// fit when the disk is full. Sets aside less, or nothing, where it cannot have `bytes`. Only for the default VFS.
+  void reserve_journal(std::int64_t bytes) const noexcept;
   /// Rows changed since the connection was opened.
   [[nodiscard]] std::int64_t total_changes() const noexcept;
 

@@ -35,6 +35,7 @@ class SqliteQueueStore final : public queue::QueueStore {
 
   Result<bool> insert(const queue::NewMessage& message, std::string_view created_at,
                       std::string_view expires_at) override;
+  Result<std::string> last_created_at(std::string_view recipient) override;
   Result<std::optional<queue::Message>> find(std::string_view message_id) override;
   Result<std::optional<queue::MessageState>> state(std::string_view message_id, bool with_bytes) override;
   Result<void> set_delivered(std::int64_t row, std::string_view at) override;

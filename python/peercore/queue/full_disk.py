@@ -1,0 +1,206 @@
+"""Delivery from a queue's file that cannot be written: leases and results are kept in memory meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+import sqlite3
+import time
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Collection
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.backoff import backoff_delay
+from peercore.base.log_throttle import LogThrottle
+from peercore.outbox.schedule import to_epoch
+from peercore.outbox.store import Claim, Message, SendResult, Verdict
+from peercore.queue.errors import is_write_failure
+from peercore.queue.handle import logger
+
+if TYPE_CHECKING:
+    from peercore.queue.offline_queue import PersistentOfflineQueue
+
+_MAX_BATCH = 1024
+_MAX_RETRY_S = 300.0  # as in the file
+
+
+class FullDiskStore:
+    """The queue's store, except that a write which fails for want of room is postponed.
+
+    A message that is claimed meanwhile has no lease in the file, so other workers may send it too. A failed attempt is
+    not counted against `max_retries`. `counters["queue_errors"]` is added to. `claimed` returns the messages that the
+    worker holds.
+    """
+
+    def __init__(
+        self, queue: PersistentOfflineQueue, name: str, counters: Counter[str], claimed: Callable[[], list[Message]]
+    ) -> None:
+        self._queue, self._name, self._counters, self._claimed = queue, name, counters, claimed
+        self._store = store = queue._outbox_store()
+        self.now, self.watch, self.unwatch, self.cleanup = store.now, store.watch, store.unwatch, store.cleanup
+        self._is_failing = False
+        self._throttle = LogThrottle(4, 60.0)  # a disk that is nearly full fails and recovers all the time
+        self._unleased: set[str] = set()  # ids of the messages that were claimed in memory
+        self._postponed: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
+        self._ended: set[str] = set()  # delivered or dead, though the file may not say so
+        self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
+        self._backoff_end = 0.0  # monotonic; until then the file's claims would ignore a back-off that it lacks
+        self._rows: dict[str, deque[int]] = {}  # by recipient, in the order of delivery
+        self._ids: dict[int, str] = {}  # of the rows that were read
+
+    async def claim(self, owner: str, **request: Any) -> Claim:
+        if not (self._postponed and await self.flush()) and self._backoff_end <= time.monotonic():
+            try:
+                claim = await self._store.claim(owner, **request)
+            except sqlite3.Error as error:
+                self._postpone_or_raise(error)
+            else:
+                if claim.messages and self._is_failing:  # a claim of nothing has written nothing
+                    self._recover()
+                if self._unleased:
+                    self._unleased.difference_update(each.message_id for each in claim.messages)
+                return claim
+        return await self._claim_in_memory(**request)
+
+    async def renew(self, owner: str, messages: list[Message], lease_s: float, alone: bool = False) -> Collection[str]:
+        unleased = [each.message_id for each in messages if each.message_id in self._unleased]
+        try:
+            return [*await self._store.renew(owner, messages, lease_s, alone), *unleased]
+        except sqlite3.Error as error:
+            self._postpone_or_raise(error)
+            return [each.message_id for each in messages]
+
+    async def release(self, owner: str, messages: list[Message]) -> int:
+        count = sum(each.message_id in self._unleased for each in messages)
+        try:
+            count += await self._store.release(owner, messages)
+        except sqlite3.Error as error:
+            self._postpone_or_raise(error)
+            count = len(messages)
+            for message in messages:
+                self._postpone_release(owner, message)
+        self._unleased.difference_update(each.message_id for each in messages)
+        return count
+
+    async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
+        message_id = message.message_id
+        try:
+            verdict = await self._store.record("" if message_id in self._unleased else owner, message, result)
+        except sqlite3.Error as error:
+            self._postpone_or_raise(error)
+            verdict = "delivered" if result.error is None else "dead" if result.final else "retry"
+            if verdict == "retry":
+                failures, _ = self._retries.get(message_id, (message.retry_count, 0.0))
+                delay = backoff_delay(failures, 1.0, _MAX_RETRY_S)
+                self._retries[message_id] = failures + 1, self.now() + delay
+                self._backoff_end = max(self._backoff_end, time.monotonic() + delay)
+                self._postpone_release(owner, message)
+            else:  # these hold no payload, which may be large
+                write = self._queue.mark_delivered if result.error is None else self._queue._give_up
+                reason = () if result.error is None else (result.error,)
+                self._postponed[message_id] = functools.partial(write, message_id, *reason)
+        if self._is_failing and verdict in ("delivered", "dead"):
+            self._ended.add(message_id)
+        self._unleased.discard(message_id)
+        return verdict
+
+    async def flush(self) -> int:
+        """Make the postponed writes until one fails, and return how many are left."""
+        size = 1
+        while batch := dict(itertools.islice(self._postponed.items(), size)):
+            results = await asyncio.gather(*(write() for write in batch.values()), return_exceptions=True)
+            for (message_id, write), result in zip(batch.items(), results, strict=True):
+                if not isinstance(result, BaseException) and self._postponed.get(message_id) is write:
+                    del self._postponed[message_id]
+            if any(isinstance(result, BaseException) for result in results):
+                break
+            size = min(2 * size, _MAX_BATCH)
+        return len(self._postponed)
+
+    def _postpone_or_raise(self, error: sqlite3.Error) -> None:
+        if not is_write_failure(error):
+            raise error
+        self._counters["queue_errors"] += 1
+        if not self._is_failing:
+            self._is_failing = True
+            self._warn(f"the queue cannot be written ({error}); delivery goes on, and is recorded when there is room")
+
+    def _postpone_release(self, owner: str, message: Message) -> None:
+        if message.message_id not in self._unleased:
+            release = functools.partial(self._queue._write, "release", owner, [message.message_id])
+            self._postponed.setdefault(message.message_id, release)
+
+    def _recover(self) -> None:
+        if not self._postponed:
+            self._is_failing = False
+            self._ended, self._retries, self._rows, self._ids = set(), {}, {}, {}
+            self._warn("the queue can be written again")
+
+    def _warn(self, text: str) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning("%s: %s", self._name, text, extra={"worker": self._name})
+
+    async def _claim_in_memory(
+        self, *, recipients: int, per_recipient: int, after: str, named: dict[str, bool], in_order: bool, **_: object
+    ) -> Claim:
+        """Claim as the file would, but without regard to its leases: none can be ended or renewed."""
+        peers, cursor = await self._queue._peers(), ""
+        waiting = named or sorted(each for each in (await self._queue.get_stats()).by_recipient if f">{each}" > after)
+        claimed = {each.message_id: each.recipient_id for each in self._claimed()}
+        busy = set(claimed.values()) if in_order else set()
+        messages: list[Message] = []
+        due_times: list[float] = []
+        for recipient in waiting:
+            at_once = named.get(recipient, False)
+            if recipient in busy or (peers.get(recipient) == "offline" and not at_once):
+                continue
+            found = await self._take(recipient, per_recipient, at_once, in_order, claimed, due_times)
+            messages += found
+            recipients -= bool(found)
+            if recipients <= 0 and not named:
+                cursor = f">{recipient}"  # as the file's, with which the scan may go on
+                break
+        self._unleased.update(each.message_id for each in messages)
+        return Claim(messages, cursor, min(due_times, default=None))
+
+    async def _take(
+        self,
+        recipient: str,
+        limit: int,
+        at_once: bool,
+        in_order: bool,
+        claimed: Collection[str],
+        due_times: list[float],
+    ) -> list[Message]:
+        """Return a recipient's first due messages. Adds the times of those that are not due to `due_times`."""
+        queue, rows = self._queue, self._rows.setdefault(recipient, deque())
+        while rows and self._ids.get(rows[0]) in self._ended:
+            rows.popleft()
+        if len(rows) < limit:  # listing them for each claim would take quadratic time
+            listed = await queue._read("all_pending_rows", recipient, queue._now())
+            rows = self._rows[recipient] = deque(row for row in listed if self._ids.get(row) not in self._ended)
+        found: list[Message] = []
+        gone: list[int] = []
+        for row in rows:
+            if (known := self._ids.get(row)) in self._ended or known in claimed:
+                continue
+            if not (fetched := await queue._read("fetch_any", queue._factory, row, queue._now())):
+                gone.append(row)
+                continue
+            message_id = self._ids[row] = fetched[0].message_id
+            if message_id in self._ended or message_id in claimed:
+                continue
+            due = max(to_epoch(fetched[0].next_retry_at) or 0.0, self._retries.get(message_id, (0, 0.0))[1])
+            # A time beyond any back-off was set before the clock was set back.
+            if at_once or not 0 < due - self.now() <= 2 * _MAX_RETRY_S:
+                found += fetched
+            else:
+                due_times.append(due)
+                if in_order:
+                    break
+            if len(found) == limit:
+                break
+        for row in gone:
+            rows.remove(row)
+        return found

@@ -1,0 +1,136 @@
+"""The queue's file, its worker and a node's spill on a full disk, and with a clock that is set back."""
+
+import asyncio
+import os
+import sqlite3
+
+import pytest
+from node_pairs import identity
+from small_disk import small_disk
+from waiting import until
+
+from peercore import Node
+from peercore.outbox.sender import Undeliverable
+from peercore.queue.delivery import DeliveryWorker
+from peercore.queue.offline_queue import PersistentOfflineQueue
+
+
+@pytest.fixture
+def disk(tmp_path):
+    with small_disk(tmp_path / "disk") as disk:
+        yield disk
+
+
+async def store(queue, count, recipients="ab", size=300):
+    rows = [(recipient, {"n": n, "pad": "x" * size}) for n in range(count) for recipient in recipients]
+    await asyncio.gather(*(queue.enqueue("s", recipient, "t", payload) for recipient, payload in rows))
+
+
+@pytest.mark.parametrize("order", ["recipient", "none"])
+@pytest.mark.parametrize("journal_mode", ["delete", "wal"])
+@pytest.mark.parametrize("fills_at", [0, 30])
+async def test_a_worker_delivers_everything_once_and_records_it_when_there_is_room(disk, order, journal_mode, fills_at):
+    got = []
+
+    async def send(message):
+        got.append((message.recipient_id, message.payload["n"]))
+        if len(got) == fills_at:
+            disk.fill()
+        return True
+
+    async with PersistentOfflineQueue(str(disk.folder / "q.db"), journal_mode=journal_mode) as queue:
+        await store(queue, 150)
+        if not fills_at:
+            disk.fill()
+        async with DeliveryWorker(queue, send, order=order, concurrency=1 + fills_at) as worker:
+            await worker.idle()
+            assert sorted(got) == [(each, n) for each in "ab" for n in range(150)]
+            assert order == "none" or [n for each, n in got if each == "a"] == list(range(150))
+            with pytest.raises(sqlite3.OperationalError, match="disk is full"):
+                await queue.enqueue("s", "a", "t", {"pad": "x" * 2_000_000}, message_id="refused")
+            disk.free()
+            await store(queue, 1, "c")
+            await worker.idle()
+        assert await queue.find("refused") is None
+        assert len(got) == worker.stats()["delivered"] == (await queue.get_stats()).delivered == 301
+
+
+async def test_retries_dead_letters_and_offline_marks_hold_on_a_disk_that_was_full_from_the_start(disk):
+    tried = []
+
+    async def send(message):
+        tried.append((message.recipient_id, message.payload["n"]))
+        if tried[-1] == ("a", 1):
+            raise Undeliverable("never")
+        return len(tried) > 1
+
+    async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
+        await store(queue, 3)
+        await queue.mark_peer_offline("b")
+    disk.fill()
+    async with queue:
+        async with DeliveryWorker(queue, send, lease_seconds=0.3) as worker:
+            await until(lambda: worker.stats()["delivered"] == 2)
+            await worker.idle()
+            disk.free()
+        stats = await queue.get_stats()
+    assert tried == [("a", 0), ("a", 0), ("a", 1), ("a", 2)]
+    assert (stats.delivered, stats.failed, stats.by_recipient) == (2, 1, {"b": 3})
+    assert worker.stats()["queue_errors"] > 0
+
+
+async def test_deleting_makes_room_on_a_full_disk(disk):
+    async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
+        await store(queue, 5, size=200_000)
+        disk.fill()
+        assert await queue.purge(recipient_id="a") == {"pending": 5}
+        await store(queue, 2, size=200_000)
+        assert (await queue.get_stats()).by_recipient == {"a": 2, "b": 7}
+
+
+async def test_a_spill_on_a_full_disk_refuses_more_and_sends_what_it_has(disk, tmp_path_factory):
+    address, got = f"unix://{tmp_path_factory.mktemp('s')}/socket", []
+    async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
+        async with Node(identity(1), None, queue_policy="spill", queue=queue) as sender:
+            await sender._spill.stop(0)  # so that nothing leaves before the disk is full
+            for number in range(40):
+                await sender._spill.keep(identity(2).peer_id, "note", number)
+            disk.fill()
+            with pytest.raises(sqlite3.OperationalError, match="disk is full"):
+                await sender.send(identity(2).peer_id, "note", os.urandom(100_000))
+        sender.add_peer(identity(2).peer_id, address)
+        async with Node(identity(2), address) as receiver:
+            receiver.on("note", lambda message: got.append(message.payload))
+            async with sender:
+                await until(lambda: got and not sender._spill.behind(receiver.peer_id))
+                assert await sender.send(receiver.peer_id, "note", 40)
+                await until(lambda: 40 in got)
+                disk.free()
+        assert got == list(range(41))
+        assert (await queue.get_stats()).pending == 0
+
+
+@pytest.mark.parametrize("precise", [False, True])
+async def test_a_clock_that_is_set_back_changes_no_order(open_queue, wall_clock, precise):
+    for number, step in enumerate([3600, 0, -3600, 1, -60, 7200]):
+        if number in (0, 3):
+            queue = open_queue(precise_created_at=precise)
+        wall_clock.advance(step)
+        for recipient in "ab":
+            await queue.enqueue("s", recipient, "t", {"n": number})
+    assert [each.payload["n"] for each in await queue.mark_peer_online("b")] == list(range(6))
+
+
+@pytest.mark.parametrize(
+    ("options", "mode"), [({}, 0o600), ({"journal_mode": "wal"}, 0o600), ({"compat": "v1.2"}, 0o644)]
+)
+async def test_a_new_file_and_its_journals_are_for_their_owner(tmp_path, options, mode):
+    umask = os.umask(0o022)
+    try:
+        async with PersistentOfflineQueue(str(tmp_path / "q.db"), **options) as queue:
+            await store(queue, 1)
+            modes = [path.stat().st_mode & 0o777 for path in tmp_path.iterdir()]
+    finally:
+        os.umask(umask)
+    assert len(modes) > 1
+    assert set(modes) == {mode}
