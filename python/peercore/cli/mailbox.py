@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 
@@ -11,9 +12,9 @@ from peercore import Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import reported
-from peercore.cli.node import KeyFile, identity_in, print_json, run_async, termination
-from peercore.identity import check_peer_id
+from peercore.cli.node import PEER_IDS, KeyFile, Listen, identity_in, print_json, run_async, termination
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
+from peercore.node.errors import NodeError
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
 _EPILOG = f"""\b
@@ -33,31 +34,31 @@ app.callback(invoke_without_command=True)(require_command)
 def serve(
     allow: Annotated[
         list[str],
-        typer.Option(help="Peer id that may send and receive; may be given several times.", show_default=False),
+        typer.Option(
+            help="Peer id that may send and receive; may be given several times.", show_default=False, callback=PEER_IDS
+        ),
     ],
     queue: Annotated[str, typer.Argument(help="The queue's file, or its postgresql:// URL.")] = "data/mailbox.db",
-    listen: Annotated[
-        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
-    ] = None,
+    listen: Listen = None,
     identity: KeyFile = None,
     max_messages: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_MESSAGES,
     max_bytes: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_BYTES,
     ttl: Annotated[float, typer.Option(min=0.001, help="Seconds for which a message is kept.")] = DEFAULT_TTL_S,
 ) -> None:
     """Run a mailbox. The first line has its peer id and its addresses. Ctrl-C or SIGTERM ends it."""
-    for peer_id in allow:
+    if not ttl < math.inf:
+        raise typer.BadParameter(f"{ttl} is not a number of seconds", param_hint="--ttl")
+    with reported("mailbox", sqlite3.Error, NodeError):
         try:
-            check_peer_id(peer_id)
+            store = PersistentOfflineQueue(queue)
         except ValueError as error:
-            raise typer.BadParameter(str(error), param_hint="--allow") from None
-    node = Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"])
-    with reported("mailbox", sqlite3.Error):
-        run_async(_serve(node, queue, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl))
+            raise typer.BadParameter(str(error), param_hint="QUEUE") from None
+        node = Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"])
+        run_async(_serve(node, store, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl))
 
 
-async def _serve(node: Node, location: str, **options: Any) -> None:
+async def _serve(node: Node, queue: PersistentOfflineQueue, **options: Any) -> None:
     end = termination()
-    async with node, PersistentOfflineQueue(location) as queue, Mailbox(node, queue, **options):
+    async with node, queue, Mailbox(node, queue, **options):
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
         await end.wait()

@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
 from peercore.base.backoff import backoff_delay
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
+from peercore.base.paths import user_path
 from peercore.base.waiting import wait_for
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.envelope import (
@@ -29,9 +31,10 @@ from peercore.mailbox.envelope import (
     seal_letter,
 )
 from peercore.mailbox.errors import REFUSALS, MailboxError
-from peercore.mailbox.replays import CLOCK_SKEW_S, ReplayGuard
+from peercore.mailbox.replays import ReplayGuard, has_expired
 from peercore.node.arguments import check_text
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, RequestFailed
+from peercore.node.handlers import DEFAULT_TYPE
 from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
@@ -42,7 +45,7 @@ logger = get_logger("peercore.mailbox")
 _Self = TypeVar("_Self", bound="MailboxClient")
 
 _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no way to dial
-_RETRY_DELAYS_S = (1.0, 4.0)  # for a handler that fails or is missing
+_MAX_MISSED = 10_000
 
 
 @monitored
@@ -69,7 +72,10 @@ class MailboxClient(Protocol):
         check_peer_id(mailbox_peer_id)
         self.mailbox_peer_id = mailbox_peer_id
         name = f"mailbox-{mailbox_peer_id[:16]}-{node.peer_id[:16]}.cbor"
-        self._guard = ReplayGuard(None if directory is None else Path(directory, name))
+        self._guard = ReplayGuard(None if directory is None else Path(user_path("directory", directory), name))
+        self._is_saved = True
+        self._missed: dict[int, str] = {}  # by hash of sender and type: the first message that had no handler
+        self._throttle = LogThrottle(5, 60.0)
         self._session, self._numbers = os.urandom(8), itertools.count()
         self._recipients: dict[str, tuple[bytes, float]] = {}  # public key, and the mailbox's TTL
         self._counts = Counter(dict.fromkeys(("sent", "received", "replayed", "invalid", "unhandled"), 0))
@@ -109,7 +115,11 @@ class MailboxClient(Protocol):
         self._counts["sent"] += 1
 
     def get_stats(self) -> dict[str, int]:
-        """Return how many messages were `sent` and `received`, and refused as `replayed`, `invalid` or `unhandled`."""
+        """Return how many messages were `sent`, and how the deliveries ended.
+
+        received: a handler returned. replayed, invalid: refused. unhandled: the message stays at the mailbox, and each
+        further attempt counts again.
+        """
         return dict(self._counts)
 
     async def __aenter__(self: _Self) -> _Self:
@@ -130,12 +140,15 @@ class MailboxClient(Protocol):
                     await self.node.request(self.mailbox_peer_id, REQUEST_TYPE, ["leave"], timeout=LEAVE_TIMEOUT_S)
         finally:
             await super().__aexit__(*exception)
+        await self._save()
 
     def on_start(self) -> None:
         """Stay registered."""
         self._sending: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._receiving, self._link_lost = asyncio.Lock(), asyncio.Event()
+        self._saving = asyncio.Lock()
         self._registering = self.spawn(self._keep_registering())
+        self.every(_REGISTER_S, self._save)
 
     def on_stop(self) -> None:
         """Tell the mailbox to keep what comes from now on."""
@@ -196,34 +209,58 @@ class MailboxClient(Protocol):
             return ["refused", "not this node's mailbox"]
         try:
             sender, letter = open_letter(self.node.identity, self.mailbox_peer_id, delivery.payload)
-            if not time.time() <= letter.expires + CLOCK_SKEW_S:
-                raise ValueError("it has expired, or a clock is wrong")
             message_id = f"mailbox-{letter.session.hex()}-{letter.number}"
             message = MailMessage(sender, letter.type, cbor.decode(letter.payload), message_id)
         except ValueError as error:
             self._counts["invalid"] += 1
-            logger.warning("A message from the mailbox %s is refused: %s", self.mailbox_peer_id, error)
+            self._warn("A message from the mailbox %s is refused: %s", self.mailbox_peer_id, error)
             return ["refused", str(error)]
         async with self._receiving:
-            if self._guard.has_seen(sender, letter):
-                self._counts["replayed"] += 1
-                logger.warning("The mailbox delivered %.300r again or out of order; it is dropped", message)
-                return ["ok"]
-            handled = await self._handle(message)
-            self._counts["received" if handled else "unhandled"] += 1
-            self._guard.add(sender, letter, time.time(), handled=handled)
-            if self._guard.is_persistent:
-                await asyncio.to_thread(self._guard.save)
-        return ["ok"] if handled else ["refused", "its handler failed or is missing"]
-
-    async def _handle(self, message: MailMessage) -> bool:
-        """Call the handler until it succeeds, or has failed too often."""
-        outcomes: asyncio.Queue[bool] = asyncio.Queue()
-        for delay in (*_RETRY_DELAYS_S, 0.0):
             if not self.running:  # the mailbox keeps it
                 raise NodeClosed("the mailbox's client has stopped")
-            self.deliver(message, lambda _: outcomes.put_nowait(True), lambda _: outcomes.put_nowait(False))
-            if await outcomes.get():
-                return True
-            await asyncio.sleep(delay)
-        return False
+            if self._guard.has_seen(sender, letter):
+                self._counts["replayed"] += 1
+                self._warn("The mailbox delivered %.300r again; it is dropped", message)
+                return ["ok"]
+            if has_expired(letter.expires, time.time()):  # the mailbox applies the TTL, and needs no clock of ours
+                self._warn("%.300r has expired by this node's clock: it or the sender's may be wrong", message)
+            response = "later" if self._guard.may_have_forgotten(letter, time.time()) else await self._handle(message)
+            self._counts["received" if response == "ok" else "unhandled"] += 1
+            if response == "ok":
+                self._guard.add(sender, letter, time.time())
+                self._is_saved = self._guard.path is None
+                await self._save()
+        return [response]
+
+    async def _handle(self, message: MailMessage) -> str:
+        """Call the handler, and return the response for the mailbox."""
+        kind, has_handler = hash((message.sender, message.type)), self._has_handler(message.type)
+        if has_handler and self._missed.pop(kind, message.id) != message.id:
+            return "later"  # the handler is new: the mailbox starts again with the messages that it has missed
+        if not has_handler and len(self._missed) < _MAX_MISSED:
+            self._missed.setdefault(kind, message.id)
+        outcomes: asyncio.Queue[str] = asyncio.Queue()
+        failure = "later" if has_handler else "skip"
+        self.deliver(message, lambda _: outcomes.put_nowait("ok"), lambda _: outcomes.put_nowait(failure))
+        return await outcomes.get()
+
+    def _has_handler(self, message_type: str) -> bool:
+        handlers = self.node._handlers
+        has_own = message_type in handlers._by_type or message_type in handlers._together
+        return message_type not in handlers._owners and (has_own or DEFAULT_TYPE in handlers._by_type)
+
+    async def _save(self) -> None:
+        """Write what was handled. If that fails, mail still arrives: the ids are in memory, and are written later."""
+        if self._is_saved:
+            return
+        async with self._saving:
+            content, received = self._guard.encode(), self._counts["received"]
+            try:
+                await asyncio.to_thread(self._guard.save, content)
+                self._is_saved = received == self._counts["received"]
+            except OSError as error:
+                self._warn("Cannot note which mail was handled; trying on: %s", error)
+
+    def _warn(self, text: str, *arguments: object) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning(text, *arguments)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -64,6 +65,6 @@ def open_letter(recipient: Identity, mailbox_id: str, sealed: Any) -> tuple[str,
     letter = Letter(*fields)
     if (letter.mailbox, letter.recipient) != (mailbox_id, recipient.peer_id):
         raise ValueError("it was signed for another recipient or mailbox")
-    if len(letter.session) != 8 or not 0 <= letter.number < 1 << 63:
-        raise ValueError("the letter's session or number is out of range")
+    if len(letter.session) != 8 or not 0 <= letter.number < 1 << 63 or not math.isfinite(letter.expires):
+        raise ValueError("the letter's session, number or expiry is out of range")
     return peer_id_of(public_key), letter

@@ -18,7 +18,7 @@ class UnknownRecipient(MailboxError, LookupError):
 
 
 class MailboxFull(MailboxError):
-    """The recipient's quota is used up, or the mailbox's queue is full. Nothing was stored."""
+    """The recipient's quota is used up, or the mailbox's queue or disk is full. Nothing was stored."""
 
 
 REFUSALS: dict[str, type[NodeError]] = {

@@ -3,32 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-import base64
+import contextlib
+import json
 import math
-import time
-import uuid
+import os
+import sqlite3
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
+from peercore.base.waiting import wait_for
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
+from peercore.mailbox.backlog import Mail
+from peercore.mailbox.box import Box, End, uptime
 from peercore.mailbox.envelope import LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.node.errors import MessageTooLarge, NodeError
 from peercore.node.protocol import Protocol
-from peercore.outbox.sender import Undeliverable
-from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.errors import PayloadTooLarge, QueueFull
+from peercore.queue.errors import is_disk_full
 from peercore.queue.records import pages
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
-    from peercore.queue.messages import QueuedMessage
     from peercore.queue.offline_queue import PersistentOfflineQueue
+
+logger = get_logger("peercore.mailbox")
 
 _Self = TypeVar("_Self", bound="Mailbox")
 
@@ -38,20 +43,18 @@ DEFAULT_MAX_BYTES = 256 << 20
 _KEYS = "mailbox-keys"  # the recipient of the rows that hold public keys
 _NEVER = "9999-01-01 00:00:00"
 _MAX_TTL_S = 100 * 365 * 86_400.0
-_PURGE_DELAY_S, _RECOUNT_S, _CLEANUP_S = 0.05, 1.0, 10.0
+_MAINTAIN_S, _READ_RETRY_S = 2.0, 1.0
 
 
 @dataclass
-class _Box:
+class _Client:
     """One allowed peer."""
 
     key: bytes | None = None
     registration: object = None  # new with each; None while it is away
-    sizes: dict[str, int] = field(default_factory=dict)  # of its waiting messages, and of expired ones until a recount
-    bytes: int = 0
-    counted: float | None = None
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    delivery: asyncio.Future[None] | None = None  # done when the last one has ended
+    has_returned: bool = False  # since the last delivery began
+    wakeup: asyncio.Event = field(default_factory=asyncio.Event)
+    delivering: asyncio.Task[None] | None = None  # ends when it is away
 
 
 @monitored
@@ -88,67 +91,108 @@ class Mailbox(Protocol):
         super().__init__(node)
         if not isinstance(allow, Iterable):
             raise TypeError(f"allow must be the peer ids that the mailbox serves, not {type(allow).__name__}")
-        self._boxes: dict[str, _Box] = {}
+        self._clients: dict[str, _Client] = {}
         for peer_id in [allow] if isinstance(allow, str) else allow:
             check_peer_id(peer_id)
-            self._boxes[peer_id] = _Box()
+            self._clients[peer_id] = _Client()
         self._max_messages, self._max_bytes = check_int("max_messages", max_messages), check_int("max_bytes", max_bytes)
         self._ttl = min(check_seconds("ttl", ttl), _MAX_TTL_S)
         self._queue = queue
-        self._worker = DeliveryWorker(
-            queue,
-            self._deliver,
-            concurrency=len(self._boxes) or 1,  # a handler that never returns holds up only its own messages
-            per_recipient=8,
-            lease_seconds=6.0,
-            drain_timeout=1.0,
-            cleanup_interval=_CLEANUP_S,
-            on_delivered=self._on_delivered,
-            on_failed=lambda message, _: self._mark_presence(message.recipient_id),
-        )
-        self._to_purge: set[str] = set()
-        self._counts = Counter(dict.fromkeys(("stored", *(f"refused_{reason}" for reason in REFUSALS)), 0))
+        self._boxes: dict[str, Box] = {}  # also of recipients that are no longer allowed, whose messages expire
+        self._is_open = False
+        self._throttle = LogThrottle(1, 60.0)
+        names = ("stored", "found", *get_args(End), *(f"refused_{reason}" for reason in REFUSALS))
+        self._counts = Counter(dict.fromkeys(names, 0))
         self.claim(REQUEST_TYPE, self._on_request)
 
     def get_stats(self) -> dict[str, int]:
-        """Return counters (`stored`, `delivered`, `dead`, `refused_…`), and how many clients are `online`."""
-        worker, online = self._worker.stats(), sum(box.registration is not None for box in self._boxes.values())
-        return {**self._counts, "delivered": worker["delivered"], "dead": worker["dead"], "online": online}
+        """Return counters of messages and of refusals (`refused_…`), and how many clients are `online`.
+
+        stored + found = delivered + dead + expired + purged + waiting. found: it was in the queue at the start, or an
+        operator has replayed it. delivered: a handler has returned. purged: by an operator.
+        """
+        waiting = sum(len(box.backlog.mails) for box in self._boxes.values())
+        online = sum(client.registration is not None for client in self._clients.values())
+        return {**self._counts, "waiting": waiting, "online": online}
 
     async def __aenter__(self: _Self) -> _Self:
         await self._queue.initialize()
-        self._boxes = {peer_id: _Box() for peer_id in self._boxes}
+        self._make_private()
+        self._clients = {peer_id: _Client() for peer_id in self._clients}
         async for page in pages(self._queue, recipient_id=_KEYS):
-            for record in page:
-                if (box := self._boxes.get(record["sender_id"])) and (
-                    row := await self._queue.find(record["message_id"])
-                ):
-                    box.key = bytes.fromhex(row.payload["key"])
-                    self._to_purge.add(row.sender_id)  # a crash may have come between a delivery and its deletion
-        await self._purge()
+            for row in page:
+                with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):  # it has to register again
+                    key = bytes.fromhex(json.loads(row["payload"])["key"])
+                    self._clients[peer_id_of(key)].key = key
+        for recipient in {*self._clients, *(await self._queue.get_stats()).by_recipient}:
+            await self._box(recipient).reconcile()
+            with contextlib.suppress(sqlite3.Error):  # release 0.6.0 marked a message before it deleted it
+                await self._queue.purge(status="delivered", recipient_id=recipient)
         self.attach()
-        try:
-            await self._worker.start()
-        except BaseException:
-            self.detach()
-            raise
+        self._is_open = True
         return self
 
     async def __aexit__(self, *exception: object) -> None:
+        self._is_open = False
         try:
-            await self._worker.stop()
+            await asyncio.gather(*map(self._leave, self._clients.values()))
         finally:
             await super().__aexit__(*exception)
-        await self._purge()
+        for box in self._boxes.values():
+            await box.flush()
 
     def on_start(self) -> None:
-        """Apply the TTL to dead letters too: the queue would keep them, and their share of the quota, for a week."""
-        self.every(_CLEANUP_S, self._purge_dead_letters)
+        """Look after the queue now and then."""
+        self.every(_MAINTAIN_S, self._maintain)
+
+    def on_stop(self) -> None:
+        """Begin no more deliveries."""
+        for peer_id in self._clients:
+            self.on_link(peer_id, False)
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """Take a client for away until it registers again."""
-        if not up and peer_id in self._boxes:
-            self._boxes[peer_id].registration = None
+        if not up and (client := self._clients.get(peer_id)):
+            client.registration = None
+            client.wakeup.set()
+
+    # -- the queue
+
+    def _box(self, recipient: str) -> Box:
+        if recipient not in self._boxes:
+            self._boxes[recipient] = Box(self._queue, recipient, self._counts)
+        return self._boxes[recipient]
+
+    def _make_private(self) -> None:
+        """Release 0.6.0 made the file readable by all, and so does a queue with `compat`."""
+        if self._queue._url is not None:
+            return
+        for suffix in ("", "-journal", "-wal", "-shm"):
+            path = os.path.realpath(self._queue.db_path) + suffix
+            try:
+                if (mode := os.stat(path).st_mode) & 0o077:
+                    os.chmod(path, mode & 0o700)
+            except FileNotFoundError:
+                pass
+            except OSError as error:
+                logger.warning("Other users can see who writes to whom, because chmod has failed: %s", error)
+
+    async def _maintain(self) -> None:
+        try:
+            stats = await self._queue.get_stats()
+            for recipient, box in list(self._boxes.items()):
+                await box.maintain(stats.by_recipient.get(recipient, 0))
+                if client := self._clients.get(recipient):
+                    client.wakeup.set()
+            if stats.failed:  # the queue would keep them, and their share of the quota, for a week
+                oldest = datetime.now(timezone.utc) - timedelta(seconds=self._ttl)
+                await self._queue.purge(status="failed", older_than=oldest)
+        except sqlite3.Error as error:
+            self._note_outage(error)
+
+    def _note_outage(self, error: sqlite3.Error) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning("The mailbox's queue fails (%s); trying again until it works", error)
 
     # -- requests
 
@@ -161,130 +205,106 @@ class Mailbox(Protocol):
             return [reason, str(error)]
 
     async def _serve(self, sender: str, request: Any) -> list[Any]:
-        box = self._box(sender)
+        client = self._client(sender)
         match request:
             case ["register", bytes(key)] if len(key) == PUBLIC_KEY_BYTES and peer_id_of(key) == sender:
-                was_away, box.registration = box.registration is None, object()
-                try:
-                    await self._register(sender, key, was_away)
-                except BaseException:
-                    box.registration = None
-                    raise
+                await self._register(sender, key)
             case ["leave"]:
-                box.registration = None
-                if box.delivery is not None:  # so that nothing follows the response
-                    await asyncio.wait([box.delivery], timeout=LEAVE_TIMEOUT_S)
+                await self._leave(client)
             case ["key", str(recipient)]:
                 return [self._key(recipient), self._ttl]
             case ["put", str(recipient), bytes(sealed), float(ttl)] if ttl > 0:
                 self._key(recipient)
-                await self._put(sender, recipient, sealed, min(ttl, self._ttl))
+                if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._max_bytes)):
+                    raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox takes {limit}")
+                await self._box(recipient).put(sender, sealed, min(ttl, self._ttl), self._max_messages, self._max_bytes)
+                self._clients[recipient].wakeup.set()
             case _:
                 raise MailboxError("the mailbox does not know this request")
         return []
 
-    def _box(self, peer_id: str) -> _Box:
-        if (box := self._boxes.get(peer_id)) is None:
+    def _client(self, peer_id: str) -> _Client:
+        if (client := self._clients.get(peer_id)) is None:
             raise NotAllowed(f"the mailbox does not serve {peer_id[:64]}: add that peer id to its `allow`")
-        return box
+        return client
 
     def _key(self, peer_id: str) -> bytes:
-        if (key := self._box(peer_id).key) is None:
+        if (key := self._client(peer_id).key) is None:
             raise UnknownRecipient(f"{peer_id} has never registered at the mailbox: start its MailboxClient once")
         return key
 
-    async def _register(self, peer_id: str, key: bytes, was_away: bool) -> None:
-        box = self._boxes[peer_id]
-        async with box.lock:
-            if box.key is None:  # as a delivered row of no age, which no worker claims and no cleanup deletes
-                row = {"message_id": f"{_KEYS}.{peer_id}", "sender_id": peer_id, "recipient_id": _KEYS}
-                row |= {"message_type": REQUEST_TYPE, "status": "delivered", "delivered_at": _NEVER}
-                await self._queue.import_records([{**row, "payload": {"key": key.hex()}}])
-                box.key = key
-        if was_away:
-            await self._mark_presence(peer_id)
-
-    async def _put(self, sender: str, recipient: str, sealed: bytes, ttl: float) -> None:
-        box, text, message_id = self._boxes[recipient], base64.b64encode(sealed).decode(), str(uuid.uuid4())
-        if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._max_bytes)):
-            raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox takes {limit}")
-        options: dict[str, Any] = {"ttl_hours": ttl / 3600, "max_retries": math.inf, "message_id": message_id}
-
-        def fits() -> bool:
-            return len(box.sizes) < self._max_messages and box.bytes + len(sealed) <= self._max_bytes
-
-        async with box.lock:
-            if box.counted is None or (not fits() and time.monotonic() > box.counted + _RECOUNT_S):
-                await self._recount(recipient)
-            if not fits():
-                raise MailboxFull(
-                    f"{len(box.sizes)} messages of {box.bytes} bytes wait for {recipient}, and its quota is "
-                    f"{self._max_messages} of {self._max_bytes}: send again when it has collected some"
-                )
+    async def _register(self, peer_id: str, key: bytes) -> None:
+        client = self._clients[peer_id]
+        client.has_returned |= client.registration is None
+        client.registration = object()  # before the write, so that a `leave` or a lost link meanwhile counts
+        if client.key is None:
             try:
-                await self._queue.enqueue(sender, recipient, REQUEST_TYPE, {"sealed": text}, **options)
-            except (QueueFull, PayloadTooLarge) as error:
-                kind = MailboxFull if isinstance(error, QueueFull) else MessageTooLarge
-                raise kind(f"the mailbox cannot store the message: {error}") from error
-            box.sizes[message_id] = len(sealed)
-            box.bytes += len(sealed)
-        self._counts["stored"] += 1
+                await self._store_key(peer_id, key)
+            except BaseException:
+                client.registration = None
+                raise
+            client.key = key
+        if self._is_open and self.running and (client.delivering is None or client.delivering.done()):
+            client.delivering = self.spawn(self._keep_delivering(peer_id))
+        client.wakeup.set()
 
-    async def _recount(self, recipient: str) -> None:
-        """Read from the queue what waits, since nothing reports an expiry or an operator's purge."""
-        await self._queue.cleanup_expired()
-        box, sizes = self._boxes[recipient], dict[str, int]()
-        for status in ("pending", "failed"):
-            async for page in pages(self._queue, status=status, recipient_id=recipient):
-                sizes |= {record["message_id"]: len(record["payload"]) * 3 // 4 for record in page}
-        box.sizes, box.bytes, box.counted = sizes, sum(sizes.values()), time.monotonic()
+    async def _store_key(self, peer_id: str, key: bytes) -> None:
+        """Store it as a delivered row of no age, which no cleanup deletes."""
+        row = {"message_id": f"{_KEYS}.{peer_id}", "sender_id": peer_id, "recipient_id": _KEYS}
+        row |= {"message_type": REQUEST_TYPE, "status": "delivered", "delivered_at": _NEVER}
+        try:
+            await self._queue._delete(row["message_id"])  # one that cannot be read
+            await self._queue.import_records([{**row, "payload": {"key": key.hex()}}])
+        except sqlite3.Error as error:
+            if is_disk_full(error):
+                raise MailboxFull(f"the mailbox cannot store a new client's key: {error}") from error
+            raise
+
+    async def _leave(self, client: _Client) -> None:
+        """Wait for the delivery that is under way, so that nothing follows the response."""
+        client.registration = None
+        client.wakeup.set()
+        if client.delivering is not None and not client.delivering.done():
+            await asyncio.wait([client.delivering], timeout=LEAVE_TIMEOUT_S)
 
     # -- deliveries
 
-    async def _deliver(self, message: QueuedMessage) -> bool:
-        box = self._boxes.get(message.recipient_id)
-        if box is None or (registration := box.registration) is None:
-            return False
+    async def _keep_delivering(self, peer_id: str) -> None:
+        client, box = self._clients[peer_id], self._box(peer_id)
+        while client.registration is not None:
+            if client.has_returned:
+                client.has_returned = False
+                box.backlog.rewind()
+            if (mail := box.backlog.next(uptime())) is None:
+                client.wakeup.clear()
+                delay = box.backlog.next_round - uptime()
+                with contextlib.suppress(asyncio.TimeoutError):
+                    await wait_for(client.wakeup.wait(), delay if delay < math.inf else None)
+                continue
+            box.sending = mail
+            try:
+                await self._deliver(peer_id, box, mail)
+            except sqlite3.Error as error:
+                self._note_outage(error)
+                await asyncio.sleep(_READ_RETRY_S)
+            finally:
+                box.sending = None
+            await box.flush()
+
+    async def _deliver(self, peer_id: str, box: Box, mail: Mail) -> None:
+        client, sealed = self._clients[peer_id], await box.read(mail)
+        if sealed is None or (registration := client.registration) is None or client.has_returned:
+            return
         try:
-            sealed = base64.b64decode(message.payload["sealed"])
-        except (KeyError, TypeError, ValueError):
-            raise Undeliverable("it is not a message of a mailbox") from None
-        box.delivery = delivery = asyncio.get_running_loop().create_future()
-        try:
-            response = await self.node.request(
-                message.recipient_id, delivery_type(self.node.peer_id), sealed, timeout=None
-            )
+            response = await self.node.request(peer_id, delivery_type(self.node.peer_id), sealed, timeout=None)
         except (NodeError, OSError):
             response = None
-        finally:
-            delivery.set_result(None)
         match response:
             case ["ok"]:
-                return True
+                box.end(mail, "delivered")
             case ["refused", str(reason)]:
-                raise Undeliverable(f"its recipient refused it: {reason}")
-        if box.registration is registration:
-            box.registration = None
-        return False
-
-    async def _mark_presence(self, peer_id: str) -> None:
-        """Tell the queue whether to deliver to a peer. Coming online also ends the back-off of a failed attempt."""
-        box = self._boxes.get(peer_id) or _Box()
-        async with box.lock:
-            await (self._queue.mark_peer_offline if box.registration is None else self._queue.mark_peer_online)(peer_id)
-
-    async def _on_delivered(self, message: QueuedMessage) -> None:
-        box = self._boxes[message.recipient_id]
-        if not self._to_purge and self.running:
-            self.call_later(_PURGE_DELAY_S, self._purge)
-        self._to_purge.add(message.recipient_id)
-        async with box.lock:
-            box.bytes -= box.sizes.pop(message.message_id, 0)
-
-    async def _purge(self) -> None:
-        recipients, self._to_purge = self._to_purge, set()
-        for recipient in recipients:
-            await self._queue.purge(status="delivered", recipient_id=recipient)
-
-    async def _purge_dead_letters(self) -> None:
-        await self._queue.purge(status="failed", older_than=datetime.now(timezone.utc) - timedelta(seconds=self._ttl))
+                box.end(mail, "dead", f"its recipient refused it: {reason[:1000]}")
+            case ["later" | "skip" as word]:
+                box.backlog.failed(mail, uptime(), has_handler=word == "later")
+            case _ if client.registration is registration:
+                client.registration = None

@@ -163,6 +163,8 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     ],
     "mailbox": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "mailbox serve": [
+        (["--allow", PEER, "--ttl", "nan"], 2, "--ttl"),
+        (["mysql://db/mail", "--allow", PEER], 2, "mysql"),
         ([], 2, "--allow"),
         (["--allow", "bob"], 2, "bob"),
         (["rubbish", "--allow", "0" * 64], 1, "not a database"),

@@ -3,18 +3,22 @@
 import asyncio
 import base64
 import contextlib
+import os
 import shutil
+import sqlite3
+import sys
 import time
 from pathlib import Path
 
 import pytest
 from node_pairs import identity
+from small_disk import small_disk
 from waiting import until
 
 from benchmarks import servers
 from peercore import Node, cbor
 from peercore.mailbox import Mailbox, MailboxClient, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
-from peercore.mailbox import client as client_module
+from peercore.mailbox import backlog as backlog_module
 from peercore.mailbox import server as server_module
 from peercore.mailbox.envelope import REQUEST_TYPE, Letter, seal_letter
 from peercore.node.errors import MessageTooLarge
@@ -33,11 +37,14 @@ class Post:
         self.address, self.location, self.got = f"unix://{folder}/mailbox.socket", str(folder / "mail.db"), []
 
     @contextlib.asynccontextmanager
-    async def mailbox(self, **options):
-        self.queue = PersistentOfflineQueue(self.location)
+    async def mailbox(self, clock=None, **options):
+        self.queue = PersistentOfflineQueue(self.location, clock=clock)
         allow = [each.peer_id for each in (ALICE, BOB, CAROL)]
         async with Node(MAILBOX, self.address) as node, Mailbox(node, self.queue, allow=allow, **options) as mailbox:
             yield mailbox
+        stats = mailbox.get_stats()
+        ends = sum(stats[name] for name in ("delivered", "dead", "expired", "purged", "waiting"))
+        assert stats["stored"] + stats["found"] == ends
         await self.queue.close()
 
     @contextlib.asynccontextmanager
@@ -64,6 +71,20 @@ class Post:
 @pytest.fixture
 def post(tmp_path_factory):
     return Post(tmp_path_factory.mktemp("m"))
+
+
+@pytest.fixture
+def disk(post, tmp_path):
+    with small_disk(tmp_path / "disk") as disk:
+        post.location = str(disk.folder / "mail.db")
+        yield disk
+
+
+@pytest.fixture
+def quick(monkeypatch):
+    monkeypatch.setattr(backlog_module, "_MAX_RETRY_S", 0.01)
+    monkeypatch.setattr(backlog_module, "_RETRIES_PER_S", 1000)
+    monkeypatch.setattr(server_module, "_MAINTAIN_S", 0.01)
 
 
 @pytest.fixture(params=["file", "postgresql"])
@@ -117,24 +138,205 @@ async def test_a_message_whose_handler_was_cut_off_comes_again_and_holds_up_no_o
             await until(lambda: post.payloads == ["for alice", "for bob"])
 
 
-async def test_a_message_whose_handler_keeps_failing_becomes_a_dead_letter_that_can_be_replayed(post, monkeypatch):
-    monkeypatch.setattr(client_module, "_RETRY_DELAYS_S", (0, 0))
+async def test_a_handler_that_fails_for_a_while_gets_everything_in_order(post, quick):
+    failures = iter(range(20))
+
+    def handler(message):
+        if next(failures, None) is not None:
+            raise ConnectionError("the database is restarting")
+        post.got.append(message)
+
+    async with post.mailbox() as mailbox, post.client(ALICE) as alice, post.client(BOB, handler) as bob:
+        for number in range(5):
+            await alice.send(BOB.peer_id, "note", number)
+        await post.until_empty()
+    assert post.payloads == list(range(5))
+    assert (mailbox.get_stats()["delivered"], bob.get_stats()["received"], bob.get_stats()["unhandled"]) == (5, 5, 20)
+
+
+async def test_bad_mail_takes_neither_the_turn_nor_the_quota_of_another_sender(post, quick):
+    def handler(message):
+        post.got.append(1 / message.payload)
+
+    async with post.mailbox(max_messages=1), post.client(ALICE) as alice, post.client(CAROL) as carol:
+        async with post.client(BOB, handler) as bob:
+            await carol.send(BOB.peer_id, "note", 0)
+            await until(lambda: bob.get_stats()["unhandled"] > 1)
+            with pytest.raises(MailboxFull):
+                await carol.send(BOB.peer_id, "note", 0)
+            await alice.send(BOB.peer_id, "note", 1)
+            await until(lambda: post.got == [1])
+        async with post.client(BOB):
+            await post.until_empty()
+    assert post.got[1].payload == 0
+
+
+async def test_mail_without_a_handler_is_passed_and_comes_in_order_when_there_is_one(post):
+    async with post.mailbox(), post.client(ALICE) as alice, post.client(BOB) as bob:
+        for number in range(3):
+            await alice.send(BOB.peer_id, "new type", number)
+        await alice.send(BOB.peer_id, "note", "known")
+        await until(lambda: post.got)
+        bob.node.on("new type", post.got.append)
+        await alice.send(BOB.peer_id, "new type", 3)
+        await post.until_empty()
+    assert post.payloads == ["known", 0, 1, 2, 3]
+
+
+async def test_an_operator_may_replay_and_purge_while_it_runs(any_post, quick):
+    post = any_post
+    async with post.mailbox() as mailbox, post.client(ALICE) as alice:
+        await post.register(BOB)
+        await alice.send(BOB.peer_id, "note", "purged")
+        await post.queue.purge(recipient_id=BOB.peer_id)
+        await until(lambda: mailbox.get_stats()["purged"] == 1)
+        await alice.send(BOB.peer_id, "note", "replayed")
+        (row,) = await post.queue.records(recipient_id=BOB.peer_id)
+        await post.queue._give_up(row["message_id"], "as release 0.6.0 did")
+        await until(lambda: mailbox.get_stats()["waiting"] == 0)
+        async with post.client(BOB):
+            assert await post.queue.replay() == 1
+            await post.until_empty()
+    assert post.payloads == ["replayed"]
+
+
+async def test_steps_of_the_mailboxs_clock_change_no_order_and_lose_nothing(post, quick):
+    offset = 0
+    async with post.mailbox(lambda: time.time() + offset), post.client(ALICE) as alice:
+        await post.register(BOB)
+        for step in (600, 0, 1e7, -600):
+            offset = step
+            await alice.send(BOB.peer_id, "note", step)
+    async with post.mailbox(lambda: time.time() + offset):
+        offset = 1e8
+        async with post.client(BOB):
+            await post.until_empty()
+    assert post.payloads == [600, 0, 1e7, -600]
+
+
+async def test_on_a_full_disk_it_refuses_new_mail_and_delivering_makes_room(post, disk):
+    async with post.mailbox(), post.client(ALICE) as alice:
+        await post.register(BOB)
+        stored = []
+        with pytest.raises(MailboxFull, match="disk is full"):  # noqa: PT012
+            while True:
+                await alice.send(BOB.peer_id, "note", payload := os.urandom(300_000))
+                stored.append(payload)
+        disk.fill()
+        async with post.client(BOB):
+            await post.until_empty()
+            await alice.send(BOB.peer_id, "note", bytes(300_000))
+            await post.until_empty()
+    assert post.payloads == [*stored, bytes(300_000)]
+
+
+async def test_mailbox_and_client_start_on_a_full_disk_and_catch_up_when_there_is_room(post, disk, quick):
+    async with post.mailbox(), post.client(ALICE) as alice:
+        await post.register(BOB)
+        for number in range(10):
+            await alice.send(BOB.peer_id, "note", number)
+        rows = await post.queue.records(recipient_id=BOB.peer_id)
+    disk.fill()
+    async with post.mailbox():
+        with pytest.raises(MailboxFull, match="key"):
+            await post.register(CAROL)
+        async with post.client(BOB, directory=disk.folder / "bob") as bob:
+            await until(lambda: len(post.got) == 10)
+            disk.free()
+            await post.until_empty()
+        assert bob.get_stats()["replayed"] == 0
+        await post.queue.import_records(rows)
+        async with post.client(BOB, directory=disk.folder / "bob") as bob:
+            await until(lambda: bob.get_stats()["replayed"] == 10)
+    assert post.payloads == list(range(10))
+
+
+async def test_a_message_that_was_stored_though_the_queue_raised_is_not_delivered(post, quick):
+    async with post.mailbox(), post.client(ALICE) as alice, post.client(BOB):
+        enqueue = post.queue.enqueue
+
+        async def fail_after_the_commit(*arguments, **options):
+            post.queue.enqueue = enqueue
+            await enqueue(*arguments, **options)
+            raise sqlite3.OperationalError("the server went away")
+
+        post.queue.enqueue = fail_after_the_commit
+        with pytest.raises(MailboxError, match="went away"):
+            await alice.send(BOB.peer_id, "note", "refused")
+        await alice.send(BOB.peer_id, "note", "accepted")
+        await post.until_empty()
+    assert post.payloads == ["accepted"]
+
+
+async def test_the_files_of_an_earlier_release_become_private(post, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    shutil.copy(SAMPLES / "queue_v1.db", post.location)
+    os.chmod(post.location, 0o644)
+    with contextlib.closing(sqlite3.connect(post.location)) as file:
+        file.execute("PRAGMA journal_mode = WAL")
+    async with post.mailbox():
+        async with post.client(BOB, directory="~/bob"):
+            await post.until_empty()
+        files = [*Path(post.location).parent.glob("mail.db*"), *(tmp_path / "bob").iterdir()]
+        assert [each.stat().st_mode & 0o777 for each in files] == [0o600] * 4
+
+
+RELEASED_PEER = """
+import asyncio, sys
+from peercore import Identity, Node
+from peercore.mailbox import Mailbox, MailboxClient
+from peercore.queue.offline_queue import PersistentOfflineQueue
+
+async def main(role, address, location, *keys):
+    post, bob, alice = map(Identity.load_or_create, keys)
+    node = Node(post, address) if role == "mailbox" else Node(alice, None)
+    async with node, PersistentOfflineQueue(location) as queue:
+        if role == "mailbox":
+            protocol = Mailbox(node, queue, [alice.peer_id, bob.peer_id])
+        else:
+            node.add_peer(post.peer_id, address)
+            node.on("note", lambda message: protocol.send(bob.peer_id, "note", message.payload))
+            protocol = MailboxClient(node, post.peer_id)
+        async with protocol:
+            print(flush=True)
+            await asyncio.to_thread(sys.stdin.read)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["mailbox", "client"])
+async def test_it_works_with_a_peer_of_release_0_6_0(post, tmp_path, role):
+    released = Path(__file__).parents[3] / "build/released/0.6.0"
+    assert released.is_dir(), "`make released` builds it"
+    keys = [tmp_path / f"{number}.pem" for number in range(3)]
+    for key, path in zip((MAILBOX, BOB, ALICE), keys, strict=True):
+        key.save(path)
+    failures = iter(range(role == "mailbox"))
 
     def handler(message):
         post.got.append(message)
-        return 1 / (len(post.got) > 3)
+        if message.payload == 0 and next(failures, None) is not None:
+            raise ConnectionError
 
-    async with post.mailbox(), post.client(ALICE) as alice, post.client(BOB, handler):
-        for number in (0, 1):
-            await alice.send(BOB.peer_id, "note", number)
-        await until(lambda: post.payloads == [0, 0, 0, 1])
-        (dead,) = await post.queue.dead_letters()
-        await post.queue.replay(message_ids=[dead.message_id])
-        await until(lambda: post.payloads == [0, 0, 0, 1, 0])
+    async with contextlib.AsyncExitStack() as stack:
+        if role == "client":
+            await stack.enter_async_context(post.mailbox())
+        words = [sys.executable, "-c", RELEASED_PEER, role, post.address, tmp_path / "old.db", *keys]
+        pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
+        old = await asyncio.create_subprocess_exec(*words, env={**os.environ, "PYTHONPATH": str(released)}, **pipes)
+        stack.push_async_callback(old.wait)
+        stack.callback(old.stdin.close)
+        assert await old.stdout.readline()
+        bob = await stack.enter_async_context(post.client(BOB, handler))
+        for number in range(3):
+            await bob.send((BOB if role == "mailbox" else ALICE).peer_id, "note", number)
+        await until(lambda: 2 in post.payloads)
+    assert post.payloads == [0] * (role == "mailbox") + [0, 1, 2]
 
 
-async def test_a_dead_letter_is_deleted_after_the_ttl(post, monkeypatch):
-    monkeypatch.setattr(server_module, "_CLEANUP_S", 0.01)
+async def test_a_dead_letter_is_deleted_after_the_ttl(post, quick):
     async with post.mailbox(ttl=60):
         row = {"sender_id": "a", "message_type": "x", "payload": {}, "status": "failed"}
         old = {**row, "message_id": "old", "recipient_id": BOB.peer_id, "created_at": time.time() - 70}
@@ -190,9 +392,8 @@ async def test_a_quota_holds_over_a_restart_and_for_one_recipient(post, quota):
         await alice.send(BOB.peer_id, "note", bytes(1000))
 
 
-async def test_an_expired_message_is_not_delivered_and_frees_its_quota(post, monkeypatch):
-    monkeypatch.setattr(server_module, "_RECOUNT_S", 0.0)
-    async with post.mailbox(max_messages=1), post.client(ALICE) as alice:
+async def test_an_expired_message_is_not_delivered_and_frees_its_quota(post):
+    async with post.mailbox(max_messages=1) as mailbox, post.client(ALICE) as alice:
         await post.register(BOB)
         await alice.send(BOB.peer_id, "note", "old", ttl=0.01)
         await asyncio.sleep(0.02)
@@ -200,6 +401,7 @@ async def test_an_expired_message_is_not_delivered_and_frees_its_quota(post, mon
         async with post.client(BOB):
             await post.until_empty()
     assert post.payloads == ["new"]
+    assert mailbox.get_stats()["expired"] == 1
 
 
 async def test_a_mailbox_cannot_substitute_a_key(post):
@@ -210,7 +412,7 @@ async def test_a_mailbox_cannot_substitute_a_key(post):
                 await alice.send(BOB.peer_id, "note")
 
 
-async def test_a_mailbox_can_neither_forge_nor_replay(post, tmp_path):
+async def test_a_mailbox_can_neither_forge_nor_replay(post, tmp_path, quick):
     letter = Letter(MAILBOX.peer_id, BOB.peer_id, bytes(8), 5, time.time() + 60, "note", cbor.encode("real"))
     real = seal_letter(ALICE, BOB.public_key, letter)
     later = letter._replace(number=6)
@@ -218,7 +420,7 @@ async def test_a_mailbox_can_neither_forge_nor_replay(post, tmp_path):
         real[:-1],
         seal(BOB.public_key, ALICE.public_key + bytes(64) + cbor.encode(tuple(later))),
         seal_letter(ALICE, BOB.public_key, later._replace(recipient=CAROL.peer_id)),
-        seal_letter(ALICE, BOB.public_key, later._replace(expires=1.0)),
+        seal_letter(ALICE, BOB.public_key, later._replace(expires=float("nan"))),
         seal_letter(ALICE, BOB.public_key, later._replace(payload=b"\xff")),
     ]
 
@@ -229,10 +431,13 @@ async def test_a_mailbox_can_neither_forge_nor_replay(post, tmp_path):
             await until(lambda: sum(bob.get_stats().values()) == len(envelopes))
             return {name: count for name, count in bob.get_stats().items() if count}
 
-    async with post.mailbox():
+    async with post.mailbox() as mailbox:
         assert await collect(*invalid, real, real) == {"invalid": 5, "received": 1, "replayed": 1}
-        assert await collect(real) == {"replayed": 1}
-    assert post.payloads == ["real"]
+        await post.queue.enqueue(ALICE.peer_id, BOB.peer_id, "x", ["no envelope"])
+        earlier = letter._replace(number=4, expires=1.0, payload=cbor.encode("from a slow clock"))
+        assert await collect(real, seal_letter(ALICE, BOB.public_key, earlier)) == {"replayed": 1, "received": 1}
+    assert post.payloads == ["real", "from a slow clock"]
+    assert mailbox.get_stats()["dead"] == 6
 
 
 async def test_the_kept_files_of_version_1_open(post, tmp_path):
@@ -243,7 +448,7 @@ async def test_the_kept_files_of_version_1_open(post, tmp_path):
         await alice.send(BOB.peer_id, "note", "new")
         async with post.client(BOB, directory=tmp_path):
             await post.until_empty()
-        state.write_bytes(b"\x82\x02\xa0")
-        with pytest.raises(ValueError, match="version 2"):
+        state.write_bytes(b"\x82\x03\xa0")
+        with pytest.raises(ValueError, match="version 3"):
             MailboxClient(Node(BOB), MAILBOX.peer_id, directory=tmp_path)
     assert post.payloads == ["waiting", "new"]

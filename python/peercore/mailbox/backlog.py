@@ -1,0 +1,128 @@
+"""Which of a recipient's messages to deliver next. No loop, no clock, no store."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import OrderedDict
+from dataclasses import dataclass, field
+
+from peercore.base.backoff import backoff_delay
+
+HOLD_S = 60.0
+"""For so long a message whose handler fails holds back the later ones of its sender."""
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.25, 10.0
+_RETRIES_PER_S, _RETRIED_BYTES_PER_S = 50, 1 << 20  # of messages that were passed over
+
+
+@dataclass(eq=False, slots=True)
+class Mail:
+    """A message that waits."""
+
+    id: str
+    sender: str
+    size: int
+    expires: float
+    number: int = 0  # its place in the backlog
+    is_stuck: bool = False  # it was delivered and not handled
+    failing_since: float = math.inf
+
+
+@dataclass(slots=True)
+class _Lane:
+    """The messages of one sender. A round goes through them from the oldest, until one holds back the rest."""
+
+    waiting: OrderedDict[str, Mail] = field(default_factory=OrderedDict)
+    passed: dict[str, Mail] = field(default_factory=dict)  # in this round
+    is_held: bool = False
+    rounds: int = 0
+    next_round: float = math.inf
+    turn: int = 0  # after a failure, the messages with lower numbers go first
+
+    @property
+    def head(self) -> Mail | None:
+        return None if self.is_held else next(iter(self.waiting.values()), None)
+
+    def rewind(self) -> None:
+        if self.passed:
+            mails = sorted([*self.passed.values(), *self.waiting.values()], key=lambda mail: mail.number)
+            self.waiting, self.passed = OrderedDict((mail.id, mail) for mail in mails), {}
+        self.is_held, self.next_round = False, math.inf
+
+    def schedule(self, now: float) -> None:
+        """Begin the next round if it is due, or plan it once all that failed before has been tried."""
+        if self.next_round <= now:
+            self.rewind()
+        elif self.next_round == math.inf and (self.is_held or self.passed) and not (self.head and self.head.is_stuck):
+            pause = sum(1 / _RETRIES_PER_S + mail.size / _RETRIED_BYTES_PER_S for mail in self.passed.values())
+            self.next_round = now + max(pause, backoff_delay(self.rounds, _FIRST_RETRY_S, _MAX_RETRY_S))
+            self.rounds += 1
+
+
+class Backlog:
+    """One recipient's messages, in the order in which they were added. A failure delays only those of its sender.
+
+    Times are seconds on a clock that is never set. Not thread-safe.
+    """
+
+    def __init__(self) -> None:
+        self.mails: dict[str, Mail] = {}
+        self.bytes = 0
+        self._lanes: dict[str, _Lane] = {}
+        self._numbers = itertools.count(1)
+        self._first_expiry = math.inf  # or earlier
+
+    def add(self, mail: Mail) -> None:
+        """Put a message behind all others."""
+        mail.number = next(self._numbers)
+        self.mails[mail.id] = self._lanes.setdefault(mail.sender, _Lane()).waiting[mail.id] = mail
+        self.bytes += mail.size
+        self._first_expiry = min(self._first_expiry, mail.expires)
+
+    def remove(self, mail: Mail) -> None:
+        """Forget a message."""
+        del self.mails[mail.id]
+        self.bytes -= mail.size
+        lane = self._lanes[mail.sender]
+        if lane.passed.pop(mail.id, None) is None:
+            if next(iter(lane.waiting)) == mail.id:
+                lane.is_held, lane.turn = False, 0
+            del lane.waiting[mail.id]
+        if not (lane.waiting or lane.passed):
+            del self._lanes[mail.sender]
+
+    def next(self, now: float) -> Mail | None:
+        """Return the message to deliver. If there is none, there may be one at `next_round`."""
+        for lane in self._lanes.values():
+            lane.schedule(now)
+        heads = [(max(head.number, lane.turn), head) for lane in self._lanes.values() if (head := lane.head)]
+        return min(heads, key=lambda each: each[0])[1] if heads else None
+
+    @property
+    def next_round(self) -> float:
+        """When messages that have failed are due again; infinity if there are none."""
+        return min((lane.next_round for lane in self._lanes.values()), default=math.inf)
+
+    def failed(self, mail: Mail, now: float, *, has_handler: bool) -> None:
+        """Keep a message for the next round. One without a handler holds nothing back."""
+        lane = self._lanes[mail.sender]
+        mail.is_stuck, lane.turn = True, next(self._numbers)
+        if has_handler and mail.failing_since == math.inf:
+            mail.failing_since, lane.rounds = now, 0
+        if has_handler and now < mail.failing_since + HOLD_S:
+            lane.is_held, lane.next_round = True, math.inf
+        else:
+            lane.passed[mail.id] = lane.waiting.pop(mail.id)
+
+    def rewind(self) -> None:
+        """Make everything due, for a recipient that has come back."""
+        for lane in self._lanes.values():
+            lane.rewind()
+            lane.rounds = lane.turn = 0
+
+    def expired(self, now: float) -> list[Mail]:
+        """Return the messages whose time is over."""
+        if now < self._first_expiry:
+            return []
+        self._first_expiry = min((mail.expires for mail in self.mails.values()), default=math.inf)
+        return [mail for mail in self.mails.values() if mail.expires <= now]

@@ -1,0 +1,179 @@
+"""One recipient's messages: their rows in the queue, and the backlog that mirrors those."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import math
+import sqlite3
+import time
+import uuid
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Literal
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.mailbox.backlog import Backlog, Mail
+from peercore.mailbox.envelope import REQUEST_TYPE
+from peercore.mailbox.errors import MailboxFull
+from peercore.node.errors import MessageTooLarge
+from peercore.outbox.schedule import to_epoch
+from peercore.queue.errors import PayloadTooLarge, QueueFull, is_disk_full
+from peercore.queue.records import Record, pages
+
+if TYPE_CHECKING:
+    from peercore.queue.offline_queue import PersistentOfflineQueue
+
+logger = get_logger("peercore.mailbox")
+
+End = Literal["delivered", "dead", "expired", "purged"]
+
+
+def uptime() -> float:
+    """Return the seconds on a clock that is never set, and that goes on while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Box:
+    """The messages of one recipient. Delivering them needs no write to succeed, so it works on a full disk.
+
+    `counts` is added to: each message once as `stored` or `found`, and once under its end.
+    """
+
+    def __init__(self, queue: PersistentOfflineQueue, recipient: str, counts: Counter[str]) -> None:
+        self.backlog = Backlog()
+        self.sending: Mail | None = None  # only its delivery may end it
+        self._queue, self._recipient, self._counts = queue, recipient, counts
+        self._dead: dict[str, Mail] = {}
+        self._to_delete: dict[str, None] = {}
+        self._to_give_up: dict[str, str] = {}  # with the reason
+        self._lock = asyncio.Lock()  # held while rows change, so that a count of them is exact
+        self._throttle = LogThrottle(1, 60.0)
+
+    async def put(self, sender: str, sealed: bytes, ttl: float, max_messages: int, max_bytes: int) -> None:
+        """Store a message. Raises MailboxFull, MessageTooLarge and sqlite3.Error."""
+        mail = Mail(str(uuid.uuid4()), sender, len(sealed), uptime() + ttl)
+
+        def fits() -> bool:
+            count, size = len(self.backlog.mails) + len(self._dead), self.backlog.bytes
+            size += sum(each.size for each in self._dead.values())
+            if count >= max_messages or size + mail.size > max_bytes:  # the bad mail of others takes no room
+                for each in (*self.backlog.mails.values(), *self._dead.values()):
+                    if each.is_stuck and each.sender != sender:
+                        count, size = count - 1, size - each.size
+            return count < max_messages and size + mail.size <= max_bytes
+
+        async with self._lock:
+            if not fits():
+                await self._reconcile()
+                if not fits():
+                    raise MailboxFull(
+                        f"{len(self.backlog.mails)} messages of {self.backlog.bytes} bytes wait for {self._recipient}, "
+                        f"and its quota is {max_messages} of {max_bytes}: send again when it has collected some"
+                    )
+            row = sender, self._recipient, REQUEST_TYPE, {"sealed": base64.b64encode(sealed).decode()}
+            options: dict[str, Any] = {"ttl_hours": ttl / 3600, "max_retries": math.inf, "message_id": mail.id}
+            try:
+                await self._queue.enqueue(*row, **options)
+            except PayloadTooLarge as error:
+                raise MessageTooLarge(f"the mailbox cannot store the message: {error}") from error
+            except sqlite3.Error as error:
+                if isinstance(error, QueueFull) or is_disk_full(error):
+                    raise MailboxFull(f"the mailbox cannot store the message: {error}") from error
+                if len(self._to_delete) < max_messages:  # a commit that has failed may have happened
+                    self._to_delete[mail.id] = None
+                raise
+            self.backlog.add(mail)
+            self._counts["stored"] += 1
+
+    async def read(self, mail: Mail) -> bytes | None:
+        """Return a message's envelope; None if the message has ended instead. Raises sqlite3.Error."""
+        if mail.expires <= uptime():
+            self.end(mail, "expired")
+        elif not (rows := await self._queue.records(status="pending", message_ids=[mail.id])):
+            self.end(mail, "purged")
+        else:
+            try:
+                return base64.b64decode(json.loads(rows[0]["payload"])["sealed"])
+            except (KeyError, TypeError, ValueError, RecursionError):
+                self.end(mail, "dead", "it is not a message of a mailbox")
+        return None
+
+    def end(self, mail: Mail, end: End, reason: str = "") -> None:
+        """Take a message out of the backlog. Its row follows with the next `flush` that succeeds."""
+        self.backlog.remove(mail)
+        self._counts[end] += 1
+        if end == "dead":
+            logger.warning("Message %r for %s is a dead letter: %.300r", mail.id, self._recipient, reason)
+            mail.is_stuck, self._dead[mail.id], self._to_give_up[mail.id] = True, mail, reason
+        elif end != "purged":
+            self._to_delete[mail.id] = None
+            if end == "expired" and mail.is_stuck:
+                logger.warning("Message %r for %s has expired: no handler took it", mail.id, self._recipient)
+
+    async def flush(self) -> None:
+        """Write what has ended to the queue, as far as that works."""
+        async with self._lock:
+            await self._flush()
+
+    async def maintain(self, pending_rows: int) -> None:
+        """Expire and flush. pending_rows: a recent count, which shows what an operator has purged or replayed."""
+        self._expire()
+        if self._to_delete or self._to_give_up or pending_rows != len(self.backlog.mails):
+            await self.reconcile()
+
+    async def reconcile(self) -> None:
+        """Make backlog and rows agree. Raises sqlite3.Error if the queue cannot be read."""
+        async with self._lock:
+            await self._reconcile()
+
+    def _expire(self) -> None:
+        for mail in self.backlog.expired(uptime()):
+            if mail is not self.sending:
+                self.end(mail, "expired")
+
+    async def _flush(self) -> bool:
+        try:
+            # Deletions first, and one at a time: they make room, and each needs only a small journal.
+            while self._to_delete:
+                await self._queue._delete(message_id := next(iter(self._to_delete)))
+                del self._to_delete[message_id]
+            while self._to_give_up:
+                message_id = next(iter(self._to_give_up))
+                await self._queue._give_up(message_id, self._to_give_up[message_id])
+                del self._to_give_up[message_id]
+        except sqlite3.Error as error:
+            if self._throttle.admit() is not None:
+                logger.warning("The queue cannot record deliveries to %s (%s); they go on", self._recipient, error)
+            return False
+        return True
+
+    async def _reconcile(self) -> None:
+        self._expire()
+        if not await self._flush():
+            return
+        counts = await self._queue.purge(recipient_id=self._recipient, dry_run=True)
+        if counts.get("pending", 0) != len(self.backlog.mails) + len(self._to_delete) + len(self._to_give_up):
+            pending = await self._list("pending")
+            for mail in [each for each in self.backlog.mails.values() if each.id not in pending]:
+                if mail is not self.sending:
+                    self.end(mail, "purged")
+            for mail in pending.values():
+                if not any(mail.id in known for known in (self.backlog.mails, self._to_delete, self._to_give_up)):
+                    self.backlog.add(mail)
+                    self._counts["found"] += 1
+        if counts.get("failed", 0) != len(self._dead):
+            self._dead = await self._list("failed")
+
+    async def _list(self, status: str) -> dict[str, Mail]:
+        """Return the messages in the order of their row ids, which no clock has a part in."""
+        mails: dict[str, Mail] = {}
+        async for page in pages(self._queue, status=status, recipient_id=self._recipient):
+            mails |= {row["message_id"]: self._mail_of(row) for row in page}
+        return mails
+
+    def _mail_of(self, row: Record) -> Mail:
+        expires = uptime() + (to_epoch(row["expires_at"]) or math.inf) - self._queue._time()
+        size = len(row["payload"]) * 3 // 4
+        return Mail(row["message_id"], row["sender_id"], size, expires, is_stuck=row["status"] == "failed")
