@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from clock_warnings import forget_clock_warnings
 from node_pairs import identity
 
 from peercore.node.errors import TooFewRelays, UnknownPeer
@@ -264,11 +265,15 @@ def test_a_relay_is_drawn_by_its_weight() -> None:
     assert 3 < times[heavy] / others < 5
 
 
-def test_a_card_is_good_for_two_hours_at_most() -> None:
+def test_a_card_is_good_for_two_hours_at_most(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    forget_clock_warnings(monkeypatch)
     known = filled(0)
     with pytest.raises(ValueError, match="claims to be good for more than two hours"):
         known.learn(Card.read(card_text(1, expires=int(NOW) + 86_400)))
     known.learn(Card.read(card_text(1, expires=int(NOW) + 7_300)))  # its clock is ahead
+    assert caplog.text.count("is about 79200 s ahead") == len(caplog.records) == 1
 
 
 async def test_a_registry_has_a_nodes_last_word() -> None:
