@@ -168,7 +168,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         ([], 2, "--allow"),
         (["--allow", "bob"], 2, "bob"),
         (["rubbish", "--allow", "0" * 64], 1, "not a database"),
-        (["--allow", "0" * 64, "--listen", "nonsense"], 1, "nonsense"),
+        (["--allow", "0" * 64, "--listen", "nonsense"], 2, "nonsense"),
     ],
     "queue": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "queue export": each(NO_QUEUE, "FILE"),
