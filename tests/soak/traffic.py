@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore.groups import GroupError
-from peercore.mailbox import MailboxError
+from peercore.mailbox import MailboxFull, UnknownRecipient
 from peercore.node.errors import NodeError, SendQueueFull, TooFewRelays, UnknownPeer
 from peercore.pool.errors import ClientError
 from peercore.pool.refusals import CircuitBreakerOpenError
@@ -197,7 +197,7 @@ class Traffic:
         assert self._agent.member.mail is not None
         try:
             await self._agent.member.mail.send(self._agent.id_of(peer), TALK, message)
-        except MailboxError:
+        except (MailboxFull, UnknownRecipient):
             return REFUSED
         except (NodeError, asyncio.TimeoutError):
             return UNSURE
