@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from asgi_client import ManualClock, ask
 from node_pairs import identity
-from prometheus_client import REGISTRY, CollectorRegistry
+from prometheus_client import CollectorRegistry
 from watched import everything
 
 from peercore import Node, metrics
@@ -210,12 +210,11 @@ async def test_metrics_over_http_are_those_of_the_monitors_own_registry() -> Non
     assert b"process_cpu_seconds_total" not in text.body
 
 
-async def test_metrics_over_http_are_not_those_of_another_monitor() -> None:
-    limiter, another = TokenBucketRateLimiter(), metrics.register(other=TokenBucketRateLimiter())
-    try:
-        text = await ask(metrics.Monitor(api=limiter).asgi_app(), "/metrics")
-    finally:
-        REGISTRY.unregister(another)
+async def test_metrics_over_http_are_not_those_of_another_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peercore.metrics.prometheus.REGISTRY", CollectorRegistry())  # other tests fill the real one
+    limiter, other = TokenBucketRateLimiter(), TokenBucketRateLimiter()
+    metrics.register(other=other)
+    text = await ask(metrics.Monitor(api=limiter).asgi_app(), "/metrics")
     assert text.body.count(b'peercore_rate_limiter_buckets{limiter="api"} 0.0') == 1
     assert b'limiter="other"' not in text.body
 
