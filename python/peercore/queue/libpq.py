@@ -6,6 +6,7 @@ import configparser
 import os
 import re
 from dataclasses import dataclass
+from typing import NamedTuple
 from urllib.parse import unquote, unquote_plus
 
 EXAMPLE = "postgresql://user:password@host:5432/database"
@@ -30,8 +31,8 @@ _WITHOUT_EFFECT = (
 _CHOICES = {
     "target_session_attrs": ("any", "read-write", "read-only", "primary", "standby", "prefer-standby"),
     "load_balance_hosts": ("disable", "random"),
+    "channel_binding": ("disable", "prefer", "require"),
     # asyncpg cannot do what the other values demand, and to go on without it would be less safe than the URL says.
-    "channel_binding": ("disable", "prefer"),
     "gssencmode": ("disable", "prefer"),
     "sslcertmode": ("allow",),
     "min_protocol_version": ("3.0",),
@@ -41,8 +42,20 @@ _CHOICES = {
 }
 _AT_STARTUP = ("application_name", "default_transaction_read_only")
 
-Host = tuple[str | None, int | None]
-"""A name or a socket's folder, and a port. None leaves it to the environment and the defaults."""
+
+class Host(NamedTuple):
+    """Where a server is. None leaves a field to the environment and the defaults."""
+
+    name: str | None
+    """Or a socket's folder."""
+    port: int | None
+    address: str | None = None
+    """To connect to. The name is still what the certificate and the password file must have."""
+
+    def __str__(self) -> str:
+        return f"{self.name}:{self.port or 5432}" + (
+            f" ({self.address})" if self.address not in (None, self.name) else ""
+        )
 
 
 @dataclass(frozen=True, repr=False)
@@ -65,16 +78,16 @@ class Parameters:
 def read_url(rest: str) -> Parameters:
     """Return the parameters of what follows ``postgresql://``. Raises ValueError, which quotes no value."""
     given = _keywords(rest)
-    given = (_service(given["service"]) if "service" in given else {}) | given
+    if service := given.get("service", "" if "host" in given else os.environ.get("PGSERVICE")):
+        given = _service(service) | given
     _translate_tls(given)
     hosts = _hosts(given)
-    if all(name and not name.startswith("/") for name, _ in hosts):
+    if all(host.name and not host.name.startswith("/") for host in hosts):
         given.pop("requirepeer", None)  # it concerns Unix sockets only
     for name, choices in _CHOICES.items():
         if name in given and given[name] not in choices:
             allowed = f"; it may be {' or '.join(choices)}" if choices else ""
-            advice = ". sslmode=verify-full authenticates the server" if name == "channel_binding" else ""
-            raise ValueError(f"a queue cannot honour the URL's {name}{allowed}{advice}")
+            raise ValueError(f"a queue cannot honour the URL's {name}{allowed}")
     if bad := [name for name in _NUMBERS if not re.fullmatch(r"\s*[+-]?\d{1,9}\s*", given.get(name, "0"))]:
         raise ValueError(f"{bad[0]} in a queue's URL must be an integer")
     if "fallback_application_name" in given:
@@ -143,6 +156,11 @@ def _translate_tls(given: dict[str, str]) -> None:
     if given.get("ssl") == "true":
         del given["ssl"]
         given.setdefault("sslmode", "require")
+    if given.get("channel_binding") == "require":
+        # asyncpg has no channel binding. Its purpose is to authenticate the server, which a certificate does too.
+        given["sslmode"] = "verify-full"
+        if not os.environ.get("PGSSLROOTCERT") and not os.path.exists(os.path.expanduser("~/.postgresql/root.crt")):
+            given.setdefault("sslrootcert", "system")
     if given.get("sslrootcert") == "system":
         import ssl
 
@@ -157,18 +175,20 @@ def _hosts(given: dict[str, str]) -> list[Host]:
     """Take the hosts and ports out of `given`."""
     names = (given.pop("host", "") or os.environ.get("PGHOST", "")).split(",")
     ports = (given.pop("port", "") or os.environ.get("PGPORT", "")).split(",")
-    if "hostaddr" in given:
-        if any(names) and given.get("sslmode", os.environ.get("PGSSLMODE")) == "verify-full":
-            raise ValueError("a queue cannot honour the URL's hostaddr together with a host and sslmode=verify-full")
-        addresses = given.pop("hostaddr").split(",")
-        names = [address or name for address, name in zip(addresses, names + [""] * len(addresses), strict=False)]
+    addresses = given.pop("hostaddr").split(",") if "hostaddr" in given else [""] * len(names)
+    if names == [""]:
+        names *= len(addresses)
+    if len(addresses) != len(names):
+        raise ValueError("a queue's URL needs one hostaddr for each host")
     if not any(ports) or len(ports) == 1:
         ports = ports[:1] * len(names)
     if len(ports) != len(names) or not all(re.fullmatch(r"\d{0,5}", port) and int(port or 0) < 2**16 for port in ports):
         raise ValueError(f"a queue's URL needs one port, or one for each host; write {EXAMPLE}")
     hosts: list[Host] = []
-    for name, port in zip(names, ports, strict=True):
+    for name, port, address in zip(names, ports, addresses, strict=True):
         if both := re.fullmatch(r"([\w.-]+):(\d{1,5})", name):  # as asyncpg and SQLAlchemy write ?host=
             name, port = both.groups()
-        hosts.append((name.strip("[]") or None, int(port) if port else None))
+        if address and name[:1] in ("", "/"):
+            name = address
+        hosts.append(Host(name.strip("[]") or None, int(port) if port else None, address or None))
     return hosts

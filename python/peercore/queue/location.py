@@ -39,7 +39,7 @@ def server_url(db_path: Any) -> ServerUrl | None:
     text = os.fspath(db_path)
     if text == DEFAULT_PATH and (configured := os.environ.get(URL_VARIABLE, "").strip()):
         if not _URL.match(text := configured):  # not shown: where a password is in it cannot be told
-            raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}")
+            raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}, without quotes in the value")
     elif not (isinstance(text, str) and _URL.match(text)):
         if is_address(os.fsdecode(text)):
             raise ValueError(

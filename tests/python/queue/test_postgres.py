@@ -248,7 +248,11 @@ async def test_tls_is_verified_as_the_url_asks(open_queue, authority):
         with servers.postgres("--ssl=on", f"--ssl_cert_file={folder}/crt", f"--ssl_key_file={folder}/key") as server:
             url = f"{server.url}?sslmode=verify-full"
             await put(open_queue(f"{url}&sslrootcert={authority.ca_file}"))
-            for doubting in (url, f"{url}&sslrootcert={type(authority)(folder).ca_file}"):
+            tunnel = url.replace("127.0.0.1", "db.invalid") + f"&hostaddr=127.0.0.1&sslrootcert={authority.ca_file}"
+            await put(open_queue(tunnel.replace("db.invalid", "localhost")))
+            bound = f"{server.url}?sslmode=require&channel_binding=require"
+            await put(open_queue(f"{bound}&sslrootcert={authority.ca_file}"))
+            for doubting in (url, f"{url}&sslrootcert={type(authority)(folder).ca_file}", tunnel, bound):
                 with pytest.raises(sqlite3.OperationalError, match="certificate"):
                     await put(open_queue(doubting))
 

@@ -1,6 +1,9 @@
 """A queue on PostgreSQL as it is deployed: behind PgBouncer, under roles, replicated, and after a failover."""
 
 import asyncio
+import contextlib
+import itertools
+import signal
 import socket
 import sqlite3
 import uuid
@@ -242,3 +245,132 @@ async def test_queue_and_worker_follow_a_failover(open_queue, way):
                 await open_queue(new.url).mark_peer_online("bob")
                 await until(lambda: len(sent) == 2)
     assert sent == ["before", "after"]
+
+
+LEFT_BEHIND = """SELECT ARRAY(SELECT name FROM pg_settings WHERE source = 'session' AND setting <> reset_val
+    AND name <> 'client_encoding'), ARRAY(SELECT name FROM pg_prepared_statements WHERE statement <> current_query())"""
+
+
+@pytest.mark.parametrize("setting", ["", "server_reset_query_always = 1"])
+async def test_nothing_stays_behind_two_poolers_at_one_address(postgres_server, queue_url, open_queue, setting):
+    """Each client of a quiet pooler always gets the same process, and a client of the other pooler never does."""
+    with (
+        pgbouncer(postgres_server, "transaction", setting) as one,
+        pgbouncer(postgres_server, "transaction", setting) as two,
+    ):
+        async with proxy_to(one.url) as balancer:
+            serve, poolers = balancer._serve, itertools.cycle([one, two])
+
+            async def take_turns(*streams):
+                balancer._target = next(poolers).url
+                await serve(*streams)
+
+            balancer._serve = take_turns
+            await use(open_queue(f"{balancer.address}?user=postgres&{queue_url.partition('?')[2]}"))
+            assert sql(one.url, LEFT_BEHIND) == sql(two.url, LEFT_BEHIND) == [([], [])]
+
+
+@pytest.mark.parametrize("reset", ["", "DEALLOCATE ALL"])
+async def test_nothing_stays_behind_a_session_pooler_that_resets_no_settings(
+    postgres_server, queue_url, open_queue, reset
+):
+    with pgbouncer(postgres_server, "session", f"server_reset_query = {reset}") as pooler:
+        await use(queue := open_queue(through(pooler, queue_url)))
+        await queue.close()
+        clients = [await asyncpg.connect(pooler.url, statement_cache_size=0) for _ in range(5)]
+        found = [tuple(await client.fetchrow(LEFT_BEHIND)) for client in clients]
+        await asyncio.gather(*(client.close() for client in clients))
+    assert found == [([], [])] * 5
+
+
+async def test_a_session_pooler_passes_notifications_on(postgres_server, queue_url, open_queue):
+    with pgbouncer(postgres_server, "session") as pooler:
+        async with DeliveryWorker(open_queue(through(pooler, queue_url)), lambda _: True):
+            ((channel,),) = sql(queue_url, "SELECT 'peercore_' || 'peercore_queue'::regclass::oid")
+            await until(lambda: sql(queue_url, "SELECT FROM pg_stat_activity WHERE query ~ $1", f"^LISTEN .{channel}"))
+
+
+@pytest.mark.slow
+async def test_a_transaction_pooler_may_move_to_a_logical_copy(postgres_server, queue_url, open_queue):
+    """The client's connection stays, and the copy's sequences are behind its rows."""
+    copy = open_queue(queue_url)
+    await asyncio.gather(*(put(copy, "carol") for _ in range(10)))
+    sql(queue_url, "SELECT setval('peercore_messages_id_seq', 1, false)")
+    with postgres("--fsync=off") as old, pgbouncer(old, "transaction") as pooler:
+        sql(old.url, f"CREATE SCHEMA {queue_url.partition('=')[2]}")
+        await put(queue := open_queue(through(pooler, queue_url)), "bob", 1)
+        settings = pooler.folder / "pooler.ini"
+        settings.write_text(settings.read_text().replace(f"port={old.port}", f"port={postgres_server.port}"))
+        pooler._signal(signal.SIGHUP)
+        await until(lambda: not sql(old.url, "SELECT FROM pg_stat_activity WHERE query = 'COMMIT'"))
+        await asyncio.gather(*(put(queue, "bob", number) for number in (2, 3)), queue.mark_peer_offline("bob"))
+    assert [each.payload for each in await copy.mark_peer_online("bob")] == [2, 3]
+
+
+async def test_an_import_never_takes_a_used_row_id_for_a_known_message(postgres_server, open_queue):
+    await put(queue := open_queue(url := new_database(postgres_server)))
+    (record,) = await queue.records()
+    sql(url, "SELECT setval('peercore_messages_id_seq', 1, false)")
+    with pytest.raises(sqlite3.IntegrityError):
+        await queue.import_records([{**record, "message_id": "another"}])
+
+
+async def test_a_user_who_may_not_advance_the_sequences_is_told_what_to_do(postgres_server, open_queue):
+    await put(open_queue(admin := new_database(postgres_server)))
+    sql(admin, "SELECT setval('peercore_messages_id_seq', 1, false)")
+    _, url = new_role(admin, "GRANT ALL ON ALL TABLES IN SCHEMA public TO {0}")
+    with pytest.raises(sqlite3.IntegrityError, match="open the queue once as the owner"):
+        await put(open_queue(url))
+
+
+@pytest.mark.slow
+async def test_tables_that_a_subscription_fills_are_not_written(postgres_server, open_queue):
+    """A row of ours would collide with the publisher's next one, which stops the replication of all its tables."""
+    await open_queue(target := new_database(postgres_server)).initialize()
+    with postgres("--fsync=off", "--wal_level=logical") as source:
+        await put(open_queue(source.url))
+        sql(source.url, "CREATE PUBLICATION everything FOR ALL TABLES")
+        sql(target, f"CREATE SUBSCRIPTION copy CONNECTION '{source.url}' PUBLICATION everything")
+        try:
+            _, url = new_role(target, "GRANT ALL ON ALL TABLES IN SCHEMA public TO {0}")
+            with pytest.raises(sqlite3.OperationalError, match="ALTER SUBSCRIPTION copy DISABLE"):
+                await put(open_queue(url))
+            await open_queue(url, read_only=True).get_stats()
+        finally:
+            sql(target, "DROP SUBSCRIPTION copy")
+
+
+@pytest.mark.parametrize("change", ["TRUNCATE peercore_queue", "ALTER TABLE peercore_queue ENABLE ROW LEVEL SECURITY"])
+async def test_a_hidden_or_missing_version_is_no_reason_to_upgrade(postgres_server, open_queue, change):
+    await open_queue(admin := new_database(postgres_server)).initialize()
+    _, url = new_role(admin, "GRANT ALL ON ALL TABLES IN SCHEMA public TO {0}", change)
+    with pytest.raises(sqlite3.DatabaseError, match=r"row-level security.*INSERT INTO peercore_queue"):
+        await put(open_queue(url))
+
+
+@pytest.mark.parametrize("schema", ["missing", "closed"])
+async def test_a_schema_that_cannot_be_used_is_named(postgres_server, open_queue, schema):
+    _, url = new_role(new_database(postgres_server), "CREATE SCHEMA closed")
+    with pytest.raises(sqlite3.OperationalError, match=f"search path.*{schema}.*USAGE"):
+        await put(open_queue(f"{url}?search_path={schema}"))
+
+
+async def test_tables_that_vanish_under_an_open_queue_are_logged(postgres_server, open_queue, caplog):
+    await put(queue := open_queue(url := new_database(postgres_server)))
+    sql(url, "DROP TABLE peercore_queue, peercore_messages, peercore_attempts, peercore_peers")
+    with contextlib.suppress(sqlite3.OperationalError):
+        await put(queue)
+    await put(queue)
+    assert "new, empty queue" in caplog.text
+
+
+async def test_each_address_of_a_name_is_tried(queue_url, postgres_server, open_queue, monkeypatch):
+    resolve, port = socket.getaddrinfo, postgres_server.port
+
+    def with_two_addresses(host, *rest, **options):
+        names = ["127.0.0.2", "127.0.0.1"] if host == "db.invalid" else [host]
+        return [found for name in names for found in resolve(name, *rest, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", with_two_addresses)
+    with socket.create_server(("127.0.0.2", port)):  # accepts connections, as a frozen server or a standby does
+        await use(open_queue(queue_url.replace("127.0.0.1", "db.invalid") + "&connect_timeout=1"))

@@ -11,7 +11,7 @@ from queue_servers import sql, tool
 
 from benchmarks.servers import free_port
 from peercore.bench.child_environment import without_preload
-from peercore.queue.libpq import read_url
+from peercore.queue.libpq import Host, read_url
 from peercore.queue.location import server_url
 
 
@@ -44,7 +44,8 @@ async def test_what_psql_takes_opens_the_queue(url, postgres_server, queue_url, 
 @pytest.mark.parametrize(
     ("query", "cause"),
     [
-        ("channel_binding=require", "channel_binding; it may be disable or prefer"),
+        ("channel_binding=yes", "channel_binding; it may be disable or prefer or require"),
+        ("hostaddr=127.0.0.1,127.0.0.2", "one hostaddr for each host"),
         ("gssencmode=require", "gssencmode"),
         ("replication=database", "replication"),
         ("connect_timeout=soon", "connect_timeout in a queue's URL must be an integer"),
@@ -63,4 +64,12 @@ async def test_a_mistyped_parameter_is_named(queue_url, open_queue):
 
 
 def test_hosts_may_be_names_addresses_and_folders():
-    assert read_url("u@a:1,[::1]:2,%2Fsome%2Ffolder:3/db").hosts == [("a", 1), ("::1", 2), ("/some/folder", 3)]
+    hosts = read_url("u@a:1,[::1]:2,%2Fsome%2Ffolder:3/db").hosts
+    assert hosts == [Host("a", 1), Host("::1", 2), Host("/some/folder", 3)]
+
+
+def test_a_url_without_a_host_takes_the_service_of_the_environment(tmp_path, monkeypatch):
+    (tmp_path / "services").write_text("[agents]\nhost=db.invalid\nport=1\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGSERVICE", "agents")
+    assert read_url("/db").hosts == [Host("db.invalid", 1)]

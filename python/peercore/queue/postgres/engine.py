@@ -23,7 +23,7 @@ from peercore.base.logs import get_logger
 from peercore.queue.location import ServerUrl
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import admission, leases, reads, rows, writes
-from peercore.queue.postgres.server import LoginRefused, Server, Unavailable
+from peercore.queue.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable
 from peercore.queue.postgres.session import Session
 
 logger = get_logger("services.persistent_offline_queue")
@@ -109,7 +109,7 @@ class PostgresEngine:
         self._is_closing = self._is_forked = self._is_refused = False
         self._closed: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._closed.set_running_or_notify_cancel()
-        self._loop = asyncio.new_event_loop()
+        self._loop = Loop()
         self._thread = threading.Thread(target=self._run, name="peercore-postgres", daemon=True)
         self._finalizer = weakref.finalize(owner, self._stop)
         self._thread.start()
@@ -226,10 +226,11 @@ class PostgresEngine:
             lane.wakeup.clear()
             waiting, lane.blocked = deque([*lane.blocked, *_drain(lane.calls)]), []
             try:
-                if waiting and not lane.session.is_open:
-                    await self._open(lane.session)
                 while waiting:
-                    await self._run_next(lane, waiting)
+                    if not lane.session.is_open:
+                        await self._open(lane.session)
+                    with contextlib.suppress(ServerReplaced):
+                        await self._run_next(lane, waiting)
             except Exception as error:  # the others would only wait as long again for the same error
                 _resolve((call, type(error)(*error.args)) for call in (*waiting, *_drain(lane.calls)))
         _resolve((call, self._closed_error()) for call in lane.blocked)
@@ -269,7 +270,7 @@ class PostgresEngine:
                 _resolve(await self._run_batch(lane, batches[0]))
                 batches.popleft()
         finally:
-            waiting.extend(call for batch in batches for call in batch)
+            waiting.extendleft(call for batch in reversed(batches) for call in reversed(batch))
 
     async def _run_batch(self, lane: _Lane, calls: list[Call], deadlocks: int = 0) -> list[tuple[Call, Any]]:
         """Return the calls that have ended, each with its result or exception. Raises Unavailable."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base.logs import get_logger
 from peercore.queue.errors import NoQueue, SchemaVersionError
+from peercore.queue.postgres.server import Unavailable
 
 if TYPE_CHECKING:
     from peercore.queue.postgres.session import Session
@@ -18,10 +19,11 @@ VERSION = 1
 _CREATION_LOCK = 0x70656572636F7265  # "peercore"
 # A published table cannot be updated without one. A key would do only if every subscriber's table had it too.
 _REPLICA_IDENTITY = "ALTER TABLE peercore_queue REPLICA IDENTITY FULL"
+_SET_VERSION = f"INSERT INTO peercore_queue VALUES ({VERSION}, pg_postmaster_start_time())"
 _TABLES = f"""
 CREATE TABLE peercore_queue (version integer NOT NULL, server_started timestamptz NOT NULL);
 {_REPLICA_IDENTITY};
-INSERT INTO peercore_queue VALUES ({VERSION}, pg_postmaster_start_time());
+{_SET_VERSION};
 
 CREATE TABLE peercore_messages (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -76,6 +78,8 @@ _FIND = """SELECT c.oid::int AS id, quote_ident(nspname) AS schema, nspname = cu
     ORDER BY array_position(current_schemas(false), nspname), nspname"""
 _LACKS_REPLICA_IDENTITY = """SELECT true FROM pg_class
     WHERE oid = 'peercore_queue'::regclass AND relreplident = 'd' AND pg_has_role(relowner, 'USAGE')"""
+_SUBSCRIPTION = """SELECT quote_ident(subname) FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
+    WHERE srrelid = 'peercore_messages'::regclass AND subenabled"""
 _IS_BEHIND = """SELECT CASE WHEN has_sequence_privilege(name, 'UPDATE') AND has_sequence_privilege(name, 'SELECT')
     THEN (SELECT max(id) FROM peercore_messages) > coalesce(pg_sequence_last_value(name::regclass), 0) END
     FROM pg_get_serial_sequence('peercore_messages', 'id') name"""
@@ -95,18 +99,30 @@ async def open_tables(db: Session) -> tuple[int, str]:
     if (queue := _choose(db, await connection.fetch(_FIND))) is None:
         if db.options.read_only:
             raise NoQueue(f"there is no queue in {name}")
+        path, current = await connection.fetchrow("SELECT current_setting('search_path'), current_schema()")
+        if current is None:
+            raise sqlite3.OperationalError(
+                f"{name}: no schema on the search path {path} exists for this user; create one, or grant USAGE on it"
+            )
         async with db.transaction():
             await connection.execute(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
             if (queue := _choose(db, others := await connection.fetch(_FIND))) is None:
                 await connection.execute(_TABLES)
                 queue = _choose(db, await connection.fetch(_FIND))
+                if db.queue_id:
+                    logger.error("The tables that %s had are not there any more. Made a new, empty queue.", name)
                 own = ", ".join(other["schema"] for other in others if other["is_own"])
                 if own and "search_path" not in db.url.parameters.settings:
                     text = "Made a new queue in the schema %s of %s. ?search_path= leads to this user's others: %.200s"
                     logger.warning(text, queue["schema"], name, own)
     versions = {row.get("version") for row in await connection.fetch("SELECT * FROM peercore_queue")}
+    if not versions:
+        raise SchemaVersionError(
+            f"{name} shows no row in peercore_queue. If row-level security hides it, give this user a policy on "
+            f"each of the queue's tables; if it was emptied, run: {_SET_VERSION}"
+        )
     if versions != {VERSION}:
-        found = ", ".join(map(str, versions)) or "none"
+        found = ", ".join(map(str, versions))
         raise SchemaVersionError(f"{name} has schema version {found}, this library knows {VERSION}: upgrade peercore")
     return queue["id"], f"{queue['schema']}, {await connection.fetchval('SHOW search_path')}"
 
@@ -125,6 +141,15 @@ def _choose(db: Session, queues: list[Any]) -> Any:
                 f"write ?search_path={queue['schema']} to use it, or name one other schema for a new queue"
             )
     return None
+
+
+async def refuse_subscriber(db: Session) -> None:
+    """A row of ours would collide with one of the publisher's, and that stops the subscription for all its tables."""
+    if subscription := await db.connection.fetchval(_SUBSCRIPTION):
+        raise Unavailable(
+            f"{db.url} is a copy that logical replication fills. Use the publisher or read_only=True; "
+            f"to take over here, first run: ALTER SUBSCRIPTION {subscription} DISABLE"
+        )
 
 
 async def add_replica_identity(db: Session) -> None:

@@ -7,6 +7,8 @@ import contextlib
 import random
 import socket
 import sqlite3
+import ssl
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -22,6 +24,7 @@ from peercore.queue.location import ServerUrl
 CONNECT_TIMEOUT_S = 5.0
 _POOL_TEST_TIMEOUT_S = 2.0
 _POOL_TEST_ROUNDS = 6
+_RESET_CHECKS, _RESET_CHECK_S = 25, 0.02
 _TCP_OPTIONS = {
     "keepalives_idle": socket.TCP_KEEPIDLE,
     "keepalives_interval": socket.TCP_KEEPINTVL,
@@ -31,6 +34,19 @@ _TCP_OPTIONS = {
 # The server also tells its role at the login, but a pooler repeats what it heard long ago.
 _STATE = """SELECT pg_backend_pid(), pg_postmaster_start_time(), pg_is_in_recovery(),
     current_setting('transaction_read_only')::bool"""
+_WAS_RESET = "EXISTS (SELECT FROM pg_stat_activity WHERE pid = {} AND query ILIKE 'DISCARD ALL%')"
+
+_address: ContextVar[str | None] = ContextVar("address", default=None)
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """The loop that a `Server` needs, because asyncpg cannot be told which address of a name to connect to."""
+
+    async def create_connection(self, factory: Any, host: Any, port: Any, **options: Any) -> Any:  # type: ignore[override]
+        """Connect to the address that `Server.login` has chosen."""
+        if options.get("ssl"):
+            options.setdefault("server_hostname", host)
+        return await super().create_connection(factory, _address.get() or host, port, **options)
 
 
 class Unavailable(sqlite3.OperationalError):
@@ -39,6 +55,10 @@ class Unavailable(sqlite3.OperationalError):
 
 class LoginRefused(Unavailable):
     """The server does not accept the user or the password."""
+
+
+class ServerReplaced(Unavailable):
+    """A pooler has kept our connection, but leads to another server now. The operation has not begun."""
 
 
 @dataclass
@@ -62,6 +82,7 @@ class Server:
         self._hosts = list(url.parameters.hosts)
         if url.parameters.shuffles_hosts:
             random.shuffle(self._hosts)
+        self._last_address: str | None = None
         seconds = url.parameters.numbers.get("connect_timeout", CONNECT_TIMEOUT_S)
         self.timeout = seconds if seconds > 0 else None
         self.started: datetime | None = None
@@ -69,34 +90,50 @@ class Server:
 
     async def connect(self) -> Backend:
         """Return a connection to the first host that suits, beginning with the last that did. Raises Unavailable."""
-        target, reasons = self.url.parameters.target, {}
+        target = self.url.parameters.target
+        reasons: dict[Host, str] = {}
         if not self._read_only and target in ("standby", "read-only"):
             raise Unavailable(f"{self.url}: target_session_attrs={target} suits only a queue with read_only=True")
         targets = ("standby", "any") if target == "prefer-standby" else (target,)
         for wanted in targets if self._read_only else ("read-write",):
             for host in list(self._hosts):
-                try:
-                    backend = await self._attempt(host, wanted)
-                except asyncpg.InvalidAuthorizationSpecificationError as error:
-                    refusal = f"{self.url} refused the login: {error}; check user and password"
-                except Exception as error:
-                    reasons[host] = self._reason(error)
-                    continue
-                else:
+                if backend := await self._first_that_suits(host, wanted, reasons):
                     self._hosts.sort(key=lambda each: each != host)
-                    self.started = backend.server_started
+                    self.started, self._last_address = backend.server_started, backend.host.address
                     return await self._with_pool_mode(backend) if backend.is_pooled else backend
-                raise LoginRefused(refusal)  # without a context, whose frames hold the password
-        each = [f"{name}:{port or 5432}: {why}" if len(reasons) > 1 else why for (name, port), why in reasons.items()]
+        each = [f"{host}: {why}" if len(reasons) > 1 else why for host, why in reasons.items()]
         raise Unavailable(f"cannot connect to {self.url}: {'; '.join(each)}")
+
+    async def _first_that_suits(self, host: Host, wanted: str, reasons: dict[Host, str]) -> Backend | None:
+        """Try each address of a host, since one name may stand for a primary and its standbys. Adds to `reasons`."""
+        addresses = [host.address]
+        if host.name and not host.name.startswith("/") and not host.address:
+            try:
+                lookup = asyncio.get_running_loop().getaddrinfo(host.name, None, type=socket.SOCK_STREAM)
+                found = await wait_for(lookup, self.timeout)
+            except Exception as error:
+                reasons[host] = self._reason(error)
+                return None
+            addresses = list(dict.fromkeys(socket.getnameinfo(each[4], socket.NI_NUMERICHOST)[0] for each in found))
+        for address in sorted(addresses, key=lambda each: each != self._last_address):
+            try:
+                return await self._attempt(candidate := host._replace(address=address), wanted)
+            except asyncpg.InvalidAuthorizationSpecificationError as error:
+                refusal = f"{self.url} refused the login: {error}; check user and password"
+            except Exception as error:
+                reasons[candidate] = self._reason(error)
+                continue
+            raise LoginRefused(refusal)  # without a context, whose frames hold the password
+        return None
 
     async def login(self, host: Host, *, prepares: bool = False) -> Any:
         """Return a plain connection. prepares: it keeps named statements on the server."""
         parameters = self.url.parameters
+        _address.set(host.address)
         connection: Any = await asyncpg.connect(
             f"postgresql://?{urlencode(parameters.for_asyncpg)}",
-            host=host[0],
-            port=host[1],
+            host=host.name,
+            port=host.port,
             server_settings=parameters.startup,
             target_session_attrs=SessionAttribute.any,
             statement_cache_size=100 if prepares else 0,
@@ -131,7 +168,7 @@ class Server:
         """No pooler tells its mode. Unless the process proves to be ours alone, it is taken to be shared."""
         try:
             with contextlib.suppress(Exception):  # such as a pool without room for a second client
-                if await wait_for(self._keeps_its_process(backend), _POOL_TEST_TIMEOUT_S):
+                if await wait_for(self._has_a_session(backend), _POOL_TEST_TIMEOUT_S):
                     return backend
         except BaseException:
             backend.connection.terminate()
@@ -144,22 +181,33 @@ class Server:
             reason = self._reason(error)
         raise Unavailable(f"cannot connect to {self.url}: {reason}")
 
-    async def _keeps_its_process(self, backend: Backend) -> bool:
-        """Whether we always get the same process and a second client never does, in whichever order we ask."""
-        ours, other = backend.connection, await self.login(backend.host)
+    async def _has_a_session(self, backend: Backend) -> bool:
+        """Whether we always get the same process, a second client never does, and it is reset when its client leaves.
+
+        The first two also hold for two quiet transaction poolers at one address. Without the reset, the next client
+        would get our settings.
+        """
+        ours, other, process_id = backend.connection, await self.login(backend.host), backend.process_id
         try:
             for connection in (other, ours, ours, other) * _POOL_TEST_ROUNDS:
-                result = await connection.execute(f"SELECT WHERE pg_backend_pid() = {backend.process_id}")
-                if (result == "SELECT 1") != (connection is ours):
+                test = f"SELECT WHERE pg_backend_pid() = {process_id} OR {_WAS_RESET.format(process_id)}"
+                if (await connection.execute(test) == "SELECT 1") != (connection is ours):
                     return False
-            return True
+            others_id = (await _state_of(other))[0]
         finally:
             other.terminate()
+        for _ in range(_RESET_CHECKS):
+            if await ours.execute(f"SELECT WHERE {_WAS_RESET.format(others_id)}") == "SELECT 1":
+                return True
+            await asyncio.sleep(_RESET_CHECK_S)
+        return False
 
     def _reason(self, error: Exception) -> str:
         is_safe = isinstance(error, (OSError, asyncpg.ClientConfigurationError))  # about certificates and options
         if isinstance(error, (ValueError, IndexError, OverflowError)) and not is_safe:  # it may quote the password
             return "check the URL's host, port and parameters"
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return f"{error}; sslmode=verify-full and channel_binding=require need the server's CA in sslrootcert"
         if isinstance(error, asyncio.TimeoutError) and self.timeout:
             return f"no response within {self.timeout:g} s"
         return str(error) or type(error).__name__

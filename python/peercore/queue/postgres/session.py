@@ -19,7 +19,7 @@ from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows, schema
-from peercore.queue.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, Unavailable
+from peercore.queue.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, ServerReplaced, Unavailable
 
 logger = get_logger("services.persistent_offline_queue")
 
@@ -98,6 +98,7 @@ class Session:
             await self._configure(self.url.parameters.settings | {"search_path": path})
             self.last_free_id = 0
             if self._writes and not self.options.read_only:
+                await self._maintain(schema.refuse_subscriber(self), "tell whether a subscription fills its tables")
                 await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
                 await self.run(schema.advance_sequences(self))
                 await self._maintain(self._note_restart(), "extend the leases after the server's restart")
@@ -118,6 +119,8 @@ class Session:
         sql = "SELECT " + ", ".join(f"set_config({name}, {value}, {self.backend.is_shared})" for name, value in values)
         if self.backend.is_shared:
             self._begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; {sql}, pg_advisory_xact_lock({self._tag})"
+            if not self.options.read_only:  # a new server may need what `open` does
+                self._begin += f" WHERE pg_postmaster_start_time() = '{self.backend.server_started}'"
         else:
             self._begin = ""
             await self.run(self.connection.execute(sql))
@@ -176,7 +179,10 @@ class Session:
     async def _in_transaction(self, operation: Coroutine[Any, Any, Any]) -> Any:
         with contextlib.closing(operation):
             try:
-                await self.connection.execute(self._begin)
+                if await self.connection.execute(self._begin) == "SELECT 0":
+                    await self.connection.execute("ROLLBACK")
+                    self.abort()
+                    raise ServerReplaced(f"{self.url}: the server behind the pooler has changed")
                 result = await operation
             except Exception:
                 if not self.connection.is_closed():
@@ -231,6 +237,8 @@ class Session:
             return sqlite3.OperationalError(f"database or disk is full: {text}")
         if state.startswith(("22", "54")):
             return sqlite3.DataError(text)
+        if getattr(error, "constraint_name", None) == "peercore_messages_pkey":
+            text += "; its sequence is behind, as after logical replication: open the queue once as the owner"
         if state.startswith("23"):
             return sqlite3.IntegrityError(text)
         # Also a server that has become a standby, and tables that were dropped: a new connection may mend both.

@@ -137,10 +137,11 @@ async def import_records(
     new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
     arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))
-    sql = f"INSERT INTO peercore_messages ({', '.join(types)}) SELECT * FROM unnest({arrays}) ON CONFLICT DO NOTHING"
+    sql = f"INSERT INTO peercore_messages ({', '.join(types)}) SELECT * FROM unnest({arrays})"
     async with db.transaction():
         added = await db.connection.fetch(
-            f"{sql} RETURNING id, message_id", *([row[name] for row in new] for name in types)
+            f"{sql} ON CONFLICT (message_id) DO NOTHING RETURNING id, message_id",
+            *([row[name] for row in new] for name in types),
         )
         by_key = {rows.key(message_id): each for message_id, each in attempts.items()}
         await db.connection.executemany(
