@@ -11,7 +11,7 @@ from peercore import Identity, Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
-from peercore.cli.node import KeyFile, identity_in, payload_in, print_json, run_async, termination
+from peercore.cli.node import ADDRESSES, KeyFile, Listen, identity_in, payload_in, print_json, run_async, termination
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter, check_name
@@ -37,7 +37,7 @@ Qos = Annotated[int, typer.Option(min=0, max=1, help="As in MQTT.")]
 @app.command()
 def pub(
     topic: Annotated[str, typer.Argument(help="Its name.", show_default=False)],
-    join: Annotated[list[str], typer.Option(help=_JOIN_HELP, show_default=False)],
+    join: Annotated[list[str], typer.Option(help=_JOIN_HELP, show_default=False, callback=ADDRESSES)],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON. Default: empty.", show_default=False)] = "",
     qos: Qos = 0,
     retain: Annotated[bool, typer.Option("--retain", help="Keep it for later subscribers; if empty, delete.")] = False,
@@ -52,11 +52,8 @@ def pub(
 @app.command()
 def sub(
     filter: Annotated[str, typer.Argument(help="+ stands for one level, a final # for any.", show_default=False)],
-    join: Annotated[Optional[list[str]], typer.Option(help=_JOIN_HELP)] = None,  # noqa: UP045
-    listen: Annotated[
-        Optional[list[str]],  # noqa: UP045  # an old typer on Python 3.10 does not know `list[str] | None`
-        typer.Option(help="Where to listen; may be given several times. Default: any port of this machine."),
-    ] = None,
+    join: Annotated[Optional[list[str]], typer.Option(help=_JOIN_HELP, callback=ADDRESSES)] = None,  # noqa: UP045
+    listen: Listen = None,
     qos: Qos = 0,
     count: Annotated[int, typer.Option(min=0, help="End after so many messages; 0: never.")] = 0,
     identity: KeyFile = None,

@@ -153,11 +153,14 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "topic pub": [
         (["t", "1"], 2, "--join"),
         (["a/#", "--join", NOWHERE], 2, "wildcard"),
+        (["t", "--join", "127.0.0.1:1"], 2, "--join"),
         (["t", "{", "--join", NOWHERE], 2, "not JSON"),
         (["t", "1", "--join", NOWHERE], 1, "refused"),
     ],
     "topic sub": [
         (["a#"], 2, "whole level"),
+        (["t", "--join", "127.0.0.1:1"], 2, "--join"),
+        (["t", "--listen", "tcp://127.0.0.1:99999"], 2, "--listen"),
         (["t", "--qos", "2"], 2, "--qos"),
         (["t", "--join", NOWHERE], 1, "refused"),
     ],
