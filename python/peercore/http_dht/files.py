@@ -14,11 +14,11 @@ from peercore.http_dht.records import MALFORMED
 
 
 def save(path: Path, content: dict[str, Any], logger: logging.Logger) -> None:
-    """Write the file atomically."""
+    """Write the file atomically, for its owner alone: it shows whom the node talks to."""
     try:
         text = json.dumps(content, indent=2).encode()
         path.parent.mkdir(parents=True, exist_ok=True)
-        with atomic_write(path) as file:
+        with atomic_write(path, mode=0o600) as file:
             file.write(text)
     except (OSError, *MALFORMED) as error:
         logger.error("Cannot save %s: %s", path, error)

@@ -285,6 +285,7 @@ async def test_the_file_survives_a_full_disk(network, tmp_path, caplog, is_damag
     await node.store(b"k", b"v")
     await node.stop()
     (file,) = tmp_path.glob("data/dht/*")
+    assert file.stat().st_mode & 0o777 == 0o600
     if is_damaged:
         file.write_text(file.read_text().replace('"nodes": []', '"nodes": [1]'))
     await node.start()
