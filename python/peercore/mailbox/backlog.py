@@ -26,6 +26,7 @@ class Mail:
     number: int = 0  # its place in the backlog
     is_stuck: bool = False  # it was delivered and not handled
     failing_since: float = math.inf
+    interruptions: int = 0  # deliveries that got no response
 
 
 @dataclass(slots=True)
@@ -118,7 +119,9 @@ class Backlog:
         """Make everything due, for a recipient that has come back."""
         for lane in self._lanes.values():
             lane.rewind()
-            lane.rounds = lane.turn = 0
+            # A message that keeps being cut off may be what kills its recipient, so the other senders go first.
+            is_suspect = lane.head is not None and lane.head.interruptions > 1
+            lane.rounds, lane.turn = 0, next(self._numbers) if is_suspect else 0
 
     def expired(self, now: float) -> list[Mail]:
         """Return the messages whose time is over."""

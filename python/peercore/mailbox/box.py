@@ -59,8 +59,9 @@ class Box:
             count, size = len(self.backlog.mails) + len(self._dead), self.backlog.bytes
             size += sum(each.size for each in self._dead.values())
             if count >= max_messages or size + mail.size > max_bytes:  # the bad mail of others takes no room
+                failing = {each.sender for each in self.backlog.mails.values() if each.failing_since < math.inf}
                 for each in (*self.backlog.mails.values(), *self._dead.values()):
-                    if each.is_stuck and each.sender != sender:
+                    if (each.is_stuck or each.sender in failing) and each.sender != sender:
                         count, size = count - 1, size - each.size
             return count < max_messages and size + mail.size <= max_bytes
 

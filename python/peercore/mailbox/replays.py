@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from peercore import cbor
-from peercore.base.atomic_file import atomic_write
+from peercore.base.atomic_file import DISK_FULL, atomic_write
 from peercore.mailbox.envelope import Letter
 
 CLOCK_SKEW_S = 3600.0
@@ -28,7 +28,11 @@ class ReplayGuard:
         self._forgotten = 0.0  # no letter that was forgotten expires later
         if path is None:
             return
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            if error.errno not in DISK_FULL:  # `save` makes it when there is room
+                raise
         if path.exists():
             try:
                 self._load(cbor.decode(path.read_bytes()))
@@ -69,6 +73,7 @@ class ReplayGuard:
     def save(self, content: bytes) -> None:
         """Write the file. Blocks; raises OSError."""
         if self.path is not None:
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with atomic_write(self.path, mode=0o600) as file:
                 file.write(content)
 

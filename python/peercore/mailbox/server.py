@@ -306,5 +306,7 @@ class Mailbox(Protocol):
                 box.end(mail, "dead", f"its recipient refused it: {reason[:1000]}")
             case ["later" | "skip" as word]:
                 box.backlog.failed(mail, uptime(), has_handler=word == "later")
-            case _ if client.registration is registration:
-                client.registration = None
+            case _:
+                mail.interruptions += 1
+                if client.registration is registration:
+                    client.registration = None

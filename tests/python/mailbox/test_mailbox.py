@@ -171,6 +171,37 @@ async def test_bad_mail_takes_neither_the_turn_nor_the_quota_of_another_sender(p
     assert post.got[1].payload == 0
 
 
+async def test_mail_behind_a_failing_message_takes_no_quota_of_another_sender(post):
+    async with post.mailbox(max_messages=3), post.client(ALICE) as alice, post.client(CAROL) as carol:
+        async with post.client(BOB, lambda _: 1 / 0) as bob:
+            for _ in range(3):
+                await carol.send(BOB.peer_id, "note")
+            await until(lambda: bob.get_stats()["unhandled"] > 1)
+        for _ in range(3):
+            await alice.send(BOB.peer_id, "note")
+
+
+async def test_a_message_that_keeps_killing_its_recipient_lets_other_senders_pass(post):
+    begun = asyncio.Event()
+
+    async def never_ends(_):
+        begun.set()
+        await asyncio.Event().wait()
+
+    async with post.mailbox(), post.client(ALICE) as alice, post.client(CAROL) as carol:
+        await post.register(BOB)
+        await carol.send(BOB.peer_id, "note", "deadly")
+        await alice.send(BOB.peer_id, "note", "good")
+        for _ in range(2):
+            begun.clear()
+            async with post.client(BOB, never_ends) as bob:
+                await begun.wait()
+                await bob.node.stop(timeout=0)
+        async with post.client(BOB):
+            await post.until_empty()
+    assert post.payloads == ["good", "deadly"]
+
+
 async def test_mail_without_a_handler_is_passed_and_comes_in_order_when_there_is_one(post):
     async with post.mailbox(), post.client(ALICE) as alice, post.client(BOB) as bob:
         for number in range(3):

@@ -1,6 +1,7 @@
 """What a recipient remembers, and its decoders on damaged input."""
 
 import contextlib
+import errno
 import random
 from pathlib import Path
 
@@ -42,6 +43,17 @@ def test_it_knows_exactly_the_letters_that_were_added_in_any_order(tmp_path):
     guard.save(guard.encode())
     assert seen(ReplayGuard(tmp_path / "file"), range(6000)) == set(numbers)
     assert not guard.has_seen("another", letter(numbers[0]))
+
+
+def test_its_folder_is_made_later_if_the_disk_is_full(tmp_path, monkeypatch):
+    def no_room(*_, **__):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "mkdir", no_room)
+        guard = ReplayGuard(tmp_path / "new/file")
+    guard.save(guard.encode())
+    assert guard.path.exists()
 
 
 def test_only_expired_letters_are_forgotten_and_those_are_not_taken_for_new(monkeypatch):
