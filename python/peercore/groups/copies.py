@@ -6,10 +6,9 @@ import bisect
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Any
 
 from peercore.groups import records
-from peercore.groups.records import Header
+from peercore.groups.records import Header, Progress
 from peercore.groups.sending import Batch
 
 _LAST = attrgetter("last")
@@ -22,6 +21,7 @@ class Stream:
     id: bytes  # in the store
     author: str
     newest: bytes = b""  # the last header
+    progress: bytes = b""  # the author's last report
     batches: list[Batch] = field(default_factory=list)
     cursors: dict[str, int] = field(default_factory=dict)  # a member that is left out may lack everything
     quiet_ticks: int = 0  # since the author's last word about it
@@ -35,35 +35,40 @@ class Copies:
     """The copies of one group."""
 
     def __init__(self) -> None:
+        self.dropped: list[tuple[bytes, int]] = []  # stream and last number of the batches to delete from the disk
         self.streams: dict[tuple[str, bytes], Stream] = {}  # oldest first
         self.members: dict[str, int] = {}  # each other member -> the depth at which it was admitted
         self.size = 0
         self.size_in_memory = 0
 
-    def add(self, header: Header, batch: Batch) -> None:
-        """Keep a batch, if there is a third member."""
+    def add(self, header: Header, batch: Batch) -> bool:
+        """Keep a batch that is new, if there is a third member. Returns whether it is kept."""
         if len(self.members) <= (header.author in self.members):
-            return
+            return False
         if (stream := self.streams.get((header.author, header.stream))) is None:
             name = records.digest(header.group + header.author.encode() + header.stream)
             stream = self.streams[header.author, header.stream] = Stream(name, header.author)
-        if not stream.batches or stream.batches[-1].last < batch.first:
-            stream.batches.append(batch)
-            stream.newest, stream.quiet_ticks = batch.header, 0
-            self.size += batch.size
-            self.size_in_memory += 0 if batch.pieces is None else batch.size
-            self._drop(stream, bisect.bisect_left(stream.batches, header.oldest, key=_LAST))
+        if stream.batches and batch.first <= stream.batches[-1].last:
+            return False
+        stream.batches.append(batch)
+        stream.newest, stream.quiet_ticks = batch.header, 0
+        self.size += batch.size
+        self.size_in_memory += 0 if batch.pieces is None else batch.size
+        self._drop(stream, slice(bisect.bisect_left(stream.batches, header.oldest, key=_LAST)))
+        return True
 
-    def on_progress(self, author: str, name: bytes, last: int, behind: list[Any]) -> None:
-        """Take an author's word for who has a stream up to `last`."""
-        if (stream := self.streams.get((author, name))) is not None:
-            cursors, stream.quiet_ticks = dict(behind), 0
+    def on_progress(self, report: Progress, record: bytes) -> None:
+        """Take an author's word for who has a stream."""
+        if (stream := self.streams.get((report.author, report.stream))) is not None:
+            stream.progress, stream.quiet_ticks = record, 0
             for peer in self.members:
-                stream.confirm(peer, cursors.get(peer, last))
+                stream.confirm(peer, report.cursor_of(peer))
 
-    def on_stored(self, batch: Batch) -> None:
-        """Free the memory of a batch that is on disk."""
-        if batch.pieces is not None:
+    def free(self, name: bytes, batch: Batch) -> None:
+        """Free a batch that has been written or dropped. When it has been both, it has to be deleted."""
+        if batch.pieces is None:
+            self.dropped.append((name, batch.last))
+        else:
             batch.pieces = None
             self.size_in_memory -= batch.size
 
@@ -78,19 +83,19 @@ class Copies:
         """Drop what every member has, and the streams whose next batch nobody would accept."""
         for stream in list(self.streams.values()):
             needed = [batch for peer in self.members if (batch := next(self.due(stream, peer), None))]
-            self._drop(stream, stream.batches.index(min(needed, key=_LAST)) if needed else len(stream.batches))
+            self._drop(stream, slice(stream.batches.index(min(needed, key=_LAST)) if needed else None))
             while stream.batches and not is_accepted(stream.author, stream.batches[0]):
-                self._drop(stream, 1)
+                self._drop(stream, slice(1))
 
-    def drop_oldest(self) -> None:
-        """Make room: drop an eighth of the oldest stream."""
-        stream = next(iter(self.streams.values()))
-        self._drop(stream, len(stream.batches) // 8 + 1)
+    def drop_newest(self) -> None:
+        """Make room: drop an eighth of the last stream. A member takes no copy after a gap, so the oldest stay."""
+        stream = next(reversed(self.streams.values()))
+        self._drop(stream, slice(len(stream.batches) * 7 // 8, None))
 
-    def _drop(self, stream: Stream, count: int) -> None:
-        dropped, stream.batches[:count] = stream.batches[:count], []
+    def _drop(self, stream: Stream, part: slice) -> None:
+        dropped, stream.batches[part] = stream.batches[part], []
         for batch in dropped:
             self.size -= batch.size
-            self.on_stored(batch)
+            self.free(stream.id, batch)
         if dropped and not stream.batches:
             del self.streams[stream.author, dropped[0].stream]

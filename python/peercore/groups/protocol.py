@@ -332,15 +332,16 @@ class Groups(Protocol):
         replica.cards.merge(saved.cards or (), replica.roles)
         for sender, stream, number in store.positions[saved.id]:
             replica.inbox_of(sender).handled(stream, number)
-        copy_ids = store.load_copy_ids(saved.id)
-        for name in copy_ids:
+        copies = replica.copies
+        for name in store.load_copy_ids(saved.id):
             for header, batch in store.load_batches(name):
-                replica.copies.add(header, batch)
+                if not copies.add(header, batch):
+                    copies.dropped.append((name, batch.last))
         if (added_by := saved.added_by) is None:
             own = history.view.latest.get(identity.peer_id)
             added_by = "" if own is None or own.invitation or history.root.author == own.target else own.author
         session = Session(self, replica, added_by)
-        session.saver.on_restored(copy_ids)
+        session.saver.on_restored()
         return Group(self, session)
 
     def _new_session(self, history: History, added_by: str) -> Session:
@@ -391,7 +392,7 @@ class Groups(Protocol):
             (attrgetter("size_in_memory"), _MAX_COPIES_IN_MEMORY),
         ):
             while sum(map(size_of, all_copies)) > limit:
-                max(all_copies, key=size_of).drop_oldest()
+                max(all_copies, key=size_of).drop_newest()
         for session in self._sessions():
             if session.replica.copies.size_in_memory > _MAX_COPIES_IN_MEMORY // 8:
                 session.save_copies_soon()
@@ -430,7 +431,9 @@ class Groups(Protocol):
             def check() -> None:
                 invitation.check(session.replica.history, joiner, time.time())
 
-            check()
+            if joiner not in session.replica.roles or not time.time() < invitation.expires:
+                check()  # a member gains nothing by a token, so one that has ended does not stop it
+                await session.catch_up()
             session.check_member()
             if joiner in session.replica.roles:  # it may have lost its state
                 session.contact(joiner, retry=True, news=True)

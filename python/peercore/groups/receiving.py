@@ -12,8 +12,8 @@ from peercore.groups.sending import BATCH_OVERHEAD, MAX_MESSAGE_BYTES, PIECE_BYT
 from peercore.identity import Identity
 from peercore.sealing import unseal
 
-MAX_STREAMS = 256
-"""For each sender; the oldest is forgotten."""
+MAX_STREAMS = 10_000
+"""For each sender; the oldest is forgotten. A member that has missed more of its runs may get messages twice."""
 
 
 class Incoming(NamedTuple):
@@ -30,7 +30,7 @@ class Inbox:
     A stream is a numbering of messages: a sender has one for each run. `keep` gets each whole batch.
     """
 
-    def __init__(self, identity: Identity, group: bytes, sender: str, keep: Callable[[Header, Batch], None]) -> None:
+    def __init__(self, identity: Identity, group: bytes, sender: str, keep: Callable[[Header, Batch], object]) -> None:
         self.positions: dict[bytes, int] = {}  # stream -> the last message that was handled
         self.parts: list[bytes] = []  # of an incomplete batch
         self.announced = 0  # its size
@@ -50,7 +50,7 @@ class Inbox:
     def receive(self, stream: bytes, piece: Piece, after: int, oldest: int | None = None) -> list[Incoming]:
         """Return the messages after number `after` that this piece completes. Raises ValueError for a bad one.
 
-        oldest: the piece is a third member's copy, and its author owed nobody a message before this one.
+        oldest: the piece is a third member's copy, and its author owes this member no message before this one.
         """
         header = Header.read(piece.header)
         first, last, size = header.first, header.last, header.size
@@ -96,5 +96,5 @@ class Inbox:
         if header.depth is None or header.last < oldest:
             return False
         position = after if header.previous_stream == header.stream else self.positions.get(header.previous_stream, 0)
-        is_first = header.first <= oldest or self._identity.peer_id in header.newcomers
+        is_first = header.previous_last < oldest or self._identity.peer_id in header.newcomers
         return is_first or header.first <= after or header.previous_last <= position

@@ -103,6 +103,26 @@ class Header(NamedTuple):
         return cls(author, *content)
 
 
+class Progress(NamedTuple):
+    """An author's signed report of who lacks its messages. Members keep copies for those, and show it to them."""
+
+    author: str
+    group: bytes
+    stream: bytes
+    last: int
+    behind: dict[str, int]  # recipient -> its cursor
+
+    @classmethod
+    def read(cls, record: bytes) -> Progress:
+        """Return the report in a record."""
+        author, (group, stream, last, behind) = verify(record, "progress", bytes, bytes, int, [list])
+        return cls(author, group, stream, last, dict(fields(each, str, int) for each in behind))
+
+    def cursor_of(self, peer: str) -> int:
+        """Return the number up to which nothing is owed to a peer."""
+        return self.behind.get(peer, self.last)
+
+
 class Piece(NamedTuple):
     """A batch of messages, or a part of a large one."""
 
@@ -123,7 +143,7 @@ class Request(NamedTuple):
     cards: list[bytes]
     run: bytes  # the receiver's, from its last response: a forwarder cannot replay this request after a restart
     stream: bytes
-    progress: list[Any]  # empty, or a stream, its last number, and the cursors of those who lack some of it
+    progress: bytes  # a signed record, if there is a new one
     waiting: bool  # for messages to be handled: the response may be delayed until they are
     pieces: list[Any]
 
@@ -131,10 +151,8 @@ class Request(NamedTuple):
     def read(cls, value: Any) -> Request:
         """Return the request in a message's payload."""
         member_list = bytes, bytes, [bytes], [bytes], bytes, [bytes]
-        *start, progress, waiting, pieces = fields(value, *member_list, bytes, bytes, list, bool, list)
-        for cursor in fields(progress, bytes, int, list)[2] if progress else ():
-            fields(cursor, str, int)
-        return cls._make([*start, progress, waiting, _read_pieces(pieces)])
+        *start, pieces = fields(value, *member_list, bytes, bytes, bytes, bool, list)
+        return cls._make([*start, _read_pieces(pieces)])
 
 
 class Response(NamedTuple):
@@ -166,14 +184,17 @@ class Offer(NamedTuple):
     """Copies of a third member's batches, for one that may have missed them. The first offer has no pieces."""
 
     group: bytes
+    generation: bytes
+    heads: list[bytes]
     run: bytes
     newest: bytes  # the last header of the stream that the sender has
+    progress: bytes  # the author's last report on the stream, if the sender has one
     pieces: list[Any]
 
     @classmethod
     def read(cls, value: Any) -> Offer:
         """Return the offer in a message's payload."""
-        *start, pieces = fields(value, bytes, bytes, bytes, list)
+        *start, pieces = fields(value, bytes, bytes, [bytes], bytes, bytes, bytes, list)
         return cls._make([*start, _read_pieces(pieces)])
 
 

@@ -14,7 +14,7 @@ from peercore.groups.copies import Copies, Stream
 from peercore.groups.errors import GroupError, NotAMember
 from peercore.groups.history import MAX_PARTING_BATCHES, BackDated, History
 from peercore.groups.receiving import Inbox, Incoming
-from peercore.groups.records import Header, Offer, OfferResponse, Piece, Request, Response
+from peercore.groups.records import Header, Offer, OfferResponse, Piece, Progress, Request, Response
 from peercore.groups.sending import Batch, SendLog, first_pieces
 from peercore.identity import Identity, peer_id_of
 from peercore.roles import MEMBER, RANK
@@ -29,7 +29,7 @@ class _Peer:
     run: bytes = b""
     generation: bytes = b""
     heads: list[bytes] | None = None
-    progress: list[object] | None = None  # the last that it was told
+    progress: bytes = b""  # the last that it was told
     wants_cards: bool = False
     next_piece: int = 0
     busy: bool = False
@@ -51,7 +51,7 @@ class Replica:
         self.me = identity.peer_id
         self.cards = Cards()
         self.copies = Copies()
-        self.progress: list[object] = []  # of the log, as the members are to be told
+        self.progress = b""  # of the log, as the members are to be told
         self.roles: dict[str, str] = {}
         self.inboxes: dict[str, Inbox] = {}
         self._run = os.urandom(16)
@@ -143,7 +143,7 @@ class Replica:
             cards=self.cards.records() if state.wants_cards and peer in self.roles else [],
             run=state.run,
             stream=pieces[0][0].stream if sent else stream,
-            progress=self.progress if state.progress is not self.progress and peer in self.roles else [],
+            progress=self.progress if state.progress != self.progress and peer in self.roles else b"",
             waiting=bool(sent) or state.busy,
             pieces=sent,
         )
@@ -194,8 +194,8 @@ class Replica:
 
         is_trusted: this node has asked the peer to let it in. Raises ValueError or GroupError.
         """
-        if request.progress:
-            self.copies.on_progress(peer, *request.progress)
+        if request.progress and (report := Progress.read(request.progress)).author == peer:
+            self.copies.on_progress(report, request.progress)
         return self._merge(peer, request, is_trusted=is_trusted)
 
     def inbox_of(self, peer: str) -> Inbox:
@@ -208,7 +208,7 @@ class Replica:
 
     def receive(self, peer: str, request: Request) -> tuple[list[Incoming], str]:
         """Return the new messages in a request, or if there are none, why the next one is refused."""
-        if request.run != self._run or not self._is_in_sync(request):
+        if request.run != self._run or not self.is_in_sync(request):
             return [], ""
         return self._unpack(peer, request.stream, request.pieces, None)
 
@@ -217,7 +217,7 @@ class Replica:
     ) -> Response:
         """Return the response to a request that `on_request` has had."""
         history, inbox = self.history, self.inbox_of(peer)
-        in_sync, is_member = self._is_in_sync(request), peer in self.roles
+        in_sync, is_member = self.is_in_sync(request), peer in self.roles
         # A member with unknown heads sends those first. Until then there is no telling what it lacks.
         tells = in_sync or not is_member or back_dated or request.generation != history.generation
         return Response(
@@ -237,7 +237,8 @@ class Replica:
             refusal=refusal,
         )
 
-    def _is_in_sync(self, request: Request) -> bool:
+    def is_in_sync(self, request: Request | Offer) -> bool:
+        """Whether it has every change that the peer had."""
         return request.generation == self.history.generation and self.history.knows(request.heads)
 
     def _unpack(
@@ -269,7 +270,8 @@ class Replica:
         """Return an offer, with the pieces that `on_offer_response` has chosen and their data."""
         state = _Peer(last.public_key, last.run) if last else _Peer()
         sent: list[Any] = [state.piece(*each, data) for each, data in zip(pieces, contents, strict=False)]
-        return Offer(self.history.id, state.run, stream.newest, sent)
+        history = self.history
+        return Offer(history.id, history.generation, history.heads, state.run, stream.newest, stream.progress, sent)
 
     def on_offer_response(self, peer: str, stream: Stream, response: OfferResponse) -> list[tuple[Batch, int]]:
         """Take in a response, and return the pieces to offer next. Raises ValueError."""
@@ -292,7 +294,16 @@ class Replica:
         """As `receive`, for an offer."""
         if offer.run != self._run:
             return [], ""
-        return self._unpack(newest.author, newest.stream, offer.pieces, newest.oldest)
+        if not self.is_in_sync(offer):  # it could pass them on to somebody who was removed before they were sent
+            return [], "this member lacks changes of the member list"
+        oldest = newest.oldest
+        if offer.progress and (report := Progress.read(offer.progress))[:3] == (
+            newest.author,
+            newest.group,
+            newest.stream,
+        ):
+            oldest = max(oldest, report.cursor_of(self.me) + 1)
+        return self._unpack(newest.author, newest.stream, offer.pieces, oldest)
 
     def offer_response(self, newest: Header, *, busy: bool, is_wanted: bool) -> OfferResponse:
         """Return the response to an offer."""

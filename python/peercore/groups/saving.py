@@ -31,7 +31,6 @@ class Saver:
         self._heads: list[bytes] = []
         self._cards_digest: bytes | None = None
         self._cursors: dict[str, int] | None = None
-        self._copies: dict[bytes, tuple[int, int]] = {}  # stream -> its first and last number
         self._next_save: asyncio.Future[GroupError | None] | None = None
         self._task: asyncio.Task[None] | None = None
         self._cached: deque[Batch] = deque()
@@ -46,14 +45,13 @@ class Saver:
     @property
     def has_new_copies(self) -> bool:
         """Whether the copies differ from those on disk."""
-        return self._copies != self._copy_ranges()
+        return bool(self._replica.copies.size_in_memory or self._replica.copies.dropped)
 
-    def on_restored(self, copy_ids: list[bytes]) -> None:
-        """Note that the replica was read from the store, which has copies of these streams."""
+    def on_restored(self) -> None:
+        """Note that the replica was read from the store."""
         history = self._replica.history
         self._lineage, self._record_count, self._heads = history.lineage, len(history.records()), history.heads
-        self._cards_digest, self._copies = self._replica.cards.digest, dict.fromkeys(copy_ids, (0, 0))
-        self._copies |= self._copy_ranges()
+        self._cards_digest = self._replica.cards.digest
 
     async def save(self) -> None:
         """Return when all that has happened so far, but for copies, is on disk. Raises GroupError."""
@@ -87,22 +85,17 @@ class Saver:
         """Write the copies that are new, and delete those that were dropped. Raises GroupError."""
         copies, store = self._replica.copies, self._host._store
         async with self.lock:
-            if store is None or (ranges := self._copy_ranges()) == self._copies:
+            if store is None:
                 return
-            firsts = {name: ranges[name][0] if name in ranges else None for name in self._copies}
-            await store.drop_copies(firsts)  # by itself, since it makes room on a full disk
-            new = {each.id: [b for b in each.batches if b.pieces is not None] for each in copies.streams.values()}
-            ranges = self._copy_ranges()
-            await store.write_copies(self._replica.history.id, new)
-            self._copies = dict.fromkeys([name for name, first in firsts.items() if first], (0, 0)) | ranges
-            for batches in new.values():
-                for batch in batches:
-                    copies.on_stored(batch)
-
-    def _copy_ranges(self) -> dict[bytes, tuple[int, int]]:
-        return {
-            each.id: (each.batches[0].first, each.batches[-1].last) for each in self._replica.copies.streams.values()
-        }
+            if dropped := list(copies.dropped):
+                await store.drop_copies(dropped)  # by itself, since it makes room on a full disk
+                del copies.dropped[: len(dropped)]
+            if copies.size_in_memory:
+                new = {each.id: [b for b in each.batches if b.pieces is not None] for each in copies.streams.values()}
+                await store.write_copies(self._replica.history.id, new)
+                for name, batches in new.items():
+                    for batch in batches:
+                        copies.free(name, batch)
 
     async def _keep_saving(self) -> None:
         while self._next_save is not None:

@@ -83,8 +83,9 @@ class SendLog:
         self._epoch = self._key = b""
         self._depth = 0
         self._open: list[bytes] = []
-        self._admitted: dict[str, int] = {}  # recipient -> its first cursor
+        self._admitted: dict[str, int] = {}  # recipient -> its first cursor in this run
         self._stream_ends: dict[bytes, int] = {}  # of earlier runs
+        self._progress: tuple[object, bytes] = None, b""
 
     @property
     def pending(self) -> int:
@@ -114,7 +115,7 @@ class SendLog:
 
     def restore(self, batches: list[Batch], cursors: dict[str, int]) -> None:
         """Go on with what an earlier run has left."""
-        self.batches, self.cursors = batches, cursors
+        self.batches, self.cursors, self._admitted = batches, cursors, dict(cursors)
         ordered = sorted(cursors.values())
         for batch in batches:
             batch.waiting = bisect.bisect_left(ordered, batch.last)
@@ -181,10 +182,12 @@ class SendLog:
         """Record that a recipient has handled a stream up to a number."""
         self.advance(peer, min(position, self._stream_ends.get(stream, self.released)))
 
-    def progress(self) -> list[object]:
-        """Return who still lacks something of this run, as a request says it. Empty if nothing was sent."""
-        behind = [[peer, cursor] for peer, cursor in self.cursors.items() if cursor < self.released]
-        return [self.stream, self.released, behind] if self.sent else []
+    def progress(self) -> bytes:
+        """Return the record of a `Progress`, or nothing if this run has sent nothing."""
+        report = [self.released, [[peer, cursor] for peer, cursor in self.cursors.items() if cursor < self.released]]
+        if self.sent and report != self._progress[0]:
+            self._progress = report, records.sign(self._identity, "progress", self._group, self.stream, *report)
+        return self._progress[1]
 
     def advance(self, peer: str, number: int, *, failed: bool = False) -> None:
         """Record that a recipient has the messages up to `number`, or will never get them."""

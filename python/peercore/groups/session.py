@@ -22,7 +22,7 @@ from peercore.groups.replica import Replica
 from peercore.groups.saving import Saver
 from peercore.groups.sending import Batch, Receipt
 from peercore.node.errors import LinkLost, NodeClosed
-from peercore.roles import VIEWER
+from peercore.roles import ADMIN, RANK, VIEWER
 
 if TYPE_CHECKING:
     from peercore.groups.protocol import Groups
@@ -152,6 +152,18 @@ class Session:
         """Wait until the members that can be reached know what this node does."""
         contacts = self.contacts.values()
         await self._host._delivery.until(lambda: all(each.informed or each.absent for each in contacts), SETTLE_S)
+
+    async def catch_up(self) -> None:
+        """Hear from the other admins and owners that can be reached. They may have taken a right away."""
+        admins = [peer for peer in self.log.recipients if RANK[self.replica.roles[peer]] >= RANK[ADMIN]]
+        for peer in admins:
+            self.contact(peer, news=True)
+        contacts = [self.contacts[peer] for peer in admins if peer in self.contacts]
+
+        def is_done() -> bool:
+            return all(each.informed or each.absent or self.contacts.get(each.peer) is not each for each in contacts)
+
+        await self._host._delivery.until(is_done, SETTLE_S / 2)
 
     def _gossip(self, count: int) -> None:
         if not self.is_member:
@@ -288,6 +300,7 @@ class Session:
         contact.retry = contact.failures < _OFFER_ATTEMPTS - 1  # after those, a tick starts again
         taken = [await self._offer_stream(contact.peer, stream) for stream in self._streams_for(contact.peer)]
         if not all(taken):
+            self.contact(contact.peer)
             raise LinkLost("it takes no copies now")  # its member list may be old, or it gets them from another
         return False
 

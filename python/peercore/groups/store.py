@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import sqlite3
-import stat
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from peercore.groups.records import Header, fields
 from peercore.groups.sending import Batch
 
 _VERSION = 2
+_FILES = ("groups.db", "groups.db-wal", "positions")
 _TABLES = (
     "node (peer_id TEXT NOT NULL, stream BLOB NOT NULL)",
     "groups (id BLOB PRIMARY KEY, last INTEGER NOT NULL, cursors BLOB NOT NULL)",
@@ -122,22 +122,21 @@ class Store:
 
     async def write_copies(self, group: bytes, streams: dict[bytes, list[Batch]]) -> None:
         """Add batches to streams of copies."""
-        insert_batches = _inserter(streams)
+        insert_batches, names = _inserter(streams), [name for name, batches in streams.items() if batches]
 
         def write(db: sqlite3.Connection) -> None:
-            db.executemany("INSERT OR IGNORE INTO copies VALUES (?, ?)", [(name, group) for name in streams])
+            db.executemany("INSERT OR IGNORE INTO copies VALUES (?, ?)", [(name, group) for name in names])
             insert_batches(db)
 
         await self._transact(write)
 
-    async def drop_copies(self, firsts: dict[bytes, int | None]) -> None:
-        """Delete what streams of copies have before a number; with None, all."""
+    async def drop_copies(self, batches: list[tuple[bytes, int]]) -> None:
+        """Delete copies, each named by its stream and its `last`."""
 
         def drop(db: sqlite3.Connection) -> None:
-            for name, first in firsts.items():
-                _delete_batches(db, name, None if first is None else first - 1)
-                if first is None:
-                    db.execute("DELETE FROM copies WHERE stream = ?", (name,))
+            for table in ("batches", "pieces"):
+                db.executemany(f"DELETE FROM {table} WHERE id = ? AND last = ?", batches)
+            db.execute("DELETE FROM copies WHERE NOT EXISTS (SELECT 1 FROM batches WHERE batches.id = stream)")
 
         await self._transact(drop)
 
@@ -155,7 +154,7 @@ class Store:
 
         def delete(db: sqlite3.Connection) -> None:
             for name in [group, *self.load_copy_ids(group)]:
-                _delete_batches(db, name, None)
+                _delete_batches(db, name)
             for table in ("groups", "cards", "changes", "copies"):
                 db.execute(f"DELETE FROM {table} WHERE id = ?", (group,))
 
@@ -243,7 +242,8 @@ class Store:
     def _read_positions(self) -> None:
         self._slot_count = os.fstat(self._positions).st_size // _POSITION.size
         data = os.pread(self._positions, self._slot_count * _POSITION.size, 0)
-        for slot, (group, sender, stream, number) in enumerate(_POSITION.iter_unpack(data)):
+        oldest_first = sorted(enumerate(_POSITION.iter_unpack(data)), key=lambda each: each[1][3])  # slots are reused
+        for slot, (group, sender, stream, number) in oldest_first:
             self._slots[group, sender.hex()][stream] = slot
             self.positions[group].append((sender.hex(), stream, number))
 
@@ -256,10 +256,10 @@ class Store:
 
 
 def _make_private(directory: Path) -> None:
-    status = directory.stat()
-    if status.st_uid == os.geteuid() and not status.st_mode & stat.S_ISVTX:  # not a shared one, such as /tmp
+    # A folder that the user shares with other files, such as the home folder, keeps its mode.
+    if directory.stat().st_uid == os.geteuid() and set(os.listdir(directory)) <= set(_FILES):
         directory.chmod(0o700)
-    for name in ("groups.db", "groups.db-wal", "positions"):
+    for name in _FILES:
         with suppress(FileNotFoundError):
             (directory / name).chmod(0o600)
 
@@ -277,6 +277,6 @@ def _inserter(batches: dict[bytes, list[Batch]]) -> Callable[[sqlite3.Connection
     return insert
 
 
-def _delete_batches(db: sqlite3.Connection, name: bytes, last: int | None) -> None:
+def _delete_batches(db: sqlite3.Connection, name: bytes, last: int = 2**63 - 1) -> None:
     for table in ("batches", "pieces"):
-        db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (name, 2**63 - 1 if last is None else last))
+        db.execute(f"DELETE FROM {table} WHERE id = ? AND last <= ?", (name, last))

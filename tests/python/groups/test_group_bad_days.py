@@ -74,6 +74,71 @@ async def test_copies_are_bounded_and_go_when_the_absent_member_has_them(start, 
     await until(lambda: len(cat.got) == 10 and not ben.groups.get_stats()["copies_bytes"])
 
 
+async def test_copies_beyond_the_limit_do_not_spoil_the_others(start, tmp_path):
+    ann, ben, cat = await start(1), await start(2, max_backlog_bytes=50_000), await start(3, tmp_path)
+    team = await ann.create(ben, cat)
+    await cat.stop()
+    for count in range(1, 11):
+        await team.send([count, bytes(10_000)])
+        await until(lambda: len(ben.got) == count)  # noqa: B023
+    await ann.stop()
+    cat = await start(3, tmp_path)
+    await until(lambda: len(cat.got) >= 3)
+    assert cat.got[:3] == ben.got[:3]
+
+
+@pytest.mark.slow
+async def test_a_member_without_a_directory_gets_copies_while_another_is_still_away(start):
+    ann, ben, cat, dan = [await start(number) for number in range(1, 5)]
+    team, address = await ann.create(ben, cat, dan), cat.node.addresses[0]
+    await dan.stop()
+    receipt = await team.send(1)
+    await until(lambda: receipt.status[cat.id] == "delivered")
+    await cat.stop()
+    await team.send(2)
+    await until(lambda: 2 in ben.got)
+    await ann.stop()
+    cat = await start(3, None, address)
+    await until(lambda: 2 in cat.got)
+
+
+async def test_a_newcomer_gets_copies_of_a_sender_that_has_restarted(start, tmp_path):
+    ann, ben, cat, dan = await start(1, tmp_path / "a"), await start(2), await start(3, tmp_path / "c"), await start(4)
+    team = await ann.create(ben, dan)
+    await dan.stop()
+    await team.send(1)
+    await cat.groups.join(team.invite())
+    await cat.stop()
+    await ann.stop()
+    ann = await start(1, tmp_path / "a")
+    await ann.team.send(2)
+    await until(lambda: 2 in ben.got)
+    await ann.stop()
+    cat = await start(3, tmp_path / "c")
+    await until(lambda: cat.got == [2])
+
+
+async def test_a_token_that_was_revoked_while_its_inviter_was_away_admits_only_members(start, tmp_path):
+    ann, ben, cat = await start(1, tmp_path), await start(2), await start(3)
+    team = await ann.create(ben)
+    await team.add(ben.id, "admin")
+    token, address = team.invite(), ann.node.addresses[0]
+    await ann.stop()
+    await ben.team.revoke(token)
+    joining = asyncio.create_task(cat.groups.join(token))
+    await start(1, tmp_path, address)
+    with pytest.raises(InvalidToken, match="revoked"):
+        await joining
+    assert await ben.groups.join(token) is ben.team
+
+
+async def test_a_directory_with_other_files_keeps_its_mode(start, tmp_path):
+    (tmp_path / "index.html").touch()
+    tmp_path.chmod(0o755)
+    await start(1, tmp_path)
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (tmp_path, tmp_path / "groups.db")] == [0o755, 0o600]
+
+
 async def test_an_absent_member_stops_nobody_and_the_counters_say_what_it_lost(start, tmp_path, monkeypatch):
     monkeypatch.setattr(session, "_ROOM_TIMEOUT_S", 0.3)
     ann, ben, cat = await start(1, max_backlog_bytes=25_000), await start(2), await start(3, tmp_path)
