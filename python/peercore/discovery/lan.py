@@ -77,10 +77,9 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
     )
     service, label = f"_{mesh}._udp.local.", secrets.token_hex(8)
     own = read_address("listen", dht.address)
-    hosts = [read_address("listen", address).host for address in advertised([dht.address])]
-    hosts = [host for host in hosts if not ipaddress.ip_address(host).is_loopback][:_MAX_ADDRESSES] or hosts
+    ranked = [read_address("listen", address).host for address in advertised([dht.address])]
+    hosts = [host for host in ranked if not ipaddress.ip_address(host).is_loopback][:_MAX_ADDRESSES] or ranked
     info = AsyncServiceInfo(service, f"{label}.{service}", own.port, server=f"{label}.local.", parsed_addresses=hosts)
-    is_wildcard = ipaddress.ip_address(own.host).is_unspecified
     version = IPVersion.All if own.host == "::" else IPVersion.V6Only if ":" in own.host else IPVersion.V4Only
     tasks: set[asyncio.Future[Any]] = set()
 
@@ -94,7 +93,8 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
             tasks.add(task := asyncio.ensure_future(join(name)))
             task.add_done_callback(tasks.discard)
 
-    async with AsyncZeroconf(InterfaceChoice.All if is_wildcard else [own.host], ip_version=version) as mdns:
+    # Linux lets a socket join an IPv4 group on only 20 interfaces, so container bridges have to come last.
+    async with AsyncZeroconf(InterfaceChoice.All if own.host == "::" else ranked, ip_version=version) as mdns:
         try:
             # The name is random, so the second of probing for a conflict is saved.
             tasks.add(asyncio.ensure_future(await mdns.async_register_service(info, cooperating_responders=True)))

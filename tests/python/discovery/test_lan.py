@@ -58,3 +58,16 @@ def test_nodes_that_start_before_their_network_find_each_other(namespaces: None)
             assert json.loads(second.communicate(timeout=60)[0])[1] == "hi"
         finally:
             second.kill()
+
+
+@pytest.mark.slow
+def test_container_bridges_do_not_use_up_the_multicast_memberships(namespaces: None) -> None:
+    command = [sys.executable, "-c", AGENT.format(key=None)]
+    bridges = "".join(f"link add br{n} up type bridge\naddress add 172.17.{n}.1/24 dev br{n}\n" for n in range(30))
+    with hosts(2) as (near, far):
+        near.run("ip -batch -", bridges)
+        connect("lan0", near, NEAR, far, FAR)
+        with subprocess.Popen(near.command(*command, "wait"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
+            assert first.stdout.readline()
+            second = subprocess.run(far.command(*command, "find"), capture_output=True, text=True, timeout=60)
+    assert json.loads(second.stdout)[1] == "hi"
