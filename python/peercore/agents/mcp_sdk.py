@@ -1,11 +1,11 @@
-"""The official MCP SDK on the mesh: an `MCPServer` as an agent, and a transport for `mcp.Client`."""
+"""An `MCPServer` of the official SDK as an agent."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any
 from weakref import WeakValueDictionary
@@ -16,8 +16,9 @@ from peercore.agents.agent import Agent
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS, Session
-from peercore.agents.stream import Stream, StreamClosed
+from peercore.agents.stream import StreamClosed
 from peercore.base.backoff import backoff_delay
+from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
 from peercore.base.waiting import wait_for
 
@@ -153,7 +154,7 @@ class McpAgent(Agent):
                 outcome.cancel()  # unless it is done: the tool has awaited something that was cancelled
 
         # A task of its own, as asyncio's cancellation would break anyio's shields and not reach a tool's thread.
-        work = asyncio.create_task(respond())
+        work = start_eagerly(respond())
         try:
             return await outcome
         except asyncio.CancelledError:
@@ -164,18 +165,7 @@ class McpAgent(Agent):
 
     async def serve(self, session: Session) -> None:
         """Run the SDK's own loop, in the protocol that the client opens with."""
-
-        async def receive() -> types.JSONRPCMessage:
-            while True:
-                message, _ = await session.receive()
-                self._roots.screen(message)
-                try:
-                    return types.jsonrpc_message_adapter.validate_python(message, by_name=False)
-                except ValueError:
-                    if "method" in message and "id" in message:
-                        await session.send_error(message["id"], Refused(rpc.INVALID_REQUEST, "not a request of MCP"))
-
-        state, streams = await self._lifespan_state(), _Messages(receive, session.send)
+        state, streams = await self._lifespan_state(), _ServerStreams(session, self._roots)
         with self._worker_threads():
             await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=state)
 
@@ -223,36 +213,17 @@ class _CallContext:
         pass
 
 
-class _Messages:
+class MessageStreams:
     """The SDK's read and write stream in one, with no task or queue in between."""
 
-    def __init__(
-        self, receive: Callable[[], Awaitable[types.JSONRPCMessage]], send: Callable[[bytes, Any], Awaitable[None]]
-    ) -> None:
-        self._receive, self._send = receive, send
-
     async def receive(self) -> SessionMessage | Exception:
-        try:
-            return SessionMessage(await self._receive())
-        except StreamClosed:
-            raise anyio.EndOfStream from None
-        except ValueError as error:
-            return error
-
-    async def send(self, item: SessionMessage, /) -> None:
-        message = item.message
-        data = message.model_dump_json(by_alias=True, exclude_unset=True).encode()
-        try:
-            await self._send(data, message.id if isinstance(message, _RESPONSES) else None)
-        except StreamClosed as error:
-            raise anyio.BrokenResourceError from error
-        except ValueError as error:
-            raise MCPError(rpc.INVALID_REQUEST, str(error)) from None
+        """Return the next message, or why it cannot be read. Raises anyio.EndOfStream."""
+        raise NotImplementedError
 
     async def aclose(self) -> None:
-        """The stream's owner closes it."""
+        """Do nothing: the session's owner closes it."""
 
-    def __aiter__(self) -> _Messages:
+    def __aiter__(self) -> MessageStreams:
         return self
 
     async def __anext__(self) -> SessionMessage | Exception:
@@ -261,26 +232,34 @@ class _Messages:
         except anyio.EndOfStream:
             raise StopAsyncIteration from None
 
-    async def __aenter__(self) -> _Messages:
+    async def __aenter__(self) -> MessageStreams:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         pass
 
 
-@asynccontextmanager
-async def transport(open_session: Callable[[], Awaitable[Stream]]) -> AsyncIterator[tuple[Any, Any]]:
-    """Yield the two streams of a new session. Raises MCPError if there is none."""
-    try:
-        stream = await open_session()
-    except RpcError as error:
-        raise MCPError(error.code, error.message, error.data) from None
+class _ServerStreams(MessageStreams):
+    def __init__(self, session: Session, roots: Roots) -> None:
+        self._session, self._roots = session, roots
 
-    async def receive() -> types.JSONRPCMessage:
-        return types.jsonrpc_message_adapter.validate_json(await stream.receive(), by_name=False)
+    async def receive(self) -> SessionMessage:
+        with suppress(StreamClosed):
+            while True:
+                message, _ = await self._session.receive()
+                self._roots.screen(message)
+                with suppress(ValueError):
+                    return SessionMessage(types.jsonrpc_message_adapter.validate_python(message, by_name=False))
+                if "method" in message and "id" in message:
+                    await self._session.send_error(message["id"], Refused(rpc.INVALID_REQUEST, "not a request of MCP"))
+        raise anyio.EndOfStream
 
-    try:
-        streams = _Messages(receive, lambda data, response_to: stream.send(data))
-        yield streams, streams
-    finally:
-        stream.close()
+    async def send(self, item: SessionMessage, /) -> None:
+        message = item.message
+        data = message.model_dump_json(by_alias=True, exclude_unset=True).encode()
+        try:
+            await self._session.send(data, message.id if isinstance(message, _RESPONSES) else None)
+        except StreamClosed as error:
+            raise anyio.BrokenResourceError from error
+        except ValueError as error:
+            raise MCPError(rpc.INVALID_REQUEST, str(error)) from None

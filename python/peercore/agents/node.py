@@ -410,7 +410,7 @@ class P2PNode:
 
     def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
         """Return a transport for ``mcp.Client``: one session with an agent. Entering may raise MCPError."""
-        from peercore.agents.mcp_sdk import transport
+        from peercore.agents.mcp_transport import transport
 
         return transport(partial(self._open_session, target))
 

@@ -42,6 +42,7 @@ class Caller:
     seen: set[int] = field(default_factory=set)
     seen_before: set[int] = field(default_factory=set)
     deadline: Timer | None = None
+    """Exists while its link is down."""
 
     def is_new(self, number: int) -> bool:
         """Return whether a call has neither come nor been cancelled lately, and remember it."""
@@ -123,6 +124,7 @@ class Server(Protocol):
             if caller.deadline:
                 caller.deadline.cancel()
             if up:
+                caller.deadline = None
                 self.spawn(self._check(peer_id, caller))
             else:
                 caller.deadline = self.call_later(self._give_up_after, partial(self._drop, peer_id))
@@ -241,7 +243,7 @@ class Server(Protocol):
         agent = self._find(caller, name)
         if not caller.quota.free_sessions:
             raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_SESSIONS} sessions on this node: close one")
-        session = Session(stream, caller.quota, partial(self._find, caller, name))
+        session = Session(stream, caller.quota, partial(self._find, caller, name), lambda: caller.deadline is not None)
 
         async def serve() -> None:
             current_caller.set(caller.peer_id)
@@ -249,10 +251,11 @@ class Server(Protocol):
                 await agent.serve(session)
             except StreamClosed:
                 pass
+            except Refused as refusal:
+                stream.close(refusal.message)
             except Exception as error:
-                if not isinstance(error, Refused):
-                    logger.exception("A session of the agent %r failed", name)
-                stream.close(f"the agent {name!r} failed: {error}".encode(errors="replace").decode())
+                logger.exception("A session of the agent %r failed", name)
+                stream.close(f"the agent {name!r} failed: {error}")
 
         def on_done(_: object) -> None:
             stream.on_close = lambda: None

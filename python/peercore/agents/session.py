@@ -41,10 +41,11 @@ def _busy() -> Refused:
 class Session:
     """JSON-RPC messages from and to one client. Its requests count as calls until their response or cancellation.
 
-    `check` raises Refused once the client may not call any more.
+    `check` raises Refused once the client may not call any more. `is_away` returns whether its link is down.
     """
 
-    def __init__(self, stream: Stream, quota: Quota, check: Callable[[], object]) -> None:
+    def __init__(self, stream: Stream, quota: Quota, check: Callable[[], object], is_away: Callable[[], bool]) -> None:
+        self.is_away, self.close = is_away, stream.close
         self._stream, self._quota, self._check = stream, quota, check
         self._running: set[Any] = set()
 

@@ -17,6 +17,7 @@ from peercore.agents.roots import Roots
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stdio_client import NotSent, StdioClient
+from peercore.agents.stream import StreamClosed
 from peercore.base.backoff import backoff_delay
 from peercore.base.paths import user_path
 from peercore.base.waiting import end_task, wait_for
@@ -45,7 +46,8 @@ class StdioAgent(Agent):
         self._stateless: StdioClient | None = None  # for the calls that `_shared` cannot translate
         self._waiters: list[asyncio.Future[StdioClient | str]] = []  # get the next process, or why there is none
         self._wanted, self._starting = asyncio.Event(), asyncio.Lock()
-        self._calls = self._sessions = 0
+        self._sessions: dict[Session, Process | None] = {}
+        self._calls = 0
         self._is_used = False  # the shared process has had calls, and may hold their state
         self._runs_twice = False  # a second process has started beside it
         self._may_be_stateless = True
@@ -86,6 +88,18 @@ class StdioAgent(Agent):
         self._runs_twice = shared is not None and shared.process.ending is None
         return client
 
+    async def _take_lock_from_abandoned(self) -> None:
+        """End the sessions whose callers are away, unless a second process starts. Their hosts may have been killed."""
+        if self._runs_twice or not any(process and each.is_away() for each, process in self._sessions.items()):
+            return
+        if second := await self._connect_second(StdioClient.initialize):
+            second.close()
+            return
+        for session, process in list(self._sessions.items()):
+            if process and session.is_away():
+                session.close(f"the agent {self.name!r} has gone to another caller while the link was down")
+                process.stop()
+
     def _lock_hint(self) -> str:
         """Return what to add to the reason why a process has not started."""
         is_running = any(each.ending is None for each in self._processes)
@@ -116,6 +130,7 @@ class StdioAgent(Agent):
     async def _run_shared(self) -> bool:
         """Return when the process has ended: True if it has given way to a session."""
         async with self._starting:
+            await self._take_lock_from_abandoned()
             began = monotonic()
             client = self._shared = await self._connect(StdioClient.initialize, _START_TIMEOUT_S)
         self._start_took, self._is_used, self._may_be_stateless = monotonic() - began, bool(self._waiters), True
@@ -204,28 +219,24 @@ class StdioAgent(Agent):
     # -- sessions
 
     async def serve(self, session: Session) -> None:
-        """Connect the session to a new process, until either ends."""
-        self._sessions += 1
+        """Connect the session to a new process, until either ends. Raises Refused with the reason."""
+        self._sessions[session] = None
         try:
             await self._make_room()
-            process = await self._start()
+            process = self._sessions[session] = await self._start()
+            await stdio_session.relay(session, process, self._roots)
+        except StreamClosed:  # which is an OSError too
+            raise
         except OSError as error:
-            reason, has_started = f"the agent {self.name!r} cannot start: {error}", False
-        else:
-            unsent = await stdio_session.relay(session, process, self._roots)
-            reason, has_started = await process.cause(), process.has_responded
-            if not has_started:
-                reason += self._lock_hint()
-            await stdio_session.fail_requests(session, process, unsent, reason)
+            raise Refused(rpc.INTERNAL_ERROR, f"the agent {self.name!r} cannot start: {error}") from None
         finally:
-            self._sessions -= 1
-        if not has_started:
-            await stdio_session.refuse_first_requests(session, reason)
-        raise Refused(rpc.INTERNAL_ERROR, reason)
+            del self._sessions[session]
+        raise Refused(rpc.INTERNAL_ERROR, await process.cause() + ("" if process.has_responded else self._lock_hint()))
 
     async def _make_room(self) -> None:
         """End the shared process if it has no state to lose, or if no second process starts beside it."""
         async with self._starting:
+            await self._take_lock_from_abandoned()
             if (shared := self._shared) is None or self._runs_twice:
                 return
             await _is_set(self.started, _ROOM_WAIT_S)

@@ -128,7 +128,7 @@ class Stream:
         if self._closed is None:
             self._closed = reason
             if tell:
-                self._send_frame(CLOSE, reason)
+                self._send_frame(CLOSE, reason.encode(errors="replace").decode())
             self._parts.clear()
             self._readable.set()
             self._writable.set()

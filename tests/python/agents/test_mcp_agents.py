@@ -201,12 +201,40 @@ async def test_a_message_above_the_limit_fails_only_its_request(pair):
         assert len(await text_of(client, "repeat", text="x", times=1 << 20)) == 1 << 20
 
 
-async def test_a_session_ends_with_its_agent(pair):
-    near, far, target = pair
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_a_client_learns_why_its_session_has_ended(pair, is_running):
+    async def on_progress(*_):
+        begun.set()
+
+    (near, far, target), begun = pair, asyncio.Event()
     async with mcp.Client(near.mcp_transport(target)) as client:
-        call = asyncio.create_task(client.call_tool("wait"))
+        call = client.call_tool("wait", progress_callback=on_progress)
+        if is_running:
+            call = asyncio.create_task(call)
+            await begun.wait()
         far.unregister_agent("a")
-        with pytest.raises(MCPError):
+        await until(lambda: not near._client._callees[far.node_id].streams)
+        with pytest.raises(mcp.ConnectionClosedError, match="has withdrawn the agent 'a'") as raised:
             await call
+        assert (raised.value.code, raised.value.data) == (-32000, {"may_have_run": is_running})
+        with pytest.raises(mcp.ConnectionClosedError):
+            await client.call_tool("wait")
     with pytest.raises(MCPError, match="no agent 'a'"):
         await mcp.Client(near.mcp_transport(target)).__aenter__()
+
+
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+@pytest.mark.parametrize(("command", "cause"), [(["/no/such/program"], "No such file"), (["false"], "with code 1")])
+async def test_a_client_learns_why_its_server_does_not_start(start_node, mode, command, cause):
+    node = await start_node(agents={"a": command})
+    with pytest.raises(ExceptionGroup) as raised:  # noqa: F821  # these tests need Python 3.11
+        await mcp.Client(node.mcp_transport("a"), mode=mode).__aenter__()
+    assert raised.group_contains(mcp.ConnectionClosedError, match=cause)
+
+
+@pytest.mark.parametrize("result", [None, 1, {"text": "half an emoji: \ud83d"}])
+async def test_a_response_that_the_client_cannot_read_fails_its_request(start_node, result):
+    node = await start_node(agents={"a": lambda method, params: result})
+    async with node.mcp_transport("a") as streams, mcp.ClientSession(*streams) as session:
+        with pytest.raises(MCPError, match="not valid in MCP"):
+            await session.initialize()

@@ -5,13 +5,16 @@ import json
 import os
 import signal
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 from agent_mesh import is_alive, next_json, node_command, process, providers
+from stream_proxy import proxy_to
 from waiting import until
 
 from peercore.agents import rpc
+from peercore.agents.stream import StreamClosed
 
 UNRULY = [sys.executable, "-S", str(Path(__file__).parents[2] / "support/unruly_server.py")]
 LAUNCHERS = {
@@ -136,12 +139,13 @@ async def test_a_refused_initialize_gives_its_reason_and_is_tried_again(node, tm
 @pytest.mark.parametrize(("command", "cause"), [(["/no/such/program"], "No such file"), (["false"], "with code 1")])
 async def test_a_session_learns_why_its_server_does_not_start(node, command, cause):
     node.register_agent("b", command)
-    assert cause in (await ask(await node._open_session("b"), "initialize"))["error"]["message"]
+    with pytest.raises(StreamClosed, match=cause):
+        await ask(await node._open_session("b"), "initialize")
 
 
 async def test_a_session_learns_of_a_crash(node):
-    error = (await ask(await node._open_session("a"), "crash"))["error"]
-    assert ("has exited with code 1" in error["message"], error["data"]) == (True, {"may_have_run": True})
+    with pytest.raises(StreamClosed, match="has exited with code 1"):
+        await ask(await node._open_session("a"), "crash")
 
 
 async def test_ids_may_come_back_as_text(node):
@@ -194,11 +198,32 @@ async def test_a_server_that_locks_its_file_serves_one_caller_after_another(node
     for _ in range(2):
         session = await node._open_session("b")
         assert "result" in await ask(session, "pid")
-        for response in (await node.call_agent("b", "pid"), await ask(await node._open_session("b"), "pid")):
-            assert "the server may allow only one" in response["error"]["message"]
+        assert "the server may allow only one" in (await node.call_agent("b", "pid"))["error"]["message"]
+        with pytest.raises(StreamClosed, match="the server may allow only one"):
+            await ask(await node._open_session("b"), "pid")
         assert await node.find_agents("first") == [f"{node.node_id}:{name}" for name in "ab"]
         session.close()
     assert "result" in await node.call_agent("b", "pid")
+
+
+@pytest.mark.parametrize("way", ["call", "session"])
+@pytest.mark.parametrize("locks", [True, False])
+async def test_a_caller_that_is_away_keeps_its_session_but_no_lock(start_node, tmp_path, locks, way):
+    command = [*UNRULY, f"lock={tmp_path}/database"] if locks else UNRULY
+    far = await start_node(agents={"a": command}, give_up_after=600, shared_memory=False)
+    async with proxy_to(far.address) as proxy:
+        far.peer_registry._own_addresses = list  # so that the proxy is the only way to it
+        near = await start_node(proxy.address, address=None, give_up_after=600)
+        session = await near._open_session(f"{far.node_id}:a")
+        pid = (await ask(session, "pid"))["result"]["pid"]
+        proxy.refusing = True
+        proxy.cut()
+        await until(lambda: near.node_id not in far.node.links)
+        asking = far.call_agent("a", "pid") if way == "call" else ask(await far._open_session("a"), "pid")
+        assert ("result" in await asking, is_alive(pid)) == (True, not locks)
+        proxy.refusing = False
+        with pytest.raises(StreamClosed, match="another caller") if locks else nullcontext():
+            assert (await ask(session, "pid"))["result"]["pid"] == pid
 
 
 @pytest.mark.parametrize("when", ["at_eof", "at_sigterm"])
