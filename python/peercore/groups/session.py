@@ -51,7 +51,8 @@ class Session:
         self._host = host
         self._id = replica.history.id
         self._offers: dict[str, Contact] = {}
-        self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it confirms something
+        self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it takes something
+        self._positions: dict[str, tuple[bytes, int, int]] = {}  # recipient -> run, position and piece, as last told
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
         self._room = WaitQueue()
@@ -243,6 +244,7 @@ class Session:
             async with self.saver.lock if response.changes or response.back_dated else nullcontext():
                 with self._acting_on_news(peer):
                     more = replica.on_response(peer, request, response)
+            self._note_position(peer, response)
             if self.saver.has_new_history:
                 self.saver.save_soon()
             if response.busy and not response.has_handler and any(self.log.due(peer)):
@@ -376,8 +378,8 @@ class Session:
                 self.release()
                 if self._give_up_oldest(has_waited=False):
                     continue
-                has_shrunk = partial(lambda before: log.size < before, log.size)
-                if not await self._host._delivery.until(has_shrunk, end - time.monotonic()):
+                has_moved = partial(lambda before: self._oldest_state() != before, self._oldest_state())
+                if not await self._host._delivery.until(has_moved, end - time.monotonic()):
                     self._check_sender()
                     if not self._give_up_oldest(has_waited=True):
                         slowest = min(log.cursors, key=log.cursor_of, default="the disk")
@@ -389,6 +391,19 @@ class Session:
         finally:
             self._room.remove(waiter)
         self._check_sender()
+
+    def _note_position(self, peer: str, response: Response) -> None:
+        """The cursor alone would not show that a member is back: it is moved past whatever is given up."""
+        position = response.run, response.position, response.next_piece
+        if peer in self.log.cursors and response.has_handler and self._positions.get(peer) != position:
+            self._positions[peer] = position
+            self._given_up.pop(peer, None)
+
+    def _oldest_state(self) -> object:
+        """Return what changes when the backlog shrinks, or a member that holds its oldest batch takes something."""
+        log = self.log
+        last = log.batches[0].last if log.batches else 0
+        return log.size, [self._positions.get(peer) for peer, cursor in log.cursors.items() if cursor < last]
 
     def _give_up_oldest(self, *, has_waited: bool) -> bool:
         """Let the oldest batch fail for the members that are away, if they hold up one that is there."""

@@ -157,6 +157,29 @@ async def test_an_absent_member_stops_nobody_and_the_counters_say_what_it_lost(s
     assert stats["delivered"] + stats["failed"] + stats["pending"] == 2 * stats["sent"]
 
 
+async def test_a_member_that_is_back_loses_no_more_however_slow_it_is(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(session, "_ROOM_TIMEOUT_S", 0.3)
+    ann, ben, cat = await start(1, max_backlog_bytes=50_000), await start(2), await start(3, tmp_path)
+    team, address, got = await ann.create(ben, cat), cat.node.addresses[0], []
+    await cat.stop()
+    for _ in range(10):
+        await team.send([None, bytes(10_000)])
+    monkeypatch.undo()
+    cat = await start(3, tmp_path, address)
+
+    @cat.groups.on_message
+    async def slowly(message):
+        got.append(message.payload[0])
+        await asyncio.sleep(0.02)
+
+    while not got:
+        await (await team.send([None, bytes(10_000)])).wait(0.01)
+    for number in range(20):
+        receipt = await team.send([number, bytes(10_000)])
+    assert await delivered(receipt) == {ben.id, cat.id}
+    assert got[-20:] == list(range(20))
+
+
 async def test_a_sender_that_starts_from_an_old_copy_is_heard_whatever_its_clock_says(start, tmp_path, monkeypatch):
     ann, ben = await start(1, tmp_path / "ann"), await start(2)
     await ann.create(ben)
