@@ -107,7 +107,7 @@ class Identity:
         ValueError
             If it holds no Ed25519 key.
         """
-        name = user_path("the key file", path)
+        name = _key_path(path)
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             status = os.fstat(descriptor)
@@ -136,7 +136,7 @@ class Identity:
         OSError, ValueError
             As `load` and `save`. A file that cannot be read is never replaced.
         """
-        name = user_path("the key file", path)
+        name = _key_path(path)
         if not os.path.lexists(name):
             with contextlib.suppress(FileExistsError):  # if that is no folder, `save` says so
                 os.makedirs(os.path.dirname(name) or os.curdir, 0o700)
@@ -154,7 +154,7 @@ class Identity:
         OSError
             If the file cannot be written; FileExistsError if it exists and `overwrite` is False.
         """
-        name = user_path("the key file", path)
+        name = _key_path(path)
         try:
             with atomic_write(name, mode=0o600, overwrite=overwrite) as file:
                 file.write(_pem_of(self.export_seed()))
@@ -220,6 +220,15 @@ def check_peer_id(peer_id: str) -> None:
     if not isinstance(peer_id, str):
         raise TypeError(f"a node is named by its peer id, such as node.peer_id, not by a {type(peer_id).__name__}")
     _core.Node.check_peer_id(peer_id[:200])  # the error quotes it, and it may be a peer's text
+
+
+def _key_path(path: str | os.PathLike[str]) -> str:
+    text = os.fsdecode(path)
+    if "PRIVATE KEY-----" in text:  # it would become the name of a file, and be logged
+        raise ValueError("the key file must be a path, but this is the text of a key; save it to a file with mode 0600")
+    if not text:
+        raise ValueError("the path of the key file is empty")
+    return user_path("the key file", text)
 
 
 def _pem_of(seed: bytes) -> bytes:

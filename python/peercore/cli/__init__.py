@@ -11,6 +11,7 @@ typer application (`peercore.cli.queue.app`).
 from __future__ import annotations
 
 import io
+import os
 import sys
 from collections.abc import Sequence
 
@@ -37,19 +38,26 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _run(args: list[str]) -> int:
     try:
         import rich  # noqa: F401
-        import typer  # noqa: F401
+        import typer
     except ImportError:
         print(_MISSING_EXTRA, file=sys.stderr)
         return 2
     if sys.stdout is None:  # and the next file or socket that is opened would get its number
         print(f"{PROGRAM}: standard output is closed; redirect it to /dev/null instead", file=sys.stderr)
         return 1
+    if sys.stdin is None:  # write-only, so that a command which reads it fails and others work
+        sys.stdin = os.fdopen(os.open(os.devnull, os.O_WRONLY))
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # what its encoding lacks
     from peercore.cli.app import app
     from peercore.cli.commands import command_of
+    from peercore.cli.failures import reported
     from peercore.compat import NATIVE, choose_for_process
 
     choose_for_process(NATIVE)  # whatever the environment asks for on behalf of v1.2 programs
-    command_of(app)(args, prog_name=PROGRAM)
+    try:
+        with reported():  # for --help and --version; each command reports its own failures
+            command_of(app)(args, prog_name=PROGRAM)
+    except typer.Exit as ended:
+        return ended.exit_code
     return 0

@@ -11,7 +11,7 @@ import typer
 
 from peercore.cli import PROGRAM, run
 from peercore.cli.commands import command_of, new_app, require_command
-from peercore.cli.failures import reported
+from peercore.cli.failures import reported, whoever_reads
 
 # A line of \\b keeps the line breaks of the paragraph below it.
 _EPILOG = f"""\b
@@ -37,7 +37,8 @@ Examples:
   {PROGRAM} doctor --node tcp://127.0.0.1:7400 --identity operator.pem
 """
 
-_PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}  # the part parses them itself, --help too
+# The part parses the words itself, also --help and the "--" before a word that is no option.
+_PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "allow_interspersed_args": False}
 
 app = new_app("Native services for Peer Communication Protocol v1.2 stacks.", _EPILOG)
 
@@ -99,11 +100,12 @@ def doctor(
         from peercore.cli import doctor as report_of
 
         report = report_of.examine(path, nodes or (), identity)
-        if as_json:
-            typer.echo(report_of.as_json(report))
-        else:
-            report_of.show(report)
-    raise typer.Exit(0 if report["ok"] else 1)
+        with whoever_reads():
+            if as_json:
+                typer.echo(report_of.as_json(report))
+            else:
+                report_of.show(report)
+        raise typer.Exit(0 if report["ok"] else 1)
 
 
 _PARTS = {
@@ -117,6 +119,7 @@ _PARTS = {
     "topic": "Publish to a topic, or subscribe to some.",
     "mailbox": "Keep sealed messages for agents that sleep.",
     "status": "Show how a running service is.",
+    "agent": "Put a stdio MCP server on the mesh, and reach it from anywhere.",
 }
 
 
@@ -137,13 +140,6 @@ def _run_part(context: typer.Context) -> None:
 
 for _name, _summary in _PARTS.items():
     app.command(_name, help=_summary, context_settings=_PASS_ON, add_help_option=False)(_run_part)
-
-app.command(
-    "agent",
-    help="Put a stdio MCP server on the mesh, and reach it from anywhere.",
-    context_settings={**_PASS_ON, "allow_interspersed_args": False},  # keeps the "--" before a server's command
-    add_help_option=False,
-)(_run_part)
 
 
 @app.command(epilog=f"Example: {PROGRAM} dashboard > peercore.json")

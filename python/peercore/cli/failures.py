@@ -27,6 +27,10 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
     try:
         try:
             yield
+        except Exception as error:
+            if getattr(error, "exit_code", _FAILED) and not isinstance(error, BrokenPipeError):
+                _flush_or_discard_output()  # so that a reader who left does not turn the failure into a success
+            raise
         finally:
             sys.stdout.flush()  # now, while an error can still be reported
     except KeyboardInterrupt:
@@ -38,6 +42,15 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
             raise typer.Exit(0) from None
         complain(command, _reason(error))
         raise typer.Exit(_MISSING_PACKAGE if isinstance(error, ModuleNotFoundError) else _FAILED) from None
+
+
+@contextmanager
+def whoever_reads() -> Iterator[None]:
+    """For printing a result that also decides the exit code: go on if the reader has left."""
+    try:
+        yield
+    except BrokenPipeError:
+        discard_output()
 
 
 def complain(command: str, what: str) -> None:

@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
+import re
 import select
 import signal
 import statistics
@@ -35,7 +37,7 @@ from peercore.transports.schemes import Transports
 _EPILOG = f"""\b
 Addresses are tcp://host:port (port 0: any that is free), tls://, ws://, wss://, unix:///path, pipe://NAMESPACE/NAME,
 or a broker's redis://, nats:// or amqp://HOST/NAME. relay://host:port reaches a peer by a relay, and needs --peer-id.
-SIGTERM shuts a node or relay down gracefully.
+Write -- before a payload that begins with a minus. SIGTERM shuts a node or relay down gracefully.
 Exit codes: 0 done, 1 the peer could not be reached or refused, 2 wrong usage, 130 interrupted.
 
 \b
@@ -72,6 +74,11 @@ def check_node_address(address: str) -> None:
     Transports(Host("", 0, "")).check(address.strip())
 
 
+def _check_text(word: str) -> None:
+    if re.search("[\udc80-\udcff]", word):  # what Python makes of such bytes in an argument
+        raise ValueError(f"{os.fsencode(word)!r:.80} is not UTF-8; check the terminal's encoding")
+
+
 def _check_known_peer(word: str) -> None:
     peer_id, is_there, address = word.partition("=")
     if not is_there:
@@ -88,6 +95,10 @@ KeyFile = Annotated[
     typer.Option(help="File of the node's key, made if there is none. Default: a new key.", show_default=False),
 ]
 Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False, callback=ADDRESSES)]
+MessageType = Annotated[
+    str,
+    typer.Argument(metavar="TYPE", help="Type of the message.", show_default=False, callback=checked_by(_check_text)),
+]
 PeerId = Annotated[
     Optional[str],  # noqa: UP045
     typer.Option(help="Expected peer id.", show_default=False, callback=PEER_IDS),
@@ -136,7 +147,7 @@ def ping(
 @app.command()
 def send(
     address: Address,
-    message_type: Annotated[str, typer.Argument(metavar="TYPE", help="Type of the message.", show_default=False)],
+    message_type: MessageType,
     payload: Annotated[str, typer.Argument(help="The payload, as JSON.")] = "null",
     peer_id: PeerId = None,
     request: Annotated[bool, typer.Option("--request", help="Wait for the response and print it as JSON.")] = False,
@@ -228,6 +239,7 @@ def identity_in(path: Path | None) -> Identity:
 def payload_in(text: str) -> Any:
     """Return the payload that a command was given as JSON."""
     try:
+        _check_text(text)
         return json.loads(text)
     except ValueError as error:
         raise typer.BadParameter(f"not JSON: {error}", param_hint="PAYLOAD") from None
@@ -254,21 +266,40 @@ def termination() -> asyncio.Event:
     return stopping
 
 
+class MessagePrinter:
+    """Prints the messages of a command that runs until `termination`, or until one cannot be printed."""
+
+    def __init__(self) -> None:
+        self._end = termination()
+        self._error: OSError | None = None
+
+    def print(self, line: Any) -> None:
+        """Print a line of JSON. An error is left to `until_end`, because a node would only log it."""
+        try:
+            print_json(line)
+        except OSError as error:  # a full disk, or a reader that has gone as with `| head`
+            self._error = error
+            self._end.set()
+
+    async def until_end(self) -> None:
+        """Wait for the end. Raises the OSError that caused it."""
+        await self._end.wait()
+        if self._error is not None:
+            raise self._error
+
+
 async def _serve(identity: Identity, listen: list[str], status_for: list[str]) -> None:
     def show(message: Any) -> Any:
-        try:
-            print_json({"sender": message.sender, "type": message.type, "payload": message.payload})
-        except BrokenPipeError:  # the reader has gone, as with `| head`
-            end.set()
+        printer.print({"sender": message.sender, "type": message.type, "payload": message.payload})
         return message.payload
 
-    end = termination()
+    printer = MessagePrinter()
     async with Node(identity, listen) as running:
         running.on("*", show)
         running.on("ping", lambda message: message.payload)
         running.on("status", Monitor(node=running).answer_to(*status_for))
         print_json({"peer_id": running.peer_id, "addresses": running.addresses})
-        await end.wait()
+        await printer.until_end()
 
 
 async def _ping(identity: Identity, address: str, peer_id: str | None, count: int) -> None:

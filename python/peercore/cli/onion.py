@@ -18,12 +18,13 @@ from peercore.cli.node import (
     PEER_IDS,
     KeyFile,
     Listen,
+    MessagePrinter,
+    MessageType,
     identity_in,
     payload_in,
     print_json,
     run_async,
     runs_alone,
-    termination,
 )
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
@@ -68,7 +69,7 @@ def onion(
 @app.command()
 def send(
     peer_id: Annotated[str, typer.Argument(help="Who gets the message.", show_default=False, callback=PEER_IDS)],
-    message_type: Annotated[str, typer.Argument(metavar="TYPE", help="Type of the message.", show_default=False)],
+    message_type: MessageType,
     join: Annotated[
         list[str],
         typer.Option(help="Address of a relay; may be given several times.", show_default=False, callback=ADDRESSES),
@@ -98,21 +99,18 @@ async def _member(node: Node, others: list[str], gossip_interval: float) -> Asyn
 
 
 async def _serve(identity: Identity, listen: list[str], others: list[str]) -> None:
-    end = termination()
+    printer = MessagePrinter()
     node = Node(identity, listen, onion_relay=True)
     async with _member(node, others, _GOSSIP_S) as registry:
 
         def show(message: Any) -> Any:
-            try:
-                print_json({"anonymous": message.anonymous, "type": message.type, "payload": message.payload})
-            except BrokenPipeError:  # the reader has gone, as with `| head`
-                end.set()
+            printer.print({"anonymous": message.anonymous, "type": message.type, "payload": message.payload})
             return message.payload
 
         node.on("*", show)
         await node.onion.join(registry)
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
-        await end.wait()
+        await printer.until_end()
 
 
 async def _send(others: list[str], message: tuple[str, str, Any], hops: int, request: bool, timeout: float) -> None:

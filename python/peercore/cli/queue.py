@@ -21,7 +21,7 @@ from peercore.base.url import without_credentials
 from peercore.cli import PROGRAM, queue_lines
 from peercore.cli import queue_view as view
 from peercore.cli.commands import new_app, require_command
-from peercore.cli.failures import complain, reported
+from peercore.cli.failures import complain, reported, whoever_reads
 from peercore.cli.queue_file import (
     Filter,
     Location,
@@ -213,13 +213,14 @@ def replay(
     file = located(where)
     with reported("queue replay", *_EXPECTED):
         count, unknown = asyncio.run(_replay(file, ids or None, recipient, dry_run))
-        if as_json:
-            sys.stdout.write(view.json_text({"file": str(file), "replayed": count, "dry_run": dry_run}) + "\n")
-        else:
-            verb = "would be" if dry_run else "is" if count == 1 else "are"
-            typer.echo(f"{_messages(count)} {verb} pending again.")
-    if unknown:
-        raise typer.Exit(1)
+        with whoever_reads():
+            if as_json:
+                typer.echo(view.json_text({"file": str(file), "replayed": count, "dry_run": dry_run}))
+            else:
+                verb = "would be" if dry_run else "is" if count == 1 else "are"
+                typer.echo(f"{_messages(count)} {verb} pending again.")
+        if unknown:
+            raise typer.Exit(1)
 
 
 async def _replay(file: Location, ids: list[str] | None, recipient: str | None, dry_run: bool) -> tuple[int, bool]:

@@ -40,8 +40,8 @@ Options:
                   default. Default: what the variable PEERCORE_COMPAT says
   --limiter-store URL
                   keep the buckets of every rate limiter that names no store in
-                  shm://NAME, redis://HOST or rediss://HOST. Default: what the
-                  variable PEERCORE_LIMITER_STORE says
+                  shm://NAME, or at a URL of Redis such as redis://HOST.
+                  Default: what the variable PEERCORE_LIMITER_STORE says
   --queue-url URL keep every offline queue that has the default path in
                   postgresql://HOST/DATABASE. Default: what the variable
                   PEERCORE_QUEUE_URL says
@@ -66,11 +66,8 @@ Examples:
 _PROGRAM_FAILED = 1
 _USAGE_ERROR = 2  # also what python returns for a script it cannot open
 
-_URL_OPTIONS = {
-    "--limiter-store": ("PEERCORE_LIMITER_STORE", ("shm://", "redis://", "rediss://")),
-    "--queue-url": ("PEERCORE_QUEUE_URL", ("postgresql://", "postgres://")),
-}
-"""option -> the variable that carries it to the program and its workers, and the schemes it takes."""
+_URL_OPTIONS = {"--limiter-store": "PEERCORE_LIMITER_STORE", "--queue-url": "PEERCORE_QUEUE_URL"}
+"""option -> the variable that carries it to the program and its workers."""
 
 
 class UsageError(Exception):
@@ -80,7 +77,7 @@ class UsageError(Exception):
 class Command(NamedTuple):
     """What to run and how."""
 
-    kind: str  # "module", "code" or "script"
+    kind: str  # "module", "code", "script" or "help"
     program: str
     args: list[str]
     modules: tuple[str, ...]  # empty: not given
@@ -101,11 +98,11 @@ class Program(NamedTuple):
 
 def main(args: Sequence[str]) -> int:
     """Run the program that `args` (what follows ``run``) describe; return 0, or raise what the program raises."""
-    if args and args[0] in ("--help", "-h"):
-        print(HELP, end="")
-        return 0
     try:
         command = parse(args)
+        if command.kind == "help":
+            print(HELP, end="")
+            return 0
         _install(command)
     except (UsageError, ValueError, ImportError, peercore.OverlayError) as error:
         print(f"python -m peercore run: {error}\nTry: python -m peercore run --help", file=sys.stderr)
@@ -130,6 +127,8 @@ def parse(args: Sequence[str]) -> Command:
     rest = list(args)
     while rest:
         word = rest.pop(0)
+        if word in ("--help", "-h"):
+            return Command("help", "", [], (), None)
         if word == "--no-bare":
             bare = False
         elif word == "--module" or word.startswith("--module="):
@@ -163,12 +162,21 @@ def _value(word: str, option: str, rest: list[str]) -> str:
 
 
 def _url_variable(option: str, url: str) -> tuple[str, str]:
-    variable, schemes = _URL_OPTIONS[option]
-    if not url.startswith(schemes):
-        scheme, separator, _ = url.partition("://")  # the rest may hold a password
-        found = f"the scheme {scheme!r}" if separator and scheme.replace("+", "").isalnum() else "no scheme"
-        raise UsageError(f"option {option} needs a URL that starts with {' or '.join(schemes)}, got {found}")
-    return variable, url
+    """Check a URL as the program will, which may first use it long after its start."""
+    try:
+        if option == "--limiter-store":
+            from peercore.ratelimit.stores import store_url
+
+            store_url(url)
+        else:
+            from peercore.queue.libpq import EXAMPLE
+            from peercore.queue.location import server_url
+
+            if "://" not in url or server_url(url) is None:
+                raise ValueError(f"this is not a URL; write {EXAMPLE}")
+    except ValueError as error:
+        raise UsageError(f"option {option}: {error}") from None
+    return _URL_OPTIONS[option], url
 
 
 def _names(text: str) -> list[str]:
@@ -182,7 +190,7 @@ def _install(command: Command) -> None:
     asked_modules, asked_bare = children.choice() or ((), True)
     modules = command.modules or asked_modules
     bare = asked_bare if command.bare is None else command.bare
-    compat = (os.environ.get(children.COMPAT) or None) if command.compat is None else command.compat
+    compat = children.chosen_compat() if command.compat is None else command.compat
     os.environ.update(command.variables)
     peercore.uninstall()  # below another `run` its choice is installed already; this one's counts
     peercore.install(*modules, bare=bare, compat=compat)

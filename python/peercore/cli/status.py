@@ -13,6 +13,7 @@ from rich.table import Table
 from peercore import Node
 from peercore.base.logs import printable
 from peercore.base.url import HTTP_SCHEMES, parse_url, without_credentials
+from peercore.cli.failures import whoever_reads
 from peercore.cli.node import KeyFile, PeerId, check_node_address, identity_in, run_async
 from peercore.cli.queue_view import console, json_text
 from peercore.metrics.asgi import HEALTH
@@ -22,6 +23,7 @@ from peercore.pool.errors import ServerError
 from peercore.pool.manager import PooledConnectionManager
 
 _TYPE = "status"
+_MAX_TIMEOUT_S = 1e6  # stands for inf, which a node does not take
 
 
 def status(
@@ -45,17 +47,18 @@ def status(
       python -m peercore status tcp://127.0.0.1:7400 --identity operator.pem
       python -m peercore status http://127.0.0.1:8000 --json
     """
-    is_url = _is_url(target)
+    is_url, timeout = _is_url(target), min(timeout, _MAX_TIMEOUT_S)
 
     async def ask() -> None:
         if not is_url:
             code, health = 200, await _over_link(target, peer_id, identity, timeout)
         else:
             code, health = await _over_http(target, timeout)
-        if as_json:
-            typer.echo(json_text(health, indent=2))
-        else:
-            _show(health)
+        with whoever_reads():
+            if as_json:
+                typer.echo(json_text(health, indent=2))
+            else:
+                _show(health)
         if code >= 300 or state_named(health["status"]) not in (HEALTHY, DEGRADED):
             raise typer.Exit(1)
 

@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, MutableMapping
 
+from peercore.base.variables import unquoted
+from peercore.compat import NATIVE, V1_2
 from peercore.overlay import install
 from peercore.overlay.catalog import ALL
 
@@ -29,13 +31,20 @@ STARTUP_FOLDER = os.path.join(os.path.dirname(os.path.abspath(__file__)), "start
 
 def choice(environ: MutableMapping[str, str] = os.environ) -> tuple[tuple[str, ...], bool] | None:
     """Return the services the environment asks for (empty: all of them) and whether bare names count; None for none."""
-    names = [name.strip() for name in environ.get(MODULES, "").split(",") if name.strip()]
+    names = [name.strip() for name in unquoted(environ.get(MODULES, "")).split(",") if name.strip()]
     if not names:
         return None
-    bare = environ.get(BARE, "").strip().lower()
+    bare = unquoted(environ.get(BARE, "")).lower()
     if bare not in (*_NO, "", "1", "true", "yes", "on"):
         raise ValueError(f"{BARE} must be 1, true, yes or on, or 0, false, no or off, got {environ[BARE]!r}")
     return (() if set(names) == {ALL} else tuple(names)), bare not in _NO
+
+
+def chosen_compat() -> str | None:
+    """Return what the environment asks for as `compat`. Raises ValueError."""
+    if (compat := unquoted(os.environ.get(COMPAT, ""))) not in (V1_2, NATIVE, ""):
+        raise ValueError(f"{COMPAT} must be {V1_2}, {NATIVE} or empty, got {os.environ[COMPAT]!r}")
+    return compat or None
 
 
 def export(
@@ -64,4 +73,4 @@ def install_from_environment() -> None:
     asked = choice()
     if asked is not None:
         modules, bare = asked
-        install(*modules, bare=bare, compat=os.environ.get(COMPAT) or None)
+        install(*modules, bare=bare, compat=chosen_compat())

@@ -36,7 +36,7 @@ _CHOICES = {
     "gssencmode": ("disable", "prefer"),
     "sslcertmode": ("allow",),
     "min_protocol_version": ("3.0",),
-    "replication": ("0", "false", "off", "no"),
+    "replication": ("0", "false", "f", "off", "no", "n"),
     **dict.fromkeys(("require_auth", "requirepeer", "sslcrldir", "scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret"), ()),
 }
@@ -168,6 +168,8 @@ def _translate_tls(given: dict[str, str]) -> None:
             raise ValueError("sslrootcert=system in a queue's URL needs sslmode=verify-full")
         paths = ssl.get_default_verify_paths()
         given["sslrootcert"] = paths.cafile or paths.openssl_cafile
+    for name in given.keys() & {"ssl_min_protocol_version", "ssl_max_protocol_version"}:
+        given[name] = given[name].lower().replace("tls", "TLS")
     given |= {name: os.path.expanduser(given[name]) for name in _FILES if name in given}
 
 

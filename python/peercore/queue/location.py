@@ -9,12 +9,15 @@ from typing import Any
 
 from peercore.base.paths import is_address
 from peercore.base.url import with_escaped_options, without_credentials
+from peercore.base.variables import unquoted
 from peercore.queue.libpq import EXAMPLE, Parameters, read_url
 
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"
 
 _URL = re.compile(r"\s*(?:[\w+.:-]+://|postgres(?:ql)?:/)", re.IGNORECASE)  # Path() makes one slash of two
+_MISTYPED = re.compile(r"\s*(?:postgres(?:ql)?(?:;|:|//)|\$\{?\w+}?\s*$)", re.IGNORECASE)
+"""A URL without its colon or slashes, or a variable that no shell has replaced."""
 
 
 @dataclass(frozen=True)
@@ -37,11 +40,11 @@ def server_url(db_path: Any) -> ServerUrl | None:
         For any other address than a URL of PostgreSQL, and for one that `libpq.read_url` refuses.
     """
     text = os.fspath(db_path)
-    if text == DEFAULT_PATH and (configured := os.environ.get(URL_VARIABLE, "").strip()):
+    if text == DEFAULT_PATH and (configured := unquoted(os.environ.get(URL_VARIABLE, ""))):
         if not _URL.match(text := configured):  # not shown: where a password is in it cannot be told
-            raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}, without quotes in the value")
+            raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}")
     elif not (isinstance(text, str) and _URL.match(text)):
-        if is_address(os.fsdecode(text)):
+        if is_address(path := os.fsdecode(text)) or (_MISTYPED.match(path) and not os.path.lexists(path)):
             raise ValueError(
                 f"a queue's path looks like the address of a server; write the URL {EXAMPLE}, without quotes, "
                 "or begin a file's path with ./"

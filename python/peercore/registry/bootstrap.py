@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from peercore.base.paths import user_path
 from peercore.base.text_files import read_text
 from peercore.base.url import parse_url, scheme_of, without_credentials
+from peercore.base.variables import unquoted
 from peercore.registry import json_text
 
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
@@ -59,7 +60,7 @@ def load_bootstrap(environ: Mapping[str, str] = os.environ) -> list[BootstrapPee
 
 def file_in(environ: Mapping[str, str]) -> str:
     """Return the path in `PEERCORE_BOOTSTRAP_FILE`, or an empty string."""
-    return _unquoted(environ.get(FILE_VARIABLE, ""))
+    return unquoted(environ.get(FILE_VARIABLE, ""))
 
 
 def read_document(path: str | os.PathLike[str]) -> tuple[Any, str]:
@@ -106,19 +107,13 @@ def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
 def parse_peers(text: str) -> list[BootstrapPeer]:
     """Return the peers of a line ``node@http://host:port,…``, each node once, in order. Raises BootstrapError."""
     found: list[tuple[str, Any, Any]] = []
-    entries = _SEPARATOR.split("@".join(map(str.strip, _unquoted(text).split("@"))))
-    for place, entry in enumerate(map(_unquoted, filter(None, entries)), 1):
+    entries = _SEPARATOR.split("@".join(map(str.strip, unquoted(text).split("@"))))
+    for place, entry in enumerate(map(unquoted, filter(None, entries)), 1):
         node_id, at, endpoint = entry.partition("@")
         if not at or "://" in node_id or any(mark in entry for mark in "\"'") or node_id.startswith(("[", "{", "#")):
             raise BootstrapError(f"{PEERS_VARIABLE}: peer {place} must be node@url, got {entry!r}")
         found.append((f"peer {place}, ", node_id, endpoint))
     return _merged(PEERS_VARIABLE, found)
-
-
-def _unquoted(text: str) -> str:
-    """Docker's --env-file and cmd.exe leave quotes in a variable's value."""
-    text = text.strip()
-    return text[1:-1] if re.fullmatch(r""""[^"]*"|'[^']*'""", text) else text
 
 
 def _without_repeated_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

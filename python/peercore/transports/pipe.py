@@ -14,8 +14,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from peercore.base.paths import user_path
+from peercore.base.variables import unquoted
 from peercore.transports.host import Host, Transport
 
+_BASE_VARIABLE = "PEERCORE_PIPE_BASE"
 _PART = r"(?!\.\.?(?:/|$))[^/\\@%\x00-\x1f]+"
 _MAX_PART_BYTES = 80
 _BACKLOG = 1024
@@ -96,7 +99,8 @@ def _path_of(address: str) -> Path:
             f'"{address}" is not a node address: expected pipe://NAMESPACE/NAME, each of 1 to {_MAX_PART_BYTES} bytes, '
             'without "/", "\\", "@" or "%", and neither "." nor ".."'
         )
-    base = os.environ.get("PEERCORE_PIPE_BASE") or Path(tempfile.gettempdir(), f"peercore-{os.geteuid()}")
+    given = user_path(_BASE_VARIABLE, unquoted(os.environ.get(_BASE_VARIABLE, "")))
+    base = given or Path(tempfile.gettempdir(), f"peercore-{os.geteuid()}")
     return Path(base, *parts.groups()).absolute()
 
 
@@ -108,7 +112,7 @@ def _private_folder(path: Path) -> Iterator[tuple[int, str]]:
         status = os.fstat(folder)
         if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
             raise PermissionError(
-                errno.EACCES, f"{path.parent} is another user's, or others may write to it: set PEERCORE_PIPE_BASE"
+                errno.EACCES, f"{path.parent} is another user's, or others may write to it: set {_BASE_VARIABLE}"
             )
         yield folder, f"/proc/self/fd/{folder}/{path.name}"
     finally:

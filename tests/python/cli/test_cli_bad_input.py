@@ -5,11 +5,14 @@ A new command needs a row in `REFUSED` and one in `PRINTING`.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import importlib
 import io
 import json
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -127,6 +130,9 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         ([NOWHERE, "note", "{"], 2, "not JSON"),
         ([NOWHERE, "note", DEEP, "--identity", "new.pem"], 2, "nested too deeply"),
         ([NOWHERE, "note"], 1, "refused"),
+        ([NOWHERE, "note", "--", "-5"], 1, "refused"),
+        ([NOWHERE, "gr\udcfcn"], 2, "not UTF-8"),
+        ([NOWHERE, "note", '"gr\udcfcn"'], 2, "not UTF-8"),
     ],
     "node relay": [
         ([], 2, "PEER_ID"),
@@ -207,6 +213,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         ([], 2, "ADDRESS"),
         (["nonsense"], 2, "nonsense"),
         ([NOWHERE], 1, "refused"),
+        ([NOWHERE, "--timeout", "inf"], 1, "refused"),
         (["http://127.0.0.1:1"], 1, "does not respond"),
     ],
 }
@@ -403,6 +410,49 @@ def test_output_that_ends_ends_the_command(
     error = capsys.readouterr().err
     assert said in error
     assert len(error.splitlines()) == (1 if said else 0)
+
+
+@pytest.mark.parametrize(
+    "words", ["doctor folder", "doctor folder --json", "queue replay queue.db --id nonsense", "queue ls damaged.db"]
+)
+def test_a_reader_that_left_hides_no_failure(words: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail_halfway(_file: Any, _wanted: Any, _show: Any) -> None:
+        print("first row")
+        raise sqlite3.DatabaseError("database disk image is malformed")
+
+    monkeypatch.setattr("peercore.cli.queue._each", fail_halfway)
+    with nobody_reads() as output:
+        monkeypatch.setattr(sys, "stdout", output)
+        assert call(words) == 1
+
+
+@pytest.mark.parametrize("option", ["--help", "--version"])
+def test_help_on_a_full_disk_is_one_line(
+    option: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with disk_is_full() as output:
+        monkeypatch.setattr(sys, "stdout", output)
+        assert call(option) == 1
+    assert "No space left" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "code"), [("queue import queue.db -", 1), ("registry ls -", 1), ("queue purge queue.db --all", 0)]
+)
+def test_standard_input_may_be_closed(words: str, code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdin", None)
+    assert call(words) == code
+    sys.stdin.close()
+
+
+async def test_a_node_that_cannot_print_a_message_ends_with_the_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = importlib.import_module("peercore.cli.node")
+    monkeypatch.setattr(node, "termination", asyncio.Event)
+    printer = node.MessagePrinter()
+    with contextlib.suppress(OSError), disk_is_full() as output, contextlib.redirect_stdout(output):
+        printer.print({})
+    with pytest.raises(OSError, match="No space left"):
+        await printer.until_end()
 
 
 class Plain(io.TextIOWrapper):

@@ -192,3 +192,14 @@ def test_a_full_disk_leaves_no_key_and_names_the_file(tmp_path: Path, monkeypatc
     with pytest.raises(OSError, match=r"No space left.*new\.pem'"):
         Identity.load_or_create(tmp_path / "new.pem")
     assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.parametrize("call", [Identity.load, Identity.load_or_create])
+def test_the_text_of_a_key_is_no_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call) -> None:
+    monkeypatch.chdir(tmp_path)
+    Identity.create().save("key.pem")
+    text = Path("key.pem").read_text()
+    with pytest.raises(ValueError, match="the text of a key") as caught:
+        call(text)
+    assert text.splitlines()[1] not in str(caught.value)
+    assert os.listdir() == ["key.pem"]

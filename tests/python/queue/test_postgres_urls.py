@@ -20,7 +20,8 @@ from peercore.queue.location import server_url
     [
         "postgres@{at}/postgres?connect_timeout=0&tcp_user_timeout=30000&client_encoding=LATIN1",
         "postgres@{at}/postgres?keepalives=1&keepalives_idle=30&keepalives_interval=5&keepalives_count=3",
-        "postgres@{at}/postgres?channel_binding=prefer&gssencmode=disable&sslsni=1&sslcompression=0",
+        "postgres@{at}/postgres?channel_binding=prefer&gssencmode=disable",
+        "postgres@{at}/postgres?sslsni=1&sslcompression=0&ssl_min_protocol_version=tlsv1.3",
         "postgres@{at}/postgres?fallback_application_name=a@b&target_session_attrs=read-write&requirepeer=x",
         "postgres@{at}/postgres?options=-c%20statement_timeout%3D60s%20--work-mem%3D5MB&replication=false",
         "postgres:a#b?c[d]@{at}/postgres",
@@ -73,3 +74,17 @@ def test_a_url_without_a_host_takes_the_service_of_the_environment(tmp_path, mon
     monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
     monkeypatch.setenv("PGSERVICE", "agents")
     assert read_url("/db").hosts == [Host("db.invalid", 1)]
+
+
+@pytest.mark.parametrize(
+    "text", ["postgres//me:pw@db/x", "postgresql:db/x", "postgresql;//db/x", "${QUEUE_URL}", "$URL"]
+)
+def test_a_mistyped_url_becomes_no_file(text):
+    with pytest.raises(ValueError, match="looks like the address of a server"):
+        server_url(text)
+    assert server_url(f"./{text}") is server_url("postgres/queue.db") is None
+
+
+async def test_a_missing_certificate_is_named(queue_url, open_queue, tmp_path):
+    with pytest.raises(sqlite3.OperationalError, match="no such file for sslcert"):
+        await put(open_queue(f"{queue_url}&sslcert={tmp_path}/missing"))

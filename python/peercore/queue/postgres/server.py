@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import random
 import socket
 import sqlite3
@@ -42,7 +43,9 @@ _address: ContextVar[str | None] = ContextVar("address", default=None)
 class Loop(asyncio.SelectorEventLoop):
     """The loop that a `Server` needs, because asyncpg cannot be told which address of a name to connect to."""
 
-    async def create_connection(self, factory: Any, host: Any, port: Any, **options: Any) -> Any:  # type: ignore[override]
+    async def create_connection(  # type: ignore[override]
+        self, factory: Any, host: Any, port: Any, **options: Any
+    ) -> Any:
         """Connect to the address that `Server.login` has chosen."""
         if options.get("ssl"):
             options.setdefault("server_hostname", host)
@@ -206,6 +209,10 @@ class Server:
         is_safe = isinstance(error, (OSError, asyncpg.ClientConfigurationError))  # about certificates and options
         if isinstance(error, (ValueError, IndexError, OverflowError)) and not is_safe:  # it may quote the password
             return "check the URL's host, port and parameters"
+        if isinstance(error, FileNotFoundError):  # the ssl module does not say which
+            for name, path in self.url.parameters.for_asyncpg.items():
+                if name in ("sslcert", "sslkey", "sslrootcert", "sslcrl") and not os.path.exists(path):
+                    return f"no such file for {name}: {path}"
         if isinstance(error, ssl.SSLCertVerificationError):
             return f"{error}; sslmode=verify-full and channel_binding=require need the server's CA in sslrootcert"
         if isinstance(error, asyncio.TimeoutError) and self.timeout:
