@@ -162,7 +162,8 @@ def _fit(service: str, module_name: str, own: _Original | None, readers: list[So
             (fit.missing if own is None else fit.nowhere if own.is_complete else fit.doubtful).append(use)
     for use in private:
         if own is not None and use.name not in there and use.name in own.private_names(use.owner):
-            (fit.missing if use.service else fit.doubtful).append(use)
+            # A class that v1.2's module lacks is the stack's substitute, or never reached.
+            (fit.missing if use.service and use.owner in own.names else fit.doubtful).append(use)
     return fit
 
 

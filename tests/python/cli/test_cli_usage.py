@@ -335,3 +335,9 @@ def test_services_in_a_package_of_another_name_are_told_of(stack: Path, file: st
 def test_relative_imports_among_the_services_need_no_warning(stack: Path) -> None:
     (stack / "services/more.py").write_text("from . import registry\nfrom .rate_limiter import RateLimitConfig\n")
     assert not any("other-names" in told for told in doctor.examine(stack)["warnings"])
+
+
+def test_a_private_attribute_of_a_class_that_both_modules_lack_is_no_failure(stack: Path) -> None:
+    (stack / "services/chunked_transfer.py").write_text("class Helper:\n    _parts = 1\n")
+    (stack / "user.py").write_text("from services.chunked_transfer import Absent\nAbsent()._parts\n")
+    assert fits(stack)["chunked_transfer"].missing == []
