@@ -31,7 +31,7 @@ from peercore.mailbox.envelope import (
     seal_letter,
 )
 from peercore.mailbox.errors import REFUSALS, MailboxError
-from peercore.mailbox.replays import ReplayGuard, has_expired
+from peercore.mailbox.replays import ReplayGuard
 from peercore.node.arguments import check_text
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, RequestFailed
 from peercore.node.handlers import DEFAULT_TYPE
@@ -46,6 +46,7 @@ _Self = TypeVar("_Self", bound="MailboxClient")
 
 _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no way to dial
 _MAX_MISSED = 10_000
+_CLOCK_SKEW_S = 3600.0
 
 
 @monitored
@@ -222,12 +223,12 @@ class MailboxClient(Protocol):
                 self._counts["replayed"] += 1
                 self._warn("The mailbox delivered %.300r again; it is dropped", message)
                 return ["ok"]
-            if has_expired(letter.expires, time.time()):  # the mailbox applies the TTL, and needs no clock of ours
+            if time.time() > letter.expires + _CLOCK_SKEW_S:  # the mailbox applies the TTL, and needs no clock of ours
                 self._warn("%.300r has expired by this node's clock: it or the sender's may be wrong", message)
-            response = "later" if self._guard.may_have_forgotten(letter, time.time()) else await self._handle(message)
+            response = await self._handle(message)
             self._counts["received" if response == "ok" else "unhandled"] += 1
             if response == "ok":
-                self._guard.add(sender, letter, time.time())
+                self._guard.add(sender, letter)
                 self._is_saved = self._guard.path is None
                 await self._save()
         return [response]

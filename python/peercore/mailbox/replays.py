@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 from typing import Any
 
@@ -9,23 +10,23 @@ from peercore import cbor
 from peercore.base.atomic_file import DISK_FULL, atomic_write
 from peercore.mailbox.envelope import Letter
 
-CLOCK_SKEW_S = 3600.0
 _VERSION = 2
 _BLOCK = 1024  # numbers of a session that share a bitmap
-_MIN_BLOCKS, _MAX_BLOCKS = 1000, 100_000  # between these, a block is forgotten once its letters have expired
+_MAX_BLOCKS = 100_000
 
 
 class ReplayGuard:
     """The id of each letter that was handled: its sender, session and number. path: where that is kept.
+
+    No clock has a part in it: a new letter from a slow clock looks like an old one, and refusing it would lose it.
 
     Raises ValueError and OSError if the file cannot be read.
     """
 
     def __init__(self, path: Path | None) -> None:
         self.path = path
-        self._blocks: dict[str, tuple[bytes, float]] = {}  # bitmap and last expiry; the least recently used first
+        self._blocks: dict[bytes, bytes] = {}  # bitmaps, the least recently used first
         self._marks: dict[str, tuple[int, float]] = {}  # the table of a file of version 1
-        self._forgotten = 0.0  # no letter that was forgotten expires later
         if path is None:
             return
         try:
@@ -42,33 +43,23 @@ class ReplayGuard:
     def has_seen(self, sender: str, letter: Letter) -> bool:
         """Whether this letter is known to have been handled."""
         session = f"{sender}/{letter.session.hex()}"
-        bitmap, _ = self._blocks.get(f"{session}/{letter.number // _BLOCK}", (b"", 0.0))
-        if int.from_bytes(bitmap, "little") >> letter.number % _BLOCK & 1:
+        if int.from_bytes(self._blocks.get(_block_key(sender, letter), b""), "little") >> letter.number % _BLOCK & 1:
             return True
         return letter.number <= self._marks.get(session, (-1, 0.0))[0] and (
             f"{session}/{letter.number}" not in self._marks
         )
 
-    def may_have_forgotten(self, letter: Letter, now: float) -> bool:
-        """Whether a letter has expired, and is as old as some that are no longer remembered."""
-        return letter.expires <= self._forgotten and has_expired(letter.expires, now)
-
-    def add(self, sender: str, letter: Letter, now: float) -> None:
+    def add(self, sender: str, letter: Letter) -> None:
         """Note a letter that was handled."""
-        key = f"{sender}/{letter.session.hex()}/{letter.number // _BLOCK}"
-        bitmap, expires = self._blocks.pop(key, (b"", 0.0))
-        bits = int.from_bytes(bitmap, "little") | 1 << letter.number % _BLOCK
-        self._blocks[key] = bits.to_bytes((bits.bit_length() + 7) // 8, "little"), max(expires, letter.expires)
-        while len(self._blocks) > _MIN_BLOCKS:
-            oldest, (_, expires) = next(iter(self._blocks.items()))
-            if len(self._blocks) <= _MAX_BLOCKS and not has_expired(expires, now):
-                break
-            del self._blocks[oldest]
-            self._forgotten = max(self._forgotten, expires)
+        key = _block_key(sender, letter)
+        bits = int.from_bytes(self._blocks.pop(key, b""), "little") | 1 << letter.number % _BLOCK
+        self._blocks[key] = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
+        if len(self._blocks) > _MAX_BLOCKS:
+            del self._blocks[next(iter(self._blocks))]
 
     def encode(self) -> bytes:
         """Return what the file should hold."""
-        return cbor.encode((_VERSION, self._forgotten, self._blocks, self._marks))
+        return cbor.encode((_VERSION, self._blocks, self._marks))
 
     def save(self, content: bytes) -> None:
         """Write the file. Blocks; raises OSError."""
@@ -80,24 +71,23 @@ class ReplayGuard:
     def _load(self, content: Any) -> None:
         match content:
             case [1, marks]:
-                self._marks = _table(marks, int)
-                self._forgotten = max((expires for _, expires in self._marks.values()), default=0.0)
-            case [2, float(forgotten), blocks, marks]:
-                self._forgotten, self._blocks, self._marks = forgotten, _table(blocks, bytes), _table(marks, int)
+                self._marks = _marks(marks)
+            case [2, dict(blocks), marks] if all(type(key) is type(bitmap) is bytes for key, bitmap in blocks.items()):
+                self._blocks, self._marks = blocks, _marks(marks)
             case [int(version), *_] if version > _VERSION:
                 raise ValueError(f"it has version {version}, and this release reads up to {_VERSION}")
             case _:
                 raise ValueError("it has the fields of neither version 1 nor version 2")
 
 
-def has_expired(expires: float, now: float) -> bool:
-    """Whether a time on a sender's clock has passed, even if that clock differs a little from ours."""
-    return now > expires + CLOCK_SKEW_S
+def _block_key(sender: str, letter: Letter) -> bytes:
+    """Return a short key, since the whole file is written after each message."""
+    return hashlib.sha256(f"{sender}/{letter.session.hex()}/{letter.number // _BLOCK}".encode()).digest()[:8]
 
 
-def _table(table: Any, kind: type) -> dict[str, tuple[Any, float]]:
+def _marks(table: Any) -> dict[str, tuple[int, float]]:
     if type(table) is not dict or not all(
-        type(key) is str and type(entry) is list and list(map(type, entry)) == [kind, float]
+        type(key) is str and type(entry) is list and list(map(type, entry)) == [int, float]
         for key, entry in table.items()
     ):
         raise ValueError("a table has other entries than expected")

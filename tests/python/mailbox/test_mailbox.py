@@ -471,6 +471,17 @@ async def test_a_mailbox_can_neither_forge_nor_replay(post, tmp_path, quick):
     assert mailbox.get_stats()["dead"] == 6
 
 
+async def test_mail_from_a_slow_clock_arrives_at_a_client_with_a_file_of_version_1(post, tmp_path):
+    (tmp_path / GUARD.name).write_bytes(cbor.encode([1, {f"{ALICE.peer_id}/{'1' * 16}": [3, time.time() + 60]}]))
+    letter = Letter(MAILBOX.peer_id, BOB.peer_id, bytes(8), 0, 1.0, "note", cbor.encode("from 1970"))
+    sealed = base64.b64encode(seal_letter(ALICE, BOB.public_key, letter)).decode()
+    async with PersistentOfflineQueue(post.location) as queue:
+        await queue.enqueue(ALICE.peer_id, BOB.peer_id, "x", {"sealed": sealed})
+    async with post.mailbox(), post.client(BOB, directory=tmp_path):
+        await post.until_empty()
+    assert post.payloads == ["from 1970"]
+
+
 async def test_the_kept_files_of_version_1_open(post, tmp_path):
     shutil.copy(SAMPLES / "queue_v1.db", post.location)
     state = tmp_path / GUARD.name

@@ -39,7 +39,7 @@ def damaged(data, chance):
 def test_it_knows_exactly_the_letters_that_were_added_in_any_order(tmp_path):
     guard, numbers = ReplayGuard(tmp_path / "file"), random.Random(1).sample(range(5000), 2000)
     for number in numbers:
-        guard.add("s", letter(number), now=1e12)
+        guard.add("s", letter(number))
     guard.save(guard.encode())
     assert seen(ReplayGuard(tmp_path / "file"), range(6000)) == set(numbers)
     assert not guard.has_seen("another", letter(numbers[0]))
@@ -56,24 +56,22 @@ def test_its_folder_is_made_later_if_the_disk_is_full(tmp_path, monkeypatch):
     assert guard.path.exists()
 
 
-def test_only_expired_letters_are_forgotten_and_those_are_not_taken_for_new(monkeypatch):
-    monkeypatch.setattr(replays, "_MIN_BLOCKS", 1)
+def test_the_least_recently_used_block_is_forgotten_whenever_its_letters_expire(monkeypatch):
+    monkeypatch.setattr(replays, "_MAX_BLOCKS", 2)
     guard = ReplayGuard(None)
-    for number, expires in ((0, 100.0), (2000, 1e6), (4000, 1e6)):
-        guard.add("s", letter(number, expires), now=1e5)
-    assert seen(guard, [0, 2000, 4000]) == {2000, 4000}
-    assert guard.may_have_forgotten(letter(0), now=1e5)
-    assert not guard.may_have_forgotten(letter(1, 101.0), now=1e5)
+    for number, expires in ((0, 1.0), (2000, 1e12), (1, 1.0), (4000, 1.0)):
+        guard.add("s", letter(number, expires))
+    assert seen(guard, [0, 1, 2, 2000, 4000]) == {0, 1, 4000}
 
 
 def test_a_file_of_version_1_becomes_the_kept_one_of_version_2(tmp_path):
     (tmp_path / "file").write_bytes(cbor.encode([1, {f"s/{'0' * 16}": [3, 100.0], f"s/{'0' * 16}/1": [1, 100.0]}]))
     guard = ReplayGuard(tmp_path / "file")
-    guard.add("s", letter(1030), now=0.0)
+    guard.add("s", letter(1030))
     assert guard.encode() == SAMPLE.read_bytes()
     kept = ReplayGuard(SAMPLE)
     assert seen(kept, range(2000)) == {0, 2, 3, 1030}
-    kept.add("s", letter(1), now=0.0)
+    kept.add("s", letter(1))
     assert seen(kept, [1]) == {1}
 
 
@@ -86,7 +84,7 @@ def test_a_damaged_file_is_refused_by_name_or_works(tmp_path):
         except ValueError as error:
             refusals.append(str(error))
         else:
-            guard.add("s", letter(1031), now=0.0)
+            guard.add("s", letter(1031))
             assert seen(guard, [1031]) == {1031}
     assert len(refusals) > 500
     assert all(str(path) in each for each in refusals)
