@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import sqlite3
 import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -21,6 +22,7 @@ from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
+from peercore.queue.errors import PayloadTooLarge, QueueFull, is_write_failure
 
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
@@ -46,13 +48,14 @@ class Spill:
         self._waiting: Counter[str] = Counter()
         self._last: dict[str, tuple[int, str]] = {}  # peer -> priority and id of the message that will go last
         self._probing: set[str] = set()
+        self._was_full = False
         self._may_be_back: Callable[[str], bool] = lambda _: False
         self._worker = DeliveryWorker(
             queue,
             self._deliver,
             concurrency=_CONCURRENCY,
             cleanup_interval=_CLEANUP_S,
-            on_delivered=self._ended,
+            on_delivered=self._delivered,
             on_failed=lambda message, _: self._probe_later(message.recipient_id),
             on_dead=lambda message, _: self._ended(message),
         )
@@ -65,6 +68,7 @@ class Spill:
     async def start(self, may_be_back: Callable[[str], bool]) -> None:
         """Start to send, also what an earlier run has left. may_be_back: whether to try an absent peer again."""
         self._may_be_back = may_be_back
+        self._deleting = asyncio.Lock()  # on a full disk the journal has room for only a few rows
         for peer_id in self._waiting:
             self._probe_later(peer_id)
         await self._worker.start()
@@ -88,8 +92,6 @@ class Spill:
         Raises MessageTooLarge and SendQueueFull when the queue's limits say so, TypeError or ValueError for a payload
         that cannot be encoded, and sqlite3's errors.
         """
-        from peercore.queue.errors import PayloadTooLarge, QueueFull  # and sqlite3, which only this needs
-
         stored: dict[str, object] = {_CBOR: base64.b64encode(cbor.encode(payload)).decode()}
         if not options.compress:
             stored[_COMPRESS] = False
@@ -116,6 +118,8 @@ class Spill:
             if isinstance(error, PayloadTooLarge | QueueFull):
                 kind = MessageTooLarge if isinstance(error, PayloadTooLarge) else SendQueueFull
                 raise kind(f"a message to the peer {peer_id} cannot be stored: {error}") from error
+            if is_write_failure(error):
+                await self._make_room()
             raise
 
     async def _deliver(self, message: Any) -> bool:
@@ -133,6 +137,21 @@ class Spill:
         if not accepted:  # a temporary refusal raises LinkLost
             raise Undeliverable(f"the peer refused a message of type {message.message_type!r}")
         return True
+
+    async def _make_room(self) -> None:
+        """Delete the delivered messages, which are otherwise kept for a week."""
+        self._was_full = True
+        with contextlib.suppress(sqlite3.Error):  # the next refusal tries again
+            await self._queue.purge(status="delivered")
+
+    async def _delivered(self, message: Any) -> None:
+        self._ended(message)
+        if not self._was_full and self._worker._store.is_failing:
+            await self._make_room()
+        if self._was_full:  # marking a row as delivered needs room, and deleting it makes some
+            async with self._deleting:
+                with contextlib.suppress(sqlite3.Error):  # the worker marks it when there is room
+                    await self._queue._delete(message.message_id)
 
     def _probe_later(self, peer_id: str) -> None:
         if peer_id not in self._probing:

@@ -26,8 +26,9 @@ class NoQueue(sqlite3.OperationalError):
 
 
 def is_disk_full(error: BaseException) -> bool:
-    """Whether a write to a queue's file found no room. Nothing was changed."""
-    return getattr(error, "sqlite_errorname", None) == "SQLITE_FULL"
+    """Whether a write to a queue's file or server found no room. Nothing was changed."""
+    on_server = getattr(error.__cause__, "sqlstate", None) == "53100"  # PostgreSQL's disk_full
+    return on_server or getattr(error, "sqlite_errorname", None) == "SQLITE_FULL"
 
 
 def is_write_failure(error: BaseException) -> bool:

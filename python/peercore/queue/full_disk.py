@@ -39,7 +39,7 @@ class FullDiskStore:
         self._queue, self._name, self._counters, self._claimed = queue, name, counters, claimed
         self._store = store = queue._outbox_store()
         self.now, self.watch, self.unwatch, self.cleanup = store.now, store.watch, store.unwatch, store.cleanup
-        self._is_failing = False
+        self.is_failing = False
         self._throttle = LogThrottle(4, 60.0)  # a disk that is nearly full fails and recovers all the time
         self._unleased: set[str] = set()  # ids of the messages that were claimed in memory
         self._postponed: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
@@ -56,7 +56,7 @@ class FullDiskStore:
             except sqlite3.Error as error:
                 self._postpone_or_raise(error)
             else:
-                if claim.messages and self._is_failing:  # a claim of nothing has written nothing
+                if claim.messages and self.is_failing:  # a claim of nothing has written nothing
                     self._recover()
                 if self._unleased:
                     self._unleased.difference_update(each.message_id for each in claim.messages)
@@ -100,7 +100,7 @@ class FullDiskStore:
                 write = self._queue.mark_delivered if result.error is None else self._queue._give_up
                 reason = () if result.error is None else (result.error,)
                 self._postponed[message_id] = functools.partial(write, message_id, *reason)
-        if self._is_failing and verdict in ("delivered", "dead"):
+        if self.is_failing and verdict in ("delivered", "dead"):
             self._ended.add(message_id)
         self._unleased.discard(message_id)
         return verdict
@@ -122,8 +122,8 @@ class FullDiskStore:
         if not is_write_failure(error):
             raise error
         self._counters["queue_errors"] += 1
-        if not self._is_failing:
-            self._is_failing = True
+        if not self.is_failing:
+            self.is_failing = True
             self._warn(f"the queue cannot be written ({error}); delivery goes on, and is recorded when there is room")
 
     def _postpone_release(self, owner: str, message: Message) -> None:
@@ -133,7 +133,7 @@ class FullDiskStore:
 
     def _recover(self) -> None:
         if not self._postponed:
-            self._is_failing = False
+            self.is_failing = False
             self._ended, self._retries, self._rows, self._ids = set(), {}, {}, {}
             self._warn("the queue can be written again")
 

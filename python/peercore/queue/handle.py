@@ -20,6 +20,7 @@ from peercore.base.logs import get_logger
 from peercore.base.paths import user_path
 from peercore.queue import codec, engines
 from peercore.queue.blocking_call import BlockingCall
+from peercore.queue.errors import is_write_failure
 from peercore.queue.location import DEFAULT_PATH, server_url
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions, keyword_parameters
@@ -102,13 +103,22 @@ class QueueHandle:
 
     async def _write_in_slices(self, name: str, what: Any, *rest: Any) -> int:
         """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted."""
-        deleted = 0
-        while True:
-            count: int = await self._write(name, what, _SLICE, *rest)
-            deleted += count
-            if count < _SLICE:
-                break
-        while self._url is None and await self._write("sweep_orphans", _SLICE):  # a server has foreign keys
+        size = _SLICE
+
+        async def write_slice(operation: str, *before: Any, after: tuple[Any, ...] = ()) -> int:
+            nonlocal size
+            while True:
+                try:
+                    return int(await self._write(operation, *before, size, *after))
+                except sqlite3.Error as error:
+                    if size == 1 or not is_write_failure(error):
+                        raise
+                    size //= 2  # on a full disk the journal has only its reserve
+
+        deleted = count = await write_slice(name, what, after=rest)
+        while count >= size:
+            deleted += (count := await write_slice(name, what, after=rest))
+        while self._url is None and await write_slice("sweep_orphans"):  # a server has foreign keys
             pass
         return deleted
 

@@ -1,6 +1,7 @@
 """The queue's file, its worker and a node's spill on a full disk, and with a clock that is set back."""
 
 import asyncio
+import contextlib
 import os
 import sqlite3
 
@@ -10,6 +11,7 @@ from small_disk import small_disk
 from waiting import until
 
 from peercore import Node
+from peercore.node.spill import Spill
 from peercore.outbox.sender import Undeliverable
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -86,6 +88,47 @@ async def test_deleting_makes_room_on_a_full_disk(disk):
         assert await queue.purge(recipient_id="a") == {"pending": 5}
         await store(queue, 2, size=200_000)
         assert (await queue.get_stats()).by_recipient == {"a": 2, "b": 7}
+
+
+@pytest.mark.parametrize("method", ["purge", "cleanup_expired"])
+async def test_more_rows_than_fit_the_journal_are_deleted_on_a_full_disk(disk, wall_clock, open_queue, method):
+    async with open_queue(disk.folder / "q.db") as queue:
+        for _ in range(20):
+            await store(queue, 25, size=1000)
+    wall_clock.advance(100 * 3600)
+    async with queue:
+        await store(queue, 1, "c")
+        disk.fill()
+        assert await getattr(queue, method)() in (1000, {"pending": 1001})
+        await store(queue, 1, size=200_000)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_spill_that_has_filled_its_disk_has_room_again_after_delivery(disk, restarts):
+    got = []
+
+    async def send(peer_id, message_type, payload, options):
+        got.append(payload[0])
+        return True
+
+    async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
+        spill, count = Spill("s", queue, send), 0
+        await spill.open()
+        with contextlib.suppress(sqlite3.OperationalError):
+            while True:
+                await spill.keep("a", "note", [count, bytes(100_000)])
+                count += 1
+        disk.fill()
+        if restarts:
+            spill = Spill("s", queue, send)
+            await spill.open()
+        await spill.start(lambda _: True)
+        await until(lambda: not spill.behind("a"))
+        await spill.keep("a", "note", [count, bytes(100_000)])
+        await until(lambda: not spill.behind("a"))
+        await spill.stop(5)
+        assert (await queue.get_stats()).pending == 0
+    assert got == list(range(count + 1))
 
 
 async def test_a_spill_on_a_full_disk_refuses_more_and_sends_what_it_has(disk, tmp_path_factory):
