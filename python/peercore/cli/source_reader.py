@@ -225,10 +225,14 @@ class SourceReader(ast.NodeVisitor):
         """A text that depends on the branch is unknown afterwards."""
         self.visit(node.test)
         for branch in (node.body, node.orelse):
+            uses = self.uses
+            if branch is node.body and _last_name(node.test) == "TYPE_CHECKING":  # it never runs, but names classes
+                self.uses = {}
             before = {name: value for name, value in self._values.items() if isinstance(value, str)}
             for statement in branch:
                 self.visit(statement)
             self._values.update({name: None for name, value in before.items() if self._values[name] != value})
+            self.uses = {service: [] for service in self.uses} | uses
 
     def visit_Try(self, node: ast.Try) -> None:
         """Note whether the body may fail to find a name."""

@@ -26,6 +26,7 @@ NOT_READ = "was not looked at"
 CANNOT_TELL = "cannot tell"
 """In the warnings about what could not be checked."""
 
+_NOT_ON_IMPORT = re.compile(r"__name__ == '__main__'|(\w+\.)?TYPE_CHECKING")
 _NOT_ITS_OWN = frozenset({"__pycache__", "node_modules", "site-packages", "build", "dist"})
 
 
@@ -207,6 +208,8 @@ def _bound_in(scope: ast.AST) -> Iterator[str]:
             yield node.asname or node.name.partition(".")[0]
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             yield node.id
+        elif isinstance(node, ast.If) and _NOT_ON_IMPORT.fullmatch(ast.unparse(node.test)):
+            below += node.orelse
         else:
             below += ast.iter_child_nodes(node)
 

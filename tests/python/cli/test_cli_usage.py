@@ -341,3 +341,14 @@ def test_a_private_attribute_of_a_class_that_both_modules_lack_is_no_failure(sta
     (stack / "services/chunked_transfer.py").write_text("class Helper:\n    _parts = 1\n")
     (stack / "user.py").write_text("from services.chunked_transfer import Absent\nAbsent()._parts\n")
     assert fits(stack)["chunked_transfer"].missing == []
+
+
+def test_code_that_no_import_runs_is_no_failure(stack: Path) -> None:
+    with (stack / "services/rate_limiter.py").open("a") as file:
+        file.write("\nclass Extra: ...\nif __name__ == '__main__':\n    demo = 1\n")
+    user = "if TYPE_CHECKING:\n    from services.rate_limiter import Extra\n"
+    (stack / "user.py").write_text(user + "from services.rate_limiter import demo\n")
+    fit = fits(stack)["rate_limiter"]
+    assert (fit.missing, [use.name for use in fit.nowhere]) == ([], ["demo"])
+    (stack / "user.py").write_text(user + "else:\n    from services.rate_limiter import Extra\n")
+    assert [use.line for use in fits(stack)["rate_limiter"].missing] == [4]
