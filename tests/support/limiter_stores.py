@@ -1,5 +1,6 @@
-"""Stores for rate limiters: shared memory that is removed afterwards, and a Redis Cluster."""
+"""Stores for rate limiters: shared memory that is removed afterwards, a Redis Cluster, and Redis with sentinels."""
 
+import socket
 import time
 import uuid
 from contextlib import ExitStack, contextmanager
@@ -33,9 +34,9 @@ def shared_memory():
             path.unlink()
 
 
-def command(server, *words):
+def command(server, *words, password=None):
     """The server's response as it is, without redis-py's conversions."""
-    connection = redis.Connection(host="127.0.0.1", port=server.port, protocol=2, socket_timeout=60)
+    connection = redis.Connection(host="127.0.0.1", port=server.port, password=password, protocol=2, socket_timeout=60)
     try:
         connection.send_command(*words)
         return connection.read_response()
@@ -48,6 +49,46 @@ def wait_for(condition):
     while not condition():
         assert time.monotonic() < give_up, "it never came about"
         time.sleep(0.02)
+
+
+@contextmanager
+def sentinel(primary, *settings):
+    """A sentinel that watches `primary` as the service "main". `settings` are lines of its file."""
+    port = servers.free_port()
+    lines = ["bind 127.0.0.1", f"port {port}", f"sentinel monitor main 127.0.0.1 {primary.port} 1", *settings, ""]
+    with servers.temporary_folder() as folder:
+        (folder / "sentinel.conf").write_text("\n".join(lines))
+        start = [servers.program("redis-server"), "sentinel.conf", "--sentinel"]
+        with servers.Server(start, folder, port, f"redis+sentinel://127.0.0.1:{port}/main") as server:
+            yield server
+
+
+@contextmanager
+def replicated():
+    """A primary, its replica, and two sentinels that fail over within seconds."""
+    with ExitStack() as stack:
+        primary = stack.enter_context(servers.redis("--repl-diskless-sync-delay", "0"))
+        replica = stack.enter_context(servers.redis("--replicaof", "127.0.0.1", str(primary.port)))
+        wait_for(lambda: b"master_link_status:up" in command(replica, "INFO"))
+        quick = "sentinel down-after-milliseconds main 1000", "sentinel failover-timeout main 2000"
+        sentinels = [stack.enter_context(sentinel(primary, *quick)) for _ in range(2)]
+        for each in sentinels:
+            wait_for(
+                lambda each=each: all(command(each, "SENTINEL", what, "main") for what in ("REPLICAS", "SENTINELS"))
+            )
+        yield primary, replica, f"redis+sentinel://{','.join(f'127.0.0.1:{each.port}' for each in sentinels)}/main"
+
+
+def name_with_address(monkeypatch, server):
+    """Make "redis.test" resolve to a server, and return a list in which a test can replace that."""
+    current, resolve = [server], socket.getaddrinfo
+
+    def getaddrinfo(host, port, *arguments, **options):
+        host, port = ("127.0.0.1", current[0].port) if host == "redis.test" else (host, port)
+        return resolve(host, port, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    return current
 
 
 @contextmanager

@@ -9,6 +9,9 @@ from typing import NamedTuple
 from peercore import _core
 
 HTTP_SCHEMES = ("http", "https", "http+unix")
+REDIS_SCHEMES = tuple(
+    name + end for name in ("redis", "valkey") for end in ("", "s", "+sentinel", "s+sentinel", "+unix")
+)
 
 _IDNA_DEVIATIONS = frozenset("\u00df\u1e9e\u03c2\u200c\u200d")
 """Characters for which Python's own codec (IDNA 2003) gives another host than browsers and aiohttp (UTS #46)."""
@@ -60,7 +63,7 @@ def without_credentials(text: str) -> str:
 
 def with_escaped_options(text: str) -> str:
     """Return a database's URL with ``%40`` for an ``@`` in an option such as ``?user=``, where it ends no password."""
-    options = r"(?<=[?&])(?:user|username|\w*password|\w+_name|options|host|ssl\w+)=[^&]*"
+    options = r"(?<=[?&])(?:user|\w*username|\w*password|\w+_name|options|host|ssl\w+)=[^&]*"
     return re.sub(options, lambda option: option[0].replace("@", "%40"), text)
 
 

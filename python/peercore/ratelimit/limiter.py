@@ -63,7 +63,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     compat
         "v1.2" selects v1.2's behaviour for all of these options.
     store
-        Where the buckets are: "shm://NAME" for the processes of one host, "redis://…" or "rediss://…" for many hosts,
+        Where the buckets are: "shm://NAME" for the processes of one host, a Redis URL for many hosts,
         "memory://" for this process. None: what the variable PEERCORE_LIMITER_STORE says, or else this process.
     name
         Limiters of one name in one store share their buckets. None: it follows from the class, `default_config` and

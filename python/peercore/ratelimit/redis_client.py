@@ -17,18 +17,9 @@ from typing import Any
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
-from peercore.base.url import without_credentials
-from peercore.ratelimit.redis_pipeline import (
-    Address,
-    Connections,
-    ErrorResponse,
-    Pipeline,
-    is_about_password,
-    node_address,
-    pack,
-    reason_of,
-    split_address,
-)
+from peercore.base.redis_url import Address, is_about_password, reason_of
+from peercore.base.url import with_escaped_options, without_credentials
+from peercore.ratelimit.redis_pipeline import Connections, ErrorResponse, Pipeline, node_address, pack, split_address
 
 logger = get_logger("services.rate_limiter")
 
@@ -105,7 +96,7 @@ class RedisClient:
 
     def __init__(self, url: str, timeout: float) -> None:
         self.connections = Connections(url, timeout)
-        self.shown_url = without_credentials(url)
+        self.shown_url = without_credentials(with_escaped_options(url))
         self.homes: dict[bytes, Address] = {}
         self._start_afresh()
         reset_after_fork(self, RedisClient._start_afresh)
@@ -159,6 +150,8 @@ class RedisClient:
         reason, refused = reason_of(error), is_about_password(error)
         if refused:
             reason = f"authentication failed, check the user and password in the URL ({reason})"
+        elif re.search("unknown command .EVAL|Error compiling script", reason):
+            reason = f"it must be Redis 7 or Valkey with scripts, and a sentinel needs redis+sentinel:// ({reason})"
         with self._lock:
             is_news = not self.outages or (refused and reason not in self.outages.values())
             self.outages[prefix] = reason
@@ -262,6 +255,7 @@ class _Sender:
                     self.send(prefix, [item], self._client.home(prefix), redirects + 1)
             else:
                 error = response if isinstance(response, Exception) else ValueError("the response is not the script's")
+                self._client.connections.retire(address)
                 self._client.report(prefix, error)
                 for _, _, future in items:
                     _resolve(future, None)

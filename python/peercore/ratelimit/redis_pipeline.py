@@ -8,7 +8,7 @@ can look at the socket before it blames the server for a loop that was busy.
 from __future__ import annotations
 
 import asyncio
-import re
+import math
 import ssl
 import threading
 import time
@@ -17,15 +17,11 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
-from urllib.parse import urlsplit
 
-from peercore.base.extras import needs_extra
+from peercore.base import redis_url
 from peercore.base.options import check_seconds
+from peercore.base.redis_url import Address, RedisUrl, ResponseError
 
-with needs_extra("redis", "a rate limiter on Redis"):
-    import redis
-
-Address = tuple[str, int]
 OnResponse = Callable[[Any], None]
 """Takes bytes, an int, None or a list; or an exception: ErrorResponse, or what ended the connection."""
 
@@ -78,26 +74,24 @@ class Connections:
     """
 
     def __init__(self, url: str, timeout: float) -> None:
-        self._options = _read_url(url)
-        self._class = self._options.pop("connection_class", redis.Connection)
-        self.timeout = check_seconds("socket_timeout", self._options.get("socket_timeout", timeout))
-        self._options = {"socket_connect_timeout": self.timeout, **self._options, "socket_timeout": self.timeout}
-        self._options |= {"protocol": 2, "decode_responses": False}
-        self.first: Address = self._options.pop("host", "localhost"), self._options.pop("port", 6379)
+        self._url = RedisUrl(url)
+        self.timeout = check_seconds("socket_timeout", self._url.options.setdefault("socket_timeout", timeout))
+        self._url.options.setdefault("socket_connect_timeout", self.timeout)
+        self.connect_timeout = self.timeout * (1 + len(self._url.sentinels)) + _SETUP_GRACE_S
+        self.first = self._url.address
         self.nodes: list[Address] = []
         """Of the cluster, as last seen; empty for a single server."""
         self.idle: dict[Address, list[Any]] = {}
-        try:
-            self._class(**self._options)
-        except (TypeError, redis.RedisError) as error:
-            raise ValueError(f"the Redis URL has an option that redis-py refuses: {error}") from None
+        self._location: set[Any] = set()
+        self._check_due = 0.0 if self._url.may_move else math.inf
 
     def connect(self, address: Address) -> Any:
         """Return a new redis-py connection with a non-blocking socket. Blocks."""
-        connection = self._class(host=address[0], port=address[1], **self._options)
+        self.check_location()
+        connection = self._url.connection(self._url.find_primary(self.timeout) if address == self.first else address)
         try:
             connection.send_command("CLUSTER", "NODES")
-            with suppress(redis.ResponseError):  # a single server
+            with suppress(ResponseError):  # a single server
                 self.nodes = [node_address(line, address) for line in connection.read_response().decode().splitlines()]
             connection._sock.setblocking(False)
         except BaseException:
@@ -122,17 +116,25 @@ class Connections:
                 pass
             connection.disconnect()
 
+    def retire(self, address: Address) -> None:
+        """Use none of the present connections to an address again: a new one may reach another server."""
+        connections = self.idle.pop(address, [])  # those in use return to this list, and end with it
+        with suppress(IndexError):
+            while True:
+                connections.pop().disconnect()
 
-def reason_of(error: Exception) -> str:
-    """Return an error as text, without the arguments that a server quotes of an unknown command such as AUTH."""
-    return str(error).partition(", with args")[0][:300] or type(error).__name__
+    def check_location(self) -> None:
+        """From time to time, see in a thread whether a name or the sentinels have left a server that still works."""
+        if time.monotonic() >= self._check_due and not self.nodes:
+            self._check_due = time.monotonic() + redis_url.CHECK_INTERVAL_S
+            with suppress(RuntimeError):  # the interpreter is ending
+                threading.Thread(target=self._locate, name="peercore-redis", daemon=True).start()
 
-
-def is_about_password(error: Exception) -> bool:
-    """Return whether the server refused to authenticate, or wants it done."""
-    if isinstance(error, (redis.ResponseError, ErrorResponse)):
-        return "AUTH" in reason_of(error).upper()
-    return isinstance(error, redis.AuthenticationError)
+    def _locate(self) -> None:
+        if location := self._url.locate(self.timeout):
+            if self._location and self._location.isdisjoint(location):
+                self.retire(self.first)
+            self._location = location
 
 
 def node_address(line: str, asked: Address) -> Address:
@@ -148,17 +150,6 @@ def split_address(text: str, asked: Address) -> Address:
     return host or asked[0], int(port)
 
 
-def _read_url(url: str) -> dict[str, Any]:
-    with suppress(ValueError):  # its text may quote a part of the password
-        parts = urlsplit(url)
-        if re.fullmatch(r"/?\d*/?", parts.path) and "#" not in url and "@" not in parts.query:
-            return dict(redis.connection.parse_url(url))  # type: ignore[no-untyped-call]
-    raise ValueError(
-        "a Redis URL must be redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB][?OPTION=VALUE], "
-        "with '/', '?', '#' and '@' in a password percent-encoded"
-    )
-
-
 class Pipeline:
     """The commands of one event loop to one node. Each gets one call of its `on_response`, in order.
 
@@ -172,6 +163,7 @@ class Pipeline:
         self._unsent = bytearray()
         self._received = b""
         self._connection: Any = None
+        self._lender: list[Any] = []  # the idle connections that it returns to
         self._attempt: object = None  # identifies the thread that is connecting
         self._timer: asyncio.TimerHandle | None = None
         self._heard_at = 0.0
@@ -195,7 +187,7 @@ class Pipeline:
             self._borrow(connection)
         else:
             self._attempt = object()
-            self._set_timer(self._connections.timeout + _SETUP_GRACE_S)
+            self._set_timer(self._connections.connect_timeout)
             thread = threading.Thread(target=self._connect, args=(self._attempt,), name="peercore-redis", daemon=True)
             try:
                 thread.start()
@@ -222,6 +214,7 @@ class Pipeline:
 
     def _borrow(self, connection: Any) -> None:
         self._connection = connection
+        self._lender = self._connections.idle.setdefault(self._address, [])
         self._write()  # first, so that the server works meanwhile
         if self._connection is connection:
             self._heard_at = time.monotonic()
@@ -268,7 +261,7 @@ class Pipeline:
         self._heard_at = time.monotonic()
         callbacks = [self._waiting.popleft() for _ in responses]
         if not self._waiting:
-            self._connections.idle.setdefault(self._address, []).append(self._release())
+            self._lender.append(self._release())
         for on_response, response in zip(callbacks, responses, strict=True):
             on_response(response)
 
@@ -283,6 +276,7 @@ class Pipeline:
 
     def _on_timer(self) -> None:
         self._timer = None
+        self._connections.check_location()
         now = time.monotonic()  # before the read: a pause of this process after it is no silence of the server
         if self._connection is not None:
             self._read()

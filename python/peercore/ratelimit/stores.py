@@ -12,7 +12,7 @@ import struct
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from peercore.base.url import scheme_of
+from peercore.base.url import REDIS_SCHEMES, scheme_of
 
 if TYPE_CHECKING:
     from peercore.ratelimit.limiter import TokenBucketRateLimiter
@@ -33,9 +33,10 @@ def store_url(store: str | None) -> str | None:
     if not isinstance(url, str):
         raise TypeError(f"store must be a URL as text, not {type(url).__name__}")
     scheme = scheme_of(url)
-    if scheme not in ("shm", "redis", "rediss") and url != "memory://":
+    if scheme not in ("shm", "unix", *REDIS_SCHEMES) and url != "memory://":
         found = f"the scheme {scheme!r}" if scheme else "no scheme"  # the rest may hold a password
-        raise ValueError(f"{source} must be shm://NAME, redis://HOST, rediss://HOST or just memory://, got {found}")
+        redis = "redis://, rediss://, valkey://, redis+sentinel:// or unix://"
+        raise ValueError(f"{source} must be shm://NAME, a Redis URL ({redis}) or just memory://, got {found}")
     return None if scheme == "memory" else scheme + url[len(scheme) :]
 
 

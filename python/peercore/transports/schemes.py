@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pkgutil
+import re
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -11,7 +12,7 @@ from typing import TypeVar
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.base.url import scheme_of
+from peercore.base.url import REDIS_SCHEMES, scheme_of, with_escaped_options
 from peercore.base.waiting import wait_for
 from peercore.transports.addresses import public_form, without_password
 from peercore.transports.host import Host, Transport
@@ -27,7 +28,7 @@ BUILT_IN = {
     "pipe": "peercore.transports.pipe:PipeTransport",
     "ws": "peercore.transports.websocket:WebSocketTransport",
     "wss": "peercore.transports.websocket:WebSocketTransport",
-    "redis": "peercore.transports.brokers.redis:RedisTransport",
+    **dict.fromkeys(REDIS_SCHEMES, "peercore.transports.brokers.redis:RedisTransport"),
     "nats": "peercore.transports.brokers.nats:NatsTransport",
     "amqp": "peercore.transports.brokers.amqp:AmqpTransport",
 }
@@ -45,6 +46,16 @@ def is_native(address: str) -> bool:
     return scheme_of(address) in (*NATIVE, "")
 
 
+def _public(address: str) -> str:
+    is_redis = scheme_of(address) in REDIS_SCHEMES
+    return _without_options(public_form(with_escaped_options(address) if is_redis else address))
+
+
+def _without_options(address: str) -> str:
+    """The options of a Redis address name this host's files and weaken TLS, so peers neither see nor set them."""
+    return re.sub(r"\?\w+=.*", "", address) if scheme_of(address) in REDIS_SCHEMES else address
+
+
 class Transports:
     """The transports of one node, each loaded when its scheme is first used. Keeps the passwords of its addresses."""
 
@@ -58,7 +69,7 @@ class Transports:
 
         Raises ValueError for a bad one, and whatever loading its transport raises.
         """
-        public = public_form(address)
+        public = _public(address)
         if is_native(address):
             _core.Node.check_address(public)
             if public.lower() != address.lower():
@@ -86,7 +97,7 @@ class Transports:
             return False
         try:
             transport = self._load(address)
-            transport.check(address)
+            transport.check(address := _without_options(address))
             return transport.may_dial_learned(address)
         except Exception:
             return False
@@ -98,13 +109,13 @@ class Transports:
             if loop.is_closed():
                 await other.close()
         _listening[self] = asyncio.get_running_loop()
-        return public_form(await self._call(address, lambda transport: transport.listen(address)))
+        return _public(await self._call(address, lambda transport: transport.listen(address)))
 
     async def dial(self, public: str, peer_id: str) -> Stream | socket.socket:
         """Open a stream to an address that is not native."""
         if public not in self._given and not self.may_learn(public):
             raise ValueError("this address was not given to this node, and its transport dials no others")
-        address = self._given.get(public, public)
+        address = self._given.get(public) or _without_options(public)
         return await self._call(address, lambda transport: transport.dial(address, peer_id))
 
     def stats(self) -> dict[str, int]:

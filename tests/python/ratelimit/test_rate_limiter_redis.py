@@ -8,12 +8,15 @@ import struct
 import subprocess
 import sys
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
-from limiter_stores import cluster, command, limiter_on, wait_for
+from limiter_stores import cluster, command, limiter_on, name_with_address, replicated, sentinel, wait_for
+from stream_proxy import proxy_to
 from waiting import until
 
 from benchmarks import servers
+from peercore.base import redis_url
 from peercore.metrics import Monitor
 from peercore.ratelimit.redis_pipeline import Connections, Pipeline, pack, parse
 from peercore.services.rate_limiter import RateLimitConfig
@@ -170,7 +173,104 @@ async def test_a_server_that_refuses_writes_is_one_outage(server, caplog):
     assert await limiter.allow("a")
     await until(lambda: statistic(server, "total_error_replies") >= 5)
     assert "OOM" in limiter._remote.error
+    command(server, "CONFIG", "SET", "maxmemory", 0)
+    await until(lambda: limiter._remote.error is None)
     assert len(complaints(caplog)) == 1
+
+
+async def test_a_server_that_cannot_save_is_used_again_once_it_can(server):
+    limiter = limiter_on(server.url, on_store_error="deny")
+    (server.folder / "dump.rdb").mkdir()
+    command(server, "CONFIG", "SET", "save", "3600 1")
+    command(server, "BGSAVE")
+    wait_for(lambda: b"rdb_last_bgsave_status:err" in command(server, "INFO"))
+    assert not await limiter.allow("a")
+    assert "MISCONF" in limiter._remote.error
+    (server.folder / "dump.rdb").rmdir()
+    command(server, "SAVE")
+    await until(lambda: limiter._remote.error is None)
+    assert await limiter.allow("a")
+
+
+@pytest.mark.parametrize("serves_stale_data", ["yes", "no"])
+async def test_a_demoted_server_behind_one_address_is_left(server, serves_stale_data):
+    with servers.redis() as successor:
+        async with proxy_to(server.url) as proxy:
+            limiter = limiter_on(proxy.address, on_store_error="deny")
+            connections = limiter._remote._client.connections  # as several threads leave them
+            spare = [await asyncio.to_thread(connections.connect, connections.first) for _ in range(3)]
+            connections.idle[connections.first] = spare
+            assert await limiter.allow("a")
+            proxy._target = successor.url
+            command(server, "CONFIG", "SET", "replica-serve-stale-data", serves_stale_data)
+            command(server, "REPLICAOF", "127.0.0.1", successor.port)
+            assert not await limiter.allow("a")
+            await until(lambda: limiter._remote.error is None)
+            assert all([await limiter.allow("b") for _ in range(5)])
+
+
+async def test_a_name_is_followed_though_its_old_server_still_works(server, monkeypatch):
+    monkeypatch.setattr(redis_url, "CHECK_INTERVAL_S", 0.05)
+    current = name_with_address(monkeypatch, server)
+    limiter = limiter_on(f"redis://redis.test:{server.port}", store_timeout=0.3)
+    await limiter.allow("a")
+    await until(lambda: limiter._remote._client.connections._location)
+    with servers.redis() as current[0]:
+        while not command(current[0], "DBSIZE"):
+            await limiter.allow("a")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mishap", ["kill", "freeze"])
+async def test_sentinels_lead_to_the_next_primary(mishap):
+    with replicated() as (primary, replica, url):
+        limiter = limiter_on(url, on_store_error="deny", store_timeout=1)
+        assert await limiter.allow("k", 4)
+        wait_for(lambda: command(replica, "DBSIZE") == 1)
+        getattr(primary, mishap)()
+        assert not await limiter.allow("k")
+        await until(lambda: limiter._remote.error is None)
+        assert (await limiter.check_rate_limit("k"))[1]["remaining"] == 5
+
+
+async def test_sentinels_and_data_have_their_own_users(server, caplog):
+    rights = "~peercore:rl1:* +eval +evalsha +time +get +set +del +scan +select"
+    command(server, "ACL", "SETUSER", "limiter", "on", ">s3cret/1", *rights.split())
+    with sentinel(server, "user default off", "user finder on >s3cret@2 +sentinel|master") as guarded:
+        url = guarded.url.replace("//", f"//limiter:s3cret%2F1@127.0.0.1:{servers.free_port()},") + "/2"
+        limiter = limiter_on(f"{url}?sentinel_username=finder&sentinel_password=s3cret@2", on_store_error="deny")
+        assert await limiter.allow("a")
+        assert b"db2:keys=1" in command(server, "INFO", "keyspace")
+        refused = limiter_on(f"{url}?sentinel_password=s3cret", on_store_error="deny")
+        assert not await refused.allow("a")
+        assert "?sentinel_password= is wrong" in refused._remote.error
+        assert "s3cret" not in f"{caplog.text} {limiter!r} {refused!r}"
+
+
+async def test_a_sentinel_that_is_addressed_wrongly_is_named_as_the_cause(server):
+    with sentinel(server) as watcher:
+        for url, cause in [
+            (watcher.url + "2", "No such master"),
+            (f"redis://127.0.0.1:{watcher.port}", "+sentinel://"),
+        ]:
+            limiter = limiter_on(url)
+            await limiter.allow("a")
+            assert cause in limiter._remote.error
+
+
+async def test_the_urls_of_redis_py_work_without_further_permissions():
+    user = "--user limiter on >p@ss ~peercore:rl1:* +eval +evalsha +time +get +set +del +scan +select"
+    options = "max_connections=20&timeout=3&health_check_interval=1&retry_on_timeout=true&protocol=3&decode_responses=1"
+    with servers.redis("--unixsocket", "redis.sock", *user.split()) as server:
+        wait_for((server.folder / "redis.sock").exists)
+        urls = [
+            f"valkey://limiter:p%40ss@127.0.0.1:{server.port}/1?{options}&socket_keepalive=true",
+            f"redis://127.0.0.1:{server.port}?db=1&username=limiter&password=p@ss",
+            f"unix://limiter:p%40ss@{server.folder}/redis.sock?db=1&{options}",
+        ]
+        for taken, url in enumerate(urls, 1):
+            limiter = limiter_on(url, name="a", on_store_error="deny")
+            assert (await limiter.check_rate_limit("k"))[1]["remaining"] == 10 - taken
 
 
 @pytest.mark.parametrize(
@@ -212,6 +312,17 @@ async def test_tls_with_a_password_and_a_database(authority):
         doubting = limiter_on(url, on_store_error="deny")
         assert not await doubting.allow("a")
         assert "certificate verify failed" in doubting._remote.error
+
+
+async def test_tls_to_the_sentinels_and_the_primary(authority):
+    certificate, ports = authority.issue("redis"), [servers.free_port() for _ in range(2)]
+    tls = {"cert-file": certificate.certificate_file, "key-file": certificate.key_file, "auth-clients": "no"}
+    tls |= {"ca-cert-file": authority.ca_file, "replication": "yes"}
+    options = [str(word) for name, value in (tls | {"port": ports[0]}).items() for word in (f"--tls-{name}", value)]
+    settings = [f"tls-{name} {value}" for name, value in (tls | {"port": ports[1]}).items()]
+    with servers.redis(*options), sentinel(SimpleNamespace(port=ports[0]), *settings):
+        url = f"rediss+sentinel://127.0.0.1:{ports[1]}/main?ssl_ca_certs={authority.ca_file}"
+        assert await limiter_on(url, on_store_error="deny").allow("a")
 
 
 def test_a_missing_library_names_its_extra():

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import json
 import logging
 import os
 import sys
 import traceback
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -42,7 +44,18 @@ def broker(scheme: str, running: tuple[dict[str, servers.Server], contextlib.Exi
     if scheme not in started:
         with stack.enter_context(servers.temporary_folder()).joinpath("nats.conf").open("w") as settings:
             settings.write("max_payload: 2000\n")
-        users = ("--user", "default", "off", "--user", "agent", "on", f">{PASSWORD}", "+@all", "&peercore.*")
+        users = (
+            "--user",
+            "default",
+            "off",
+            "--user",
+            "agent",
+            "on",
+            f">{PASSWORD}",
+            "+publish",
+            "+subscribe",
+            "&peercore.*",
+        )
         started[scheme] = stack.enter_context(
             {
                 "redis": servers.redis(*users, "--client-output-buffer-limit", "pubsub 1mb 0 0"),
@@ -146,6 +159,39 @@ async def test_start_names_a_missing_permission() -> None:
         pytest.raises(PermissionError, match=r"refused: .*permissions"),
     ):
         await Node(identity(1), f"{server.url}/right").start()
+
+
+async def test_the_documented_permissions_are_enough_on_nats(tmp_path: Path) -> None:
+    rights = '{publish: "peercore.>", subscribe: "peercore.>"}'
+    users = f'{{user: agent, password: "{PASSWORD}", permissions: {rights}}}'
+    users += ', {user: deaf, password: s3cr, permissions: {subscribe: "other"}}'
+    (tmp_path / "nats.conf").write_text(f"authorization {{users: [{users}]}}\n")
+    with servers.nats("--config", str(tmp_path / "nats.conf")) as server:
+        async with pair(at(server.url)) as (left, right):
+            assert await left.request(right.peer_id, "echo", 1) == 1
+        with pytest.raises(PermissionError, match=r'a user needs to publish and subscribe to "peercore\.>"'):
+            await Node(identity(1), at(server.url, login="deaf:s3cr@")).start()
+
+
+@pytest.mark.slow
+async def test_rabbitmq_needs_exactly_the_documented_permissions(tmp_path: Path) -> None:
+    both = r"^amq\.(gen-|direct$)"
+    enough = {"configure": r"^amq\.gen-", "write": both, "read": both}
+    users = {"agent": enough, "other": dict.fromkeys(enough, r"^peercore\.")}
+    users |= {f"no-{right}": enough | {right: r"^amq\.gen-"} for right in ("write", "read")}
+    users |= {f"no-own-{right}": enough | {right: r"^amq\.direct$"} for right in ("write", "read")}
+    definitions = {
+        "vhosts": [{"name": "/"}],
+        "users": [{"name": user, "password": PASSWORD, "tags": ""} for user in users],
+        "permissions": [{"user": user, "vhost": "/", **rights} for user, rights in users.items()],
+    }
+    (tmp_path / "users.json").write_text(json.dumps(definitions))
+    with servers.rabbitmq(f"load_definitions = {tmp_path}/users.json") as server:
+        async with pair(at(server.url)) as (left, right):
+            assert await left.request(right.peer_id, "echo", 1) == 1
+        for user in users.keys() - {"agent"}:
+            with pytest.raises(PermissionError, match=r"refused: .*ACCESS_REFUSED.*; a user needs to configure"):
+                await Node(identity(1), at(server.url, login=LOGIN.replace("agent", user))).start()
 
 
 @every_broker

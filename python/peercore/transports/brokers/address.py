@@ -6,12 +6,18 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
-from peercore.base.url import parse_url, scheme_of
+from peercore.base.url import REDIS_SCHEMES, parse_url, scheme_of, with_escaped_options
 from peercore.transports.addresses import public_form
 from peercore.transports.brokers.frames import name_subject
 
-_ADDRESS = re.compile(r"\w+://(?:([^/]*)@)?([^/@?#]+)/([^@]+?)(?:\?(\w+)=([^@]*))?")
-_DEFAULT_PORTS = {"redis": 6379, "nats": 4222, "amqp": 5672}
+_ADDRESS = r"[\w+]+://(?:([^/]*)@)?({})/([^@]+?)(?:\?(\w+=[^@]*))?"
+_PLACES = {
+    "": (r"[^/@?#]+", "HOST[:PORT]"),
+    "sentinel": (r"[^/@?#]+/[^/@?#]+", "HOST[:PORT][,HOST[:PORT]...]/SERVICE"),
+    "unix": (r"/[^@?#]+", "/SOCKET"),
+}
+"""By the end of the scheme: the pattern of what comes before the name, and what an error says is expected."""
+_DEFAULT_PORTS = {"redis": 6379, "rediss": 6379, "nats": 4222, "amqp": 5672}
 _MAX_SUBJECT_LENGTH = 255
 """AMQP's limit for a routing key."""
 
@@ -24,8 +30,12 @@ class Broker:
     host: str
     port: int
     virtual_host: str
+    place: str = ""
+    """Instead of a host and a port: Redis's sentinels and service, or its Unix socket."""
 
     def __str__(self) -> str:
+        if self.place:
+            return f"{self.scheme}://{self.place}"
         return f"{self.scheme}://{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
 
 
@@ -35,29 +45,37 @@ class Login:
 
     user: str = field(default="", repr=False)
     password: str = field(default="", repr=False)
+    options: str = field(default="", repr=False)
+    """The query of a Redis address, which may hold passwords and TLS keys."""
 
 
 def parse(address: str) -> tuple[Broker, Login, str]:
     """Return an address's broker, its login and the subject of its name. Raises ValueError."""
     scheme = scheme_of(address)
+    pattern, form = _PLACES[kind := scheme.partition("+")[2]]
+    if is_redis := scheme in REDIS_SCHEMES:
+        address = with_escaped_options(address)
 
     def refusal(reason: str) -> ValueError:
         return ValueError(f'"{public_form(address)}" is not a node address: {reason}')
 
-    if not (parts := _ADDRESS.fullmatch(address)) or not address.isprintable():
+    if not (parts := re.fullmatch(_ADDRESS.format(pattern), address)) or not address.isprintable():
         raise refusal(
-            f'expected {scheme}://[user:password@]HOST[:PORT]/NAME, with %2F for "/" in a password and %40 for "@" in '
-            "a name"
+            f'expected {scheme}://[user:password@]{form}/NAME, with %2F for "/" in a password and %40 for "@" in a name'
         )
-    userinfo, authority, name, option, virtual_host = parts.groups("")
-    if option and ((scheme, option) != ("amqp", "vhost") or "&" in virtual_host):
-        raise refusal('the only option is ?vhost= of amqp://; write %3F for "?" in a name')
+    userinfo, place, name, query = parts.groups("")
+    if query and not is_redis and not (scheme == "amqp" and re.fullmatch("vhost=[^&]*", query)):
+        raise refusal(f'{scheme}:// takes no option{" but ?vhost=" * (scheme == "amqp")}; write %3F for "?" in a name')
     if len(subject := name_subject(name)) > _MAX_SUBJECT_LENGTH:
         raise refusal(f"expected a name of at most {_MAX_SUBJECT_LENGTH - len(name_subject(''))} characters, escaped")
+    user, password = userinfo.split(":", 1) if ":" in userinfo else ("", userinfo)
+    login = Login(unquote(user), unquote(password), query if is_redis else "")
+    same_scheme = scheme.replace("valkey", "redis")
+    if kind:
+        return Broker(same_scheme, "", 0, "/", place), login, subject
     try:
-        url = parse_url(f"{scheme}://{authority}")
+        url = parse_url(f"{scheme}://{place}")
     except ValueError as error:
         raise refusal(str(error)) from None
-    user, password = userinfo.split(":", 1) if ":" in userinfo else ("", userinfo)
-    broker = Broker(scheme, url.host, url.port or _DEFAULT_PORTS[scheme], unquote(virtual_host) or "/")
-    return broker, Login(unquote(user), unquote(password)), subject
+    virtual_host = "" if is_redis else unquote(query.removeprefix("vhost="))
+    return Broker(same_scheme, url.host, url.port or _DEFAULT_PORTS[same_scheme], virtual_host or "/"), login, subject

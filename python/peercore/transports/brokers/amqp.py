@@ -24,6 +24,7 @@ _SIZE_LIMIT = re.compile(r"larger than (?:configured )?max size (\d+)")
 class _AmqpClient(Client):
     """One exclusive queue, with a binding for each subject."""
 
+    rights = r"to configure, write and read ^amq\.gen- (its own queue), and to write and read ^amq\.direct$"
     _connection: aio_pika.Connection | None = None
 
     async def connect(self, broker: Broker, login: Login) -> None:
@@ -67,6 +68,9 @@ class _AmqpClient(Client):
 
     def is_about_login(self, error: BaseException) -> bool:
         return isinstance(error, AuthenticationError | ProbableAuthenticationError)
+
+    def is_about_rights(self, error: BaseException) -> bool:
+        return "ACCESS_REFUSED" in str(error)
 
     async def _on_delivery(self, message: Any) -> None:
         self.on_message(message.body)

@@ -6,7 +6,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, ClassVar
 
 from peercore.transports.brokers.address import Broker, Login
 
@@ -29,6 +29,9 @@ class Client(ABC):
     transports
         Its sockets. They are aborted in the end, or the library would wait for a frozen broker to read the rest.
     """
+
+    rights: ClassVar[str]
+    """The permissions that a user needs, for the error when one is missing."""
 
     def __init__(self, on_message: Callable[[bytes], None], on_refusal: Callable[[Exception], None]) -> None:
         self.on_message = on_message
@@ -57,6 +60,10 @@ class Client(ABC):
     @abstractmethod
     def is_about_login(self, error: BaseException) -> bool:
         """Return whether an error means a wrong or missing password."""
+
+    def is_about_rights(self, error: BaseException) -> bool:
+        """Return whether an error that ends the connection means a missing permission."""
+        return False
 
     async def close(self) -> None:
         """End the tasks and the sockets."""

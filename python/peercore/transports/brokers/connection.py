@@ -175,11 +175,14 @@ class Connection:
         self._has_queued.set()
 
     def _on_refusal(self, error: Exception) -> None:
-        refusal = PermissionError(f"{self._broker} refused: {self._text_of(error)}")
+        refusal = self._refusal(error)
         if self._is_subscribing:
             self._streams.fail_waiters(refusal)
         else:  # it may concern any of the dials, or none
             self._warn(refusal)
+
+    def _refusal(self, error: BaseException) -> PermissionError:
+        return PermissionError(f"{self._broker} refused: {self._text_of(error)}; a user needs {self._kind.rights}")
 
     def _explain(self, client: Client, error: BaseException) -> OSError:
         """Return an error of ours, which has neither the password nor a chain to the library's."""
@@ -188,10 +191,13 @@ class Connection:
         if client.is_about_login(error):
             reason = f"authentication failed, check the user and password in the address ({self._text_of(error)})"
             return PermissionError(f"{self._broker}: {reason}")
+        if client.is_about_rights(error):
+            return self._refusal(error)
         return ConnectionError(f"the broker {self._broker} is unavailable: {self._text_of(error)}")
 
     def _text_of(self, error: BaseException) -> str:
         text = str(error) or ("no response" if isinstance(error, asyncio.TimeoutError) else type(error).__name__)
+        text = text.partition(", with args")[0]  # Redis quotes those of an unknown command, such as AUTH
         return text.replace(self._login.password, "***") if self._login.password else text
 
     def _warn(self, error: OSError) -> None:

@@ -16,6 +16,8 @@ with needs_extra("nats", "nats://"):
 
 
 class _NatsClient(Client):
+    rights = 'to publish and subscribe to "peercore.>"'
+
     async def connect(self, broker: Broker, login: Login) -> None:
         self._library = library = Library()
         # Its own method decodes headers and the reply subject, and a stranger's malformed ones would end its reader.

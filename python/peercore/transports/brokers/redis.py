@@ -1,40 +1,63 @@
-"""``redis://``, by redis-py."""
+"""``redis://`` and its relatives, by redis-py."""
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
 from peercore.base.extras import needs_extra
-from peercore.transports.brokers.address import Broker, Login
+from peercore.base.logs import get_logger
+from peercore.base.waiting import wait_for
+from peercore.transports.addresses import public_form
+from peercore.transports.brokers.address import Broker, Login, parse
 from peercore.transports.brokers.client import Client
 from peercore.transports.brokers.transport import BrokerTransport
 
 with needs_extra("redis", "redis://"):
-    from redis.asyncio import Connection
-    from redis.exceptions import AuthenticationError, ResponseError
+    from redis.asyncio import connection as library
+    from redis.asyncio.connection import Connection
+    from redis.exceptions import NoPermissionError, RedisError, ResponseError
+
+from peercore.base import redis_url
+
+logger = get_logger("peercore.transports")
+
+_SENTINEL_TIMEOUT_S = 1.0
+
+
+@lru_cache(maxsize=64)  # the next client then asks the sentinels in the order that worked
+def _url(broker: Broker, login: Login) -> redis_url.RedisUrl:
+    url = redis_url.RedisUrl(f"{broker}?{login.options}", library)
+    url.options |= {name: value for name, value in [("username", login.user), ("password", login.password)] if value}
+    # Channels belong to no database, and the caller has the timeouts: a subscriber may hear nothing for long.
+    url.options |= {"db": 0, "socket_timeout": None, "socket_connect_timeout": None}
+    return url
 
 
 class _RedisClient(Client):
     """Two sockets, since one that has subscribed cannot publish in RESP2."""
 
+    rights = "+publish +subscribe &peercore.*"
     _sockets: tuple[Connection, ...] = ()
 
     async def connect(self, broker: Broker, login: Login) -> None:
-        self._sockets = self._subscriber, self._publisher = tuple(
-            Connection(
-                host=broker.host,
-                port=broker.port,
-                username=login.user or None,
-                password=login.password or None,
-                protocol=2,
-                socket_timeout=None,
-                socket_connect_timeout=None,
-            )
-            for _ in range(2)
-        )
+        self._url = url = _url(broker, login)
+        location = await self._locate()
+        address = await self._find_primary()
+        self._sockets = self._subscriber, self._publisher = url.connection(address), url.connection(address)
         for connection in self._sockets:
             await connection.connect()  # type: ignore[no-untyped-call]
             if writer := getattr(connection, "_writer", None):
                 self.transports.append(writer.transport)
+        self._server = await _describe(self._publisher)
+        if self._server.get(b"mode") == b"sentinel":
+            raise ConnectionError("it is a sentinel: use redis+sentinel://HOST:PORT/SERVICE/NAME")
+        for connection in self._sockets:
             self.spawn(self._read(connection))
+        if self._server.get(b"mode") != b"cluster":  # where every node passes messages on to all others
+            self.spawn(self._follow_primary(broker, location))
 
     async def subscribe(self, subject: str) -> None:
         await self._send(self._subscriber, b"*2\r\n$9\r\nSUBSCRIBE\r\n$%d\r\n%b\r\n" % (len(subject), subject.encode()))
@@ -44,11 +67,54 @@ class _RedisClient(Client):
         await self._send(self._publisher, command % (len(subject), subject.encode(), len(message), message))
 
     async def disconnect(self) -> None:
+        while self.transports:  # once TLS has begun to close, it waits for the server
+            with suppress(AttributeError):  # asyncio's TLS transport, if the library has closed it already
+                self.transports.pop().abort()
         for connection in self._sockets:
             await connection.disconnect(nowait=True)
 
     def is_about_login(self, error: BaseException) -> bool:
-        return isinstance(error, AuthenticationError)
+        return redis_url.is_about_password(error)
+
+    def is_about_rights(self, error: BaseException) -> bool:
+        return isinstance(error, NoPermissionError)
+
+    async def _find_primary(self) -> redis_url.Address:
+        if not self._url.sentinels:
+            return self._url.address
+        return await asyncio.to_thread(self._url.find_primary, _SENTINEL_TIMEOUT_S)
+
+    async def _locate(self) -> set[Any]:
+        return await asyncio.to_thread(self._url.locate, _SENTINEL_TIMEOUT_S) if self._url.may_move else set()
+
+    async def _follow_primary(self, broker: Broker, location: set[Any]) -> None:
+        """Raise once a new connection would reach a better server.
+
+        A replica takes messages without an error, but passes them on only to its own subscribers.
+        """
+        has_warned = False
+        while True:
+            if _is_replica(self._server):
+                if await self._reaches_primary():
+                    raise ConnectionError("the server has become a replica")
+                if not has_warned:
+                    logger.warning("%s is a replica: messages reach only the nodes on that same server", broker)
+                has_warned = True
+            await asyncio.sleep(redis_url.CHECK_INTERVAL_S)
+            if self._server:
+                await self._send(self._publisher, b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n")
+            if (now := await self._locate()) and location and now.isdisjoint(location):
+                raise ConnectionError("the primary has moved to another address")
+            location = now or location
+
+    async def _reaches_primary(self) -> bool:
+        with suppress(RedisError, OSError, asyncio.TimeoutError):
+            connection = self._url.connection(await self._find_primary())
+            try:
+                return not _is_replica(await wait_for(_describe(connection), redis_url.CHECK_INTERVAL_S))
+            finally:
+                await connection.disconnect(nowait=True)
+        return False
 
     async def _send(self, connection: Connection, command: bytes) -> None:
         if not connection.is_connected:  # it would connect again, without its subscriptions
@@ -58,15 +124,37 @@ class _RedisClient(Client):
     async def _read(self, connection: Connection) -> None:
         while True:
             try:
-                response = await connection.read_response()
-            except ResponseError as error:
+                response = await connection.read_response(disconnect_on_error=False)
+            except NoPermissionError as error:
                 self.on_refusal(error)
             else:
                 if isinstance(response, list) and response[0] == b"message":
                     self.on_message(response[2])
+                elif isinstance(response, list) and response[0] == b"server":
+                    self._server = redis_url.as_dict(response)
+
+
+async def _describe(connection: Connection) -> dict[bytes, Any]:
+    """Return the server's mode and role. Unlike ROLE and INFO, HELLO needs no permission; a proxy may not know it."""
+    await connection.send_command("HELLO", 2)
+    with suppress(ResponseError):
+        return redis_url.as_dict(await connection.read_response())
+    return {}
+
+
+def _is_replica(server: dict[bytes, Any]) -> bool:
+    return server.get(b"role") == b"replica"
 
 
 class RedisTransport(BrokerTransport):
     """Channels of Redis or Valkey."""
 
     client = _RedisClient
+
+    def check(self, address: str) -> None:
+        broker, login, _ = parse(address)
+        try:
+            _url(broker, login)
+        except ValueError as error:
+            raise ValueError(f'"{public_form(address)}" is not a node address: {error}') from None
+        super().check(address)

@@ -1,0 +1,172 @@
+"""Reads the URL of a Redis server and finds its primary, for the rate limiter and the broker transport."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import socket
+from contextlib import suppress
+from types import ModuleType
+from typing import Any
+from urllib.parse import unquote
+
+from peercore.base.extras import needs_extra
+from peercore.base.url import parse_url, scheme_of, with_escaped_options
+
+with needs_extra("redis", "a Redis URL"):
+    import redis
+    from redis import ResponseError as ResponseError
+
+Address = tuple[str, int]
+
+CHECK_INTERVAL_S = 5.0
+"""How often a client that is in use checks that its server is still the one that the URL means."""
+
+_PARTS = re.compile(r"[^:]+://([^/?#]*@|)([^/?#@]*)([^?#]*)\??([^#@]*)")
+_FORMS = {
+    "": (r"/?(?P<db>\d*)/?", "HOST[:PORT][/DB]"),
+    "sentinel": (r"/(?P<service>[^/@]+)/?(?P<db>\d*)/?", "HOST[:PORT][,HOST[:PORT]...]/SERVICE[/DB]"),
+    "unix": (r"/.+", "/PATH"),
+}
+"""By the end of the scheme: the pattern of the path, and what an error says is expected."""
+_IGNORED = ("max_connections", "timeout", "health_check_interval", "retry_on_timeout", "retry_on_error")
+"""Options of redis-py's pools and retries, neither of which we use."""
+_SENTINEL_PORT = 26379
+_MAX_SENTINELS = 16
+
+
+class RedisUrl:
+    """A URL as redis-py reads it, or one with sentinels. Thread-safe.
+
+    `library` is ``redis.connection`` or ``redis.asyncio.connection``. Raises ValueError, without a password in it, for
+    a URL that redis-py would refuse or misread.
+
+    Attributes
+    ----------
+    options
+        The arguments of a connection, without its host and port.
+    address
+        The server's. With sentinels or a Unix socket it only stands for the server.
+    """
+
+    def __init__(self, url: str, library: ModuleType = redis.connection) -> None:
+        scheme = scheme_of(url)
+        name, _, kind = ("redis+unix" if scheme == "unix" else scheme).partition("+")
+        pattern, form = _FORMS[kind]
+        refusal = ValueError(
+            f"a Redis URL must be {scheme}://[USER:PASSWORD@]{form}[?OPTION=VALUE], "
+            "with '/', '?', '#' and '@' in a password percent-encoded"
+        )
+        if not (parts := _PARTS.fullmatch(with_escaped_options(url))) or not (path := re.fullmatch(pattern, parts[3])):
+            raise refusal
+        userinfo, hosts, _, query = parts.groups()
+        self._library, self._class = library, "SSLConnection" if name in ("rediss", "valkeys") else "Connection"
+        self.sentinels: list[Address] = []
+        self._service = ""
+        if kind == "sentinel":
+            self._service, self.sentinels = unquote(path["service"]), read_sentinels(hosts)
+            fields = query.split("&")
+            query = "&".join(field for field in fields if not field.startswith("sentinel_"))
+            own = [field.removeprefix("sentinel_") for field in fields if field.startswith("sentinel_")]
+            shared = [field for field in fields if field.startswith("ssl_")]
+            self._sentinel_options = _read_options(f"redis://?{'&'.join(own + shared)}", refusal)
+            self.options = _read_options(f"redis://{userinfo}/{path['db']}?{query}", refusal)
+        elif "," in hosts or (kind == "unix" and hosts not in ("", "localhost")):
+            raise refusal
+        else:
+            self.options = _read_options(f"{kind or 'redis'}://{userinfo}{hosts}{path[0]}?{query}", refusal)
+        self._path = self.options.pop("path") if kind == "unix" else None
+        try:
+            self.address: Address = self.options.pop("host", "localhost"), int(self.options.pop("port", 6379))
+            self.connection(self.address)
+            if self.sentinels:
+                self._sentinel(self.sentinels[0], 1.0)
+        except (TypeError, ValueError, redis.RedisError) as error:
+            raise ValueError(f"the Redis URL has an option that redis-py refuses: {error}") from None
+
+    @property
+    def may_move(self) -> bool:
+        """Whether the URL can come to mean another IP address."""
+        with suppress(ValueError):
+            ipaddress.ip_address(self.address[0])
+            return bool(self.sentinels)
+        return self._path is None
+
+    def connection(self, address: Address) -> Any:
+        """Return a redis-py connection that has not connected yet, to the primary or to another node of its cluster."""
+        if self._path is not None and address == self.address:
+            return self._library.UnixDomainSocketConnection(path=self._path, **self.options)
+        return getattr(self._library, self._class)(host=address[0], port=address[1], **self.options)
+
+    def find_primary(self, timeout: float) -> Address:
+        """Return the server's address. Blocks, for up to `timeout` seconds at each sentinel. Raises RedisError."""
+        if not self.sentinels:
+            return self.address
+        reasons, kind = [], redis.ConnectionError
+        for sentinel in self.sentinels:
+            try:
+                return self._ask(sentinel, timeout)
+            except (redis.RedisError, OSError, LookupError, TypeError, ValueError) as error:
+                self.sentinels = sorted(self.sentinels, key=sentinel.__eq__)  # it is asked last from now on
+                reason = reason_of(error)
+                if is_about_password(error):
+                    reason, kind = "?sentinel_password= is wrong, missing or not wanted", redis.AuthenticationError
+                reasons.append(f"{sentinel[0]}:{sentinel[1]}: {reason}")
+        raise kind(f"no sentinel names a primary for {self._service!r}: {'; '.join(sorted(reasons))}")
+
+    def locate(self, timeout: float) -> set[Any]:
+        """Return the socket addresses that the URL means now; none if they cannot be found out. Blocks."""
+        with suppress(redis.RedisError, OSError, ValueError):
+            return {info[4] for info in socket.getaddrinfo(*self.find_primary(timeout), type=socket.SOCK_STREAM)}
+        return set()
+
+    def _sentinel(self, address: Address, timeout: float) -> Any:
+        options = {"socket_timeout": timeout, "socket_connect_timeout": timeout, **self._sentinel_options}
+        return getattr(redis.connection, self._class)(host=address[0], port=address[1], **options)
+
+    def _ask(self, sentinel: Address, timeout: float) -> Address:
+        connection = self._sentinel(sentinel, timeout)
+        try:
+            connection.send_command("SENTINEL", "MASTER", self._service)
+            state = as_dict(connection.read_response())
+        finally:
+            connection.disconnect()
+        if b"_down" in state[b"flags"]:
+            raise redis.ConnectionError("the primary is down")
+        return state[b"ip"].decode(), int(state[b"port"])
+
+
+def read_sentinels(hosts: str) -> list[Address]:
+    """Return the addresses in ``HOST[:PORT],HOST[:PORT]``. Raises ValueError."""
+    with suppress(ValueError):  # its text may quote a part of the password
+        urls = [parse_url(f"redis://{host}") for host in hosts.split(",")]
+        if len(urls) <= _MAX_SENTINELS and all(url.host for url in urls):
+            return [(url.host, url.port or _SENTINEL_PORT) for url in urls]
+    raise ValueError(f"a Redis URL must name 1 to {_MAX_SENTINELS} sentinels as HOST[:PORT], with commas between them")
+
+
+def as_dict(response: list[Any]) -> dict[bytes, Any]:
+    """Return a map that came as RESP2, where names and values alternate."""
+    return dict(zip(response[::2], response[1::2], strict=True))
+
+
+def reason_of(error: BaseException) -> str:
+    """Return an error as text, without the arguments that a server quotes of an unknown command such as AUTH."""
+    return str(error).partition(", with args")[0][:600] or type(error).__name__
+
+
+def is_about_password(error: BaseException) -> bool:
+    """Return whether the server refused to authenticate, or wants it done."""
+    return isinstance(error, redis.AuthenticationError) or bool(re.search(r"\b(NO)?AUTH\b|'auth'", reason_of(error)))
+
+
+def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
+    try:
+        options = dict(redis.connection.parse_url(url))  # type: ignore[no-untyped-call]
+    except ValueError as error:
+        if str(error).startswith("Invalid value for"):  # it names the option; others may quote a part of the password
+            refusal = ValueError(f"the Redis URL has an option that redis-py refuses: {error}")
+    else:
+        kept = {name: value for name, value in options.items() if name not in (*_IGNORED, "connection_class")}
+        return kept | {"protocol": 2, "decode_responses": False}
+    raise refusal
