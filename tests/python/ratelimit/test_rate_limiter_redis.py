@@ -180,8 +180,8 @@ async def test_a_server_that_refuses_writes_is_one_outage(server, caplog):
 
 async def test_a_server_that_cannot_save_is_used_again_once_it_can(server):
     limiter = limiter_on(server.url, on_store_error="deny")
-    (server.folder / "dump.rdb").mkdir()
     command(server, "CONFIG", "SET", "save", "3600 1")
+    (server.folder / "dump.rdb").mkdir()
     command(server, "BGSAVE")
     wait_for(lambda: b"rdb_last_bgsave_status:err" in command(server, "INFO"))
     assert not await limiter.allow("a")
