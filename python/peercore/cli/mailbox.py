@@ -54,11 +54,16 @@ def serve(
         except ValueError as error:
             raise typer.BadParameter(str(error), param_hint="QUEUE") from None
         node = Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"])
-        run_async(_serve(node, store, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl))
+        run_async(
+            _serve(node, store, identity is None, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl)
+        )
 
 
-async def _serve(node: Node, queue: PersistentOfflineQueue, **options: Any) -> None:
+async def _serve(node: Node, queue: PersistentOfflineQueue, is_temporary: bool, **options: Any) -> None:
     end = termination()
     async with node, queue, Mailbox(node, queue, **options):
+        if is_temporary:
+            warning = "without --identity the mailbox's id changes at each start, and the mail that waits is lost"
+            typer.echo(f"Warning: {warning}", err=True)
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
         await end.wait()

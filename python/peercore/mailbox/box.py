@@ -81,7 +81,8 @@ class Box:
                 raise MessageTooLarge(f"the mailbox cannot store the message: {error}") from error
             except sqlite3.Error as error:
                 if isinstance(error, QueueFull) or is_disk_full(error):
-                    raise MailboxFull(f"the mailbox cannot store the message: {error}") from error
+                    place = "queue" if isinstance(error, QueueFull) else "disk"
+                    raise MailboxFull(f"the mailbox cannot store the message: its {place} is full") from error
                 if len(self._to_delete) < max_messages:  # a commit that has failed may have happened
                     self._to_delete[mail.id] = None
                 raise

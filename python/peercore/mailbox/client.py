@@ -21,6 +21,7 @@ from peercore.base.paths import user_path
 from peercore.base.waiting import wait_for
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.envelope import (
+    DELIVERY_VERSION,
     LEAVE_TIMEOUT_S,
     MAX_SEALED_BYTES,
     REQUEST_TYPE,
@@ -47,6 +48,8 @@ _Self = TypeVar("_Self", bound="MailboxClient")
 _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no way to dial
 _MAX_MISSED = 10_000
 _CLOCK_SKEW_S = 3600.0
+_SLOW_HANDLER_S = 60.0
+_OLD_RETRY_DELAYS_S = (1.0, 4.0)  # at a mailbox of release 0.6.0
 
 
 @monitored
@@ -75,6 +78,7 @@ class MailboxClient(Protocol):
         name = f"mailbox-{mailbox_peer_id[:16]}-{node.peer_id[:16]}.cbor"
         self._guard = ReplayGuard(None if directory is None else Path(user_path("directory", directory), name))
         self._is_saved = True
+        self._is_mailbox_old = False
         self._missed: dict[int, str] = {}  # by hash of sender and type: the first message that had no handler
         self._throttle = LogThrottle(5, 60.0)
         self._session, self._numbers = os.urandom(8), itertools.count()
@@ -178,7 +182,7 @@ class MailboxClient(Protocol):
         raise MailboxError(f"the peer {self.mailbox_peer_id} does not respond as a Mailbox does")
 
     async def _register(self) -> None:
-        await self._request("register", self.node.identity.public_key)
+        self._is_mailbox_old = not await self._request("register", self.node.identity.public_key)
 
     async def _keep_registering(self) -> None:
         failures = 0
@@ -217,8 +221,7 @@ class MailboxClient(Protocol):
             self._warn("A message from the mailbox %s is refused: %s", self.mailbox_peer_id, error)
             return ["refused", str(error)]
         async with self._receiving:
-            if not self.running:  # the mailbox keeps it
-                raise NodeClosed("the mailbox's client has stopped")
+            self._check_running()
             if self._guard.has_seen(sender, letter):
                 self._counts["replayed"] += 1
                 self._warn("The mailbox delivered %.300r again; it is dropped", message)
@@ -226,12 +229,25 @@ class MailboxClient(Protocol):
             if time.time() > letter.expires + _CLOCK_SKEW_S:  # the mailbox applies the TTL, and needs no clock of ours
                 self._warn("%.300r has expired by this node's clock: it or the sender's may be wrong", message)
             response = await self._handle(message)
+            for delay in _OLD_RETRY_DELAYS_S:
+                if response != "ok" and self._is_mailbox_old:
+                    await asyncio.sleep(delay)
+                    self._check_running()
+                    response = await self._handle(message)
             self._counts["received" if response == "ok" else "unhandled"] += 1
             if response == "ok":
                 self._guard.add(sender, letter)
                 self._is_saved = self._guard.path is None
                 await self._save()
+        if response != "ok" and self._is_mailbox_old:  # it would hold back all other mail until this has expired
+            text = "%.300r becomes a dead letter: only delivery version %d retries, and the mailbox has 1 (0.6.0)"
+            self._warn(text, message, DELIVERY_VERSION)
+            return ["refused", "its handler failed or is missing"]
         return [response]
+
+    def _check_running(self) -> None:
+        if not self.running:  # the mailbox keeps the message
+            raise NodeClosed("the mailbox's client has stopped")
 
     async def _handle(self, message: MailMessage) -> str:
         """Call the handler, and return the response for the mailbox."""
@@ -243,7 +259,12 @@ class MailboxClient(Protocol):
         outcomes: asyncio.Queue[str] = asyncio.Queue()
         failure = "later" if has_handler else "skip"
         self.deliver(message, lambda _: outcomes.put_nowait("ok"), lambda _: outcomes.put_nowait(failure))
-        return await outcomes.get()
+        text = "The handler of %.300r has not returned for %g s; all other mail waits for it"
+        warning = asyncio.get_running_loop().call_later(_SLOW_HANDLER_S, self._warn, text, message, _SLOW_HANDLER_S)
+        try:
+            return await outcomes.get()
+        finally:
+            warning.cancel()
 
     def _has_handler(self, message_type: str) -> bool:
         handlers = self.node._handlers

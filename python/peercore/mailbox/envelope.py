@@ -11,6 +11,7 @@ from peercore.identity import Identity, peer_id_of
 from peercore.sealing import seal, unseal
 
 REQUEST_TYPE = "peercore.mailbox.1"
+DELIVERY_VERSION = 2  # knows "later" and "skip"; a mailbox of release 0.6.0 names none
 MAX_SEALED_BYTES = 10 << 20  # in base64 it fits a queue's default limit
 LEAVE_TIMEOUT_S = 1.0  # for the delivery that is under way
 _CONTEXT = b"peercore mailbox 1"

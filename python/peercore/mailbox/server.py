@@ -22,7 +22,7 @@ from peercore.base.waiting import wait_for
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.backlog import Mail
 from peercore.mailbox.box import Box, End, uptime
-from peercore.mailbox.envelope import LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
+from peercore.mailbox.envelope import DELIVERY_VERSION, LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.node.errors import MessageTooLarge, NodeError
 from peercore.node.protocol import Protocol
@@ -64,7 +64,7 @@ class Mailbox(Protocol):
     Parameters
     ----------
     queue
-        In a file or on PostgreSQL, and for this mailbox alone. The caller closes it.
+        In a file or on PostgreSQL, and for this mailbox alone, with `on_full="error"`. The caller closes it.
     allow
         The peers that may send and receive.
     max_messages, max_bytes
@@ -75,7 +75,7 @@ class Mailbox(Protocol):
     Raises
     ------
     TypeError, ValueError
-        For a bad peer id, or an option out of range.
+        For a bad peer id, an option out of range, or a queue with another `on_full`.
     """
 
     def __init__(
@@ -97,6 +97,9 @@ class Mailbox(Protocol):
             self._clients[peer_id] = _Client()
         self._max_messages, self._max_bytes = check_int("max_messages", max_messages), check_int("max_bytes", max_bytes)
         self._ttl = min(check_seconds("ttl", ttl), _MAX_TTL_S)
+        if (on_full := queue._options.on_full) != "error":
+            harm = "stop all deliveries" if on_full == "block" else "delete accepted mail"
+            raise ValueError(f"a queue with on_full={on_full!r} would {harm} when it is full: use on_full='error'")
         self._queue = queue
         self._boxes: dict[str, Box] = {}  # also of recipients that are no longer allowed, whose messages expire
         self._is_open = False
@@ -202,13 +205,19 @@ class Mailbox(Protocol):
         except (MailboxError, MessageTooLarge) as error:
             reason = next(word for word, kind in REFUSALS.items() if type(error) is kind)
             self._counts[f"refused_{reason}"] += 1
+            if isinstance(error.__cause__, sqlite3.Error):
+                self._note_outage(error.__cause__)
             return [reason, str(error)]
+        except sqlite3.Error as error:  # its text names the file or the server, which is for the operator only
+            self._note_outage(error)
+            return ["invalid", "the mailbox's queue has failed, and its log says why: try again later"]
 
     async def _serve(self, sender: str, request: Any) -> list[Any]:
         client = self._client(sender)
         match request:
             case ["register", bytes(key)] if len(key) == PUBLIC_KEY_BYTES and peer_id_of(key) == sender:
                 await self._register(sender, key)
+                return [DELIVERY_VERSION]
             case ["leave"]:
                 await self._leave(client)
             case ["key", str(recipient)]:
@@ -257,7 +266,7 @@ class Mailbox(Protocol):
             await self._queue.import_records([{**row, "payload": {"key": key.hex()}}])
         except sqlite3.Error as error:
             if is_disk_full(error):
-                raise MailboxFull(f"the mailbox cannot store a new client's key: {error}") from error
+                raise MailboxFull("the mailbox cannot store a new client's key: its disk is full") from error
             raise
 
     async def _leave(self, client: _Client) -> None:

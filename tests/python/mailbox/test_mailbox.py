@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+import asyncpg
 import pytest
 from node_pairs import identity
 from small_disk import small_disk
@@ -19,6 +20,7 @@ from benchmarks import servers
 from peercore import Node, cbor
 from peercore.mailbox import Mailbox, MailboxClient, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.mailbox import backlog as backlog_module
+from peercore.mailbox import client as client_module
 from peercore.mailbox import server as server_module
 from peercore.mailbox.envelope import REQUEST_TYPE, Letter, seal_letter
 from peercore.node.errors import MessageTooLarge
@@ -282,7 +284,7 @@ async def test_mailbox_and_client_start_on_a_full_disk_and_catch_up_when_there_i
     assert post.payloads == list(range(10))
 
 
-async def test_a_message_that_was_stored_though_the_queue_raised_is_not_delivered(post, quick):
+async def test_a_message_that_was_stored_though_the_queue_raised_is_not_delivered(post, quick, caplog):
     async with post.mailbox(), post.client(ALICE) as alice, post.client(BOB):
         enqueue = post.queue.enqueue
 
@@ -292,11 +294,47 @@ async def test_a_message_that_was_stored_though_the_queue_raised_is_not_delivere
             raise sqlite3.OperationalError("the server went away")
 
         post.queue.enqueue = fail_after_the_commit
-        with pytest.raises(MailboxError, match="went away"):
+        with pytest.raises(MailboxError, match="queue has failed") as refusal:
             await alice.send(BOB.peer_id, "note", "refused")
         await alice.send(BOB.peer_id, "note", "accepted")
         await post.until_empty()
     assert post.payloads == ["accepted"]
+    assert "went away" not in str(refusal.value)
+    assert [each.exc_info for each in caplog.records if "went away" in each.getMessage()] == [None]
+
+
+async def test_a_full_disk_of_postgresql_is_a_full_mailbox(post):
+    with servers.postgres() as server:
+        post.location = server.url
+        async with post.mailbox(), post.client(ALICE) as alice:
+            connection = await asyncpg.connect(server.url)
+            await connection.execute(
+                """CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+                CREATE TRIGGER no_room BEFORE INSERT ON peercore_messages EXECUTE FUNCTION no_room()"""
+            )
+            await connection.close()
+            with pytest.raises(MailboxFull, match=r"its disk is full$"):
+                await alice.send(ALICE.peer_id, "note")
+            with pytest.raises(MailboxFull, match=r"its disk is full$"):
+                await post.register(BOB)
+
+
+@pytest.mark.parametrize("on_full", ["block", "drop_oldest"])
+def test_a_queue_that_would_stall_or_drop_mail_is_refused(post, on_full):
+    with pytest.raises(ValueError, match=f"on_full='{on_full}'"):
+        Mailbox(Node(MAILBOX), PersistentOfflineQueue(post.location, on_full=on_full), [])
+
+
+async def test_a_handler_that_does_not_return_is_logged(post, monkeypatch, caplog):
+    monkeypatch.setattr(client_module, "_SLOW_HANDLER_S", 0.01)
+
+    async def handler(message):
+        await until(lambda: "has not returned" in caplog.text)
+        post.got.append(message)
+
+    async with post.mailbox(), post.client(BOB, handler) as bob:
+        await bob.send(BOB.peer_id, "note")
+        await until(lambda: post.got)
 
 
 async def test_the_files_of_an_earlier_release_become_private(post, tmp_path, monkeypatch):
@@ -338,7 +376,8 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["mailbox", "client"])
-async def test_it_works_with_a_peer_of_release_0_6_0(post, tmp_path, role):
+async def test_it_works_with_a_peer_of_release_0_6_0(post, tmp_path, role, monkeypatch, caplog):
+    monkeypatch.setattr(client_module, "_OLD_RETRY_DELAYS_S", (0.01, 0.01))
     released = Path(__file__).parents[3] / "build/released/0.6.0"
     assert released.is_dir(), "`make released` builds it"
     keys = [tmp_path / f"{number}.pem" for number in range(3)]
@@ -361,10 +400,13 @@ async def test_it_works_with_a_peer_of_release_0_6_0(post, tmp_path, role):
         stack.callback(old.stdin.close)
         assert await old.stdout.readline()
         bob = await stack.enter_async_context(post.client(BOB, handler))
+        if role == "mailbox":
+            await bob.send(BOB.peer_id, "without a handler")
         for number in range(3):
             await bob.send((BOB if role == "mailbox" else ALICE).peer_id, "note", number)
         await until(lambda: 2 in post.payloads)
     assert post.payloads == [0] * (role == "mailbox") + [0, 1, 2]
+    assert ("the mailbox has 1 (0.6.0)" in caplog.text) == (role == "mailbox")
 
 
 async def test_a_dead_letter_is_deleted_after_the_ttl(post, quick):
