@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import sqlite3
 import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -21,8 +20,6 @@ from peercore.base.waiting import wait_for
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
-from peercore.queue.delivery import DeliveryWorker
-from peercore.queue.errors import PayloadTooLarge, QueueFull, is_write_failure
 
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
@@ -42,6 +39,8 @@ class Spill:
     """
 
     def __init__(self, own_id: str, queue: Any, send: Send) -> None:
+        from peercore.queue.delivery import DeliveryWorker  # and sqlite3, which a node needs for nothing else
+
         self._own_id = own_id
         self._queue = queue
         self._send = send
@@ -92,6 +91,8 @@ class Spill:
         Raises MessageTooLarge and SendQueueFull when the queue's limits say so, TypeError or ValueError for a payload
         that cannot be encoded, and sqlite3's errors.
         """
+        from peercore.queue.errors import PayloadTooLarge, QueueFull, is_write_failure
+
         stored: dict[str, object] = {_CBOR: base64.b64encode(cbor.encode(payload)).decode()}
         if not options.compress:
             stored[_COMPRESS] = False
@@ -140,6 +141,8 @@ class Spill:
 
     async def _make_room(self) -> None:
         """Delete the delivered messages, which are otherwise kept for a week."""
+        import sqlite3
+
         self._was_full = True
         with contextlib.suppress(sqlite3.Error):  # the next refusal tries again
             await self._queue.purge(status="delivered")
@@ -149,6 +152,8 @@ class Spill:
         if not self._was_full and self._worker._store.is_failing:
             await self._make_room()
         if self._was_full:  # marking a row as delivered needs room, and deleting it makes some
+            import sqlite3
+
             async with self._deleting:
                 with contextlib.suppress(sqlite3.Error):  # the worker marks it when there is room
                     await self._queue._delete(message.message_id)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import subprocess
+import sys
 import time
 from urllib.parse import urlsplit
 
@@ -218,3 +220,8 @@ async def test_policy_and_queue_go_together(tmp_path):
         Node(identity(1), queue_policy="spill")
     with pytest.raises(ValueError, match="go together"):
         Node(identity(1), queue=PersistentOfflineQueue(str(tmp_path / "queue.db")))
+
+
+def test_a_node_without_a_spill_needs_no_sqlite3():
+    program = "import sys; sys.modules['_sqlite3'] = None; from peercore import Node"
+    subprocess.run([sys.executable, "-c", program], check=True)
