@@ -6,6 +6,7 @@ import os
 import re
 
 from peercore.base.logs import get_logger
+from peercore.base.variables import unquoted
 
 logger = get_logger(__name__)
 
@@ -25,6 +26,9 @@ _WITHOUT_SCHEME = re.compile(
 )
 _FILE_IN_FOLDER = re.compile(r"[^\s;]*[^\s;=]/[^\s;/=]+\.\w+")
 """Such as user=alice/queue.db and 10.0.0.1:8000/queue.db."""
+_HOME_VARIABLE = re.compile(r"^\$(?:HOME|\{HOME})(?=/|$)")
+_UNEXPANDED = re.compile(r"\$[A-Za-z_{(][^/]*|~[^/]+(?=/)")
+"""A first component that a shell would have replaced: a variable, or the home folder of a user."""
 
 
 def is_address(path: str) -> bool:
@@ -38,16 +42,22 @@ def is_address(path: str) -> bool:
 
 
 def user_path(name: str, value: str | os.PathLike[str]) -> str:
-    """Return the path that the option `name` means by `value`: a leading ``~`` is the home folder.
+    """Return the path that the option `name` means by `value`: a leading ``~`` or ``$HOME`` is the home folder.
 
-    Raises ValueError for the address of a server, which the error leaves out because it may hold a password.
+    Raises ValueError for the address of a server, which the error leaves out because it may hold a password, and
+    for a path that begins with another variable or with an unknown user, unless a folder of that name exists.
     """
     path = os.fsdecode(value)
     if is_address(path):
         raise ValueError(f"{name} must be a path, but looks like the address of a server; a path may begin with ./")
-    expanded = os.path.expanduser(path)
+    # Blanks or quotes in front would make a relative path of one that starts at the root or the home folder.
+    meant = unquoted(path) if re.match(r"""[\s"']+[~$/]""", path) else path
+    expanded = os.path.expanduser(_HOME_VARIABLE.sub("~", meant))
     if expanded != path and os.path.lexists(path):
         # Releases before 0.7.0 made a folder named "~", and what they stored there must still be found.
-        logger.warning("Using %s, which exists. Move it to %s, which is what ~ means.", os.path.abspath(path), expanded)
+        logger.warning("Using %s, which exists. Move it to %s, which it stands for.", os.path.abspath(path), expanded)
         return path
+    if (first := _UNEXPANDED.match(expanded)) and not os.path.lexists(first[0]):
+        cause = "there is no such user" if expanded[0] == "~" else "no variable but $HOME is expanded"
+        raise ValueError(f"{name} begins with {first[0]!r}, but {cause}; give the full path")
     return expanded

@@ -47,7 +47,7 @@ def test_an_address_is_refused_and_not_shown(text: str | Path) -> None:
     "text",
     [
         *("queue.db", ":memory:", "postgres/queue.db", "/srv/host=a/queue.db", "user=alice/queue.db", "./host=db"),
-        *("10.0.0.1:8000/queue.db", "ann@example.org.pem", "backup-2026-01-01T10:30:00.db", "a~/b", "~nobody-at-all/b"),
+        *("10.0.0.1:8000/queue.db", "ann@example.org.pem", "backup-2026-01-01T10:30:00.db", "a~/b", "~draft.db"),
     ],
 )
 def test_a_path_stays_as_it_is(text: str) -> None:
@@ -59,11 +59,23 @@ def test_a_file_that_exists_is_no_address() -> None:
     assert user_path("the file", "node:8000") == "node:8000"
 
 
-def test_a_tilde_is_the_home_folder() -> None:
-    assert user_path("the file", Path("~/a")) == "/home/ann/a"
+@pytest.mark.parametrize("text", [Path("~/a"), "$HOME/a", "${HOME}/a", " ~/a", '"$HOME/a"', " /home/ann/a"], ids=str)
+def test_the_home_folder_is_found_without_a_shell(text: str | Path) -> None:
+    assert user_path("the file", text) == "/home/ann/a"
 
 
-def test_what_an_earlier_release_stored_under_a_tilde_is_found(caplog: pytest.LogCaptureFixture) -> None:
-    os.makedirs("~/a")
-    assert user_path("the file", "~/a") == "~/a"
+@pytest.mark.parametrize(
+    ("first", "cause"), [("~nobody-at-all", "no such user"), ("$HOMES", "no variable"), ("${DATA}", "no variable")]
+)
+def test_what_cannot_be_expanded_is_refused_unless_it_exists(first: str, cause: str) -> None:
+    with pytest.raises(ValueError, match=f"the file begins with .*{cause}"):
+        user_path("the file", f"{first}/a")
+    os.mkdir(first)
+    assert user_path("the file", f"{first}/a") == f"{first}/a"
+
+
+@pytest.mark.parametrize("text", ["~/a", "$HOME/a", " ~/a"])
+def test_what_an_earlier_release_stored_there_is_found(text: str, caplog: pytest.LogCaptureFixture) -> None:
+    os.makedirs(text)
+    assert user_path("the file", text) == text
     assert "Move it to /home/ann/a" in caplog.text
