@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 import socket
 from contextlib import suppress
@@ -11,6 +12,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from peercore.base.extras import needs_extra
+from peercore.base.paths import user_path
 from peercore.base.url import parse_url, scheme_of, with_escaped_options
 
 with needs_extra("redis", "a Redis URL"):
@@ -22,7 +24,7 @@ Address = tuple[str, int]
 CHECK_INTERVAL_S = 5.0
 """How often a client that is in use checks that its server is still the one that the URL means."""
 
-_PARTS = re.compile(r"[^:]+://([^/?#]*@|)([^/?#@]*)([^?#]*)\??([^#@]*)")
+_PARTS = re.compile(r"[^:]+://([^/?#]*@|)([^/?#@]*)([^?#]*)(?:\?([^#@]*)|#[^@]*)?")
 _FORMS = {
     "": (r"/?(?P<db>\d*)/?", "HOST[:PORT][/DB]"),
     "sentinel": (r"/(?P<service>[^/@]+)/?(?P<db>\d*)/?", "HOST[:PORT][,HOST[:PORT]...]/SERVICE[/DB]"),
@@ -31,6 +33,7 @@ _FORMS = {
 """By the end of the scheme: the pattern of the path, and what an error says is expected."""
 _IGNORED = ("max_connections", "timeout", "health_check_interval", "retry_on_timeout", "retry_on_error")
 """Options of redis-py's pools and retries, neither of which we use."""
+_FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _SENTINEL_PORT = 26379
 _MAX_SENTINELS = 16
 
@@ -55,15 +58,17 @@ class RedisUrl:
         pattern, form = _FORMS[kind]
         refusal = ValueError(
             f"a Redis URL must be {scheme}://[USER:PASSWORD@]{form}[?OPTION=VALUE], "
-            "with '/', '?', '#' and '@' in a password percent-encoded"
+            "with '/', '?', '#', '@' and brackets in a password percent-encoded"
         )
         if not (parts := _PARTS.fullmatch(with_escaped_options(url))) or not (path := re.fullmatch(pattern, parts[3])):
             raise refusal
-        userinfo, hosts, _, query = parts.groups()
+        userinfo, hosts, _, query = parts.groups("")
         self._library, self._class = library, "SSLConnection" if name in ("rediss", "valkeys") else "Connection"
         self.sentinels: list[Address] = []
         self._service = ""
         if kind == "sentinel":
+            if re.search("@.*,", userinfo):  # a login for each sentinel would pass for one long password
+                raise refusal
             self._service, self.sentinels = unquote(path["service"]), read_sentinels(hosts)
             fields = query.split("&")
             query = "&".join(field for field in fields if not field.startswith("sentinel_"))
@@ -78,9 +83,11 @@ class RedisUrl:
         self._path = self.options.pop("path") if kind == "unix" else None
         try:
             self.address: Address = self.options.pop("host", "localhost"), int(self.options.pop("port", 6379))
-            self.connection(self.address)
-            if self.sentinels:
-                self._sentinel(self.sentinels[0], 1.0)
+            with suppress(FileNotFoundError):  # it may be there by the time it is needed
+                self.connection(self.address)
+            with suppress(FileNotFoundError):
+                if self.sentinels:
+                    self._sentinel(self.sentinels[0], 1.0)
         except (TypeError, ValueError, redis.RedisError) as error:
             raise ValueError(f"the Redis URL has an option that redis-py refuses: {error}") from None
 
@@ -93,10 +100,13 @@ class RedisUrl:
         return self._path is None
 
     def connection(self, address: Address) -> Any:
-        """Return a redis-py connection that has not connected yet, to the primary or to another node of its cluster."""
+        """Return a redis-py connection that has not connected yet, to the primary or to another node of its cluster.
+
+        Raises FileNotFoundError for a missing TLS file.
+        """
         if self._path is not None and address == self.address:
             return self._library.UnixDomainSocketConnection(path=self._path, **self.options)
-        return getattr(self._library, self._class)(host=address[0], port=address[1], **self.options)
+        return self._make(self._library, address, self.options)
 
     def find_primary(self, timeout: float) -> Address:
         """Return the server's address. Blocks, for up to `timeout` seconds at each sentinel. Raises RedisError."""
@@ -122,7 +132,14 @@ class RedisUrl:
 
     def _sentinel(self, address: Address, timeout: float) -> Any:
         options = {"socket_timeout": timeout, "socket_connect_timeout": timeout, **self._sentinel_options}
-        return getattr(redis.connection, self._class)(host=address[0], port=address[1], **options)
+        return self._make(redis.connection, address, options)
+
+    def _make(self, library: ModuleType, address: Address, options: dict[str, Any]) -> Any:
+        connection = getattr(library, self._class)(host=address[0], port=address[1], **options)
+        for name in _FILES:
+            if name in options and not os.path.exists(options[name]):  # the ssl module would not say which
+                raise FileNotFoundError(f"?{name}= names {os.path.abspath(options[name])}, which does not exist")
+        return connection
 
     def _ask(self, sentinel: Address, timeout: float) -> Address:
         connection = self._sentinel(sentinel, timeout)
@@ -168,5 +185,6 @@ def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
             refusal = ValueError(f"the Redis URL has an option that redis-py refuses: {error}")
     else:
         kept = {name: value for name, value in options.items() if name not in (*_IGNORED, "connection_class")}
+        kept |= {name: user_path(name, kept[name]) for name in _FILES if name in kept}
         return kept | {"protocol": 2, "decode_responses": False}
     raise refusal

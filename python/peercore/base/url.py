@@ -15,6 +15,10 @@ REDIS_SCHEMES = tuple(
 
 _IDNA_DEVIATIONS = frozenset("\u00df\u1e9e\u03c2\u200c\u200d")
 """Characters for which Python's own codec (IDNA 2003) gives another host than browsers and aiohttp (UTS #46)."""
+_SECRET_OPTION = re.compile(
+    r"(?i)([?&,;](?:\w*password|pass|pwd|auth|oauth_client_secret|scram_\w+_key)=)[^&]*(?:&[^&=]+(?![^&]))*"
+)
+"""Also as other clients spell it, and with the rest of a password that has an unescaped ``&``."""
 
 
 class Url(NamedTuple):
@@ -57,7 +61,7 @@ def without_credentials(text: str) -> str:
 
     Everything up to the last ``@`` goes, since a password may have been written with ``/`` or ``#`` unescaped.
     """
-    text = re.sub(r"(?i)([?&](?:\w*password|oauth_client_secret|scram_\w+_key)=)[^&]*", r"\1***", text)
+    text = _SECRET_OPTION.sub(r"\1***", text)
     return re.sub(r"(?s)^(\s*[\w+.-]+://(?!/)|(?!\s*[\w+.-]+://)).*@", r"\1", text)
 
 

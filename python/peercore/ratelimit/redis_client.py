@@ -27,6 +27,8 @@ TAKE, GIVE_BACK, DELETE = range(3)
 REQUEST = struct.Struct("<B6d")
 """Operation, refill rate, burst, window, window limit, slack, cost."""
 DELETION = REQUEST.pack(DELETE, *[0] * 6)
+_PROBE = REQUEST.pack(TAKE, 1, 1, 1, 1, 0, 0), DELETION
+"""These run every command of the script: a server that is read-only, out of memory or denies one is not back."""
 _DECISION = struct.Struct("<?4d")
 Decision = tuple[bool, float, float, float, float]
 """Admitted; and the bucket afterwards: tokens, last update, start of the window, requests in it."""
@@ -81,6 +83,7 @@ _DIGEST = hashlib.sha1(SCRIPT, usedforsecurity=False).hexdigest().encode()
 _MAX_BATCH = 256
 """Buckets in one call of the script, which keeps the server from its other clients for a millisecond."""
 _MAX_REDIRECTS = 8
+_RIGHTS = "~peercore:rl1:* +eval +evalsha +time +get +set +del +scan"
 _PROBE_INTERVAL_S = 0.5
 
 _Item = tuple[bytes, bytes, "asyncio.Future[Decision | None]"]
@@ -152,6 +155,8 @@ class RedisClient:
             reason = f"authentication failed, check the user and password in the URL ({reason})"
         elif re.search("unknown command .EVAL|Error compiling script", reason):
             reason = f"it must be Redis 7 or Valkey with scripts, and a sentinel needs redis+sentinel:// ({reason})"
+        elif re.search("NOPERM|no permissions|user executing the script", reason):
+            reason = f"a permission is missing; a user needs at least {_RIGHTS} ({reason})"
         with self._lock:
             is_news = not self.outages or (refused and reason not in self.outages.values())
             self.outages[prefix] = reason
@@ -169,8 +174,7 @@ class RedisClient:
         sender, nodes = self._sender(), [self.connections.first, *self.connections.nodes]
         probes = {prefix: sender.loop.create_future() for prefix in list(self.outages)}
         for prefix, future in probes.items():
-            # A write, as a check is: a server that is read-only or out of memory is not back.
-            sender.send(prefix, [(prefix, DELETION, future)], nodes[attempt % len(nodes)])
+            sender.send(prefix, [(prefix, request, future) for request in _PROBE], nodes[attempt % len(nodes)])
         for prefix, future in probes.items():
             if await future is not None:
                 del self.outages[prefix]

@@ -76,7 +76,7 @@ class Connections:
     def __init__(self, url: str, timeout: float) -> None:
         self._url = RedisUrl(url)
         self.timeout = check_seconds("socket_timeout", self._url.options.setdefault("socket_timeout", timeout))
-        self._url.options.setdefault("socket_connect_timeout", self.timeout)
+        check_seconds("socket_connect_timeout", self._url.options.setdefault("socket_connect_timeout", self.timeout))
         self.connect_timeout = self.timeout * (1 + len(self._url.sentinels)) + _SETUP_GRACE_S
         self.first = self._url.address
         self.nodes: list[Address] = []
@@ -199,12 +199,19 @@ class Pipeline:
             outcome = self._connections.connect(self._address)
         except Exception as error:
             outcome = error
-        with suppress(RuntimeError):  # the loop is closed
+        try:
             self._loop.call_soon_threadsafe(self._on_connected, attempt, outcome)
+        except RuntimeError:  # the loop is closed
+            self._keep(outcome)
+
+    def _keep(self, outcome: Any) -> None:
+        """Leave a late connection for the next command, or a server with a slow name lookup would never be reached."""
+        if not isinstance(outcome, Exception):
+            self._connections.idle.setdefault(self._address, []).append(outcome)
 
     def _on_connected(self, attempt: object, outcome: Any) -> None:
         if attempt is not self._attempt:
-            return
+            return self._keep(outcome)
         self._attempt = None
         self._cancel_timer()
         if isinstance(outcome, Exception):

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.url import REDIS_SCHEMES, scheme_of
+from peercore.base.variables import unquoted
 
 if TYPE_CHECKING:
     from peercore.ratelimit.limiter import TokenBucketRateLimiter
@@ -29,9 +30,11 @@ class Kind(str):
 
 def store_url(store: str | None) -> str | None:
     """Return the URL of a limiter's store; None for the embedded one. Raises TypeError and ValueError."""
-    source, url = (VARIABLE, os.environ.get(VARIABLE) or "memory://") if store is None else ("store", store)
+    default = unquoted(os.environ.get(VARIABLE, "")) or "memory://"
+    source, url = (VARIABLE, default) if store is None else ("store", store)
     if not isinstance(url, str):
         raise TypeError(f"store must be a URL as text, not {type(url).__name__}")
+    url = url.strip()  # such as the line end of a file of secrets
     scheme = scheme_of(url)
     if scheme not in ("shm", "unix", *REDIS_SCHEMES) and url != "memory://":
         found = f"the scheme {scheme!r}" if scheme else "no scheme"  # the rest may hold a password

@@ -15,6 +15,7 @@ OURS = {"protocol": 2, "decode_responses": False}
         ("redis://", "Connection", ("localhost", 6379), {}),
         ("VALKEY://u:p%2F@w@[::1]:1/2", "Connection", ("::1", 1), {"username": "u", "password": "p/@w", "db": 2}),
         ("valkeys://h/?ssl_cert_reqs=none", "SSLConnection", ("h", 6379), {"ssl_cert_reqs": "none"}),
+        ("rediss://h/1#insecure", "SSLConnection", ("h", 6379), {"db": 1}),
         ("redis://?host=h&port=1&password=a@b", "Connection", ("h", 1), {"password": "a@b"}),
         ("redis://h/1?db=2&max_connections=5&timeout=1&protocol=3", "Connection", ("h", 6379), {"db": 2}),
         ("unix://:p@/run/a@b?db=1", "UnixDomainSocketConnection", ("localhost", 6379), {"password": "p", "db": 1}),
@@ -45,6 +46,7 @@ def test_sentinels_have_their_own_login_and_share_the_tls_options():
         ("redis+sentinel://:s3cret@a,b", "/SERVICE"),
         ("redis+sentinel://user:1/s3cret@a/main", "percent-encoded"),
         ("redis+sentinel://user:s3cret/main", "sentinels as HOST"),
+        ("redis+sentinel://:s3cret@a,:s3cret@b/main", r"PASSWORD@]HOST\[:PORT]\[,HOST"),
         ("redis+sentinel://a,,b/main", "sentinels as HOST"),
         (f"redis+sentinel://{'a,' * 16}a/main", "1 to 16 sentinels"),
         ("redis+sentinel://a/main?sentinel_pasword=s3cret", "pasword"),
@@ -54,3 +56,12 @@ def test_a_bad_url_is_refused_with_the_cause_and_without_its_password(url, cause
     with pytest.raises(ValueError, match=cause) as caught:
         RedisUrl(url)
     assert "s3cret" not in "".join(traceback.format_exception(caught.value)) + str(caught.value.__context__)
+
+
+def test_a_tls_file_may_be_in_the_home_folder_and_is_named_while_it_is_missing(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    url = RedisUrl("rediss://h?ssl_ca_certs=~/ca.pem")
+    with pytest.raises(FileNotFoundError, match=f"ssl_ca_certs= names {tmp_path}/ca.pem"):
+        url.connection(url.address)
+    (tmp_path / "ca.pem").touch()
+    assert url.connection(url.address).ca_certs == f"{tmp_path}/ca.pem"

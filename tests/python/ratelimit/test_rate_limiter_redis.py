@@ -7,6 +7,7 @@ import random
 import struct
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -299,6 +300,28 @@ async def test_the_documented_permissions_are_enough(server):
     assert await limiter.allow("a", 10)
     await limiter.reset()
     assert await limiter.allow("a", 10)
+
+
+@pytest.mark.parametrize("missing", ["get", "set", "evalsha"])
+async def test_a_missing_permission_is_named_and_is_one_outage(server, missing):
+    command(server, "ACL", "SETUSER", "limiter", "on", ">p", "~*", "+@all", f"-{missing}")
+    limiter = limiter_on(server.url.replace("//", "//limiter:p@"), on_store_error="deny")
+    assert not await limiter.allow("a")
+    assert await limiter._remote._client.probe(0)
+    assert "a permission is missing" in limiter._remote.error
+    command(server, "ACL", "SETUSER", "limiter", f"+{missing}")
+    await until(lambda: limiter._remote.error is None)
+    assert command(server, "DBSIZE") == 0
+
+
+async def test_a_server_is_reached_though_connecting_always_takes_too_long(server, monkeypatch):
+    limiter = limiter_on(server.url, on_store_error="deny")
+    connections = limiter._remote._client.connections
+    connections.connect_timeout, connect = 0.01, connections.connect
+    monkeypatch.setattr(connections, "connect", lambda address: time.sleep(0.2) or connect(address))
+    await limiter.allow("a")
+    await until(lambda: limiter._remote.error is None)
+    assert await limiter.allow("a")
 
 
 async def test_tls_with_a_password_and_a_database(authority):

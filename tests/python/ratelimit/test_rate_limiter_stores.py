@@ -22,6 +22,7 @@ from waiting import until
 from benchmarks import servers
 from peercore.bench.child_environment import without_leak_check
 from peercore.ratelimit import redis_client
+from peercore.ratelimit.stores import store_url
 from peercore.services.rate_limiter import (
     EndpointRateLimiter,
     RateLimitConfig,
@@ -318,6 +319,18 @@ def test_the_variable_applies_only_where_no_store_is_named(monkeypatch):
     assert TokenBucketRateLimiter(store="memory://").allow_now("a")
     with pytest.raises(ValueError, match="PEERCORE_LIMITER_STORE must be"):
         TokenBucketRateLimiter()
+
+
+@pytest.mark.parametrize(
+    ("value", "url"), [('"shm://a"', "shm://a"), (" redis://h/0\r\n", "redis://h/0"), ("''", None)]
+)
+def test_blanks_and_quotes_around_the_variable_are_ignored(monkeypatch, value, url):
+    monkeypatch.setenv("PEERCORE_LIMITER_STORE", value)
+    assert store_url(None) == url
+
+
+def test_a_line_end_after_a_url_is_ignored():
+    assert store_url("redis://h/0\n") == "redis://h/0"
 
 
 def test_the_decorator_refuses_store_options_beside_a_limiter():

@@ -13,6 +13,7 @@ from benchmarks import servers
 from peercore import Node
 from peercore.base import redis_url
 from peercore.node import Protocol
+from peercore.transports.brokers.address import parse
 
 
 @pytest.fixture
@@ -80,6 +81,13 @@ async def test_a_unix_socket_and_valkey_reach_the_same_server():
         ("redis://h/a?password=s3cret&colour=red", "colour"),
         ("redis+sentinel://:s3cret@a,b/main", "/SERVICE/NAME"),
         ("redis+sentinel://a,b:x/main/a?sentinel_password=s3cret", "sentinels as HOST"),
+        ("redis+sentinel://:s3cret@a,:s3cret@b/main/a", "one login"),
+        ("redis://h:1,password=s3cret,ssl=True", "/NAME"),
+        ("redis://h/a?auth=s3cret", "auth"),
+        ("redis://h/a?password=x9&s3cret&colour=red", "colour"),
+        ("redis://h/a&password=s3cret", "seems to hold a password"),
+        ("redis://h/a?ssl&pwd=s3cret", "seems to hold a password"),
+        ("redis://h/a?port=7000", "not in an option"),
         ("redis+unix://:s3cret@h/a", "/SOCKET/NAME"),
     ],
 )
@@ -87,6 +95,10 @@ def test_a_bad_address_is_refused_with_the_cause(address, cause):
     with pytest.raises(ValueError, match=f"is not a node address: .*{cause}") as caught:
         Node(identity(1), None).add_peer(identity(2).peer_id, address)
     assert "s3cret" not in str(caught.value)
+
+
+def test_the_same_sentinels_in_another_order_get_the_same_login():
+    assert parse("redis+sentinel://a,b:1/main/x")[0] == parse("valkey+sentinel://b:1,a:26379/main/y")[0]
 
 
 async def test_a_password_that_the_server_quotes_is_not_shown():

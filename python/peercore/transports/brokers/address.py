@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
-from peercore.base.url import REDIS_SCHEMES, parse_url, scheme_of, with_escaped_options
+from peercore.base.url import REDIS_SCHEMES, parse_url, scheme_of, with_escaped_options, without_credentials
 from peercore.transports.addresses import public_form
 from peercore.transports.brokers.frames import name_subject
 
@@ -66,11 +66,20 @@ def parse(address: str) -> tuple[Broker, Login, str]:
     userinfo, place, name, query = parts.groups("")
     if query and not is_redis and not (scheme == "amqp" and re.fullmatch("vhost=[^&]*", query)):
         raise refusal(f'{scheme}:// takes no option{" but ?vhost=" * (scheme == "amqp")}; write %3F for "?" in a name')
+    if without_credentials(name) != name:
+        raise refusal('its name seems to hold a password, which belongs before the host as ":password@"')
+    if is_redis and re.search("(^|&)(host|port|path)=", query):  # peers would not learn it
+        raise refusal(f"expected the server as {form}, not in an option")
+    if kind == "sentinel" and re.search("@.*,", userinfo):
+        raise refusal("expected one login, before the first sentinel; the sentinels' own is ?sentinel_password=")
     if len(subject := name_subject(name)) > _MAX_SUBJECT_LENGTH:
         raise refusal(f"expected a name of at most {_MAX_SUBJECT_LENGTH - len(name_subject(''))} characters, escaped")
     user, password = userinfo.split(":", 1) if ":" in userinfo else ("", userinfo)
     login = Login(unquote(user), unquote(password), query if is_redis else "")
     same_scheme = scheme.replace("valkey", "redis")
+    if kind == "sentinel":  # the same sentinels in another order get the same login
+        hosts, _, service = place.partition("/")
+        place = f"{','.join(sorted(host.removesuffix(':26379') for host in hosts.split(',')))}/{service}"
     if kind:
         return Broker(same_scheme, "", 0, "/", place), login, subject
     try:
