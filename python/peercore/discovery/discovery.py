@@ -32,6 +32,7 @@ _POLL_S = 0.25
 """Of the node's addresses. The host's own can change without any notice."""
 _REPEATS_S = (0.25, 1.5, 8.0, 40.0, 300.0)
 """Between publications. The early ones repair a page that two providers wrote to a plain node at the same moment."""
+_CLOCK_STEP_S = 60.0
 _WITHDRAW_S = 2.0
 _PEER_ID = re.compile("[0-9a-f]{64}")
 
@@ -188,14 +189,16 @@ class Discovery(Protocol):
         self._counters["publications"] += 1
 
     async def _keep_published(self, published: tuple[list[str], list[str], int]) -> None:
-        repeats, last = 0, time.monotonic()
+        repeats, last, offset = 0, time.monotonic(), _clock_offset()
         while True:
             await asyncio.sleep(_POLL_S)
             try:
-                if (state := self._state()) != published or time.monotonic() - last >= _REPEATS_S[repeats]:
-                    repeats = min(repeats + 1, len(_REPEATS_S) - 1) if state == published else 0
+                state, new_offset = self._state(), _clock_offset()
+                has_changed = state != published or abs(new_offset - offset) > _CLOCK_STEP_S
+                if has_changed or time.monotonic() - last >= _REPEATS_S[repeats]:
+                    repeats = 0 if has_changed else min(repeats + 1, len(_REPEATS_S) - 1)
                     await self._publish(*state[:2])
-                    published, last = state, time.monotonic()
+                    published, last, offset = state, time.monotonic(), new_offset
             except OSError as error:  # listing the host's addresses takes a descriptor
                 logger.warning("The node's record is not renewed: %s", error)
                 await asyncio.sleep(_REPEATS_S[2])
@@ -206,6 +209,11 @@ class Discovery(Protocol):
         if self._capabilities:
             with suppress(asyncio.TimeoutError):
                 await wait_for(self._publisher.withdraw(self._addresses), _WITHDRAW_S)
+
+
+def _clock_offset() -> float:
+    """It jumps when the clock is set and after a suspend, and the record may then have expired."""
+    return time.time() - time.monotonic()
 
 
 def _unique(names: list[str]) -> list[str]:

@@ -31,27 +31,30 @@ _MAX_JOINING, _MAX_ADDRESSES = 64, 8
 async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[None]:
     """Announce a running DHT node, and join those that others announce. Entering waits briefly for a first contact."""
 
-    async def restart() -> None:
-        await session.aclose()
-        await session.enter_async_context(_announced(dht, network_key))
+    known: set[Interface] | None = None  # None while the search fails
+    is_logged = False
 
-    async def follow(known: set[Interface] | None) -> None:
+    async def refresh() -> None:
         """Multicast sockets belong to the interfaces that were there when they were opened."""
+        nonlocal known, is_logged
+        try:
+            if (present := _usable_interfaces()) != known:
+                await session.aclose()
+                await session.enter_async_context(_announced(dht, network_key))
+                known, is_logged = present, False
+        except (OSError, RuntimeError) as error:  # zeroconf raises the latter if it has no interface
+            if not is_logged:
+                logger.warning("The local network cannot be searched by mDNS, which is tried again: %s", error)
+            known, is_logged = None, True
+
+    async def follow() -> None:
         while True:
             await asyncio.sleep(_WATCH_S)
-            try:
-                if (present := _usable_interfaces()) != known:
-                    await restart()
-                    known = present
-            except (OSError, RuntimeError) as error:  # zeroconf raises the latter if it has no interface
-                if known is not None:
-                    logger.warning("The local network cannot be searched, which is tried again: %s", error)
-                known = None
+            await refresh()
 
     async with AsyncExitStack() as session:
-        first = _usable_interfaces()
-        await restart()
-        following = asyncio.ensure_future(follow(first))
+        await refresh()
+        following = asyncio.ensure_future(follow())
         try:
             for _ in range(int(_FIRST_CONTACT_S / _POLL_S)):
                 if dht.get_stats()["contacts"]:
@@ -78,6 +81,8 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
     service, label = f"_{mesh}._udp.local.", secrets.token_hex(8)
     own = read_address("listen", dht.address)
     ranked = [read_address("listen", address).host for address in advertised([dht.address])]
+    if not ranked:
+        raise OSError("no interface has an address")
     hosts = [host for host in ranked if not ipaddress.ip_address(host).is_loopback][:_MAX_ADDRESSES] or ranked
     info = AsyncServiceInfo(service, f"{label}.{service}", own.port, server=f"{label}.local.", parsed_addresses=hosts)
     version = IPVersion.All if own.host == "::" else IPVersion.V6Only if ":" in own.host else IPVersion.V4Only

@@ -65,6 +65,17 @@ async def test_a_record_that_is_refused_for_its_date_is_logged(
     assert caplog.text.count("as it does if the clock is wrong") == 1
 
 
+async def test_the_record_is_signed_again_soon_after_a_suspend(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peercore.discovery.discovery._REPEATS_S", (3600.0,))
+    async with network() as net:
+        agent, real = await net.add_agent(), time.time
+        key = _core.dht_record_key(agent.node.peer_id)
+        before = await agent.dht.get_signed(key)
+        monkeypatch.setattr(time, "time", lambda: real() + 600)
+        await until(lambda: agent.get_stats()["publications"] > 1)
+        assert await agent.dht.get_signed(key) not in (before, None)
+
+
 async def test_the_record_follows_the_nodes_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     async with network() as net:
         seeker, provider = await net.add_agent(), await net.add_agent("ocr")

@@ -71,3 +71,33 @@ def test_container_bridges_do_not_use_up_the_multicast_memberships(namespaces: N
             assert first.stdout.readline()
             second = subprocess.run(far.command(*command, "find"), capture_output=True, text=True, timeout=60)
     assert json.loads(second.stdout)[1] == "hi"
+
+
+ALONE = """
+import asyncio, socket, subprocess, sys
+from peercore.dht import Dht
+from peercore.discovery.lan import on_lan
+
+async def main():
+    with socket.socket(type=socket.SOCK_DGRAM) as other_program:
+        if sys.argv[1] == "port taken":
+            other_program.bind(("", 5353))
+        else:
+            subprocess.run("ip address flush dev lo".split(), check=True)
+        async with Dht("udp://[::]:0") as first, on_lan(first), Dht("udp://[::]:0") as second, on_lan(second):
+            other_program.close()
+            subprocess.run("ip address replace 127.0.0.1/8 dev lo".split(), check=True)
+            while not first.get_stats()["contacts"]:
+                await asyncio.sleep(0.1)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("obstacle", ["no address", "port taken"])
+def test_a_search_that_cannot_start_is_logged_and_tried_again(namespaces: None, obstacle: str) -> None:
+    with hosts(1) as (host,):
+        command = host.command(sys.executable, "-c", ALONE, obstacle)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr.count("The local network cannot be searched")) == (0, 2), done.stderr
