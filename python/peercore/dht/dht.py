@@ -7,6 +7,7 @@ import hashlib
 import itertools
 import socket
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from peercore import _core
@@ -21,7 +22,11 @@ logger = get_logger("peercore.dht")
 
 Value = int | float | bool | str | bytes
 _Self = TypeVar("_Self", bound="Dht")
+_Result = TypeVar("_Result")
 _Outcome = tuple[bool, Any]
+
+MAX_VALUE_BYTES = 8137
+"""Of a str or bytes. The native node enforces it."""
 
 _JOINED = 0
 """The ticket of the outcome that tells of a join through another seed."""
@@ -30,6 +35,8 @@ _CLOCK_OFFSET = 2**64 - 1
 _NAME_WAIT_S = 3.0
 """How long `start` waits for names, which are still looked up afterwards."""
 _FIRST_NAME_RETRY_S, _NAME_INTERVAL_S = 2.0, 30.0
+_SEED_CHECK_S = 2.0
+"""After the start, by when the seeds that are alive have been joined through."""
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -113,6 +120,8 @@ class Dht:
             if self._seeds and not await self._join_any():
                 seeds = ", ".join(map(str, self._seeds[:5]))
                 logger.warning("No DHT seed has answered (%s): going on alone, and retrying them", seeds)
+            elif len(self._seeds) > 1:
+                self._spawn(self._log_silent_seeds())
         except BaseException:
             await self.stop()
             raise
@@ -227,7 +236,7 @@ class Dht:
             if (waiter := self._pending.get(ticket)) is not None and not waiter.done():
                 waiter.set_result((ok, value))
 
-    def _spawn(self, work: Coroutine[Any, Any, bool]) -> asyncio.Task[bool]:
+    def _spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -257,6 +266,24 @@ class Dht:
             if not done or (joined and has_contacts):
                 break
         return joined
+
+    async def _log_silent_seeds(self) -> None:
+        """A join succeeds through any seed, so only joining through one at a time shows which are silent."""
+        await asyncio.sleep(_SEED_CHECK_S)
+        if self._joins == len(self._seeds):
+            return
+        for seed in self._seeds:
+            with suppress(OSError):  # a name that does not resolve has been logged
+                others = [each for each in await resolve(seed) if not self._obstacle(each)]
+                if others and not any(map(self._is_own, others)) and not await self.join(others):
+                    logger.warning("The DHT seed %s does not respond, and is tried again", seed)
+
+    def _is_own(self, seed: Address) -> bool:
+        """The nodes of a network often share one list of seeds."""
+        if self._address.host in _LOOPBACK_FOR and seed.port == self._address.port:
+            with suppress(OSError), bind(Address(seed.host, 0)):  # only this host's addresses can be bound
+                return True
+        return seed == self._address
 
     async def _join_by_name(self, name: Address, look_ups: int = 0, known: list[Address] | None = None) -> bool:
         """Join, and arrange the next look-up: the name may not exist yet, or move to another host."""

@@ -178,6 +178,19 @@ async def test_a_seed_of_the_other_ip_version_is_named_though_another_works(capl
         assert "The DHT seed udp://[::1]:9 is skipped" in caplog.text
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("listen", ["127.0.0.1", "0.0.0.0"])
+async def test_a_silent_seed_is_named_though_another_works(caplog: pytest.LogCaptureFixture, listen: str) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        dead = [f"udp://{host}:{silent.getsockname()[1]}" for host in ("127.0.0.1", "localhost")]
+        async with Dht(ANY_PORT) as earlier:
+            own = earlier.address
+        async with Dht(ANY_PORT) as seed, Dht(own.replace("127.0.0.1", listen), [own, seed.address, *dead]):
+            await until(lambda: dead[-1] in caplog.text)
+    assert re.findall(r"seed (\S+) does not respond", caplog.text) == dead
+
+
 async def test_a_clock_that_is_far_off_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -270,3 +283,10 @@ async def test_a_value_that_the_wire_cannot_carry_is_refused(value: Any, error: 
 def test_a_malformed_seed_is_named(seed: str) -> None:
     with pytest.raises(ValueError, match=re.escape(f"must be udp://host:port, got {seed!r}")):
         Dht(ANY_PORT, [seed])
+
+
+async def test_the_stated_size_of_a_value_is_the_native_limit() -> None:
+    async with Dht(ANY_PORT) as node:
+        await node.set("k", "x" * dht.MAX_VALUE_BYTES)
+        with pytest.raises(ValueError, match="a DHT value"):
+            await node.set("k", "x" * (dht.MAX_VALUE_BYTES + 1))
