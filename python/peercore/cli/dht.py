@@ -13,9 +13,10 @@ from peercore.base.logs import printable
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
-from peercore.cli.node import print_json, run_async, termination
+from peercore.cli.node import checked_by, print_json, run_async, termination
 from peercore.dht import Dht
 from peercore.dht.addresses import read_address
+from peercore.dht.dht import MAX_VALUE_BYTES
 from peercore.discovery.lan import on_lan
 from peercore.discovery.records import check_capability, find_providers
 from peercore.discovery.seeds import load_seeds
@@ -32,6 +33,25 @@ Examples:
   {PROGRAM} dht find translate --lan
 """
 
+
+def _check_text(text: str) -> None:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ValueError(f"{text!r:.80} is not UTF-8") from None
+
+
+def _check_value(value: str) -> None:
+    _check_text(value)
+    if (size := len(value.encode())) > MAX_VALUE_BYTES:
+        raise ValueError(f"it has {size} bytes, over the {MAX_VALUE_BYTES} of a DHT value")
+
+
+def _check_capability(name: str) -> None:
+    _check_text(name)
+    check_capability(name)
+
+
 app = new_app("Be a node of a DHT, read and write its values, or find nodes by capability.", _EPILOG)
 
 Seeds = Annotated[
@@ -43,7 +63,7 @@ Listen = Annotated[
     Optional[str],  # noqa: UP045
     typer.Option(help="The own udp://host:port. Default: any port of this machine.", show_default=False),
 ]
-Key = Annotated[str, typer.Argument(help="Any text.", show_default=False)]
+Key = Annotated[str, typer.Argument(help="Any text.", show_default=False, callback=checked_by(_check_text))]
 
 
 @app.callback(invoke_without_command=True)
@@ -86,7 +106,9 @@ def get(key: Key, bootstrap: Seeds = None, lan: Lan = False, listen: Listen = No
 @app.command("set")
 def set_value(
     key: Key,
-    value: Annotated[str, typer.Argument(help="Stored as text.", show_default=False)],
+    value: Annotated[
+        str, typer.Argument(help="Stored as text.", show_default=False, callback=checked_by(_check_value))
+    ],
     bootstrap: Seeds = None,
     lan: Lan = False,
     listen: Listen = None,
@@ -97,16 +119,14 @@ def set_value(
 
 @app.command()
 def find(
-    capability: Annotated[str, typer.Argument(help="What the nodes can do.", show_default=False)],
+    capability: Annotated[
+        str, typer.Argument(help="What the nodes can do.", show_default=False, callback=checked_by(_check_capability))
+    ],
     bootstrap: Seeds = None,
     lan: Lan = False,
     listen: Listen = None,
 ) -> None:
     """Print the record of each node that has a capability, as a line of JSON."""
-    try:
-        check_capability(capability)
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="CAPABILITY") from None
 
     async def work(node: Dht) -> bool:
         records = await find_providers(node, capability)

@@ -8,10 +8,21 @@ from typing import Annotated, Any, Optional
 import typer
 
 from peercore import Identity, Node
+from peercore.base.url import scheme_of
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
-from peercore.cli.node import ADDRESSES, KeyFile, Listen, identity_in, payload_in, print_json, run_async, termination
+from peercore.cli.node import (
+    KeyFile,
+    Listen,
+    check_node_address,
+    checked_by,
+    identity_in,
+    payload_in,
+    print_json,
+    run_async,
+    termination,
+)
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
 from peercore.topics.names import check_filter, check_name
@@ -34,10 +45,16 @@ app.callback(invoke_without_command=True)(require_command)
 Qos = Annotated[int, typer.Option(min=0, max=1, help="As in MQTT.")]
 
 
+def _check_joinable(address: str) -> None:
+    check_node_address(address)
+    if scheme_of(address.strip()) == "relay":
+        raise ValueError("a relay leads to a node only by its peer id: give an address at which the node listens")
+
+
 @app.command()
 def pub(
     topic: Annotated[str, typer.Argument(help="Its name.", show_default=False)],
-    join: Annotated[list[str], typer.Option(help=_JOIN_HELP, show_default=False, callback=ADDRESSES)],
+    join: Annotated[list[str], typer.Option(help=_JOIN_HELP, show_default=False, callback=checked_by(_check_joinable))],
     payload: Annotated[str, typer.Argument(help="The payload, as JSON. Default: empty.", show_default=False)] = "",
     qos: Qos = 0,
     retain: Annotated[bool, typer.Option("--retain", help="Keep it for later subscribers; if empty, delete.")] = False,
@@ -52,7 +69,10 @@ def pub(
 @app.command()
 def sub(
     filter: Annotated[str, typer.Argument(help="+ stands for one level, a final # for any.", show_default=False)],
-    join: Annotated[Optional[list[str]], typer.Option(help=_JOIN_HELP, callback=ADDRESSES)] = None,  # noqa: UP045
+    join: Annotated[
+        Optional[list[str]],  # noqa: UP045
+        typer.Option(help=_JOIN_HELP, callback=checked_by(_check_joinable)),
+    ] = None,
     listen: Listen = None,
     qos: Qos = 0,
     count: Annotated[int, typer.Option(min=0, help="End after so many messages; 0: never.")] = 0,

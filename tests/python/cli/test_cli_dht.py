@@ -7,7 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from dht_nodes import ANY_PORT, network
+from typer.testing import CliRunner
+
+from peercore.cli.dht import app
 
 DHT = [sys.executable, "-m", "peercore", "dht"]
 
@@ -44,3 +48,18 @@ async def test_the_commands_share_a_network_with_programs(tmp_path: Path) -> Non
     file.write_text("[]")
     code, said = await run("get", "k")
     assert (code, "no seed: give --bootstrap" in said) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (["set", "k", "ü" * 4069], "8138 bytes"),
+        (["set", "k", "\udcff"], "not UTF-8"),
+        (["set", "\udcff", "v"], "not UTF-8"),
+        (["get", "\udcff"], "not UTF-8"),
+        (["find", "\udcff"], "not UTF-8"),
+    ],
+)
+def test_a_text_that_the_dht_cannot_hold_is_wrong_usage(words: list[str], said: str) -> None:
+    done = CliRunner().invoke(app, words)
+    assert (done.exit_code, said in done.output) == (2, True), done.output
