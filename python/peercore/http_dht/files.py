@@ -6,6 +6,7 @@ import json
 import logging
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -58,3 +59,5 @@ def _keep_as(path: Path, aside: str) -> None:
         os.link(path, aside)
     except OSError:  # a file system without hard links
         os.rename(path, aside)
+    with suppress(OSError):  # earlier releases let others read the file
+        os.chmod(aside, os.stat(aside).st_mode & 0o700)

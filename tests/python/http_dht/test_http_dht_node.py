@@ -277,6 +277,7 @@ async def test_a_damaged_file_is_kept_aside(network, tmp_path, caplog, text):
     await (await network.node(NodeID(1))).stop()
     (aside,) = tmp_path.glob("data/dht/*.damaged-*")
     assert (aside.read_text(), aside.name in caplog.text) == (text, True)
+    assert aside.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
