@@ -32,6 +32,7 @@ from peercore.onion.losses import TYPE as LOST
 from peercore.onion.pace import Pace
 from peercore.onion.relay_stats import RelayStats
 from peercore.onion.sending import PendingResponse, ReturnPath, Route, hop_of
+from peercore.transports.addresses import advertised, is_wildcard
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -86,6 +87,7 @@ class OnionRouter:
         self._key_announced = -1
         self._directory = Directory(node.peer_id)
         self._announces = False
+        self._own_endpoint: str | None = None  # in the registry, unless the application has registered the node
         self._upkeep: asyncio.Task[None] | None = None
         self._inbox = Inbox(self._codec, protocol, self._send_own, frozenset({TYPE, OPENING, CELL, LOST}))
         self._losses = Losses(protocol)
@@ -167,14 +169,22 @@ class OnionRouter:
     async def _announce(self, registry: DistributedRegistry) -> None:
         own_id = self._node.peer_id
         entry = registry.get_entry(own_id)
-        name, endpoint, known = own_id[:16], self._address, []
+        address = self._address
+        name, endpoint, known = own_id[:16], address, []
         if entry is not None:
             name, endpoint, known = entry.entity_name, entry.endpoint, entry.capabilities
+        if entry is None or endpoint == self._own_endpoint:
+            endpoint = self._own_endpoint = address
         others = [text for text in known if text != RELAY and not text.startswith(PREFIX)]
         # An entry that says where the node is leaves more room for it than a card has in a capability.
-        card = self._card("" if endpoint == self._address else self._address)
+        card = self._card("" if endpoint == address or self._is_public_endpoint(endpoint) else address)
         self._key_announced = self._codec.key[0]
         await registry.register_local(own_id, name, endpoint, [*others, card, *[RELAY] * self._is_relay])
+
+    def _is_public_endpoint(self, endpoint: str) -> bool:
+        """Whether the application has said where a node that listens on a wildcard is reached, as behind a NAT."""
+        listener = next(iter(self._node.addresses), "")
+        return is_wildcard(listener) and not is_wildcard(endpoint) and _core.Node.is_address(endpoint)
 
     async def _keep_announced(self) -> None:
         """An entry expires without a heartbeat, and a card with its key."""
@@ -211,7 +221,8 @@ class OnionRouter:
 
     @property
     def _address(self) -> str:
-        return next(iter(self._node.addresses), "")
+        """The node's first address, with the host's own in place of a wildcard."""
+        return next(iter(advertised(self._node.addresses[:1])), "")
 
     def _keep_key_fresh(self) -> None:
         now = time.monotonic()

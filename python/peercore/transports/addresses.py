@@ -49,6 +49,11 @@ def without_password(error: Exception, address: str) -> Exception:
     return Exception(text)
 
 
+def is_wildcard(address: str) -> bool:
+    """Return whether its host is 0.0.0.0 or [::], which others cannot dial."""
+    return _WILDCARD.fullmatch(address) is not None
+
+
 def advertised(addresses: Iterable[str]) -> list[str]:
     """Return addresses with this host's own in place of a wildcard, in the order in which others should try them.
 

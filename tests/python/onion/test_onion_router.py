@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import time
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -25,6 +27,7 @@ from peercore.node.errors import (
 )
 from peercore.onion import router as router_module
 from peercore.onion.cards import Card, write_card
+from peercore.onion.directory import Directory
 from peercore.onion.router import TYPE
 from peercore.services.distributed_registry import DistributedRegistry
 
@@ -304,6 +307,31 @@ async def test_a_registry_is_all_the_introduction_that_is_needed() -> None:
                 await registry.stop()
             for node in nodes:
                 await node.stop()
+
+
+@pytest.mark.parametrize(
+    ("registered", "reached"),
+    [
+        (None, "tcp://192.0.2.1:7400"),
+        ("tcp://0.0.0.0:7400", "tcp://192.0.2.1:7400"),
+        ("http://192.0.2.1:80", "tcp://192.0.2.1:7400"),
+        ("tcp://public.example:1", "tcp://public.example:1"),
+    ],
+)
+async def test_others_get_no_wildcard_address(
+    monkeypatch: pytest.MonkeyPatch, registered: str | None, reached: str
+) -> None:
+    own = SimpleNamespace(address=ipaddress.ip_interface("192.0.2.1/24"), is_up=True, for_guests=False)
+    monkeypatch.setattr("peercore.transports.addresses.interfaces", lambda: [own])
+    async with Node(identity(1)) as node:
+        monkeypatch.setattr(Node, "addresses", ["tcp://0.0.0.0:7400"])
+        assert Card.read(node.onion.card).address == "tcp://192.0.2.1:7400"
+        registry, reader = DistributedRegistry(node.peer_id), Directory(identity(2).peer_id)
+        if registered:
+            await registry.register_local(node.peer_id, "relay", registered, [])
+        await node.onion.join(registry)
+        reader.registry = registry
+        assert reader.find(node.peer_id).address == reached
 
 
 async def test_a_node_that_is_registered_anew_gets_its_card_back(monkeypatch: pytest.MonkeyPatch) -> None:
