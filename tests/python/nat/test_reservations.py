@@ -83,6 +83,18 @@ async def test_it_is_renewed_after_the_relay_restarts(relay: Relay) -> None:
             assert await echoes(address)
 
 
+async def test_it_follows_a_name_to_another_relay(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
+    real, host, port = socket.getaddrinfo, "127.0.0.1", parse_url(relay.addresses[0]).port
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *arguments, **options: real(host, *arguments, **options))
+    async with reserved(f"relay://relay.invalid:{port}") as bob:
+        relay.close()
+        await until(lambda: not bob.addresses)
+        host = "127.0.0.2"
+        with Relay(f"tcp://{host}:{port}", allow=BOB.peer_id) as moved:
+            await until(lambda: bob.addresses)
+            assert await echoes(moved.addresses[0])
+
+
 async def test_it_is_renewed_after_a_silent_failure(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reservation, "PING_INTERVAL_S", 0.1)
     async with proxy_to(relay.addresses[0]) as proxy, reserved(proxy.address, connection_timeout=1) as bob:

@@ -132,6 +132,17 @@ def test_another_port_and_a_permanent_lease_are_tried(refusal: str) -> None:
     assert router.map(7400) == address
 
 
+@pytest.mark.parametrize(("ip", "warnings"), [(PUBLIC, 0), ("100.64.0.7", 1), ("192.168.0.7", 1)])
+def test_a_router_behind_another_nat_is_logged_once(caplog: pytest.LogCaptureFixture, ip: str, warnings: int) -> None:
+    device = SimpleNamespace(
+        discover=int, selectigd=int, lanaddr=INSIDE[0], externalipaddress=lambda: ip, addportmapping=lambda *_: None
+    )
+    router = upnp.Router(lambda: device, "test")
+    router.find()
+    assert router.map(7400) == router.map(7400) == f"tcp://{ip}:7400"
+    assert caplog.text.count(f"{ip} is not public") == warnings
+
+
 async def test_start_names_the_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "miniupnpc", None)
     node = Node(identity(1), upnp=True)

@@ -42,6 +42,7 @@ class Router:
     def __init__(self, client: Callable[[], Any], description: str) -> None:
         self._client, self._description = client, description
         self._device: Any = None
+        self._ip: ipaddress.IPv4Address | None = None
         self._port = 0  # the outside one; asked for again after a failure
 
     def find(self) -> str:
@@ -61,6 +62,9 @@ class Router:
         ip = ipaddress.IPv4Address(self._device.externalipaddress() or 0)
         if ip.is_unspecified or ip.is_loopback:
             raise ConnectionError("the router has no public address")
+        if ip != self._ip and not ip.is_global:
+            logger.warning("The router's outside address %s is not public: behind a second NAT, use a relay too", ip)
+        self._ip = ip
         others = [_FIRST_DYNAMIC_PORT + secrets.randbelow((1 << 16) - _FIRST_DYNAMIC_PORT) for _ in range(_MAX_PORTS)]
         outside, lease = self._port or port, LEASE_S
         while True:
