@@ -86,7 +86,8 @@ class Group:
         Parameters
         ----------
         ttl
-            Seconds until it expires. It also ends with `revoke`, or when one who joined with it is removed or demoted.
+            Seconds until it expires. It also ends with `revoke`, or when this node or one who joined with it is removed
+            or demoted.
 
         Raises
         ------

@@ -14,10 +14,10 @@ from collections.abc import Iterable, Sequence
 
 from peercore.groups import records
 from peercore.groups.changes import Change, View, merge
-from peercore.groups.checkpoint import Checkpoint, write_checkpoint
+from peercore.groups.checkpoint import EVERYBODY, Checkpoint, write_checkpoint
 from peercore.groups.errors import GroupError, NotAMember, NotPermitted
 from peercore.identity import Identity
-from peercore.roles import OWNER, RANK, VIEWER, needed_role
+from peercore.roles import ADMIN, OWNER, RANK, VIEWER, needed_role
 
 COMPACT_AFTER = 1000
 """Changes after which the senior owner makes a checkpoint. Other owners wait twice as long, and so seldom race."""
@@ -140,6 +140,28 @@ class History:
                         raise BackDated(change)
             self._insert(change, view)
 
+    def preview(self, offered: Sequence[bytes]) -> tuple[set[str], set[str]]:
+        """Return the authors of what is new in a peer's `missing`, and whose roles they take. Raises ValueError.
+
+        Both are empty if no admin or owner has a part in it. A checkpoint may hide a removal, so it counts as one.
+        """
+        roles: dict[str, str | None] = dict(self.view.roles)
+        root = None
+        if offered and records.id_of(offered[0]) == self.id:
+            root, offered = _split(self.id, offered)
+        authors, targets = set(), set()
+        is_newer = root is not None and (root.depth, root.id) > (self.root.depth, self.root.id)
+        if root and is_newer and OWNER in (roles.get(each.author) for each in (root, *root.promotions)):
+            authors.add(root.author)
+            targets = {EVERYBODY, *(peer for peer in roles if RANK[root.view.roles.get(peer)] < RANK[roles[peer]])}
+        for change in (Change.read(each) for each in offered if not self.knows([records.id_of(each)])):
+            if authors or RANK[roles.get(change.author)] >= RANK[ADMIN]:
+                authors.add(change.author)
+                if change.role is None or RANK[change.role] < RANK[roles.get(change.target)]:
+                    targets.add(change.target)
+                roles[change.target] = change.role
+        return authors, targets
+
     def without(self, refused: bytes, me: str, refuser: str) -> History:
         """Return it without a change that a witness has called back-dated, if this member is no witness of it."""
         if (change := self.changes.get(refused)) is None:
@@ -190,7 +212,7 @@ class History:
             view = self._view_of(change.past)
         if self.root.id == self.id or author not in view.roles:
             raise NotAMember(f"{author} is not a member at the checkpoint")
-        seen = max(self.root.seen.get(author, 0), view.latest[author].depth)
+        seen = max(self.root.seen.get(author, 0), view.latest[author].since)
         if not seen < change.depth < self.depth + _MAX_DEPTH_STEP:
             raise ValueError("the checkpoint has included the change already")
         view.check(author, change.target, change.role)
@@ -211,7 +233,7 @@ class History:
     def barred(self, known: Iterable[bytes] = ()) -> set[str]:
         """Return who was removed or demoted after the root, unknown to these heads, and with what they had joined."""
         past = self.past_of(known)
-        revocations = [each for each in self.changes.values() if each.is_revocation and each.author != each.target]
+        revocations = [each for each in self.changes.values() if each.is_revocation and not each.is_leave]
         return {name for e in revocations if not e.bit & past for name in (e.target, e.invitation.hex()) if name}
 
     # -- checkpoints

@@ -36,6 +36,8 @@ class Invitation(NamedTuple):
         # Who has lost a role may hold the token, and could use it under another identity.
         if self.id.hex() in barred or EVERYBODY in barred:
             raise InvalidToken("the invitation was revoked, or a holder was removed or demoted: ask for a new one")
+        if self.inviter in barred:
+            raise InvalidToken("the inviter was removed or demoted after it made the invitation: ask for a new one")
         if joiner in barred:
             raise InvalidToken("this node was removed or demoted after the invitation was made: ask for a new one")
 

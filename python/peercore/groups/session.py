@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import WaitQueue
 from peercore.groups.copies import Stream
+from peercore.groups.cross_check import CrossCheck
 from peercore.groups.delivery import Contact
 from peercore.groups.errors import BacklogFull, GroupError, NotAMember, NotPermitted
 from peercore.groups.handling import Handling
@@ -49,6 +50,7 @@ class Session:
         self.saver = Saver(host, replica, added_by, self._release_soon)
         self.handling = Handling(host, replica)
         self._host = host
+        self._cross_check = CrossCheck(host, self)
         self._id = replica.history.id
         self._offers: dict[str, Contact] = {}
         self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it takes something
@@ -165,6 +167,7 @@ class Session:
             return all(each.informed or each.absent or self.contacts.get(each.peer) is not each for each in contacts)
 
         await self._host._delivery.until(is_done, SETTLE_S / 2)
+        await self._cross_check.wait()
 
     def _gossip(self, count: int) -> None:
         if not self.is_member:
@@ -236,11 +239,15 @@ class Session:
         await self.settle()
 
     async def _exchange(self, contact: Contact) -> bool:
-        replica, peer = self.replica, contact.peer
+        replica, peer, unheard = self.replica, contact.peer, self._cross_check.unheard
         try:
             wanted = replica.next_pieces(peer)
             request = replica.request(peer, wanted, await self._read(self._id, wanted))
             response = Response.read(await self._ask(peer, "sync", request))
+            if response.changes:
+                await self._cross_check.hold(peer, response.changes)
+            if response.in_sync:
+                unheard.discard(peer)
             async with self.saver.lock if response.changes or response.back_dated else nullcontext():
                 with self._acting_on_news(peer):
                     more = replica.on_response(peer, request, response)
@@ -260,6 +267,8 @@ class Session:
     async def respond(self, peer: str, request: Request, *, is_trusted: bool) -> Response:
         """Take in a request. Raises ValueError or GroupError."""
         replica = self.replica
+        if request.changes and not is_trusted:
+            await self._cross_check.hold(peer, request.changes)
         async with self.saver.lock if request.changes else nullcontext():
             with self._acting_on_news(peer):
                 back_dated = replica.on_request(peer, request, is_trusted=is_trusted)

@@ -16,7 +16,8 @@ from waiting import SAFETY_S, until
 
 from peercore import Node
 from peercore.groups import BacklogFull, GroupError, Groups, InvalidToken, NotPermitted, history, protocol, session
-from peercore.node.errors import VersionMismatch
+from peercore.groups.channel import Channel
+from peercore.node.errors import LinkLost, VersionMismatch
 from tests.python.groups.members import delivered
 
 ROOT = Path(__file__).parents[3]
@@ -252,6 +253,76 @@ async def test_a_founder_cannot_undo_its_demotion_from_an_old_copy(start, tmp_pa
     ann = await start(1, tmp_path / "ann")
     await until(lambda: [each.members for each in ann.groups.all()] == ([expected] if role else []))
     assert ben.team.members == cat.team.members == expected
+
+
+@pytest.mark.parametrize("away", ["stopped", "cut off"])
+@pytest.mark.parametrize("attack", ["removal", "removal of all", "appointee", "checkpoint", "before the promotion"])
+async def test_a_removed_founder_finds_no_witness_in_a_member_that_was_away(start, tmp_path, monkeypatch, attack, away):
+    ann, ben, cat, dan = await start(1), await start(2), await start(3, tmp_path), await start(4)
+    team, eve = await ann.create(ben, cat, dan), identity(5)
+    if attack != "before the promotion":
+        await team.add(ben.id, "owner")
+    await until(lambda: cat.team.members == team.members and len(cat.team._replica.cards.by_peer) == 4)
+    old = team._replica.history.copy()
+    request, is_cut_off = Channel.request, True
+
+    async def one_way(channel, group, peer, *rest):
+        """Nobody reaches Cat, so it learns only what it asks for."""
+        if peer == cat.id or (is_cut_off and channel is cat.groups._channel):
+            raise LinkLost("cut off")
+        return await request(channel, group, peer, *rest)
+
+    monkeypatch.setattr(Channel, "request", one_way)
+    if away == "stopped":
+        await cat.stop()
+    await team.add(ben.id, "owner")
+    await until(lambda: ben.team.members[ben.id] == "owner")
+    await ben.team.remove(ann.id)
+    await until(lambda: ann.id not in dan.team.members)
+    expected = dan.team.members
+
+    old.change(ann.node.identity, eve.peer_id, "owner")
+    old.change(eve if attack == "appointee" else ann.node.identity, ben.id, None)
+    if attack == "removal of all":
+        old.change(ann.node.identity, dan.id, None)
+    if attack == "checkpoint":
+        old = old._with_checkpoint(ann.node.identity, old.depth + 1)
+    if away == "stopped":
+        cat = await start(3, tmp_path)
+    is_cut_off = False
+    news = [old.id, old.generation, old.heads, old.records(), b"", [], b"", b"", b"", False, []]
+    await cat.groups._respond(ann.id, ["sync", news])
+    assert cat.team.members == expected
+    assert await delivered(await cat.team.send("x")) == {ben.id, dan.id}
+    assert ben.team.members == dan.team.members == expected
+
+
+@pytest.mark.parametrize("remover", [0, 1], ids=["senior", "junior"])
+async def test_an_owner_cannot_answer_its_removal_by_removing_its_remover(start, remover):
+    *owners, cat = await start(1), await start(2), await start(3)
+    await (await owners[0].create(owners[1], cat)).add(owners[1].id, "owner")
+    await until(lambda: cat.team.members == owners[0].team.members == owners[1].team.members)
+    await until(lambda: not any(each.team._session.contacts for each in (*owners, cat)))
+    honest, removed = owners[remover], owners[1 - remover]
+    replica = removed.team._replica
+    replica.commit(replica.draft(honest.id, None))  # it tells only who asks
+    await honest.team.remove(removed.id)
+    await until(lambda: len(cat.team.members) == 2)
+    assert honest.id in cat.team.members
+
+
+@pytest.mark.parametrize("compact_after", [2, 1000])
+async def test_the_tokens_of_a_demoted_inviter_stay_ended(start, monkeypatch, compact_after):
+    monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)
+    ann, ben, cat = await start(1), await start(2), await start(3)
+    team = await ann.create(ben)
+    await team.add(ben.id, "admin")
+    token = ben.team.invite()
+    for role in ("member", "admin"):
+        await team.add(ben.id, role)
+        with pytest.raises(InvalidToken, match="the inviter was removed or demoted"):
+            await cat.groups.join(token)
+    await cat.groups.join(ben.team.invite())
 
 
 async def test_a_long_history_is_compacted_and_a_member_that_was_away_follows(start, tmp_path, monkeypatch):

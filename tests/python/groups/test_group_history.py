@@ -176,6 +176,14 @@ def test_changes_that_a_checkpoint_has_missed_still_count(team):
         assert each.view.roles == {who.peer_id: role for who, role in expected.items()}
 
 
+def test_a_missed_removal_counts_though_its_author_was_promoted_meanwhile(team):
+    missed = fork(team, (ANN, CAT, None))
+    owners = compacted(fork(team, (OWNER, EVE, "viewer"), (OWNER, ANN, "owner")))
+    both = told(missed, owners, BEN)
+    for each in (both, told(owners, both, OWNER, BEN)):
+        assert (each.view.roles[ANN.peer_id], each.view.roles.get(CAT.peer_id)) == ("owner", None)
+
+
 def test_a_change_from_before_a_checkpoint_cannot_be_replayed_after_it(team):
     added = fork(team, (ANN, DAN, "admin"))
     owners = compacted(fork(added, (ANN, DAN, None), (OWNER, BEN, "viewer")))

@@ -147,6 +147,24 @@ def test_who_was_removed_neither_reads_nor_speaks():
     assert late.status == {ann.id: "failed", ben.id: "failed"}
 
 
+def test_who_was_removed_gets_no_identity_in_and_no_message_out_through_a_member_that_was_away():
+    (ann, ben, cat, dan), eve = group_of(4), Member(9)
+    ann.change(ben.id, "owner")
+    ann.sync(ben, cat, dan)
+    ben.change(ann.id, None)
+    ben.sync(dan)
+    ann.change(eve.id, "owner")
+    ann.sync(eve)
+    for one in (ann, eve):
+        one.send("x")
+        one.sync(cat)
+    for _ in range(2):
+        cat.pass_on(dan)
+        cat.sync(dan)
+    assert (dan.got, cat.replica.roles.keys()) == ([], {ben.id, cat.id, dan.id})
+    assert dan.replica.roles == cat.replica.roles
+
+
 def test_who_joins_gets_only_what_is_later():
     (ann, ben), cat = group_of(2), Member(9)
     ann.send("before")
