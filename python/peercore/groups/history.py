@@ -151,7 +151,7 @@ class History:
             root, offered = _split(self.id, offered)
         authors, targets = set(), set()
         is_newer = root is not None and (root.depth, root.id) > (self.root.depth, self.root.id)
-        if root and is_newer and OWNER in (roles.get(each.author) for each in (root, *root.promotions)):
+        if root and is_newer and OWNER in map(roles.get, [root.author, *(each.author for each in root.promotions)]):
             authors.add(root.author)
             targets = {EVERYBODY, *(peer for peer in roles if RANK[root.view.roles.get(peer)] < RANK[roles[peer]])}
         for change in (Change.read(each) for each in offered if not self.knows([records.id_of(each)])):
@@ -296,6 +296,10 @@ class History:
         barred = self.root.barred | dict.fromkeys(self.barred(), depth)
         record = write_checkpoint(identity, self.id, depth, view, self._seen(), barred, [*self.root.promotions, *new])
         return History(self.first, Checkpoint.read(record, self.id))
+
+    def has_changes_by(self, member: str) -> bool:
+        """Whether a member has ever changed the list."""
+        return member in self._seen()
 
     def _seen(self) -> dict[str, int]:
         seen = dict(self.root.seen)
