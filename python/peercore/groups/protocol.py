@@ -34,7 +34,7 @@ from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 from peercore.outbox.sender import call_hook
-from peercore.roles import MEMBER
+from peercore.roles import ADMIN, MEMBER, RANK
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -65,7 +65,8 @@ class Groups(Protocol):
         copies that it keeps for absent members, in all groups together.
     max_groups
         Of the groups that this node creates or joins. Any peer with a link can add it to others, while it is in fewer
-        than this number in all; one peer gets at most half of the free places.
+        than this number in all; one peer gets at most half of the free places. Peers that the node knows have as
+        many places of their own, which strangers cannot fill.
 
     Raises
     ------
@@ -193,7 +194,10 @@ class Groups(Protocol):
             group = self._groups.get(bytes.fromhex(group_id))
         except ValueError:
             return None
-        return group if group is not None and group._session.is_member else None
+        if group is None or not group._session.is_member:
+            return None
+        group._session.was_asked_for = True
+        return group
 
     def all(self) -> list[Group]:
         """Return the groups of which this node is a member."""
@@ -356,20 +360,38 @@ class Groups(Protocol):
 
     def _check_room(self, added_by: str) -> None:
         """Raise GroupError unless there is a place for a group that a peer brings, or with "" for one's own."""
+        known = self._known_peers() if added_by else set()
 
         def has_room() -> bool:
-            count = sum(session.added_by == added_by for session in self._sessions())
-            return count < self.max_groups - (len(self._groups) if added_by else 0)
+            bringers = [session.added_by for session in self._sessions()]
+            taken = sum(each in known for each in bringers) if added_by in known else len(bringers)
+            return bringers.count(added_by) < self.max_groups - (taken if added_by else 0)
 
         while not has_room():
-            ended = next((each for each in self._sessions() if not each.is_member and not each.contacts), None)
-            if ended is None:
-                raise GroupError(
-                    f"{self.node.peer_id} is in {len(self._groups)} groups: leave one, or raise max_groups"
-                )
-            del self._groups[ended.replica.history.id]
-            self._counts.update({name: getattr(ended.log, name) for name in _LOG_COUNTERS})
-            self._delete_soon(ended.replica.history.id)
+            sessions = self._sessions()
+            if (ended := next((each for each in sessions if not each.is_member and not each.contacts), None)) is None:
+                break
+            self._forget(ended)
+        else:
+            return
+        # One place for each peer, so that a single stranger cannot clear out the others.
+        if added_by and all(each.added_by != added_by for each in sessions):
+            for session in sessions:
+                if session.added_by and session.added_by not in known and session.is_unused:
+                    self._forget(session)
+                    return
+        raise GroupError(f"{self.node.peer_id} is in {len(self._groups)} groups: leave one, or raise max_groups")
+
+    def _known_peers(self) -> set[str]:
+        """Return the peers that the program has named, and those who run the groups that it has created or joined."""
+        own = (session.replica.roles for session in self._sessions() if not session.added_by and session.is_member)
+        return {*self.node._added, *(peer for roles in own for peer in roles if RANK[roles[peer]] >= RANK[ADMIN])}
+
+    def _forget(self, session: Session) -> None:
+        del self._groups[session.replica.history.id]
+        session.saver.is_forgotten = True
+        self._counts.update({name: getattr(session.log, name) for name in _LOG_COUNTERS})
+        self._delete_soon(session.replica.history.id)
 
     def _delete_soon(self, group_id: bytes) -> None:
         async def delete(store: Store) -> None:

@@ -25,6 +25,7 @@ class Saver:
     def __init__(self, host: Groups, replica: Replica, added_by: str, on_stored: Callable[[], None]) -> None:
         self.lock = asyncio.Lock()  # held for a write, and to change the history
         self.is_dirty = False
+        self.is_forgotten = False  # a write after the deletion would leave a part of the group on disk
         self._host, self._replica, self._added_by, self._on_stored = host, replica, added_by, on_stored
         self._lineage: object = None  # these describe what is on disk
         self._record_count = 0
@@ -70,7 +71,7 @@ class Saver:
     async def write(self, history: History, batches: list[Batch]) -> None:
         """Write the replica with this history in one transaction. The caller holds `lock`. Raises GroupError."""
         replica, log, store = self._replica, self._replica.log, self._host._store
-        if store is None:
+        if store is None or self.is_forgotten:
             return
         start = self._record_count if history.lineage is self._lineage else 0
         changes = [] if start and history.heads == self._heads else list(enumerate(history.records()))[start:]

@@ -47,6 +47,7 @@ class Session:
     def __init__(self, host: Groups, replica: Replica, added_by: str) -> None:
         self.replica, self.log, self.added_by = replica, replica.log, added_by
         self.contacts: dict[str, Contact] = {}
+        self.was_asked_for = False  # by the program, in this run
         self.saver = Saver(host, replica, added_by, self._release_soon)
         self.handling = Handling(host, replica)
         self._host = host
@@ -63,16 +64,25 @@ class Session:
     @property
     def is_member(self) -> bool:
         """Whether this node is in the group."""
-        return self.replica.me in self.replica.roles
+        return self.replica.me in self.replica.roles and not self.saver.is_forgotten
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether the program has done nothing with the group, no message has come, and no member has a link."""
+        replica = self.replica
+        has_messages = self.log.last or self.handling.tasks or any(each.positions for each in replica.inboxes.values())
+        is_in_use = self.was_asked_for or has_messages or replica.history.has_changes_by(replica.me)
+        return not is_in_use and self._host._channel.linked.isdisjoint(replica.roles)
 
     def check_member(self) -> str:
         """Return this node's role. Raises NodeClosed or NotAMember."""
         self._host._check_running()
         if self.is_member and self._host._session_of(self._id) is not self:
             raise NodeClosed("this Group is from before Groups was closed: get it again with groups.get(id)")
-        if (role := self.replica.roles.get(self.replica.me)) is None:
+        if not self.is_member:
             raise NotAMember(f"this node has left the group {self.replica.history.name!r}, or was removed from it")
-        return role
+        self.was_asked_for = True
+        return self.replica.roles[self.replica.me]
 
     # -- life cycle
 
@@ -240,6 +250,8 @@ class Session:
 
     async def _exchange(self, contact: Contact) -> bool:
         replica, peer, unheard = self.replica, contact.peer, self._cross_check.unheard
+        if self.saver.is_forgotten:
+            return False
         try:
             wanted = replica.next_pieces(peer)
             request = replica.request(peer, wanted, await self._read(self._id, wanted))

@@ -15,7 +15,17 @@ from node_pairs import identity
 from waiting import SAFETY_S, until
 
 from peercore import Node
-from peercore.groups import BacklogFull, GroupError, Groups, InvalidToken, NotPermitted, history, protocol, session
+from peercore.groups import (
+    BacklogFull,
+    GroupError,
+    Groups,
+    InvalidToken,
+    NotAMember,
+    NotPermitted,
+    history,
+    protocol,
+    session,
+)
 from peercore.groups.channel import Channel
 from peercore.node.errors import LinkLost, VersionMismatch
 from tests.python.groups.members import delivered
@@ -363,6 +373,46 @@ async def test_strangers_leave_room_for_each_other_and_for_a_nodes_own_groups(st
     with pytest.raises(GroupError, match="max_groups"):
         await ann.groups.join(another.invite())
     assert ann.id not in another.members
+
+
+async def add_from_afar(adder, member):
+    adder.node.add_peer(member.id, member.node.addresses[0])
+    return await adder.groups.create("team", [member.id])
+
+
+@pytest.mark.parametrize("known_by", ["add_peer", "join"])
+async def test_strangers_cannot_fill_the_places_of_known_peers(start, known_by):
+    ann, friend = await start(1, max_groups=2), await start(2)
+    if known_by == "join":
+        await ann.groups.join((await friend.create()).invite())
+    else:
+        ann.node.add_peer(friend.id, friend.node.addresses[0])
+    for number in (3, 4, 5):
+        await add_from_afar(await start(number), ann)
+    assert len(ann.groups.all()) == 2
+    assert await delivered(await (await add_from_afar(friend, ann)).send("x")) == {ann.id}
+
+
+async def test_a_new_group_takes_the_place_of_a_strangers_unused_one(start, tmp_path):
+    ann, ids = await start(1, tmp_path, max_groups=3), []
+    for number in (2, 3, 4, 5):
+        stranger = await start(number)
+        ids.append((team := await add_from_afar(stranger, ann)).id)
+        await until(lambda: ids[-1] in [each.id for each in ann.groups.all()])  # noqa: B023
+        if number == 2:
+            await delivered(await team.send("received"))
+        elif number == 3:
+            await ann.groups.all()[-1].send("sent")
+        elif number == 4:
+            await ann.stop()
+            ann = await start(1, tmp_path, max_groups=3)
+            (unused,) = [each for each in ann.groups.all() if each.id == team.id]
+        await stranger.stop()
+        await until(lambda: not ann.groups._channel.linked)  # noqa: B023
+    with pytest.raises(NotAMember):
+        await unused.send("x")
+    await ann.stop()
+    assert {each.id for each in (await start(1, tmp_path)).groups.all()} == {*ids} - {unused.id}
 
 
 @pytest.mark.parametrize("version", [1, 2])
