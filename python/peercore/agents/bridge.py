@@ -123,12 +123,12 @@ class Bridge:
         feeding = asyncio.create_task(self._feed(stream))
         try:
             while True:
-                if self._has_failed and not host.outage:
-                    logger.warning("The agent is available")
-                    self._has_failed = False
                 self._notify()
                 await self._until(lambda: not host.to_host)  # so a host that does not read slows the agent down
                 host.from_agent(await stream.receive())
+                if self._has_failed and not host.outage:  # a session also opens if its server then fails to start
+                    logger.warning("The agent is available")
+                    self._has_failed = False
         except (StreamClosed, RpcError) as error:
             return str(error)
         finally:

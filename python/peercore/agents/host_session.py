@@ -104,13 +104,13 @@ class HostSession:
             case {"method": method, "params": {"requestId": request_id}} if method == _CANCELLED and (
                 "id" not in message and rpc.is_id(request_id)
             ):
-                self._cancel(request_id, data)
+                self._cancel(request_id, message, data)
             case {"method": _}:
                 self._waiting.append(_Waiting(message, data, now + MAX_WAIT_S))
                 self._waiting_bytes += len(data) + _OVERHEAD
-            case {"id": host_id} if rpc.is_id(host_id) and host_id in self._asked:  # else a lost session has asked
+            case {"id": given} if (host_id := rpc.find_id(given, self._asked)) is not None:  # else a lost session asked
                 agent_id = self._asked.pop(host_id)
-                self._urgent.append(data if agent_id == host_id else _line(message, id=agent_id))
+                self._urgent.append(data if agent_id == given else _line(message, id=agent_id))
 
     def end_input(self) -> None:
         """Note that the host sends nothing more, so the agent must not wait for it."""
@@ -118,14 +118,20 @@ class HostSession:
         for host_id in list(self._asked):
             self._refuse_agent(host_id, "the host's input has ended")
 
-    def _cancel(self, request_id: Any, data: bytes) -> None:
+    def _cancel(self, given: Any, message: Json, data: bytes) -> None:
+        waiting = [each for each in self._waiting if _is_request(each.message)]
+        request_id = rpc.find_id(given, [*self._running, *self._listens, *(each.message["id"] for each in waiting)])
+        if request_id is None:
+            return
         if self._running.pop(request_id, None) or self._listens.pop(request_id, None):
-            self._urgent.append(data)
-        for each in [each for each in self._waiting if each.message.get("id") == request_id]:
-            self._remove(each)
+            params = message["params"] | {"requestId": request_id}
+            self._urgent.append(data if request_id == given else _line(message, params=params))
+        for each in waiting:
+            if each.message["id"] == request_id:
+                self._remove(each)
 
-    def _refuse_agent(self, host_id: Any, reason: str) -> None:
-        if rpc.is_id(host_id) and host_id in self._asked:
+    def _refuse_agent(self, given: Any, reason: str) -> None:
+        if (host_id := rpc.find_id(given, self._asked)) is not None:
             error = RpcError(rpc.INTERNAL_ERROR, reason)
             self._urgent.append(_line(rpc.error_response(self._asked.pop(host_id), error)))
 
@@ -168,14 +174,15 @@ class HostSession:
         match message:
             case {"method": _, "id": agent_id} if rpc.is_id(agent_id):
                 return self._on_request(agent_id, message, data)
-            case {"method": method, "params": {"requestId": agent_id} as params} if method == _CANCELLED:
+            case {"method": method, "params": {"requestId": given} as params} if method == _CANCELLED:
+                agent_id = rpc.find_id(given, self._asked.values())
                 for host_id in [host_id for host_id, each in self._asked.items() if each == agent_id]:
                     del self._asked[host_id]
                     data = _line(message, params=params | {"requestId": host_id})
             case {"method": method, "params": {"_meta": dict(meta)}} if method == _ACKNOWLEDGED:
-                if (key := _key_of(meta.get(_SUBSCRIPTION_ID), self._listens)) is not None:
+                if (key := rpc.find_id(meta.get(_SUBSCRIPTION_ID), self._listens)) is not None:
                     return self._announce_changes(self._listens[key])
-                key = _key_of(meta.get(_SUBSCRIPTION_ID), self._running)
+                key = rpc.find_id(meta.get(_SUBSCRIPTION_ID), self._running)
                 if key is not None and self._running[key]["method"] == _LISTEN:
                     self._listens[key] = self._running.pop(key)
             case {"id": response_id} if "method" not in message:
@@ -196,8 +203,8 @@ class HostSession:
             self.to_host.append(data if host_id == agent_id else _line(message, id=host_id))
 
     def _on_response(self, response_id: Any, response: Json) -> None:
-        if (key := _key_of(response_id, self._running)) is None:
-            self._listens.pop(_key_of(response_id, self._listens), None)
+        if (key := rpc.find_id(response_id, self._running)) is None:
+            self._listens.pop(rpc.find_id(response_id, self._listens), None)
             return
         request = self._running.pop(key)
         match response.get("error"), request, response.get("result"):
@@ -283,13 +290,6 @@ class HostSession:
 
 def _is_request(message: Json) -> bool:
     return "id" in message
-
-
-def _key_of(response_id: Any, requests: dict[Any, Json]) -> Any:
-    """Return the id of the request that a response is for, or None. Some servers return a number as text."""
-    if not rpc.is_id(response_id):
-        return None
-    return response_id if response_id in requests else next((key for key in requests if str(key) == response_id), None)
 
 
 def _changes(lists: list[str], uris: list[Any]) -> Iterator[tuple[str, Json]]:

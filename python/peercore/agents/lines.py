@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Any, NamedTuple
 
 from peercore.agents import rpc
@@ -17,6 +18,9 @@ _ID = rb'"id"\s*:\s*(-?\d{1,30}(?!\d)|"[^"\\]{0,200}")'
 _LEADING_ID = re.compile(rb"[^{]*\{[^{\[]*?" + _ID)
 _TRAILING_ID = re.compile(_ID + rb"[^}\]]*\}\s*$")
 _RESPONSE = re.compile(rb'[^{]*\{[^{\[]*?"(?:result|error)"\s*:')
+_MESSAGE_START = re.compile(r'\{\s*"(?:jsonrpc|id|result|error)"\s*:')
+_MAX_STARTS = 10
+"""How many places in a line are tried as the start of a response."""
 _NOT_BLANK = re.compile(r"\S")
 _read_value = json.JSONDecoder(strict=False).raw_decode  # which takes a tab or an escape character in a string
 
@@ -76,11 +80,13 @@ class LineDecoder:
         text = line.decode("utf-8-sig", errors="replace")  # as the official clients do
         if messages := _messages_in(text):
             return [Output(message) for message in messages]
-        with suppress(ValueError, RecursionError):  # after a banner without a line end, or without "jsonrpc"
-            message = _read_value(text, text.index("{"))[0]
+        if (message := _response_in(text)) is not None:
             self._on_noise(line[:_EDGE_BYTES])
-            may_respond = is_response(message) and "id" in message and ("result" in message or "error" in message)
-            return [Output({"jsonrpc": "2.0"} | message, None, False)] if may_respond else []
+            return [Output({"jsonrpc": "2.0"} | message, None, False)]
+        with suppress(ValueError, RecursionError):
+            _read_value(text, text.index("{"))  # a log line in JSON, and nothing damaged
+            self._on_noise(line[:_EDGE_BYTES])
+            return []
         return self._salvage(line, f"the server's response is not JSON: {line[:100]!r}", is_certain=False)
 
     def _salvage(self, line: bytes, problem: str, *, is_certain: bool) -> list[Output]:
@@ -93,6 +99,23 @@ class LineDecoder:
         with suppress(ValueError):
             request_id = rpc.decode(found[1]) if found else None
         return [Output(rpc.error_response(request_id, Interrupted(problem)), None, is_certain)]
+
+
+def _response_in(text: str) -> dict[str, Any] | None:
+    """Return a response that follows log output without a line end, or that lacks "jsonrpc"."""
+    end = 0
+    for start in (text.find("{"), *(found.start() for found in islice(_MESSAGE_START.finditer(text), _MAX_STARTS))):
+        if start < end:  # a part of a value that has been read is no message
+            continue
+        try:
+            value, end = _read_value(text, start)
+        except (ValueError, RecursionError):
+            if _MESSAGE_START.match(text, start):  # nor is a part of a damaged message
+                return None
+            continue
+        if is_response(value) and "id" in value and ("result" in value or "error" in value):
+            return dict(value)
+    return None
 
 
 def _messages_in(text: str) -> list[dict[str, Any]]:

@@ -40,8 +40,8 @@ class PendingRequests:
             return
         self._notified += 1
         match message:
-            case {"method": "notifications/cancelled", "params": {"requestId": cancelled}} if rpc.is_id(cancelled):
-                self.ids.pop(cancelled, None)
+            case {"method": "notifications/cancelled", "params": {"requestId": given}}:
+                self.ids.pop(cancelled := self._find(given), None)
                 self._keep_doubts([doubt for doubt in self.doubts if cancelled not in doubt.candidates])
 
     def on_output(self, output: Output, now: float) -> Output | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import Collection
 from typing import Any
 
 from peercore import _core
@@ -151,6 +152,13 @@ def too_large(size: int) -> str:
 def is_id(value: object) -> bool:
     """Return whether a request may have this id."""
     return type(value) is int or (type(value) is float and math.isfinite(value)) or type(value) is str
+
+
+def find_id(given: object, ids: Collection[Any]) -> Any:
+    """Return the one of `ids` that is meant, or None. Some programs write the id 1 as "1", or the reverse."""
+    if not is_id(given):
+        return None
+    return given if given in ids else next((each for each in ids if str(each) == str(given)), None)
 
 
 def result_response(request_id: Any, result: Any) -> dict[str, Any]:

@@ -60,7 +60,7 @@ class Session:
                     case {"method": _, "id": request_id}:
                         await self._admit(request_id)
                     case {"method": "notifications/cancelled", "params": {"requestId": cancelled}}:
-                        self._release(cancelled)
+                        self._release(rpc.find_id(cancelled, self._running))
                 return message, data
             except Refused as refusal:
                 refused_id = rpc.request_id_in(data)

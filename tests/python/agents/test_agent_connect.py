@@ -121,6 +121,14 @@ async def test_more_requests_than_a_node_runs_at_once_all_get_their_result(start
     assert {response["id"] for response in responses if "result" in response} == set(range(300))
 
 
+async def test_a_server_that_fails_at_each_start_is_not_logged_as_available(start_node, caplog):
+    far = await start_node(agents={"a": ["sh", "-c", "read line; exit 3"]})
+    async with bridge_to(await start_node(far), f"{far.node_id}:a") as (_, ask):
+        for _ in range(2):
+            assert "exited with code 3" in (await ask("initialize"))["error"]["message"]
+    assert "The agent is available" not in caplog.text
+
+
 async def test_a_host_may_start_before_the_node(start_node, tmp_path):
     key, address = Identity.create(), f"unix://{tmp_path}/node"
     near = await start_node(address, address=None)

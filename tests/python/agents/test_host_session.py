@@ -111,11 +111,24 @@ def test_a_new_process_does_not_get_the_response_to_its_predecessors_question():
     assert ends.agent_gets() == [{"id": 0, "result": "new"}]
 
 
-def test_a_request_that_is_cancelled_while_it_waits_is_never_sent():
+@pytest.mark.parametrize(("sent", "given"), [(0, 0), (0, "0"), ("0", 0)])
+def test_a_hosts_cancellation_and_response_reach_the_agent_with_the_id_as_it_was_sent(sent, given):
+    ends = Ends()
+    ends.host_says(id=sent, method="m")
+    ends.agent_gets()
+    ends.agent_says(id=sent, method="roots/list")
+    ends.host_says(id=given, result={})
+    ends.host_says(method="notifications/cancelled", params={"requestId": given})
+    response, cancellation = ends.agent_gets()
+    assert (response["id"], cancellation["params"]["requestId"], ends.unanswered) == (sent, sent, 0)
+
+
+@pytest.mark.parametrize("given", [1, "1"])
+def test_a_request_that_is_cancelled_while_it_waits_is_never_sent(given):
     ends = Ends()
     ends.on_loss("lost", 0.0)
     ends.host_says(id=1, method="m")
-    ends.host_says(method="notifications/cancelled", params={"requestId": 1})
+    ends.host_says(method="notifications/cancelled", params={"requestId": given})
     ends.on_open()
     assert (ends.agent_gets(), ends.host_gets(), ends.unanswered) == ([], [], 0)
 

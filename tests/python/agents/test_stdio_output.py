@@ -103,6 +103,16 @@ def test_a_log_line_that_quotes_a_response_gives_way_to_the_response():
     assert (pending.on_output(proper, 1), list(pending.overdue(math.inf))) == (proper, [])
 
 
+@pytest.mark.parametrize("noise", [b"Loading... ", b"config {a} ", b"{'a': 1}", b'{"level":"info"}', b'{"id": 1} {'])
+def test_a_response_is_found_after_log_output_without_a_line_end(noise):
+    assert [each.message for each in decoded(noise + rpc.encode(response(1)))] == [response(1)]
+
+
+@pytest.mark.parametrize("form", [b'{"level":"info","sent":%s}', b'{"jsonrpc":"2.0","id":2,"result":[?,%s]}'])
+def test_a_response_inside_another_value_is_not_taken(form):
+    assert response(1) not in [each.message for each in decoded(form % rpc.encode(response(1)))]
+
+
 def test_an_error_without_an_id_goes_to_the_request_that_is_left():
     pending = waiting_for(1, 2)
     assert (pending.on_output(Output(FAILURE), 0), list(pending.overdue(DOUBT_S))) == (None, [])
