@@ -36,7 +36,10 @@ class BrokerTransport(Transport):
             self._logins.setdefault(broker, login)
 
     def may_dial_learned(self, address: str) -> bool:
-        return True
+        broker, _, _ = parse(address)
+        # A Unix socket may be any service of this host, and many of those trust whoever connects.
+        is_known = broker in self._logins or any(broker == known for known, _ in self._connections)
+        return is_known or not broker.scheme.endswith("+unix")
 
     async def listen(self, address: str) -> str:
         broker, login, subject = parse(address)
