@@ -56,7 +56,7 @@ def path_in(word: str) -> Path:
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
     # pathlib drops a leading ./, and the library would then take ./~ for the home folder.
-    return path.absolute() if re.match(r"\./[^/]*[~:=]", word) else path
+    return path.absolute() if re.match(r"\./[^/]*[~:=$]", word) else path
 
 
 def require_command(context: typer.Context) -> None:
