@@ -95,11 +95,12 @@ def test_what_goes_wrong_is_said_in_one_line(shown: Shown) -> None:
     for arguments, word in (
         (("ping", "tcp://127.0.0.1:1"), "refused"),
         (("ping", shown.address, "--peer-id", "0" * 64), "peer"),
-        (("ping", "http://x"), "not a node address"),
     ):
         code, output, error = run(*arguments)
         assert (code, output, len(error.splitlines())) == (1, "", 1)
         assert word in error
+    code, _, error = run("ping", "http://x")
+    assert (code, "not a node address" in error) == (2, True)
     assert run("send", shown.address, "note", "{")[0] == 2
     code, _, error = run("--identity", "node.pem", "ping", shown.address)
     assert (code, "put the options of 'ping' behind it" in error) == (2, True)

@@ -70,9 +70,10 @@ def test_too_few_relays_are_a_line_and_an_exit_code(relays: list[RelayProcess]) 
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["send", "a", "note"], "--join"),
-        (["send", "a", "note", "{", "--join", "tcp://127.0.0.1:1"], "not JSON"),
-        (["send", "a", "note", "--join", "tcp://127.0.0.1:1", "--hops", "6"], "--hops"),
+        (["send", "a" * 64, "note"], "--join"),
+        (["send", "a" * 64, "note", "{", "--join", "tcp://127.0.0.1:1"], "not JSON"),
+        (["send", "a" * 64, "note", "--join", "tcp://127.0.0.1:1", "--hops", "6"], "--hops"),
+        (["send", "a", "note", "--join", "tcp://127.0.0.1:1"], "not a peer id"),
     ],
 )
 @pytest.mark.slow
