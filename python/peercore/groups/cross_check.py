@@ -59,12 +59,15 @@ class CrossCheck:
         if self._task is not None:
             await asyncio.wait([self._task])
 
+    def choose_peers(self, targets: set[str]) -> set[str]:
+        """Return the members to compare lists with."""
+        peers, roles = self._session.log.recipients, self._session.replica.roles
+        chosen = {peer for peer in peers if peer in targets or RANK[roles[peer]] >= RANK[ADMIN]}
+        return chosen.union(random.sample(peers, min(len(peers), _SAMPLE)))
+
     async def _ask(self, targets: set[str]) -> None:
         session, contacts = self._session, self._session.contacts
-        peers = session.log.recipients
-        asked = {peer for peer in peers if peer in targets or RANK[session.replica.roles[peer]] >= RANK[ADMIN]}
-        asked.update(random.sample(peers, min(len(peers), _SAMPLE)))
-        self.unheard = asked - {held.sender for held in self._held}
+        self.unheard = self.choose_peers(targets) - {held.sender for held in self._held}
         for peer in self.unheard:
             session.contact(peer, news=True)
         failures = {contacts[peer]: contacts[peer].failures for peer in self.unheard}

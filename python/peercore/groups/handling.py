@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from peercore.groups import records
@@ -22,9 +23,9 @@ _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the oth
 class Handling:
     """The receiving side of one group. A message's position is confirmed only after its handler has run."""
 
-    def __init__(self, host: Groups, replica: Replica) -> None:
+    def __init__(self, host: Groups, replica: Replica, catch_up: Callable[[], Awaitable[None]]) -> None:
         self.tasks: dict[str, asyncio.Task[None]] = {}  # by author
-        self._host, self._replica = host, replica
+        self._host, self._replica, self._catch_up = host, replica, catch_up
         self._sources: dict[str, tuple[str, float]] = {}  # author -> who has brought its last piece, and when
 
     def tick(self) -> None:
@@ -84,6 +85,7 @@ class Handling:
         group, inbox = replica.history.id, replica.inbox_of(author)
         if not host._has_handler.is_set():
             await host._wait_for_handler(len(messages))
+        await self._catch_up()
         for message in messages:
             if not (host._is_accepting and replica.may_speak(author, message.batch)):
                 break

@@ -23,7 +23,7 @@ from peercore.groups.replica import Replica
 from peercore.groups.saving import Saver
 from peercore.groups.sending import Batch, Receipt
 from peercore.node.errors import LinkLost, NodeClosed
-from peercore.roles import ADMIN, RANK, VIEWER
+from peercore.roles import VIEWER
 
 if TYPE_CHECKING:
     from peercore.groups.protocol import Groups
@@ -49,10 +49,11 @@ class Session:
         self.contacts: dict[str, Contact] = {}
         self.was_asked_for = False  # by the program, in this run
         self.saver = Saver(host, replica, added_by, self._release_soon)
-        self.handling = Handling(host, replica)
+        self.handling = Handling(host, replica, self._catch_up_after_start)
         self._host = host
         self._cross_check = CrossCheck(host, self)
         self._id = replica.history.id
+        self._is_stale = False  # the member list may have changed while this node was not running
         self._offers: dict[str, Contact] = {}
         self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it takes something
         self._positions: dict[str, tuple[bytes, int, int]] = {}  # recipient -> run, position and piece, as last told
@@ -90,6 +91,7 @@ class Session:
         """Catch up with every member."""
         self.contacts.clear()
         self._offers.clear()
+        self._is_stale = True
         self.saver.lock = asyncio.Lock()  # the loop may be another
         self._learn_addresses(self.replica.cards.by_peer)
         self.update_card()
@@ -167,17 +169,23 @@ class Session:
         await self._host._delivery.until(lambda: all(each.informed or each.absent for each in contacts), SETTLE_S)
 
     async def catch_up(self) -> None:
-        """Hear from the other admins and owners that can be reached. They may have taken a right away."""
-        admins = [peer for peer in self.log.recipients if RANK[self.replica.roles[peer]] >= RANK[ADMIN]]
-        for peer in admins:
+        """Hear from other members that can be reached. They may know that a right was taken away."""
+        peers = self._cross_check.choose_peers(set())
+        for peer in peers:
             self.contact(peer, news=True)
-        contacts = [self.contacts[peer] for peer in admins if peer in self.contacts]
+        contacts = [self.contacts[peer] for peer in peers if peer in self.contacts]
 
         def is_done() -> bool:
             return all(each.informed or each.absent or self.contacts.get(each.peer) is not each for each in contacts)
 
         await self._host._delivery.until(is_done, SETTLE_S / 2)
         await self._cross_check.wait()
+
+    async def _catch_up_after_start(self) -> None:
+        if self._is_stale:
+            await self.catch_up()
+            async with self.saver.lock:  # the changes that were heard may be waiting for it
+                self._is_stale = False
 
     def _gossip(self, count: int) -> None:
         if not self.is_member:
@@ -344,7 +352,7 @@ class Session:
     async def send(self, message: bytes) -> Receipt:
         """Queue an encoded payload, and return when it is stored."""
         self._check_sender()
-        if self._room or not self._has_room(len(message)):
+        if self._is_stale or self._room or not self._has_room(len(message)):
             await self._wait_for_room(len(message))
         receipt = self.log.append(message)
         if self._host._store is not None:
@@ -394,6 +402,7 @@ class Session:
         end = time.monotonic() + _ROOM_TIMEOUT_S
         try:
             await waiter.wait()
+            await self._catch_up_after_start()  # within the wait queue, which keeps the order of the calls
             while not self._has_room(size):
                 self._check_sender()
                 self.release()

@@ -143,6 +143,60 @@ async def test_a_token_that_was_revoked_while_its_inviter_was_away_admits_only_m
     assert await ben.groups.join(token) is ben.team
 
 
+@pytest.fixture
+def distant(monkeypatch):
+    """Peers that start no exchange, and are slow to respond."""
+    peers, request = set(), Channel.request
+
+    async def delayed(channel, group, peer, *rest):
+        if channel._node.peer_id in peers:
+            raise LinkLost("cut off")
+        await asyncio.sleep(0.2 if peer in peers else 0)
+        return await request(channel, group, peer, *rest)
+
+    monkeypatch.setattr(Channel, "request", delayed)
+    return peers
+
+
+async def test_an_inviter_on_an_old_copy_hears_of_its_revocation_from_a_plain_member(start, tmp_path, distant):
+    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2), await start(3)
+    token, address = (await ann.create(ben)).invite(), ann.node.addresses[0]
+    await ann.stop()
+    shutil.copytree(tmp_path / "ann", tmp_path / "copy")
+    ann = await start(1, tmp_path / "ann", address)
+    await ann.team.revoke(token)
+    await ann.stop()
+    distant.add(ben.id)
+    await start(1, tmp_path / "copy", address)
+    with pytest.raises(InvalidToken, match="revoked"):
+        await cat.groups.join(token)
+
+
+async def test_the_first_messages_after_a_start_go_to_the_present_members(start, tmp_path):
+    ann, ben, cat, dan = await start(1), await start(2, tmp_path), await start(3), await start(4)
+    team = await ann.create(ben, cat)
+    await ben.stop()
+    await team.remove(cat.id)
+    await dan.groups.join(team.invite())
+    ben = await start(2, tmp_path)
+    for receipt in await asyncio.gather(*map(ben.team.send, range(3))):
+        assert await receipt.wait(SAFETY_S) == {ann.id: "delivered", dan.id: "delivered"}
+    assert dan.got == [0, 1, 2]
+
+
+async def test_a_member_that_starts_refuses_one_that_was_removed_meanwhile(start, tmp_path, distant):
+    ann, ben, cat = await start(1), await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
+    team, address = await ann.create(ben, cat), cat.node.addresses[0]
+    await until(lambda: len(ben.team._replica.cards.by_peer) == 3)
+    await asyncio.gather(ben.stop(), cat.stop())
+    await team.remove(cat.id)
+    distant.add(ann.id)
+    async with Node(identity(3), address, allow=[ben.id]) as node, Groups(node, tmp_path / "cat") as groups:
+        receipt = await groups.get(team.id).send("still here")
+        ben = await start(2, tmp_path / "ben")
+        assert (await delivered(receipt), ben.got) == (set(), [])
+
+
 async def test_a_directory_with_other_files_keeps_its_mode(start, tmp_path):
     (tmp_path / "index.html").touch()
     tmp_path.chmod(0o755)
