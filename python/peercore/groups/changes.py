@@ -4,7 +4,7 @@ The list is a function of the set alone, so members that have the same set agree
 each other:
 
 1. One whose author was removed or demoted meanwhile is void, and so is all that rests on a role that it gave.
-   One who was only demoted still leaves, but that voids nothing.
+   One who was only demoted still leaves, but that voids nothing. An admission is void if its invitation has ended.
 2. Of revocations that would void each other, that of the author who has had its role the longest counts.
 3. Of several roles for one peer the lowest counts, but an admin cannot undo the making of an owner.
 4. If no owner is left, the member who has had the highest remaining role the longest is one.
@@ -20,6 +20,7 @@ from peercore.groups.errors import NotAMember, NotPermitted
 from peercore.identity import check_peer_id
 from peercore.roles import OWNER, RANK, leaves_no_owner, needed_role
 
+ID_BYTES = 32
 _MAX_CHANGE_BYTES = 4096
 _MAX_LEAVE_BYTES = 256 << 10
 
@@ -47,7 +48,7 @@ class Change:
     author_role: str | None = None
     basis: Change | None = field(default=None, repr=False)  # what gave the author that role
     since: int = 0  # the depth at which the target was admitted
-    invitation: bytes = b""  # with which it was admitted
+    invitations: bytes = b""  # the ids of those with which it was ever admitted, one after the other
     is_late: bool = False  # a checkpoint was made without it, and stands in for its parents
     bit: int = 1  # sets of changes are bit masks; 1 is the root
     past: int = 1  # itself and all that it knew of
@@ -79,6 +80,24 @@ class Change:
         # A leave voids its author's changes, so it takes the role that it gives up. `_counts` still lets anybody go.
         needed = other.old_role if other.is_leave else needed_role(other.old_role, other.role, own=False)
         return RANK[self.role] < RANK[needed]
+
+    def voids_admission(self, other: Change) -> bool:
+        """As `voids`, for a change that bars the invitation with which `other` admits a peer."""
+        is_beyond_it = other.role == OWNER and self.is_by_admin
+        return self.group is not None and not (is_beyond_it or self.knows(other) or other.knows(self))
+
+    @property
+    def invitation(self) -> bytes:
+        """The id of the invitation with which it admits its target; empty if there is none."""
+        is_admission = self.old_role is None and self.role is not None
+        return self.notes[0] if is_admission and self.notes and len(self.notes[0]) == ID_BYTES else b""
+
+    @property
+    def bars(self) -> list[str]:
+        """The peer that needs a new invitation after it, and the invitations that it ends."""
+        if not self.is_revocation or self.is_leave:
+            return []
+        return [self.target, *self.invitations.hex(" ", ID_BYTES).split()]
 
     @property
     def is_revocation(self) -> bool:
@@ -125,12 +144,16 @@ def merge(changes: list[Change]) -> dict[str, Change]:
     """Return the change that counts for each peer."""
     changes = sorted(changes, key=lambda change: (change.depth, change.id))
     revocations: dict[str, list[Change]] = defaultdict(list)
+    barred_by: dict[str, list[Change]] = defaultdict(list)
     for change in changes:
         if change.is_revocation:
             revocations[change.target].append(change)
+            for name in change.bars:
+                barred_by[name].append(change)
     threats: dict[Change | None, set[Change]] = defaultdict(set)
     for change in changes:
         direct = {each for each in revocations.get(change.author, ()) if each.voids(change)}
+        direct.update(each for each in barred_by.get(change.invitation.hex(), ()) if each.voids_admission(change))
         threats[change] = threats[change.basis] | direct if direct else threats[change.basis]
 
     undecided = {change for each in revocations.values() for change in each}

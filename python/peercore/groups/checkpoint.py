@@ -65,7 +65,7 @@ def write_checkpoint(
     barred = dict(newest[:_MAX_BARRED])
     if len(newest) > _MAX_BARRED:
         barred[EVERYBODY] = max(barred.get(EVERYBODY, 0), newest[_MAX_BARRED][1])
-    entries = [[each.record, each.old_role, each.depth, each.since, each.invitation] for each in kept]
+    entries = [[each.record, each.old_role, each.depth, each.since, each.invitations] for each in kept]
     depths = [each for each in seen.items() if each[0] in view.roles]
     owners = [change.record for change in promotions][-_MAX_PROMOTIONS:]
     return records.sign(identity, "checkpoint", group, depth, entries, depths, list(barred.items()), owners)
@@ -74,7 +74,7 @@ def write_checkpoint(
 def _read_entry(entry: Any) -> Change:
     record, *rest = records.fields(entry, bytes, (str, type(None)), int, int, bytes)
     change = Change.read(record)
-    change.old_role, change.depth, change.since, change.invitation = rest
+    change.old_role, change.depth, change.since, change.invitations = rest
     if change.old_role not in RANK:
         raise ValueError("the checkpoint has an unknown role")
     return change

@@ -41,7 +41,7 @@ class CrossCheck:
 
     async def hold(self, sender: str, changes: list[bytes]) -> None:
         """Return when it is the turn of these changes. Raises ValueError."""
-        authors, targets = self._session.replica.history.preview(changes)
+        authors, targets = self._session.replica.history.preview(sender, changes)
         if not authors or not self._host._is_open:
             return
         if self._task is None:

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import itertools
 import os
 from collections.abc import Iterable, Sequence
 
 from peercore.groups import records
-from peercore.groups.changes import Change, View, merge
+from peercore.groups.changes import ID_BYTES, Change, View, merge
 from peercore.groups.checkpoint import EVERYBODY, Checkpoint, write_checkpoint
 from peercore.groups.errors import GroupError, NotAMember, NotPermitted
 from peercore.identity import Identity
@@ -27,9 +28,11 @@ MAX_MEMBERS = 1000
 MAX_NAME_BYTES = 1000
 MAX_PARTING_BATCHES = 4096
 _COMPACT_AFTER_BYTES = 4 << 20
+_MAX_POSTPONEMENT = 5  # times the changes or bytes after which a checkpoint is due
 _MAX_HISTORY_BYTES = 32 << 20  # it has to fit into one message
 _MAX_DEPTH_STEP = 1 << 32  # so that nobody can use up the numbers
 _MAX_VOID_CHANGES = 64  # of one message: each costs a merge
+_MAX_INVITATIONS = 16  # that are remembered of one peer
 _CACHED_VIEWS = 8
 
 
@@ -140,7 +143,7 @@ class History:
                         raise BackDated(change)
             self._insert(change, view)
 
-    def preview(self, offered: Sequence[bytes]) -> tuple[set[str], set[str]]:
+    def preview(self, sender: str, offered: Sequence[bytes]) -> tuple[set[str], set[str]]:
         """Return the authors of what is new in a peer's `missing`, and whose roles they take. Raises ValueError.
 
         Both are empty if no admin or owner has a part in it. A checkpoint may hide a removal, so it counts as one.
@@ -151,8 +154,8 @@ class History:
             root, offered = _split(self.id, offered)
         authors, targets = set(), set()
         is_newer = root is not None and (root.depth, root.id) > (self.root.depth, self.root.id)
-        if root and is_newer and OWNER in map(roles.get, [root.author, *(each.author for each in root.promotions)]):
-            authors.add(root.author)
+        if root and is_newer and (guarantor := self._guarantor(root, sender)):
+            authors.add(guarantor)
             targets = {EVERYBODY, *(peer for peer in roles if RANK[root.view.roles.get(peer)] < RANK[roles[peer]])}
         for change in (Change.read(each) for each in offered if not self.knows([records.id_of(each)])):
             if authors or RANK[roles.get(change.author)] >= RANK[ADMIN]:
@@ -195,10 +198,15 @@ class History:
         change.basis = view.latest[change.author]
         if not change.is_revocation and change.past.bit_count() > MAX_CHANGES + 1:
             raise GroupError(f"a change that gives a role follows more than {MAX_CHANGES} others")
+        if change.is_late and change.invitation and change.invitation.hex() in self.root.barred:
+            raise NotPermitted(f"the change did not know that the invitation of {change.target} had ended")
         if change.old_role is not None:
-            change.since, change.invitation = view.latest[change.target].since, view.latest[change.target].invitation
+            change.since = view.latest[change.target].since
         elif change.role is not None:
-            change.since, change.invitation = change.depth, change.notes[0][:32] if change.notes else b""
+            change.since = change.depth
+        change.invitations = view.latest[change.target].invitations if change.target in view.latest else b""
+        if change.invitation not in change.invitations:
+            change.invitations = (change.invitations + change.invitation)[-_MAX_INVITATIONS * ID_BYTES :]
         change.bit = 2 << len(self.changes)
         change.past |= change.bit
         return change, view
@@ -233,8 +241,7 @@ class History:
     def barred(self, known: Iterable[bytes] = ()) -> set[str]:
         """Return who was removed or demoted after the root, unknown to these heads, and with what they had joined."""
         past = self.past_of(known)
-        revocations = [each for each in self.changes.values() if each.is_revocation and not each.is_leave]
-        return {name for e in revocations if not e.bit & past for name in (e.target, e.invitation.hex()) if name}
+        return {name for each in self.changes.values() if not each.bit & past for name in each.bars}
 
     # -- checkpoints
 
@@ -242,9 +249,13 @@ class History:
         """Return it with a new checkpoint, if one is due and this owner's to make."""
         load = max(len(self.changes) // COMPACT_AFTER, self._bytes // _COMPACT_AFTER_BYTES)
         is_owner = self.view.roles.get(identity.peer_id) == OWNER
-        if load and is_owner and (load > 1 or self.view.senior() == identity.peer_id):
-            return self._with_checkpoint(identity, self.depth + 1)
-        return self
+        if not (load and is_owner and (load > 1 or self.view.senior() == identity.peer_id)):
+            return self
+        # Members that disagree on the owners refuse each other's checkpoints, and need the changes to settle that.
+        recent = itertools.islice(reversed(self.changes.values()), COMPACT_AFTER)
+        if load < _MAX_POSTPONEMENT and any(each.old_role == OWNER and each.is_revocation for each in recent):
+            return self
+        return self._with_checkpoint(identity, self.depth + 1)
 
     def rebased(
         self, identity: Identity, sender: str, offered: Sequence[bytes], *, is_trusted: bool = False
@@ -261,7 +272,7 @@ class History:
         if root is None or (root.depth, root.id) < (self.root.depth, self.root.id):
             return self, []
         is_near = root.depth < self.depth + _MAX_DEPTH_STEP
-        if is_trusted or (is_near and root.author in self._owners_after(root.promotions)):
+        if is_trusted or (is_near and self._guarantor(root, sender)):
             history = History(self.first, root)
             history._carry_over(self.view)
             return history, changes
@@ -271,6 +282,20 @@ class History:
         if is_near and is_owner and sender in view.roles and root.author in view.latest:
             return self._with_checkpoint(identity, max(self.depth, root.depth) + 1), []
         return self, []
+
+    def _guarantor(self, root: Checkpoint, sender: str) -> str | None:
+        """Return the owner on whose word a checkpoint counts, if there is one.
+
+        No promotion proves an heir. So an owner that has resigned may vouch for it, by sending the checkpoint.
+        """
+        owners = self._owners_after(root.promotions)
+        if root.author in owners:
+            return root.author
+        if sender not in owners or sender not in root.view.latest:
+            return None
+        last = Change.read(root.view.latest[sender].record)  # with the depth that its author has signed
+        is_new = last.group == self.id and last.depth > self._seen().get(sender, 0)
+        return sender if is_new and last.author == sender and last.role != OWNER else None
 
     def _owners_after(self, promotions: list[Change]) -> set[str]:
         """Return the owners, and whom they have made one without this history's knowing."""

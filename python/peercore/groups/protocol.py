@@ -343,7 +343,7 @@ class Groups(Protocol):
                     copies.dropped.append((name, batch.last))
         if (added_by := saved.added_by) is None:
             own = history.view.latest.get(identity.peer_id)
-            added_by = "" if own is None or own.invitation or history.root.author == own.target else own.author
+            added_by = "" if own is None or own.invitations or history.root.author == own.target else own.author
         session = Session(self, replica, added_by)
         session.saver.on_restored()
         return Group(self, session)
@@ -438,7 +438,7 @@ class Groups(Protocol):
                 if not inviters:
                     self._check_room(peer)
                 self._adopt(session := self._new_session(history, "" if inviters else peer))
-            return await session.respond(peer, request, is_trusted=peer in inviters)
+            return await session.respond(peer, request, is_trusted=peer in inviters and not session.is_member)
         except (ValueError, GroupError, NodeClosed) as error:
             self._counts["refused"] += 1
             return str(error)

@@ -192,7 +192,7 @@ class Replica:
     def on_request(self, peer: str, request: Request, *, is_trusted: bool = False) -> bytes:
         """Take in all of a request but its pieces, and return the response's `back_dated`.
 
-        is_trusted: this node has asked the peer to let it in. Raises ValueError or GroupError.
+        is_trusted: this node is no member, and has asked the peer to let it in. Raises ValueError or GroupError.
         """
         if request.progress and (report := Progress.read(request.progress)).author == peer:
             self.copies.on_progress(report, request.progress)

@@ -157,12 +157,13 @@ class Protocol:
         """Claim the message type of version `old` of a protocol, of which this is version `new`.
 
         Such a message is logged as an error that names both versions, and a request fails with the same text.
+        One without a payload is not logged, so that a node of version `new` can send it to learn a peer's version.
         """
         throttle = LogThrottle(3, 60.0)
 
         def refuse(message: Any) -> None:
             error = version_mismatch(protocol, message.sender, old, new)
-            if throttle.admit() is not None:
+            if message.payload is not None and throttle.admit() is not None:
                 logger.error("A message is refused, because %s", error)
             raise error
 

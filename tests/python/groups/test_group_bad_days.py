@@ -526,3 +526,29 @@ async def test_a_member_of_release_0_6_0_is_named_with_both_versions(start, capl
         with contextlib.suppress(ProcessLookupError):
             old.kill()
         await old.wait()
+
+
+async def test_a_member_that_joins_again_keeps_its_list_whatever_the_inviter_sends(start):
+    ann, ben = await start(1), await start(2)
+    team = await ann.create(ben)
+    await team.add(ben.id, "owner")
+    await until(lambda: ben.team.members == team.members)
+    token, old = ben.team.invite(), team._replica.history.copy()
+    await team.remove(ben.id)
+    old.change(ben.node.identity, ann.id, "member")
+    old = old._with_checkpoint(ben.node.identity, old.depth + 9)
+
+    async def send_old_copy(message):
+        news = [old.id, old.generation, old.heads, old.records(), b"", [], b"", b"", b"", False, []]
+        await ben.node.request(ann.id, "peercore.groups.2.sync", ["sync", news])
+        return ""
+
+    ben.groups.claim("peercore.groups.2.join", send_old_copy)
+    assert (await ann.groups.join(token)).members == {ann.id: "owner"}
+
+
+async def test_a_current_member_that_asks_for_the_version_is_not_logged_as_old(start, caplog):
+    ann, ben = await start(1), await start(2)
+    await ann.create(ben)
+    await ann.groups._channel._check_version(ben.id, SAFETY_S)
+    assert "version" not in caplog.text

@@ -227,3 +227,46 @@ def test_random_histories_give_one_list_in_any_order(seed, team):
         lists.append(one.view.roles)
     assert all(each == lists[0] for each in lists)
     assert "owner" in lists[0].values() or not lists[0]
+
+
+def test_a_checkpoint_waits_after_an_owner_has_lost_its_role_but_not_for_ever(team, monkeypatch):
+    monkeypatch.setattr(history, "COMPACT_AFTER", 3)
+    up_and_down = (OWNER, ANN, "owner"), (OWNER, ANN, "admin")
+    fresh = fork(team, *up_and_down)
+    assert fresh.compacted(OWNER) is fresh
+    assert not fork(fresh, *[(OWNER, DAN, "member")] * 3).compacted(OWNER).changes
+    assert not fork(fresh, *up_and_down * 5).compacted(OWNER).changes
+
+
+def test_an_owner_that_has_resigned_proves_the_heir_to_a_member_that_was_away(team):
+    team = fork(team, (OWNER, DAN, "owner"))
+    both = History.of(records_of(fork(team, (OWNER, OWNER, "member"))) + records_of(fork(team, (DAN, DAN, None))))
+    heirs = compacted(both, ANN)
+    for sender, expected in ((OWNER, heirs), (DAN, heirs), (ANN, team), (BEN, team)):
+        assert told(team, heirs, sender=sender).view.roles == expected.view.roles
+
+
+def joined(one: History, inviter, joiner, token: bytes) -> History:
+    made = fork(one)
+    made.change(inviter, joiner.peer_id, "admin", [token])
+    return made
+
+
+@pytest.mark.parametrize("how", ["revoked", "its holder was removed"])
+def test_an_admission_is_void_if_its_inviter_had_missed_the_end_of_the_token(team, how):
+    token, other_token = b"a" * 32, b"b" * 32
+    team = joined(team, ANN, DAN, token)
+    ended = fork(team)
+    ended.change(BEN, token.hex() if how == "revoked" else DAN.peer_id, None)
+    unaware = fork(joined(team, ANN, EVE, token), (EVE, BEN, None))
+    assert merged(ended, unaware) == merged(ended, ended)
+    assert told(unaware, compacted(ended)).view.roles == ended.view.roles
+    assert EVE in merged(ended, joined(team, ANN, EVE, other_token))
+
+
+def test_a_removal_ends_every_token_that_the_member_has_joined_with(team):
+    first, second = b"a" * 32, b"b" * 32
+    again = joined(fork(joined(team, ANN, DAN, first), (DAN, DAN, None)), ANN, DAN, second)
+    assert not again.barred()
+    for each in (again, compacted(again)):
+        assert fork(each, (BEN, DAN, None)).barred() == {DAN.peer_id, first.hex(), second.hex()}

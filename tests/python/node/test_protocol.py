@@ -182,5 +182,5 @@ async def test_a_replaced_version_is_refused_with_both_versions_and_logged_withi
         named = f"node {old.peer_id} speaks version 1 of the echo protocol, and its peer version 2"
         for _ in range(10):
             with pytest.raises(RequestFailed, match=named):
-                await old.request(new.peer_id, "echo.1")
+                await old.request(new.peer_id, "echo.1", "hello")
     assert [named in record.message for record in caplog.records if record.levelname == "ERROR"] == [True] * 3
