@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import signal
 import socket
@@ -16,6 +17,7 @@ from pathlib import Path
 from peercore.bench.child_environment import without_preload
 
 _START_TIMEOUT_S = 120.0
+_PORTS = range(10_000, 32_768)  # below Linux's ephemeral ports
 
 
 class Server:
@@ -106,9 +108,11 @@ def _with_descendants(root: int) -> list[int]:
 
 
 def free_port() -> int:
-    """Return a loopback port that is free now."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+    """Return a loopback port that is free now, and that the system gives to no other socket meanwhile."""
+    for _ in range(100):
+        with suppress(OSError), socket.create_server(("127.0.0.1", secrets.choice(_PORTS))) as listener:
+            return int(listener.getsockname()[1])
+    raise OSError(f"found no free loopback port from {_PORTS[0]} to {_PORTS[-1]}")
 
 
 def program(name: str, *folders: Path) -> str:
