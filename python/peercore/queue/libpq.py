@@ -40,7 +40,7 @@ _CHOICES = {
     **dict.fromkeys(("require_auth", "requirepeer", "sslcrldir", "scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret"), ()),
 }
-_AT_STARTUP = ("application_name", "default_transaction_read_only")
+_AT_STARTUP = ("application_name", "default_transaction_read_only", "log_connections", "log_disconnections")
 
 
 class Host(NamedTuple):
@@ -78,8 +78,10 @@ class Parameters:
 def read_url(rest: str) -> Parameters:
     """Return the parameters of what follows ``postgresql://``. Raises ValueError, which quotes no value."""
     given = _keywords(rest)
-    if service := given.get("service", "" if "host" in given else os.environ.get("PGSERVICE")):
+    has_host = "host" in given or os.environ.get("PGHOST")
+    if service := given.get("service", "" if has_host else os.environ.get("PGSERVICE")):
         given = _service(service) | given
+    given.setdefault("target_session_attrs", os.environ.get("PGTARGETSESSIONATTRS") or "any")
     _translate_tls(given)
     hosts = _hosts(given)
     if all(host.name and not host.name.startswith("/") for host in hosts):
@@ -103,7 +105,7 @@ def read_url(rest: str) -> Parameters:
     return Parameters(
         hosts,
         given.get("load_balance_hosts") == "random",
-        given.get("target_session_attrs", "any"),
+        given["target_session_attrs"],
         {name: given[name] for name in _FOR_ASYNCPG if name in given},
         {name: int(given[name]) for name in _NUMBERS if name in given},
         startup,
@@ -127,8 +129,12 @@ def _keywords(rest: str) -> dict[str, str]:
         "host": ",".join(host[1] or host[2] or "" for host in hosts if host),
         "port": ",".join(host[3] or "" for host in hosts if host),
     }
+    if not parts["port"].strip(","):
+        del parts["port"]
     given = {name: unquote(value) for name, value in parts.items()}
     for name, _, value in options:
+        if not value or (name == "database" and url["dbname"]):  # asyncpg's name, which yields to the path
+            continue
         # To libpq a plus is no blank, but urlencode() writes the blanks of `options` so.
         given["dbname" if name == "database" else unquote(name)] = (
             unquote if name in (*_FOR_ASYNCPG, "host") else unquote_plus
@@ -188,7 +194,7 @@ def _hosts(given: dict[str, str]) -> list[Host]:
         raise ValueError(f"a queue's URL needs one port, or one for each host; write {EXAMPLE}")
     hosts: list[Host] = []
     for name, port, address in zip(names, ports, addresses, strict=True):
-        if both := re.fullmatch(r"([\w.-]+):(\d{1,5})", name):  # as asyncpg and SQLAlchemy write ?host=
+        if both := re.fullmatch(r"([\w.-]+|\[.+]):(\d{1,5})", name):  # as asyncpg and SQLAlchemy write ?host=
             name, port = both.groups()
         if address and name[:1] in ("", "/"):
             name = address

@@ -24,6 +24,7 @@ from peercore.queue.location import server_url
         "postgres@{at}/postgres?sslsni=1&sslcompression=0&ssl_min_protocol_version=tlsv1.3",
         "postgres@{at}/postgres?fallback_application_name=a@b&target_session_attrs=read-write&requirepeer=x",
         "postgres@{at}/postgres?options=-c%20statement_timeout%3D60s%20--work-mem%3D5MB&replication=false",
+        "postgres@{at}/postgres?options=-c%20log_connections%3Don%20-c%20log_disconnections%3Don",
         "postgres:a#b?c[d]@{at}/postgres",
         "/?host=127.0.0.1&port={port}&user=postgres&dbname=postgres",
         "postgres@nowhere.invalid:{port}/postgres?hostaddr=127.0.0.1",
@@ -88,3 +89,27 @@ def test_a_mistyped_url_becomes_no_file(text):
 async def test_a_missing_certificate_is_named(queue_url, open_queue, tmp_path):
     with pytest.raises(sqlite3.OperationalError, match="no such file for sslcert"):
         await put(open_queue(f"{queue_url}&sslcert={tmp_path}/missing"))
+
+
+@pytest.mark.parametrize(
+    ("rest", "variables", "hosts"),
+    [
+        ("/db?host=[::1]:1", {}, [Host("::1", 1)]),
+        ("/db", {"PGHOST": "[::1]:1"}, [Host("::1", 1)]),
+        ("a,b/db", {"PGPORT": "1,2"}, [Host("a", 1), Host("b", 2)]),
+        ("/db", {"PGHOST": "a", "PGPORT": "1", "PGSERVICE": "of_another_program"}, [Host("a", 1)]),
+        ("a:1/db?dbname=&host=&port=", {}, [Host("a", 1)]),
+        ("a:1/db?database=other", {}, [Host("a", 1)]),
+    ],
+)
+def test_a_url_of_release_0_6_0_leads_to_the_same_database(rest, variables, hosts, monkeypatch):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    parameters = read_url(rest)
+    assert (parameters.hosts, parameters.for_asyncpg) == (hosts, {"dbname": "db"})
+
+
+def test_the_environment_may_ask_for_the_primary(monkeypatch):
+    monkeypatch.setenv("PGTARGETSESSIONATTRS", "primary")
+    assert read_url("a:1,b:2/db").target == "primary"
+    assert read_url("a:1,b:2/db?target_session_attrs=standby").target == "standby"
