@@ -82,14 +82,14 @@ def pgbouncer(server, mode, *settings):
 
 
 @contextmanager
-def standby_of(primary):
+def standby_of(primary, host="127.0.0.1", port=None):
     """A streaming replica."""
-    port, quiet = servers.free_port(), {"env": without_preload(), "user": USER, "cwd": "/"}
-    url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
+    port, quiet = port or servers.free_port(), {"env": without_preload(), "user": USER, "cwd": "/"}
+    url = f"postgresql://postgres@{host}:{port}/postgres"
     with servers.temporary_folder(USER) as folder:
         copy = [tool("pg_basebackup"), "-d", primary.url, "-D", folder / "data", "-R", "--checkpoint=fast", "--no-sync"]
         subprocess.run(copy, check=True, **quiet)
-        command = [tool("postgres"), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", "", "--fsync=off"]
+        command = [tool("postgres"), "-D", "data", "-h", host, "-p", str(port), "-k", "", "--fsync=off"]
         command.append("--dynamic_shared_memory_type=mmap")
 
         def is_ready():

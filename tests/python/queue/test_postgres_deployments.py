@@ -374,3 +374,34 @@ async def test_each_address_of_a_name_is_tried(queue_url, postgres_server, open_
     monkeypatch.setattr(socket, "getaddrinfo", with_two_addresses)
     with socket.create_server(("127.0.0.2", port)):  # accepts connections, as a frozen server or a standby does
         await use(open_queue(queue_url.replace("127.0.0.1", "db.invalid") + "&connect_timeout=1"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("old_primary", ["takes writes", "waits for its standby"])
+async def test_a_queue_follows_its_name_away_from_a_running_primary(open_queue, monkeypatch, old_primary):
+    resolve, address = socket.getaddrinfo, "127.0.0.1"
+
+    def moving(host, *rest, **options):
+        return resolve(address if host == "db.invalid" else host, *rest, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", moving)
+    monkeypatch.setattr("peercore.queue.postgres.server._LOOKUP_INTERVAL_S", 0.05, raising=False)
+    with postgres("--fsync=off") as old, standby_of(old, "127.0.0.2", old.port) as new:
+        sql(new.url, "SELECT pg_promote()")
+        await put(queue := open_queue(old.url.replace("127.0.0.1", "db.invalid")))
+        if old_primary == "waits for its standby":
+            sql(old.url, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+            sql(old.url, "SELECT pg_reload_conf()")
+            while (await asyncio.wait([stuck := asyncio.ensure_future(put(queue))], timeout=0.5))[0]:
+                pass
+            address = "127.0.0.2"
+            with pytest.raises(sqlite3.OperationalError):
+                await asyncio.wait_for(stuck, 10)
+        address = "127.0.0.2"
+
+        async def write_until_moved():
+            while not (await on_new.get_stats()).pending:
+                await put(queue)
+
+        on_new = open_queue(new.url)
+        await asyncio.wait_for(write_until_moved(), 10)

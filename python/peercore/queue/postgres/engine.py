@@ -212,8 +212,10 @@ class PostgresEngine:
 
     async def _serve_all(self) -> None:
         listening = asyncio.ensure_future(self._keep_listening())
+        following = asyncio.ensure_future(self._server.follow_name())
         await asyncio.gather(self._serve(self._writer), self._serve(self._reader))
         listening.cancel()
+        following.cancel()
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
 
     async def _serve(self, lane: _Lane) -> None:

@@ -23,6 +23,7 @@ from peercore.queue.libpq import Host
 from peercore.queue.location import ServerUrl
 
 CONNECT_TIMEOUT_S = 5.0
+_LOOKUP_INTERVAL_S = 5.0
 _POOL_TEST_TIMEOUT_S = 2.0
 _POOL_TEST_ROUNDS = 6
 _RESET_CHECKS, _RESET_CHECK_S = 25, 0.02
@@ -107,17 +108,29 @@ class Server:
         each = [f"{host}: {why}" if len(reasons) > 1 else why for host, why in reasons.items()]
         raise Unavailable(f"cannot connect to {self.url}: {'; '.join(each)}")
 
+    async def follow_name(self) -> None:
+        """Update `started` whenever the host's name has moved to another primary. The old one may still take writes."""
+        while not self._read_only:
+            await asyncio.sleep(_LOOKUP_INTERVAL_S)
+            host, address = self._hosts[0], self._last_address
+            with contextlib.suppress(OSError, asyncio.TimeoutError, Unavailable):  # the present server has to do
+                if address not in (None, host.name) and address not in await self._addresses(host):
+                    (await self.connect()).connection.terminate()
+
+    async def _addresses(self, host: Host) -> list[str | None]:
+        if not host.name or host.name.startswith("/") or host.address:
+            return [host.address]
+        lookup = asyncio.get_running_loop().getaddrinfo(host.name, None, type=socket.SOCK_STREAM)
+        found = await wait_for(lookup, self.timeout)
+        return list(dict.fromkeys(socket.getnameinfo(each[4], socket.NI_NUMERICHOST)[0] for each in found))
+
     async def _first_that_suits(self, host: Host, wanted: str, reasons: dict[Host, str]) -> Backend | None:
         """Try each address of a host, since one name may stand for a primary and its standbys. Adds to `reasons`."""
-        addresses = [host.address]
-        if host.name and not host.name.startswith("/") and not host.address:
-            try:
-                lookup = asyncio.get_running_loop().getaddrinfo(host.name, None, type=socket.SOCK_STREAM)
-                found = await wait_for(lookup, self.timeout)
-            except Exception as error:
-                reasons[host] = self._reason(error)
-                return None
-            addresses = list(dict.fromkeys(socket.getnameinfo(each[4], socket.NI_NUMERICHOST)[0] for each in found))
+        try:
+            addresses = await self._addresses(host)
+        except Exception as error:
+            reasons[host] = self._reason(error)
+            return None
         for address in sorted(addresses, key=lambda each: each != self._last_address):
             try:
                 return await self._attempt(candidate := host._replace(address=address), wanted)

@@ -196,6 +196,8 @@ class Session:
         while True:
             await asyncio.sleep(_STALL_S)
             self._note_outage()
+            if not self.is_open:  # a replaced primary may wait for ever for the standby that has replaced it
+                return
             try:
                 is_working = await self._is_working()
             except asyncpg.TooManyConnectionsError:
