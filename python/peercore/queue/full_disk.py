@@ -1,4 +1,4 @@
-"""Delivery from a queue's file that cannot be written: leases and results are kept in memory meanwhile."""
+"""Delivery from a queue that cannot be written: leases and results are kept in memory meanwhile."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.outbox.schedule import to_epoch
 from peercore.outbox.store import Claim, Message, SendResult, Verdict
-from peercore.queue.errors import is_write_failure
+from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ class FullDiskStore:
         return len(self._postponed)
 
     def _postpone_or_raise(self, error: sqlite3.Error) -> None:
-        if not is_write_failure(error):
+        if not (is_write_failure(error) or is_disk_full(error)):
             raise error
         self._counters["queue_errors"] += 1
         if not self.is_failing:

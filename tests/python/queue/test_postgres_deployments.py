@@ -405,3 +405,18 @@ async def test_a_queue_follows_its_name_away_from_a_running_primary(open_queue, 
 
         on_new = open_queue(new.url)
         await asyncio.wait_for(write_until_moved(), 10)
+
+
+async def test_a_worker_delivers_from_a_server_whose_disk_is_full(queue_url, open_queue):
+    queue, sent = open_queue(queue_url), []
+    for number in range(40):
+        await put(queue, f"peer {number % 20}", number)
+    sql(queue_url, "UPDATE peercore_messages SET lease_until = now() + interval '1 h' WHERE id = 1")
+    sql(queue_url, "CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END'")
+    sql(queue_url, "CREATE TRIGGER no_room BEFORE UPDATE ON peercore_messages FOR EACH ROW EXECUTE FUNCTION no_room()")
+    async with DeliveryWorker(queue, lambda each: not sent.append(each.payload), concurrency=2) as worker:
+        await until(lambda: len(sent) == 40)
+        await worker.idle()
+        sql(queue_url, "DROP FUNCTION no_room CASCADE")
+    assert sorted(sent) == list(range(40))
+    assert (await queue.get_stats()).delivered == 40

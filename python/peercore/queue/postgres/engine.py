@@ -43,6 +43,7 @@ _BATCHED = _by_name(admission.enqueue, writes.mark_delivered, writes.mark_failed
 """These take the arguments of many calls, and return a result or an exception for each."""
 _READS = _by_name(
     *(reads.pending, reads.pending_rows, reads.fetch, reads.due, reads.find, reads.dead),
+    *(reads.all_pending_rows, reads.fetch_any),
     *(reads.attempts, reads.records, reads.attempt_records, reads.peer_records, reads.count, reads.stats, reads.size),
 )
 _OPERATIONS = {

@@ -103,9 +103,9 @@ async def claim(
             named = {rows.key(name): at_once for name, at_once in named.items()}
             steps = await db.connection.fetch(_LOCK_NAMED, list(named), list(named.values()), db.queue_id)
         else:
-            steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after, recipients)
+            steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after[1:], recipients)
             if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
-                cursor = steps[-1]["recipient"]
+                cursor = ">" + steps[-1]["recipient"]  # as the file's, so that a scan can go on in memory
         wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
         arguments = (*common, list(wanted), list(wanted.values()), per_recipient)
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []

@@ -21,9 +21,9 @@ AVAILABLE = "(expires_at IS NULL OR expires_at > $1) AND (lease_until IS NULL OR
 """Neither expired nor leased. Its parameters are what `available` returns."""
 
 
-def available(db: Session, now: datetime) -> tuple[datetime, datetime]:
+def available(db: Session, now: datetime, also_leased: bool = False) -> tuple[datetime, datetime]:
     """Return the parameters of `AVAILABLE`."""
-    return rows.EARLIEST if db.options.return_expired else now, now
+    return rows.EARLIEST if db.options.return_expired else now, rows.LATEST if also_leased else now
 
 
 def where(filter_: Filter) -> tuple[str, list[Any]]:
@@ -87,16 +87,26 @@ async def due(db: Session, factory: Factory, limit: Any, include_offline: bool, 
     return [*map(factory, await select_due(db, limit, include_offline, await db.now(at)))]
 
 
-async def pending_rows(db: Session, recipient: str, at: int | None) -> list[int]:
+async def pending_rows(db: Session, recipient: str, at: int | None, also_leased: bool = False) -> list[int]:
     sql = f"""SELECT ARRAY(SELECT id FROM peercore_messages
         WHERE status = 'pending' AND recipient_id = $3 AND {AVAILABLE} ORDER BY {ORDER})"""
-    return list(await db.connection.fetchval(sql, *available(db, await db.now(at)), _key(recipient)))
+    return list(await db.connection.fetchval(sql, *available(db, await db.now(at), also_leased), _key(recipient)))
 
 
-async def fetch(db: Session, factory: Factory, ids: list[int], at: int | None) -> list[QueuedMessage]:
+async def fetch(
+    db: Session, factory: Factory, ids: list[int], at: int | None, also_leased: bool = False
+) -> list[QueuedMessage]:
     sql = f"SELECT * FROM peercore_messages WHERE id = ANY($3) AND {STILL_PENDING} AND {AVAILABLE} ORDER BY {ORDER}"
-    found = await db.connection.fetch(sql, *available(db, await db.now(at)), ids)
+    found = await db.connection.fetch(sql, *available(db, await db.now(at), also_leased), ids)
     return [factory(row) for row in found if db.is_readable(row)]
+
+
+async def all_pending_rows(db: Session, recipient: str, at: int | None) -> list[int]:
+    return await pending_rows(db, recipient, at, also_leased=True)
+
+
+async def fetch_any(db: Session, factory: Factory, row: int, at: int | None) -> list[QueuedMessage]:
+    return await fetch(db, factory, [row], at, also_leased=True)
 
 
 async def find(db: Session, factory: Factory, message_id: str) -> QueuedMessage | None:
