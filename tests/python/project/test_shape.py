@@ -130,7 +130,7 @@ LAYERS = [
     {"discovery", "http_dht", "onion"},
     {"agents", "routing"},
     {"overlay", "services"},
-    {"metrics"},
+    {"errors", "metrics"},
     {"bench"},
     {"demo"},
     {"cli"},

@@ -1,0 +1,69 @@
+"""The errors of nodes, their protocols and the queue. Each is the very class that its own package has.
+
+Those of the connection pool derive from aiohttp's, which is slow to import, so they stay in `peercore.pool.errors`.
+"""
+
+from peercore.agents.rpc import RpcError
+from peercore.cbor import CborError
+from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
+from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed, UnknownRecipient
+from peercore.node.errors import (
+    HandshakeError,
+    LinkLost,
+    MessageTooLarge,
+    MessageTypeInUse,
+    NodeClosed,
+    NodeError,
+    ProtocolViolation,
+    RequestFailed,
+    SendQueueFull,
+    TooFewRelays,
+    Unconfirmed,
+    UnknownPeer,
+    VersionMismatch,
+    WrongPeerError,
+)
+from peercore.outbox.sender import Undeliverable
+from peercore.overlay import OverlayError
+from peercore.queue.errors import MessageIdConflict, NoQueue, PayloadTooLarge, QueueFull, SchemaVersionError
+from peercore.ratelimit.errors import RateLimitExceeded
+from peercore.registry.bootstrap import BootstrapError
+from peercore.topics.retained import RetainedFull
+
+__all__ = [
+    "BacklogFull",
+    "BootstrapError",
+    "CborError",
+    "GroupError",
+    "HandshakeError",
+    "InvalidToken",
+    "LinkLost",
+    "MailboxError",
+    "MailboxFull",
+    "MessageIdConflict",
+    "MessageTooLarge",
+    "MessageTypeInUse",
+    "NoQueue",
+    "NodeClosed",
+    "NodeError",
+    "NotAMember",
+    "NotAllowed",
+    "NotPermitted",
+    "OverlayError",
+    "PayloadTooLarge",
+    "ProtocolViolation",
+    "QueueFull",
+    "RateLimitExceeded",
+    "RequestFailed",
+    "RetainedFull",
+    "RpcError",
+    "SchemaVersionError",
+    "SendQueueFull",
+    "TooFewRelays",
+    "Unconfirmed",
+    "Undeliverable",
+    "UnknownPeer",
+    "UnknownRecipient",
+    "VersionMismatch",
+    "WrongPeerError",
+]
