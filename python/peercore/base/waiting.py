@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable
+from contextlib import suppress
 from typing import TypeVar
 
 _Result = TypeVar("_Result")
@@ -20,6 +21,14 @@ async def end_task(task: asyncio.Task[None]) -> None:
         await asyncio.wait([task])
     else:
         loop.call_soon_threadsafe(task.cancel)
+
+
+async def is_set_within(event: asyncio.Event, timeout: float | None) -> bool:
+    """Wait for an event, and return whether it was set within `timeout` seconds."""
+    if not event.is_set():
+        with suppress(asyncio.TimeoutError):
+            await wait_for(event.wait(), timeout)
+    return event.is_set()
 
 
 if sys.version_info >= (3, 12):

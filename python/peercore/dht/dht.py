@@ -6,23 +6,23 @@ import asyncio
 import hashlib
 import itertools
 import socket
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import _core
+from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
 from peercore.base.clock_offset import check_clock_offset
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
+from peercore.base.task_group import TaskGroup
 from peercore.dht.addresses import Address, bind, read_address, resolve
 
 logger = get_logger("peercore.dht")
 
 Value = int | float | bool | str | bytes
-_Self = TypeVar("_Self", bound="Dht")
-_Result = TypeVar("_Result")
 _Outcome = tuple[bool, Any]
 
 MAX_VALUE_BYTES = 8137
@@ -78,7 +78,7 @@ class Dht:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tickets = itertools.count(_JOINED + 1)
         self._pending: dict[int, asyncio.Future[_Outcome]] = {}
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskGroup()
         self._ipv4 = self._ipv6 = False
         self._joins = 0
         reset_after_fork(self, Dht._forget_loop)
@@ -121,7 +121,7 @@ class Dht:
                 seeds = ", ".join(map(str, self._seeds[:5]))
                 logger.warning("No DHT seed has answered (%s): going on alone, and retrying them", seeds)
             elif len(self._seeds) > 1:
-                self._spawn(self._log_silent_seeds())
+                self._tasks.spawn(self._log_silent_seeds())
         except BaseException:
             await self.stop()
             raise
@@ -135,20 +135,15 @@ class Dht:
         core.close()
         if self._loop.is_closed():
             return
-        for task in self._tasks:
-            task.cancel()
+        tasks = self._tasks.cancel()
         for waiter in self._pending.values():
             if not waiter.done():
                 waiter.set_exception(RuntimeError("the Dht was stopped during this call"))
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        if tasks:
+            await asyncio.wait(tasks)
 
-    async def __aenter__(self: _Self) -> _Self:
-        await self.start()
-        return self
-
-    async def __aexit__(self, *exception: object) -> None:
-        await self.stop()
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     async def set(self, key: object, value: Value) -> bool:
         """Store a value on the 20 nodes that are closest to its key. Anybody may read and replace it.
@@ -236,12 +231,6 @@ class Dht:
             if (waiter := self._pending.get(ticket)) is not None and not waiter.done():
                 waiter.set_result((ok, value))
 
-    def _spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
     def _obstacle(self, seed: Address) -> str:
         """Return why a numeric address cannot be a seed of this node, or an empty text."""
         if seed.is_group:
@@ -255,8 +244,8 @@ class Dht:
             if seed.is_numeric and (obstacle := self._obstacle(seed)):
                 logger.warning("The DHT seed %s is skipped, because %s", seed, obstacle)
         names = [seed for seed in self._seeds if not seed.is_numeric]
-        numeric = self._spawn(self.join([seed for seed in self._seeds if seed.is_numeric]))
-        attempts = {numeric, *(self._spawn(self._join_by_name(name)) for name in names)}
+        numeric = self._tasks.spawn(self.join([seed for seed in self._seeds if seed.is_numeric]))
+        attempts = {numeric, *(self._tasks.spawn(self._join_by_name(name)) for name in names)}
         joined = False
         while attempts:
             timeout = None if numeric in attempts else _NAME_WAIT_S
@@ -296,7 +285,7 @@ class Dht:
             found, problem = [], str(error)
         if problem and found != known:
             logger.warning("The DHT seed %s is skipped for now: %s", name, problem)
-        self._spawn(self._join_by_name(name, look_ups + 1, found))
+        self._tasks.spawn(self._join_by_name(name, look_ups + 1, found))
         new = [address for address in found if address not in (known or ())]
         return bool(new) and await self.join(new)
 

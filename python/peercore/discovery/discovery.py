@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from peercore.base.logs import get_logger
@@ -85,6 +86,9 @@ class Discovery(Protocol):
         self._addresses: list[str] = []
         self._services: dict[str, tuple[str, str]] = {}  # name -> its URL in the registry, and in the node
         self._exit = AsyncExitStack()
+        self._background: asyncio.Task[None] | None = None  # does for `attach` what `async with` does
+        self._has_joined = asyncio.Event()  # not set only while that task starts
+        self._has_joined.set()
         self._counters = dict.fromkeys(("searches", "peers_found", "peers_not_found", "publications"), 0)
 
     @property
@@ -94,29 +98,46 @@ class Discovery(Protocol):
 
     async def __aenter__(self: _Self) -> _Self:
         async with AsyncExitStack() as stack:
-            await stack.enter_async_context(self.dht)
-            if self._lan:
-                await stack.enter_async_context(on_lan(self.dht, self.node.network_key))
+            await self._join(stack)
             await super().__aenter__()
             stack.push_async_callback(super().__aexit__)
-            state = self._state()
-            await self._publish(*state[:2])
-            stack.push_async_callback(self._withdraw, asyncio.ensure_future(self._keep_published(state)))
+            await self._announce(stack)
             self._exit = stack.pop_all()
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         await self._exit.aclose()
+        await super().__aexit__(*exception)
 
     def on_start(self) -> None:
-        """Let the node send to the registry's v1.2 services."""
+        """Let the node send to the registry's v1.2 services. After a plain `attach`, start the DHT too."""
         if self._registry is not None:
-            self.node._before_send.append(self._add_service)
+            self.add_send_hook(self._add_service)
+        previous = self._background if self._background is not None and not self._background.done() else None
+        if previous is not None or not self.dht.running:
+            self._has_joined = asyncio.Event()
+            self._background = self.spawn(self._run_in_background(previous, self._has_joined))
+            self._background.add_done_callback(partial(lambda event, _: event.set(), self._has_joined))
 
-    def on_stop(self) -> None:
-        """Undo `on_start`."""
-        if self._registry is not None:
-            self.node._before_send.remove(self._add_service)
+    async def _run_in_background(self, previous: asyncio.Task[None] | None, has_joined: asyncio.Event) -> None:
+        if previous is not None and not previous.get_loop().is_closed():
+            await asyncio.wait([previous])
+        await self.dht.stop()  # it may have outlived its loop
+        async with AsyncExitStack() as stack:
+            await self._join(stack)
+            await self._announce(stack)
+            has_joined.set()
+            await asyncio.Event().wait()
+
+    async def _join(self, stack: AsyncExitStack) -> None:
+        await stack.enter_async_context(self.dht)
+        if self._lan:
+            await stack.enter_async_context(on_lan(self.dht, self.node.network_key))
+
+    async def _announce(self, stack: AsyncExitStack) -> None:
+        state = self._state()
+        await self._publish(*state[:2])
+        stack.push_async_callback(self._withdraw, asyncio.ensure_future(self._keep_published(state)))
 
     async def find(self, capability: str) -> list[Record]:
         """Return the records of the other nodes that have a capability: the registry's first, each peer once.
@@ -126,8 +147,9 @@ class Discovery(Protocol):
         Raises
         ------
         RuntimeError
-            Outside ``async with``.
+            It is not running.
         """
+        await self._has_joined.wait()
         in_dht = await records.find_providers(self.dht, records.check_capability(capability))
         self._counters["searches"] += 1
         entries = self._registry.find_by_capability(capability) if self._registry is not None else []
@@ -143,6 +165,7 @@ class Discovery(Protocol):
 
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return where a peer is: by the registry, then by the DHT. The node calls it."""
+        await self._has_joined.wait()
         registered, record = await asyncio.gather(self._listeners(peer_id), records.find_record(self.dht, peer_id))
         addresses = _unique(registered + (record.addresses if record else []))
         self._counters["peers_found" if addresses else "peers_not_found"] += 1
@@ -163,7 +186,7 @@ class Discovery(Protocol):
             return endpoints
         timeout = self.node.transport_host.connection_timeout / 2  # the DHT's addresses must still be in time
         try:
-            return await wait_for(self.node._http.ask_for_addresses(peer_id, endpoints[0]), timeout)
+            return await wait_for(self.addresses_behind(endpoints[0], peer_id), timeout)
         except (asyncio.TimeoutError, ImportError, ValueError) as error:
             logger.warning("The registry's endpoint of %s is skipped: %r", peer_id, error)
             return []
@@ -172,9 +195,9 @@ class Discovery(Protocol):
         """Make a v1.2 service in the registry a peer at its present endpoint, unless the application has added it."""
         if _PEER_ID.fullmatch(name):
             return
-        peer, (registered, added) = self.node._http.peers.get(name), self._services.get(name, ("", ""))
+        known, (registered, added) = self.url_of(name), self._services.get(name, ("", ""))
         for url in self._registered(name):
-            if scheme_of(url) in HTTP_SCHEMES and (peer is None or (peer.url == added and url != registered)):
+            if scheme_of(url) in HTTP_SCHEMES and (known is None or (known == added and url != registered)):
                 self.node.add_peer(name, url)
                 self._services[name] = url, self.node.peers[name]
 

@@ -8,10 +8,10 @@ import ipaddress
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any
 
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import end_task
 from peercore.dht import Dht
 from peercore.dht.addresses import Address, read_address
@@ -86,7 +86,7 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
     hosts = [host for host in ranked if not ipaddress.ip_address(host).is_loopback][:_MAX_ADDRESSES] or ranked
     info = AsyncServiceInfo(service, f"{label}.{service}", own.port, server=f"{label}.local.", parsed_addresses=hosts)
     version = IPVersion.All if own.host == "::" else IPVersion.V6Only if ":" in own.host else IPVersion.V4Only
-    tasks: set[asyncio.Future[Any]] = set()
+    tasks = TaskGroup()
 
     async def join(name: str) -> None:
         found = AsyncServiceInfo(service, name)
@@ -95,8 +95,7 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
 
     def on_change(name: str, state_change: ServiceStateChange, **_: object) -> None:
         if state_change is not ServiceStateChange.Removed and name != info.name and len(tasks) < _MAX_JOINING:
-            tasks.add(task := asyncio.ensure_future(join(name)))
-            task.add_done_callback(tasks.discard)
+            tasks.spawn(join(name))
 
     # Linux lets a socket join an IPv4 group on only 20 interfaces, so container bridges have to come last.
     async with AsyncZeroconf(InterfaceChoice.All if own.host == "::" else ranked, ip_version=version) as mdns:
@@ -106,6 +105,4 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
             async with AsyncServiceBrowser(mdns.zeroconf, service, handlers=[on_change]):
                 yield
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*tasks.cancel(), return_exceptions=True)

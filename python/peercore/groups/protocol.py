@@ -385,7 +385,7 @@ class Groups(Protocol):
     def _known_peers(self) -> set[str]:
         """Return the peers that the program has named, and those who run the groups that it has created or joined."""
         own = (session.replica.roles for session in self._sessions() if not session.added_by and session.is_member)
-        return {*self.node._added, *(peer for roles in own for peer in roles if RANK[roles[peer]] >= RANK[ADMIN])}
+        return self.added_peers() | {peer for roles in own for peer in roles if RANK[roles[peer]] >= RANK[ADMIN]}
 
     def _forget(self, session: Session) -> None:
         del self._groups[session.replica.history.id]

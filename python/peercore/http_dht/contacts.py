@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Any
 
 from peercore.base.clock_offset import check_clock_offset
+from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import end_task
 from peercore.http_dht import wire
 from peercore.http_dht.lookup import LATE_S, Found, look_up
@@ -41,7 +42,7 @@ class Contacts:
         """The last that were evicted, to rejoin through: the outage may have been this host's."""
         self._silent: deque[tuple[wire.Address, float]] = deque(maxlen=3 * K)  # and until when it is skipped
         self._on_new = on_new
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskGroup()
         self._checking: set[str] = set()
 
     async def look_up(self, target: NodeID | bytes) -> list[Found]:
@@ -164,12 +165,10 @@ class Contacts:
         if self.listening is None or len(self._tasks) >= _MAX_TASKS:
             work.close()
             return None
-        self._adopt(task := asyncio.create_task(work))
-        return task
+        return self._tasks.spawn(work)
 
     def _adopt(self, task: asyncio.Task[Any]) -> None:
         """Let a request go on, so that its timeout evicts the node."""
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.keep(task)
         if self.listening is None:
             task.cancel()

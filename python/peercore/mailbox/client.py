@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
-from peercore.base.backoff import backoff_delay
+from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
 from peercore.base.paths import user_path
-from peercore.base.waiting import wait_for
+from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.envelope import (
     DELIVERY_VERSION,
@@ -34,8 +34,7 @@ from peercore.mailbox.envelope import (
 from peercore.mailbox.errors import REFUSALS, MailboxError
 from peercore.mailbox.replays import ReplayGuard
 from peercore.node.arguments import check_text
-from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, RequestFailed
-from peercore.node.handlers import DEFAULT_TYPE
+from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, RequestFailed, UnknownPeer
 from peercore.node.protocol import Protocol
 
 if TYPE_CHECKING:
@@ -129,6 +128,8 @@ class MailboxClient(Protocol):
 
     async def __aenter__(self: _Self) -> _Self:
         self.attach()
+        if self.running:
+            self._is_due.clear()  # the first registration is made here, where its error can be raised
         try:
             await self._register()
         except BaseException:
@@ -150,7 +151,8 @@ class MailboxClient(Protocol):
     def on_start(self) -> None:
         """Stay registered."""
         self._sending: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._receiving, self._link_lost = asyncio.Lock(), asyncio.Event()
+        self._receiving, self._is_due = asyncio.Lock(), asyncio.Event()
+        self._is_due.set()
         self._saving = asyncio.Lock()
         self._registering = self.spawn(self._keep_registering())
         self.every(_REGISTER_S, self._save)
@@ -165,11 +167,13 @@ class MailboxClient(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """Register again when the link to the mailbox is lost."""
         if peer_id == self.mailbox_peer_id and not up:
-            self._link_lost.set()
+            self._is_due.set()
 
     # -- requests
 
     async def _request(self, *request: Any) -> list[Any]:
+        if self.mailbox_peer_id == self.node.peer_id:
+            raise UnknownPeer("a node cannot be a client of its own mailbox: give the mailbox a node for itself")
         try:
             response = await self.node.request(self.mailbox_peer_id, REQUEST_TYPE, request)
         except RequestFailed as error:
@@ -185,19 +189,15 @@ class MailboxClient(Protocol):
         self._is_mailbox_old = not await self._request("register", self.node.identity.public_key)
 
     async def _keep_registering(self) -> None:
-        failures = 0
         while True:
-            delay = backoff_delay(failures - 1, 0.2, _REGISTER_S) if failures else _REGISTER_S
-            with contextlib.suppress(asyncio.TimeoutError):
-                await wait_for(self._link_lost.wait(), delay)
-            self._link_lost.clear()
-            try:
-                await self._register()
-                failures = 0
-            except (NodeError, OSError, asyncio.TimeoutError) as error:
-                if not failures:
-                    logger.warning("Cannot register at the mailbox %s; trying on: %r", self.mailbox_peer_id, error)
-                failures += 1
+            await is_set_within(self._is_due, _REGISTER_S)
+            async for attempt in Attempts(0.2, _REGISTER_S, wake=self._is_due):
+                try:
+                    await self._register()
+                    break
+                except (NodeError, OSError, asyncio.TimeoutError) as error:
+                    if not attempt.failures:
+                        logger.warning("Cannot register at the mailbox %s; trying on: %r", self.mailbox_peer_id, error)
 
     async def _look_up(self, peer_id: str) -> tuple[bytes, float]:
         match await self._request("key", peer_id):
@@ -251,7 +251,7 @@ class MailboxClient(Protocol):
 
     async def _handle(self, message: MailMessage) -> str:
         """Call the handler, and return the response for the mailbox."""
-        kind, has_handler = hash((message.sender, message.type)), self._has_handler(message.type)
+        kind, has_handler = hash((message.sender, message.type)), self.can_deliver(message.type)
         if has_handler and self._missed.pop(kind, message.id) != message.id:
             return "later"  # the handler is new: the mailbox starts again with the messages that it has missed
         if not has_handler and len(self._missed) < _MAX_MISSED:
@@ -265,11 +265,6 @@ class MailboxClient(Protocol):
             return await outcomes.get()
         finally:
             warning.cancel()
-
-    def _has_handler(self, message_type: str) -> bool:
-        handlers = self.node._handlers
-        has_own = message_type in handlers._by_type or message_type in handlers._together
-        return message_type not in handlers._owners and (has_own or DEFAULT_TYPE in handlers._by_type)
 
     async def _save(self) -> None:
         """Write what was handled. If that fails, mail still arrives: the ids are in memory, and are written later."""

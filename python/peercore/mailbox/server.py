@@ -18,7 +18,7 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
-from peercore.base.waiting import wait_for
+from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.backlog import Mail
 from peercore.mailbox.box import Box, End, uptime
@@ -102,7 +102,7 @@ class Mailbox(Protocol):
             raise ValueError(f"a queue with on_full={on_full!r} would {harm} when it is full: use on_full='error'")
         self._queue = queue
         self._boxes: dict[str, Box] = {}  # also of recipients that are no longer allowed, whose messages expire
-        self._is_open = False
+        self._is_open = self._is_loaded = False
         self._throttle = LogThrottle(1, 60.0)
         names = ("stored", "found", *get_args(End), *(f"refused_{reason}" for reason in REFUSALS))
         self._counts = Counter(dict.fromkeys(names, 0))
@@ -118,21 +118,14 @@ class Mailbox(Protocol):
         online = sum(client.registration is not None for client in self._clients.values())
         return {**self._counts, "waiting": waiting, "online": online}
 
-    async def __aenter__(self: _Self) -> _Self:
-        await self._queue.initialize()
-        self._make_private()
-        self._clients = {peer_id: _Client() for peer_id in self._clients}
-        async for page in pages(self._queue, recipient_id=_KEYS):
-            for row in page:
-                with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):  # it has to register again
-                    key = bytes.fromhex(json.loads(row["payload"])["key"])
-                    self._clients[peer_id_of(key)].key = key
-        for recipient in {*self._clients, *(await self._queue.get_stats()).by_recipient}:
-            await self._box(recipient).reconcile()
-            with contextlib.suppress(sqlite3.Error):  # release 0.6.0 marked a message before it deleted it
-                await self._queue.purge(status="delivered", recipient_id=recipient)
-        self.attach()
+    def attach(self) -> None:
+        """Start now or when the node does. Unlike `start`, this leaves the opening of the queue to its first use."""
+        super().attach()
         self._is_open = True
+
+    async def __aenter__(self: _Self) -> _Self:
+        await self._load()
+        self.attach()
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -146,6 +139,7 @@ class Mailbox(Protocol):
 
     def on_start(self) -> None:
         """Look after the queue now and then."""
+        self._loading = asyncio.Lock()
         self.every(_MAINTAIN_S, self._maintain)
 
     def on_stop(self) -> None:
@@ -160,6 +154,26 @@ class Mailbox(Protocol):
             client.wakeup.set()
 
     # -- the queue
+
+    async def _load(self) -> None:
+        await self._queue.initialize()
+        self._make_private()
+        self._clients = {peer_id: _Client() for peer_id in self._clients}
+        async for page in pages(self._queue, recipient_id=_KEYS):
+            for row in page:
+                with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):  # it has to register again
+                    key = bytes.fromhex(json.loads(row["payload"])["key"])
+                    self._clients[peer_id_of(key)].key = key
+        for recipient in {*self._clients, *(await self._queue.get_stats()).by_recipient}:
+            await self._box(recipient).reconcile()
+            with contextlib.suppress(sqlite3.Error):  # release 0.6.0 marked a message before it deleted it
+                await self._queue.purge(status="delivered", recipient_id=recipient)
+        self._is_loaded = True
+
+    async def _load_once(self) -> None:
+        async with self._loading:
+            if not self._is_loaded:
+                await self._load()
 
     def _box(self, recipient: str) -> Box:
         if recipient not in self._boxes:
@@ -182,6 +196,7 @@ class Mailbox(Protocol):
 
     async def _maintain(self) -> None:
         try:
+            await self._load_once()
             stats = await self._queue.get_stats()
             for recipient, box in list(self._boxes.items()):
                 await box.maintain(stats.by_recipient.get(recipient, 0))
@@ -213,6 +228,7 @@ class Mailbox(Protocol):
             return ["invalid", "the mailbox's queue has failed, and its log says why: try again later"]
 
     async def _serve(self, sender: str, request: Any) -> list[Any]:
+        await self._load_once()
         client = self._client(sender)
         match request:
             case ["register", bytes(key)] if len(key) == PUBLIC_KEY_BYTES and peer_id_of(key) == sender:
@@ -287,8 +303,7 @@ class Mailbox(Protocol):
             if (mail := box.backlog.next(uptime())) is None:
                 client.wakeup.clear()
                 delay = box.backlog.next_round - uptime()
-                with contextlib.suppress(asyncio.TimeoutError):
-                    await wait_for(client.wakeup.wait(), delay if delay < math.inf else None)
+                await is_set_within(client.wakeup, delay if delay < math.inf else None)
                 continue
             box.sending = mail
             try:

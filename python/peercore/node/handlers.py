@@ -13,6 +13,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.node.errors import MessageTooLarge, MessageTypeInUse, NodeError, SendQueueFull, VersionMismatch
 from peercore.node.send_queues import SendQueues
 
@@ -64,7 +65,7 @@ class Handlers:
         self._warned_types: set[str] = set()
         self.core: _core.Node | None = None
         self._running: set[asyncio.Task[None]] = set()
-        self._late: set[asyncio.Task[None]] = set()  # responses that wait for room
+        self._late = TaskGroup()  # responses that wait for room
         self._late_queues = SendQueues()
         self._backpressure = Hold.NONE
         self._grace_period: asyncio.TimerHandle | None = None
@@ -110,6 +111,11 @@ class Handlers:
         for message in early:
             self._refuse(message)
         self._update_backpressure()
+
+    def has_handler(self, message_type: str) -> bool:
+        """Return whether the application, and no protocol, would get a message of this type."""
+        has_own = message_type in self._by_type or message_type in self._together
+        return message_type not in self._owners and (has_own or DEFAULT_TYPE in self._by_type)
 
     # -- messages from links
 
@@ -332,9 +338,7 @@ class Handlers:
         try:
             self.core.respond(message, payload, failed)
         except SendQueueFull:  # the core takes no more requests from the peer meanwhile
-            late = asyncio.create_task(self._send_later(self.core, message, payload, failed))
-            self._late.add(late)
-            late.add_done_callback(self._late.discard)
+            self._late.spawn(self._send_later(self.core, message, payload, failed))
         except MessageTooLarge:
             raise
         except NodeError as error:

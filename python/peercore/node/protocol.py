@@ -11,6 +11,7 @@ from peercore import _core
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
+from peercore.base.task_group import TaskGroup
 from peercore.node.arguments import check_message_handler
 from peercore.node.errors import NodeClosed, version_mismatch
 from peercore.node.handlers import DEFAULT_TYPE, Handler
@@ -40,17 +41,20 @@ class Timer:
 class Protocol:
     """Base class of a protocol on a node: it owns message types, timers and tasks, which end when it does.
 
-    It runs while it is attached and its node runs, also again after a restart of the node. ``async with`` attaches
-    and detaches it. It sends with ``self.node.send``, ``request`` and ``post``. Its callbacks run on the node's event
-    loop, in a copy of the context in which the node was started; their exceptions are logged.
+    It runs while it is attached and its node runs, also again after a restart of the node. ``async with``, or
+    `start` and `stop`, attach and detach it. It sends with ``self.node.send``, ``request`` and ``post``. Its callbacks
+    run on the node's event loop, in a copy of the context in which the node was started; their exceptions are logged.
     """
 
     def __init__(self, node: Node) -> None:
+        if not hasattr(node, "_protocols") and hasattr(getattr(node, "node", None), "_protocols"):
+            raise TypeError(f"{type(self).__name__} runs on a Node: give it the `.node` of the {type(node).__name__}")
         self.node = node
         self.__handlers: dict[str, tuple[Handler, bool]] = {}
         self.__timers: dict[Timer, asyncio.TimerHandle] = {}
-        self.__tasks: set[asyncio.Task[Any]] = set()
+        self.__tasks = TaskGroup()
         self.__hooks: list[_core.ReceiveHook] = []
+        self.__send_hooks: list[Callable[[str], None]] = []
         self.__running = self.__started = False
 
     # -- for subclasses to override
@@ -91,6 +95,25 @@ class Protocol:
         """
         self.node._ways.learn(peer_id, addresses)
 
+    def added_peers(self) -> set[str]:
+        """Return the nodes whose addresses the application has given to `Node.add_peer`."""
+        return set(self.node._added)
+
+    def url_of(self, peer_id: str) -> str | None:
+        """Return the URL at which the node reaches a v1.2 service, or None if it has none."""
+        peer = self.node._http.peers.get(peer_id)
+        return None if peer is None else peer.url
+
+    async def addresses_behind(self, url: str, peer_id: str) -> list[str]:
+        """Ask the HTTP service at `url` where the node `peer_id` takes links. Raises ValueError for a bad URL."""
+        return await self.node._http.ask_for_addresses(peer_id, url)
+
+    def add_send_hook(self, hook: Callable[[str], None]) -> None:
+        """Have `hook` called with the peer id before each send, until the protocol stops. It may add that peer."""
+        self.__loop()
+        self.node._before_send.append(hook)
+        self.__send_hooks.append(hook)
+
     # -- lifecycle
 
     @property
@@ -124,6 +147,15 @@ class Protocol:
             self.node._protocols.remove(self)
             self._node_stopped()
             self.node._handlers.release(self)
+
+    # These call `async with`'s methods and not the reverse, since a subclass may have a `start` of another meaning.
+    async def start(self) -> None:
+        """Do what entering ``async with`` does."""
+        await self.__aenter__()
+
+    async def stop(self) -> None:
+        """Do what leaving ``async with`` does. Safe to call at any time."""
+        await self.__aexit__(None, None, None)
 
     async def __aenter__(self: _Self) -> _Self:
         self.attach()
@@ -175,6 +207,10 @@ class Protocol:
         assert self.node._core is not None
         self.node._core.add_hook(hook)
         self.__hooks.append(hook)
+
+    def can_deliver(self, message_type: str) -> bool:
+        """Return whether `deliver` would find a handler of the application for a message of this type."""
+        return self.node._handlers.has_handler(message_type)
 
     def deliver(self, message: Any, on_result: Callable[[Any], object], on_failure: Callable[[str], object]) -> None:
         """Run the application's handler for a message that this protocol has carried.
@@ -270,13 +306,11 @@ class Protocol:
         except NodeClosed:
             work.close()
             raise
-        task = self.node._handlers.context.copy().run(loop.create_task, work)
-        self.__tasks.add(task)
+        task = self.__tasks.keep(self.node._handlers.context.copy().run(loop.create_task, work))
         task.add_done_callback(self.__on_task_done)
         return task
 
     def __on_task_done(self, task: asyncio.Task[Any]) -> None:
-        self.__tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("A task of %s failed", type(self).__name__, exc_info=error)
 
@@ -324,16 +358,14 @@ class Protocol:
         self._node_stopping()
         was_running, self.__running = self.__running, False
         self.__cancel_timers()
+        while self.__send_hooks:
+            self.node._before_send.remove(self.__send_hooks.pop())
         hooks, self.__hooks = self.__hooks, []
         if (core := self.node._core) is not None:
             for hook in hooks:
                 core.remove_hook(hook)
-        self.__tasks = {task for task in self.__tasks if not task.get_loop().is_closed()}
-        others = {task for task in self.__tasks if task is not asyncio.current_task(task.get_loop())}
-        if was_running:  # a second cancellation would interrupt their clean-up
-            for task in others:
-                task.cancel()
-        return others
+        # A second cancellation would interrupt their clean-up.
+        return self.__tasks.cancel() if was_running else self.__tasks.others()
 
     def __cancel_timers(self) -> None:
         for timer in list(self.__timers):

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 from peercore import _core
+from peercore.base import life_cycle
 from peercore.base.monitored import monitored
 from peercore.node.arguments import read_addresses, read_count, read_number
 
@@ -111,6 +112,17 @@ class Relay:
     def close(self) -> None:
         """Cut every link that goes over it. The nodes dial again and lose nothing."""
         self._core.close()
+
+    async def start(self) -> None:
+        """Do nothing but check that it is open: a relay runs from its creation. Raises RuntimeError once closed."""
+        self._core.stats()
+
+    async def stop(self) -> None:
+        """As `close`."""
+        self.close()
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     def __enter__(self: _Self) -> _Self:
         return self

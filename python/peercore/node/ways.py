@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 import itertools
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.node.protocol import Protocol
@@ -65,7 +65,7 @@ class Ways:
         self._protocols = protocols
         self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first
         self._searching: set[str] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskGroup()
 
     # -- called by the node
 
@@ -98,14 +98,9 @@ class Ways:
     async def stop(self) -> None:
         """End dials and searches, and close the transports."""
         self.host._core, self.host._addresses[:] = None, []
-        tasks = {task for task in self._tasks if not task.get_loop().is_closed()}
-        self._tasks.clear()
         self._searching.clear()
-        for task in tasks:
-            task.cancel()
         try:
-            if tasks:
-                await asyncio.wait(tasks, timeout=self.host.connection_timeout)
+            await self._tasks.stop(self.host.connection_timeout)
         finally:
             await self.transports.close()
 
@@ -168,11 +163,11 @@ class Ways:
             self._tell(peer_id, [], found=True)
         elif peer_id not in self._searching:
             self._searching.add(peer_id)
-            self._spawn(self._search(peer_id))
+            self._tasks.spawn(self._search(peer_id))
 
     def dial(self, request: tuple[int, str, str]) -> None:
         """Open a stream to an address that is not native."""
-        self._spawn(self._dial(*request))
+        self._tasks.spawn(self._dial(*request))
 
     # -- tasks
 
@@ -226,8 +221,3 @@ class Ways:
     def _tell(self, peer_id: str, addresses: list[str], found: bool) -> None:
         if self.host._core is not None and self.host._core.running:
             self.host._core.learn(peer_id, addresses, found)
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)

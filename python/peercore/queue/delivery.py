@@ -6,9 +6,9 @@ import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Callable
-from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from peercore.base import life_cycle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int, check_seconds
@@ -177,6 +177,9 @@ class DeliveryWorker:
                 text = "%s: the results of %d messages could not be recorded: they will be sent again"
                 logger.warning(text, self.name, left, extra={"worker": self.name})
 
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
+
     async def run(self) -> None:
         """Deliver until `stop` is called or this call is cancelled, which stops the worker first."""
         await self.start()
@@ -216,15 +219,6 @@ class DeliveryWorker:
         outbox = self._live()
         gauges = ("in_flight", "waiting", "recipients_active")
         return {**self._counters, **{name: getattr(outbox.schedule, name) if outbox else 0 for name in gauges}}
-
-    async def __aenter__(self) -> DeliveryWorker:
-        await self.start()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self.stop()
 
     def __repr__(self) -> str:
         state = "running" if self.running else "stopped" if self._live() is None else "stopping"

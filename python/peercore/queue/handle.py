@@ -251,6 +251,14 @@ class QueueHandle:
                 self._closing.remove(engine)
                 self._past_counters = _sum(self._past_counters, engine.counters())
 
+    async def start(self) -> None:
+        """As `initialize`."""
+        await self.initialize()
+
+    async def stop(self) -> None:
+        """As `close`."""
+        await self.close()
+
     async def __aenter__(self: _Self) -> _Self:
         await self.initialize()
         return self

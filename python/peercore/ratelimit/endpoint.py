@@ -7,6 +7,7 @@ import re
 import weakref
 from typing import Any
 
+from peercore.base import life_cycle
 from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger
@@ -57,6 +58,9 @@ class EndpointRateLimiter:
     async def stop(self) -> None:
         """Stop the inner limiter's cleanup task."""
         await self._rate_limiter.stop()
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     def set_limit(self, path: str, requests_per_minute: int, burst_size: int | None = None) -> None:
         """Give a path, or all paths that match a template, a limit of their own.

@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
+from peercore.base import life_cycle
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
@@ -255,6 +256,9 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         task, self._cleanup_task = self._cleanup_task, None
         if task is not None:
             await end_task(task)
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     async def get_stats(self) -> dict[str, int]:
         """Counters `allowed`, `denied`, `cleaned`, and `active_buckets`. Only the last is that of a shared store."""

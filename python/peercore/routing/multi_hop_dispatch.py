@@ -10,6 +10,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.eager_task import start_eagerly
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 
 logger = get_logger("services.multi_hop_router")
 
@@ -26,7 +27,7 @@ class HopDispatcher:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._process = os.getpid()
         self._timer: asyncio.TimerHandle | None = None
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskGroup()
 
     @property
     def running(self) -> bool:
@@ -61,7 +62,7 @@ class HopDispatcher:
     def own(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run `work` as a task that is kept, and ended by `stop`."""
         task = asyncio.ensure_future(work)
-        self._keep(task)
+        self._tasks.keep(task)
         return task
 
     def begin(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> asyncio.Task[None]:
@@ -76,12 +77,8 @@ class HopDispatcher:
         if task.done():
             self._tasks.discard(task)
         else:
-            self._keep(task)
+            self._tasks.keep(task)
         return task
-
-    def _keep(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     def owns(self, task: asyncio.Task[Any] | None) -> bool:
         """Whether a task is one of those that `stop` would end."""
@@ -131,7 +128,4 @@ class HopDispatcher:
         self._loop = self._serve = self._after = None  # so that the router can be freed
         self._end_timer()
         self._forget_lost_tasks()
-        tasks = [task for task in self._tasks if task is not asyncio.current_task()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*self._tasks.cancel(), return_exceptions=True)

@@ -12,6 +12,7 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
+from peercore.base import life_cycle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
@@ -191,6 +192,9 @@ class MultiHopRouter(_core.HopRouter):
             self._ending = asyncio.ensure_future(self._end())
             self._ending.add_done_callback(lambda _: lock.release())
             await asyncio.shield(self._ending)
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     def _lifecycle_lock(self) -> asyncio.Lock:
         """Return the lock that `start` and `stop` take: a new one for a new event loop, as asyncio wants it."""

@@ -11,6 +11,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from peercore.base import life_cycle
 from peercore.base.paths import user_path
 from peercore.base.waiting import end_task
 from peercore.http_dht import files, records, wire
@@ -154,6 +155,9 @@ class DHTNode:
                 self._store.sweep()
                 storage = {key.hex(): entry.to_dict() for key, entry in self.storage.items()}
                 files.save(self._file(), {"storage": storage} | _listed(self.routing_table.get_all_nodes()), logger)
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     async def ping(self, node: NodeInfo) -> bool:
         """Return whether a node answers at that address. If so it becomes a contact, and otherwise it is evicted."""

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from enum import Enum
 from typing import Any
 
 from peercore import _core
+from peercore.base import life_cycle
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.base.url import without_credentials
 from peercore.base.waiting import wait_for
 from peercore.wire import websocket_client
@@ -108,7 +110,7 @@ class WebSocketClient:
         self.state = WSConnectionState.DISCONNECTED
         self._connection: WebSocketConnection | None = None  # the latest, until `disconnect`
         self._opening: asyncio.Task[bool] | None = None
-        self._tasks = _Tasks()
+        self._tasks = TaskGroup()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.entity_id!r} to {without_credentials(self.uri)}: {self.state.value}>"
@@ -125,7 +127,7 @@ class WebSocketClient:
         if self._opening is None or self._opening.done():
             if self.state is not WSConnectionState.RECONNECTING:
                 self.state = WSConnectionState.CONNECTING
-            self._opening = self._tasks.start(self._open())
+            self._opening = self._tasks.spawn(self._open())
         opening = self._opening
         await asyncio.wait([opening])
         return not opening.cancelled() and opening.result()
@@ -137,7 +139,8 @@ class WebSocketClient:
         cancelled = self._tasks.cancel()
         if connection is not None:
             await connection.close(timeout=self.config.close_timeout)
-        await cancelled()
+        if cancelled:
+            await asyncio.wait(cancelled)
 
     async def send(self, message: WSMessage) -> bool:
         """Send a message. Return False if there is no connection or the message has no JSON form."""
@@ -160,8 +163,8 @@ class WebSocketClient:
             return False
         self._connection, self.state = connection, WSConnectionState.CONNECTED
         if self.config.heartbeat_interval:
-            self._tasks.start(connection.keep_alive(self.config.heartbeat_interval, self.config.ping_timeout))
-        self._tasks.start(self._serve(connection))
+            self._tasks.spawn(connection.keep_alive(self.config.heartbeat_interval, self.config.ping_timeout))
+        self._tasks.spawn(self._serve(connection))
         return True
 
     async def _serve(self, connection: WebSocketConnection) -> None:
@@ -210,7 +213,7 @@ class WebSocketServer:
         self._listener: WebSocketListener | None = None
         self._connections: set[WebSocketConnection] = set()
         self._clients: dict[str, WebSocketConnection] = {}
-        self._tasks = _Tasks()
+        self._tasks = TaskGroup()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.host}:{self.port}, {len(self._clients)} clients>"
@@ -231,7 +234,11 @@ class WebSocketServer:
         self._clients.clear()
         cancelled = self._tasks.cancel()
         await asyncio.gather(*(each.close(GOING_AWAY) for each in connections))
-        await cancelled()
+        if cancelled:
+            await asyncio.wait(cancelled)
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     async def send_to(self, entity_id: str, message: WSMessage) -> bool:
         """Send a message to a client. Return False if it is not connected or the message has no JSON form."""
@@ -248,8 +255,8 @@ class WebSocketServer:
     def _accept(self, _request: Request, _address: object) -> WebSocketConnection:
         connection = WebSocketConnection(server=True)
         self._connections.add(connection)
-        self._tasks.start(connection.keep_alive(WSConnectionConfig.heartbeat_interval, WSConnectionConfig.ping_timeout))
-        self._tasks.start(self._serve(connection))
+        self._tasks.spawn(connection.keep_alive(WSConnectionConfig.heartbeat_interval, WSConnectionConfig.ping_timeout))
+        self._tasks.spawn(self._serve(connection))
         return connection
 
     async def _serve(self, connection: WebSocketConnection) -> None:
@@ -276,26 +283,6 @@ class WebSocketServer:
             if connection in self._connections:  # else `stop` is closing it
                 self._connections.remove(connection)
                 connection.abort()
-
-
-class _Tasks:
-    """The tasks of a client or server."""
-
-    def __init__(self) -> None:
-        self._running: set[asyncio.Task[Any]] = set()
-
-    def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.create_task(work)
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
-        return task
-
-    def cancel(self) -> Callable[[], Awaitable[object]]:
-        """Cancel all but the caller's own; return a function that waits for them."""
-        others = self._running - {asyncio.current_task()}
-        for task in others:
-            task.cancel()
-        return lambda: asyncio.wait(others) if others else asyncio.sleep(0)
 
 
 def _entity_id(payload: Any) -> Any:

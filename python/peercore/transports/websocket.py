@@ -7,12 +7,13 @@ import ipaddress
 import os
 import re
 import ssl
-from collections.abc import Coroutine, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 from peercore import _core
 from peercore.base.loop_io import io_of
+from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url
 from peercore.transports.addresses import public_form
 from peercore.transports.host import Host, Transport
@@ -38,7 +39,7 @@ class WebSocketTransport(Transport):
         super().__init__(host)
         self._listeners: list[WebSocketListener] = []
         self._connections: set[_Connection] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskGroup()
         self._client_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._client_tls.check_hostname = False
         self._client_tls.verify_mode = ssl.CERT_NONE
@@ -81,7 +82,7 @@ class WebSocketTransport(Transport):
         except BaseException:
             connection.abort()
             raise
-        self._spawn(connection.keep_alive(PING_INTERVAL_S, None))  # the link notices a silent peer
+        self._tasks.spawn(connection.keep_alive(PING_INTERVAL_S, None))  # the link notices a silent peer
         return connection.stream
 
     async def close(self) -> None:
@@ -104,11 +105,6 @@ class WebSocketTransport(Transport):
         connection = _Connection(self, server=True)
         self.host.accept(connection.stream, scheme, source_of(client))
         return connection
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
 
 class _Connection(WebSocketConnection):
@@ -169,7 +165,7 @@ class _Writer:
             self._connection.send_nowait(message)
 
     def close(self) -> None:
-        self._connection.owner._spawn(self._connection.close())
+        self._connection.owner._tasks.spawn(self._connection.close())
 
 
 def _raise(error: BaseException) -> None:

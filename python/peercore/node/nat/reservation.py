@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from peercore.base.backoff import backoff_delay
+from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import wait_for
 from peercore.node.nat.relay_client import RelayClient, token_in
 from peercore.node.protocol import Protocol
@@ -49,13 +49,14 @@ class Reservation(Protocol):
             self._keeping.cancel()
 
     async def _keep(self) -> None:
-        host, retries, logged = self.node.transport_host, 0, ""
-        while True:
-            held_since = None
+        host, logged = self.node.transport_host, ""
+        # Not every success counts: two nodes with one identity take the reservation from each other.
+        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S):
             try:
                 with RelayClient() as relay:
                     await wait_for(relay.reserve(self._address, self.node.identity), host.connection_timeout)
-                    held_since, logged = time.monotonic(), ""
+                    attempt.succeeded()
+                    logged = ""
                     host.add_address(self._address)
                     self.tried.set()
                     await self._serve(relay)
@@ -65,22 +66,16 @@ class Reservation(Protocol):
                 logged = reason
             host.remove_address(self._address)
             self.tried.set()
-            # Not after every success: two nodes with one identity take the reservation from each other.
-            if held_since is not None and time.monotonic() - held_since > 2 * _MAX_RETRY_S:
-                retries = 0
-            await asyncio.sleep(backoff_delay(retries, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.25))
-            retries += 1
 
     async def _serve(self, relay: RelayClient) -> None:
         """Raises OSError or TimeoutError when the reservation is lost."""
-        fetching: set[asyncio.Task[None]] = set()
+        fetching = TaskGroup()
         pinging = self.every(PING_INTERVAL_S, lambda: _ping(relay))
         try:
             while True:
                 token = token_in(await wait_for(relay.read_line(), 2.5 * PING_INTERVAL_S), "call")
                 if token and len(fetching) < _MAX_FETCHING:
-                    fetching.add(task := self.spawn(self._fetch(relay, token)))
-                    task.add_done_callback(fetching.discard)
+                    fetching.keep(self.spawn(self._fetch(relay, token)))
         finally:
             pinging.cancel()
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from peercore.base.backoff import backoff_delay
+from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
@@ -112,7 +112,7 @@ class PortMapping(Protocol):
         self.spawn(self._keep(Router(miniupnpc.UPnP, f"peercore {self.node.peer_id[:16]}")))
 
     async def _keep(self, router: Router) -> None:
-        loop, retries, port, min_port = asyncio.get_running_loop(), 0, 0, 0
+        loop, attempts, port, min_port = asyncio.get_running_loop(), Attempts(1.0, _MAX_RETRY_S), 0, 0
         thread = ThreadPoolExecutor(1, "peercore-upnp")  # one, so that the removal follows a call in progress
         try:
             while True:
@@ -121,18 +121,17 @@ class PortMapping(Protocol):
                     port = self._local_port(await loop.run_in_executor(thread, router.find), min_port)
                     while known <= _own_addresses():  # a router goes on mapping to an address that the host has lost
                         self._set_address(await loop.run_in_executor(thread, router.map, port))
-                        retries = 0
+                        attempts.succeeded()
                         await asyncio.sleep(RENEW_INTERVAL_S)
                     continue
                 except Exception as error:
                     if isinstance(error, MappingRefused) and port < _FIRST_UNPRIVILEGED_PORT:
                         min_port = _FIRST_UNPRIVILEGED_PORT  # the usual rule forbids these on the inside too
                         continue
-                    if not retries:
+                    if not attempts.failures:
                         logger.warning("No port mapping by UPnP, which is tried again: %s", error)
                 self._set_address("")
-                await asyncio.sleep(backoff_delay(retries, 1.0, _MAX_RETRY_S))
-                retries += 1
+                await asyncio.sleep(attempts.next_delay())
         except asyncio.CancelledError:
             if port:
                 await asyncio.wait([loop.run_in_executor(thread, router.remove)], timeout=_REMOVE_TIMEOUT_S)

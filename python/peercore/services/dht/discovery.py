@@ -7,6 +7,7 @@ import json
 import random
 from collections.abc import Callable
 
+from peercore.base import life_cycle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import end_task
 from peercore.http_dht import types
@@ -43,6 +44,9 @@ class DHTDiscovery:
         task, self._discovery_task, self._running = self._discovery_task, None, False
         if task and task is not asyncio.current_task():  # a callback may call this
             await end_task(task)
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     def on_peer_discovered(self, callback: Callable[[NodeInfo], object]) -> None:
         """Have a function, plain or async, called with each node that each lookup finds."""

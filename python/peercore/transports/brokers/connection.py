@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, deque
 from contextlib import suppress
 
-from peercore.base.backoff import backoff_delay
+from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
@@ -95,20 +95,19 @@ class Connection:
         return result
 
     async def _run(self) -> None:
-        failures = 0
-        while True:
+        async for attempt in Attempts(*_RECONNECT_DELAYS_S):
             client = self._kind(self._streams.on_message, self._on_refusal)
             try:
                 client.spawn(self._watch(client))
                 failure = self._explain(client, await asyncio.shield(client.failure))
-                failures = failures + 1 if self._client is None else 0
+                if self._client is not None:
+                    attempt.succeeded()
                 self._on_failure(failure)
             finally:
                 if not self._loop.is_closed():
                     await self._release(client)
             if not (self._names or self._is_wanted):
                 return
-            await asyncio.sleep(backoff_delay(failures, *_RECONNECT_DELAYS_S, jitter=0.2))
 
     async def _write(self, client: Client) -> None:
         while not client.failure.done():  # from then on, what is queued is for the next client
