@@ -6,10 +6,10 @@ import asyncio
 import codecs
 import json
 import logging
+import os
 import re
 import select
 import shutil
-import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import CancelledError
@@ -244,11 +244,11 @@ async def _call(node: P2PNode, target: str, method: str, params: Any) -> None:
 
 
 async def _connect(node: P2PNode, target: str) -> None:
-    end, bridge = termination(), Bridge(partial(node._open_session, target))
+    end, bridge, unwritten = termination(), Bridge(partial(node._open_session, target)), bytearray()
     async with node:
         threading.Thread(target=_read_input, args=(bridge, asyncio.get_running_loop()), daemon=True).start()
         running = asyncio.create_task(bridge.run())
-        output, ended = asyncio.create_task(_write_output(bridge)), asyncio.create_task(end.wait())
+        output, ended = asyncio.create_task(_write_output(bridge, unwritten)), asyncio.create_task(end.wait())
         await asyncio.wait([output, ended], return_when=asyncio.FIRST_COMPLETED)
         await end_task(output)
         await end_task(running)
@@ -257,10 +257,12 @@ async def _connect(node: P2PNode, target: str) -> None:
             task.result()
     if bridge.unanswered:  # this error is no failure if it is the reader that has left, as behind `| head`
         raise BrokenPipeError(f"terminated before {bridge.unanswered} of the requests had a response")
+    if unwritten:
+        raise BrokenPipeError("terminated before the host had read all messages")
 
 
 def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
-    """Threads do the I/O, since stdin and stdout may be files."""
+    """Runs in a thread, since stdin may be a file."""
     with suppress(RuntimeError, CancelledError):  # the loop has ended
         # Not sys.stdin, whose lock the interpreter needs when it exits.
         with suppress(OSError), open(0, "rb", closefd=False) as lines:
@@ -270,14 +272,19 @@ def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
         loop.call_soon_threadsafe(bridge.end_input)
 
 
-async def _write_output(bridge: Bridge) -> None:
-    while (data := await bridge.receive()) is not None:
-        if len(data) < select.PIPE_BUF and select.select([], [sys.stdout], [], 0)[1]:
-            _write_line(data)  # which cannot block, and saves waking a thread
-        else:
-            await asyncio.to_thread(_write_line, data)
-
-
-def _write_line(data: bytes) -> None:
-    sys.stdout.buffer.write(data.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n")
-    sys.stdout.buffer.flush()
+async def _write_output(bridge: Bridge, unwritten: bytearray) -> None:
+    """Write in pieces that cannot block. A thread that waits for the host would keep the program from exiting."""
+    loop, writable = asyncio.get_running_loop(), asyncio.Event()
+    with open(os.dup(1), "wb", buffering=0) as stdout:  # noqa: ASYNC230  # SIGTERM may redirect the original
+        while (data := await bridge.receive()) is not None:
+            unwritten += data.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n"
+            while unwritten:
+                if select.select([], [stdout], [], 0)[1]:
+                    del unwritten[: os.write(stdout.fileno(), unwritten[: select.PIPE_BUF])]
+                    continue
+                writable.clear()
+                loop.add_writer(stdout, writable.set)
+                try:
+                    await writable.wait()
+                finally:
+                    loop.remove_writer(stdout)

@@ -155,3 +155,22 @@ async def test_the_exit_code_says_whether_piped_requests_got_their_results(start
         assert (await child.wait(), len(responses)) == (code, lines)
     assert all(("result" in response) == (code == 0) for response in responses)
     assert bool(capfd.readouterr().err) == bool(code)
+
+
+@pytest.mark.parametrize("is_terminated", [False, True])
+async def test_a_large_response_waits_for_the_host_but_not_beyond_sigterm(start_node, is_terminated):
+    async def large(method, params):
+        return "x" * 4_000_000
+
+    far = await start_node(agents={"a": large})
+    async with process(*CONNECT, f"{far.node_id}:a", "--bootstrap", far.address) as child:
+        child.stdin.write(line(1, "m"))
+        child.stdin.close()
+        start = await child.stdout.readexactly(1)
+        if is_terminated:
+            await until(lambda: child.stdout._paused)
+            child.terminate()
+        else:
+            assert json.loads(start + await child.stdout.read())["result"] == await large("m", {})
+        await until(lambda: child.returncode is not None)
+        assert child.returncode == int(is_terminated)
