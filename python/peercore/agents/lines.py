@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from peercore.agents import rpc
-from peercore.agents.rpc import Interrupted
+from peercore.agents.rpc import Interrupted, RpcError
 
 _EDGE_BYTES = 300
 """How much of either end of a line is searched, if the line cannot be parsed."""
@@ -18,6 +18,7 @@ _ID = rb'"id"\s*:\s*(-?\d{1,30}(?!\d)|"[^"\\]{0,200}")'
 _LEADING_ID = re.compile(rb"[^{]*\{[^{\[]*?" + _ID)
 _TRAILING_ID = re.compile(_ID + rb"[^}\]]*\}\s*$")
 _RESPONSE = re.compile(rb'[^{]*\{[^{\[]*?"(?:result|error)"\s*:')
+_REQUEST = re.compile(rb'\{[^{\[]*?"method"\s*:')
 _MESSAGE_START = re.compile(r'\{\s*"(?:jsonrpc|id|result|error)"\s*:')
 _MAX_STARTS = 10
 """How many places in a line are tried as the start of a response."""
@@ -41,10 +42,13 @@ def is_response(message: dict[str, Any]) -> bool:
 
 
 class LineDecoder:
-    """Splits bytes into messages, and keeps at most one line of 16 MiB. `on_noise` gets the start of other lines."""
+    """Splits bytes into messages, and keeps at most one line of 16 MiB.
 
-    def __init__(self, on_noise: Callable[[bytes], object]) -> None:
-        self._on_noise = on_noise
+    `on_noise` gets the start of other lines, and `respond` the response to a request that is too large.
+    """
+
+    def __init__(self, on_noise: Callable[[bytes], object], respond: Callable[[dict[str, Any]], object]) -> None:
+        self._on_noise, self._respond = on_noise, respond
         self._line = bytearray()
         self._skipped = 0  # bytes from the middle of a line above the limit
 
@@ -94,10 +98,12 @@ class LineDecoder:
         head, tail = line[:_EDGE_BYTES], line[-_EDGE_BYTES:]
         self._on_noise(head)
         found, request_id = _LEADING_ID.match(head) or _TRAILING_ID.search(tail), None
-        if not _RESPONSE.match(head) or not (found or b'"jsonrpc"' in head + tail):
-            return []
         with suppress(ValueError):
             request_id = rpc.decode(found[1]) if found else None
+        if not _RESPONSE.match(head) or not (found or b'"jsonrpc"' in head + tail):
+            if is_certain and request_id is not None and _REQUEST.match(head):
+                self._respond(rpc.error_response(request_id, RpcError(rpc.INVALID_REQUEST, problem)))
+            return []
         return [Output(rpc.error_response(request_id, Interrupted(problem)), None, is_certain)]
 
 

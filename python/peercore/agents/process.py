@@ -13,6 +13,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from peercore.agents import rpc
 from peercore.agents.access import logger
 from peercore.agents.lines import LineDecoder, Output, is_response
 from peercore.agents.pending import PendingRequests
@@ -82,7 +83,7 @@ class Process(asyncio.SubprocessProtocol):
 
     async def messages(self) -> AsyncIterator[Output]:
         """Yield each message until the server has ended. Other output is logged and skipped."""
-        decoder, is_last = LineDecoder(self._log_noise), False
+        decoder, is_last = LineDecoder(self._log_noise, lambda error: self.write(error, rpc.encode(error))), False
         while not is_last:
             if (data := await self._read()) is not None:
                 is_last = not data

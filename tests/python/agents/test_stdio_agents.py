@@ -256,3 +256,24 @@ async def test_a_callers_roots_pass_with_a_warning_unless_the_operator_has_chose
     assert ["file:///private" in str(each) for each in seen] == [roots is not False] * 2
     assert list(greeting["result"]["capabilities"]) == (["sampling"] if roots is False else ["roots", "sampling"])
     assert caplog.text.count("--no-roots") == (roots is None)
+
+
+ASKS_TOO_MUCH = """
+import json, sys
+for message in map(json.loads, sys.stdin):
+    result = {}
+    if message["method"] == "ask":
+        for members in ({}, {"id": "q"}):  # a notification gets no response
+            members |= {"jsonrpc": "2.0", "method": "m", "params": {"text": "x" * (16 << 20), "id": 5}}
+            print(json.dumps({key: members[key] for key in sys.argv[1:] if key in members}), flush=True)
+        result = next(each for each in map(json.loads, sys.stdin) if "method" not in each)
+    if "id" in message:
+        print(json.dumps({"jsonrpc": "2.0", "id": message["id"], "result": result}), flush=True)
+"""
+
+
+@pytest.mark.parametrize("order", ["jsonrpc id method params", "method params jsonrpc id"])
+async def test_a_servers_request_above_the_limit_gets_an_error(start_node, order):
+    node = await start_node(agents={"a": [sys.executable, "-c", ASKS_TOO_MUCH, *order.split()]})
+    response = (await asyncio.wait_for(ask(await node._open_session("a"), "ask"), 20))["result"]
+    assert (response["id"], "16 MiB" in response["error"]["message"]) == ("q", True)

@@ -21,7 +21,7 @@ def response(request_id, result=1):
 
 
 def decoded(*chunks):
-    decoder = LineDecoder(lambda noise: None)
+    decoder = LineDecoder(lambda noise: None, lambda error: None)
     return [output for chunk in (*chunks, b"") for output in decoder.feed(chunk)]
 
 
@@ -83,7 +83,7 @@ def test_a_response_with_a_damaged_result_ends_its_own_request(seed):
 @pytest.mark.parametrize("form", ['{"jsonrpc":"2.0","id":7,"result":"%s"}', '{"result":"%s","jsonrpc":"2.0","id":7}'])
 def test_a_line_above_the_limit_is_not_kept_and_fails_its_request(form, monkeypatch):
     monkeypatch.setattr(rpc, "MAX_MESSAGE_BYTES", 1000)
-    decoder, line = LineDecoder(lambda noise: None), (form % ("x" * 100_000)).encode()
+    decoder, line = LineDecoder(lambda noise: None, lambda error: None), (form % ("x" * 100_000)).encode()
     for start in range(0, len(line), 333):
         assert not list(decoder.feed(line[start : start + 333]))
         assert len(decoder._line) <= 1000
