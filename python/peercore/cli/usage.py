@@ -84,6 +84,10 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
         host = trees.get(Path(services.get(graft.host, "")), ast.Module([], []))
         last = {each.name: each for each in _classes(host) if each.name in graft.names}  # of two, the later one counts
         fits[name] = _fit(name, graft.module, _Original([*last.values()]) if last else None, readers)
+    used = {node.attr for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
+    for name, module in SERVICES.items():
+        if (own := replaced[name]) and (added := ", ".join(own.added_methods(importlib.import_module(module), used))):
+            notes.append(f"{CANNOT_TELL} whether the stack calls these methods; the native {name} lacks them: {added}")
     for name, fit in fits.items():
         if fit.doubtful:
             places = ", ".join(map(str, fit.doubtful))
@@ -181,6 +185,14 @@ class _Original:
         self.names = {*submodules, *_bound_in(module)}
         self.names.update(name for node in ast.walk(module) if isinstance(node, ast.Global) for name in node.names)
         self.is_complete = all_read and self.names.isdisjoint({"*", "__getattr__"})
+
+    def added_methods(self, native: ModuleType, used: set[str]) -> Iterator[str]:
+        """Yield the public methods with a name in `used` that its classes have and the native ones lack."""
+        for each in self._classes:
+            for name in dict.fromkeys(member.name for member in each.body if isinstance(member, Function)):
+                is_used = name in used and not name.startswith("_") and hasattr(native, each.name)
+                if is_used and not hasattr(getattr(native, each.name), name):
+                    yield f"{each.name}.{name}"
 
     def private_names(self, owner: str) -> set[str]:
         """Return the private attributes of a class, or of what a function is declared to return, and of its bases.

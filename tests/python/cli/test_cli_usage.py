@@ -352,3 +352,12 @@ def test_code_that_no_import_runs_is_no_failure(stack: Path) -> None:
     assert (fit.missing, [use.name for use in fit.nowhere]) == ([], ["demo"])
     (stack / "user.py").write_text(user + "else:\n    from services.rate_limiter import Extra\n")
     assert [use.line for use in fits(stack)["rate_limiter"].missing] == [4]
+
+
+def test_a_method_that_the_stack_has_added_to_a_service_and_calls_is_named(stack: Path) -> None:
+    with (stack / "services/rate_limiter.py").open("a") as file:
+        file.write("\nclass TokenBucketRateLimiter:\n    def extra(self): ...\n    def unused(self): ...\n")
+    (stack / "user.py").write_text("def use(limiter):\n    limiter.extra()\n")
+    report = doctor.examine(stack)
+    assert any(told.endswith("lacks them: TokenBucketRateLimiter.extra") for told in report["warnings"])
+    assert "the stack fits" not in report["verdict"]
