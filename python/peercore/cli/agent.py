@@ -7,7 +7,6 @@ import codecs
 import json
 import logging
 import os
-import re
 import select
 import shutil
 import threading
@@ -30,22 +29,23 @@ from peercore.agents.records import is_agent_name
 from peercore.agents.seeds import parse_seeds
 from peercore.base.logs import printable
 from peercore.base.paths import user_path
-from peercore.base.text_files import read_text
 from peercore.base.waiting import end_task
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.failures import complain, reported
-from peercore.cli.node import (
+from peercore.cli.node import payload_in, print_json, run_async, termination
+from peercore.cli.node_options import (
     ADDRESSES,
+    LOOPBACK,
     PEER_IDS,
     KeyFile,
+    NetworkKey,
+    Relays,
     check_node_address,
     checked_by,
     identity_in,
-    payload_in,
-    print_json,
-    run_async,
-    termination,
+    network_key_in,
+    node_arguments,
 )
 from peercore.identity import check_peer_id
 
@@ -61,7 +61,6 @@ Examples:
   {PROGRAM} agent call 5f1c…:time tools/list --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
   {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
 """
-_MAX_KEY_FILE_BYTES = 1024
 
 app = new_app("Put a stdio MCP server on the mesh, and reach it from anywhere.", _EPILOG)
 
@@ -94,7 +93,6 @@ Allowed = Annotated[
     Optional[list[str]],  # noqa: UP045
     _several("Peer id that may call, by default this user here", PEER_IDS),
 ]
-NetworkKey = Annotated[Optional[Path], typer.Option(help="File with a private mesh's key, in hex.")]  # noqa: UP045
 PassRoots = Annotated[
     Optional[bool],  # noqa: UP045
     typer.Option(
@@ -117,6 +115,7 @@ def serve(
     bootstrap: Seeds = None,
     network_key: NetworkKey = None,
     roots: PassRoots = None,
+    relays: Relays = None,
 ) -> None:
     """Put a stdio MCP server on the mesh.
 
@@ -128,14 +127,14 @@ def serve(
         raise typer.BadParameter(str(error), param_hint="COMMAND") from None
     if shutil.which(program) is None:
         raise typer.BadParameter(f"no such program: {command[0]!r}", param_hint="COMMAND")
-    if not allow and network_key is None and not all(map(is_local, listen or ())):
+    if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
         complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
         raise typer.Exit(2)
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
 
     async def run() -> None:
-        end, addresses, key = termination(), listen or ["tcp://127.0.0.1:0"], _network_key(network_key)
-        node = P2PNode(identity_in(identity), addresses, bootstrap, allow=allow or None, network_key=key)
+        end, arguments = termination(), node_arguments(identity, network_key, relays)
+        node = P2PNode(address=listen or LOOPBACK, bootstrap_nodes=bootstrap, allow=allow or None, **arguments)
         node.register_agent(name, [program, *command[1:]], roots=roots)
         async with node:
             await node.find_agents(name)  # which waits for the server's tools
@@ -186,26 +185,11 @@ def show_id(identity: Annotated[Path, typer.Option(help="File of the key, made i
         typer.echo(identity_in(identity).peer_id)
 
 
-def _network_key(path: Path | None) -> bytes | None:
-    if path is None:
-        return None
-    try:
-        digits = read_text(user_path("the key's file", path), _MAX_KEY_FILE_BYTES).strip()
-        if not re.fullmatch("[0-9a-fA-F]{64}", digits):
-            raise ValueError(f"{path} holds something else")
-    except OSError as error:
-        raise typer.BadParameter(str(error), param_hint="--network-key") from None
-    except ValueError as error:
-        text = f"expected a file with 64 hex digits, as from `openssl rand -hex 32`: {error}"
-        raise typer.BadParameter(text, param_hint="--network-key") from None
-    return bytes.fromhex(digits)
-
-
 def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> P2PNode:
     """Return a node that calls in the name of a key, which any number of commands may do at once."""
     if not seeds:
         raise typer.BadParameter("give the address of a node of the mesh", param_hint="--bootstrap")
-    node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=_network_key(network_key))
+    node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=network_key_in(network_key))
     if path is not None:
         with reported():
             node._client.delegation = delegate(identity_in(path), node.node_id)

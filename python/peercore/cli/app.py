@@ -58,7 +58,7 @@ def root(
 def _node_addresses(given: Any) -> Any:
     if given:
         with suppress(ImportError):  # of the native core or an extra, which the report names
-            importlib.import_module("peercore.cli.node").ADDRESSES(given)
+            importlib.import_module("peercore.cli.node_options").ADDRESSES(given)
     return given
 
 
@@ -88,6 +88,10 @@ def doctor(
             exists=True, dir_okay=False, help="Key to which those nodes show their links.", show_default=False
         ),
     ] = None,
+    network_key: Annotated[
+        Optional[Path],  # noqa: UP045
+        typer.Option(exists=True, dir_okay=False, help="File with their private mesh's key.", show_default=False),
+    ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the report as JSON.")] = False,
 ) -> None:
     """Show versions, native paths, links and what is replaced here.
@@ -99,7 +103,7 @@ def doctor(
     with reported("doctor", ImportError):
         from peercore.cli import doctor as report_of
 
-        report = report_of.examine(path, nodes or (), identity)
+        report = report_of.examine(path, nodes or (), identity, network_key)
         with whoever_reads():
             if as_json:
                 typer.echo(report_of.as_json(report))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
 from typing import Annotated, Optional
 
 import typer
@@ -13,7 +14,12 @@ from peercore.base.logs import printable
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
-from peercore.cli.node import checked_by, print_json, run_async, termination
+from peercore.cli.node import print_json, run_async, termination
+from peercore.cli.node_options import (
+    NetworkKey,
+    checked_by,
+    network_key_in,
+)
 from peercore.dht import Dht
 from peercore.dht.addresses import read_address
 from peercore.dht.dht import MAX_VALUE_BYTES
@@ -77,12 +83,13 @@ def serve(
     listen: Annotated[str, typer.Option(help="Where to listen.")] = "udp://0.0.0.0:8468",
     bootstrap: Seeds = None,
     lan: Lan = False,
+    network_key: NetworkKey = None,
 ) -> None:
     """Hold values and be a seed for others. Prints its address as JSON. Ctrl-C or SIGTERM ends it."""
 
     async def work() -> None:
         end = termination()
-        async with _joined(listen, bootstrap, lan, needs_others=False) as node:
+        async with _joined(listen, bootstrap, lan, network_key, needs_others=False) as node:
             print_json({"address": node.address})
             await end.wait()
 
@@ -90,7 +97,13 @@ def serve(
 
 
 @app.command()
-def get(key: Key, bootstrap: Seeds = None, lan: Lan = False, listen: Listen = None) -> None:
+def get(
+    key: Key,
+    bootstrap: Seeds = None,
+    lan: Lan = False,
+    listen: Listen = None,
+    network_key: NetworkKey = None,
+) -> None:
     """Print the value for a key: text as it is, other types as JSON."""
 
     async def work(node: Dht) -> bool:
@@ -100,7 +113,7 @@ def get(key: Key, bootstrap: Seeds = None, lan: Lan = False, listen: Listen = No
             print_json(value)
         return value is not None
 
-    _ask(work, f"no value for the key {key!r}", listen, bootstrap, lan)
+    _ask(work, f"no value for the key {key!r}", listen, bootstrap, lan, network_key)
 
 
 @app.command("set")
@@ -112,9 +125,10 @@ def set_value(
     bootstrap: Seeds = None,
     lan: Lan = False,
     listen: Listen = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Store a value for a key."""
-    _ask(lambda node: node.set(key, value), "no node has stored the value", listen, bootstrap, lan)
+    _ask(lambda node: node.set(key, value), "no node has stored the value", listen, bootstrap, lan, network_key)
 
 
 @app.command()
@@ -125,6 +139,7 @@ def find(
     bootstrap: Seeds = None,
     lan: Lan = False,
     listen: Listen = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Print the record of each node that has a capability, as a line of JSON."""
 
@@ -134,14 +149,19 @@ def find(
             print_json(dataclasses.asdict(record))
         return bool(records)
 
-    _ask(work, f"no node has the capability {capability!r}", listen, bootstrap, lan)
+    _ask(work, f"no node has the capability {capability!r}", listen, bootstrap, lan, network_key)
 
 
 def _ask(
-    work: Callable[[Dht], Awaitable[bool]], failure: str, listen: str | None, bootstrap: list[str] | None, lan: bool
+    work: Callable[[Dht], Awaitable[bool]],
+    failure: str,
+    listen: str | None,
+    bootstrap: list[str] | None,
+    lan: bool,
+    network_key: Path | None,
 ) -> None:
     async def run() -> None:
-        async with _joined(listen, bootstrap, lan, needs_others=True) as node:
+        async with _joined(listen, bootstrap, lan, network_key, needs_others=True) as node:
             if not await work(node):
                 complain("dht", failure)
                 raise typer.Exit(1)
@@ -150,7 +170,10 @@ def _ask(
 
 
 @asynccontextmanager
-async def _joined(listen: str | None, bootstrap: list[str] | None, lan: bool, needs_others: bool) -> AsyncIterator[Dht]:
+async def _joined(
+    listen: str | None, bootstrap: list[str] | None, lan: bool, network_key: Path | None, needs_others: bool
+) -> AsyncIterator[Dht]:
+    key = network_key_in(network_key)
     try:
         seeds = bootstrap or load_seeds()
     except ValueError as error:
@@ -159,13 +182,13 @@ async def _joined(listen: str | None, bootstrap: list[str] | None, lan: bool, ne
         raise typer.BadParameter("no seed: give --bootstrap udp://host:port or --lan, or set PEERCORE_BOOTSTRAP_FILE")
     try:
         ipv6 = any(":" in read_address("--bootstrap", seed).host for seed in seeds)
-        node = Dht(listen or ("udp://[::]:0" if ipv6 else "udp://0.0.0.0:0"), seeds)
+        node = Dht(listen or ("udp://[::]:0" if ipv6 else "udp://0.0.0.0:0"), seeds, network_key=key)
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(node)
         if lan:
-            await stack.enter_async_context(on_lan(node))
+            await stack.enter_async_context(on_lan(node, key))
         if needs_others and not node.get_stats()["contacts"]:
             raise ConnectionError(f"no DHT node answered at {', '.join(seeds) or 'the local network'}")
         yield node

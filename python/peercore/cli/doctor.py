@@ -43,7 +43,9 @@ _SUGGESTION = (
 )
 
 
-def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path | None = None) -> dict[str, Any]:
+def examine(
+    path: Path | None = None, nodes: Iterable[str] = (), key_file: Path | None = None, network_key: Path | None = None
+) -> dict[str, Any]:
     """Return the report as plain data, ready for JSON. nodes: addresses to visit, as the identity in `key_file`.
 
     Keys: ``python`` and ``packages`` (versions), ``build`` (from the compiled core), ``native_paths`` (name -> bool),
@@ -56,7 +58,7 @@ def examine(path: Path | None = None, nodes: Iterable[str] = (), key_file: Path 
     modules |= catalog.SERVICES | {name: graft.module for name, graft in catalog.GRAFTS.items()}
     imports = [_import_check(name, module) for name, module in modules.items()]
     own_link = _link_check()
-    visits, links = _visits(nodes, key_file)
+    visits, links = _visits(nodes, key_file, network_key)
     build, native_paths, checks = _native()  # after the others: a path is active once a service uses it
     checks += [*imports, own_link, *visits]
     overlay = _overlay(path)
@@ -231,16 +233,19 @@ def _link_check() -> dict[str, Any]:
         return _check("links between nodes", False, str(error) or type(error).__name__)
 
 
-def _visits(nodes: Iterable[str], key_file: Path | None) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+def _visits(
+    nodes: Iterable[str], key_file: Path | None, network_key: Path | None
+) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return a check for each node, and the links of those that were reached."""
     checks, links = [], {}
     for address in nodes:
         shown = re.sub(r"(?s)://.*@", "://", address)  # a broker's password; `base.url` needs the native core
         try:
             from peercore.cli.link_check import visit  # needs the native core
+            from peercore.cli.node_options import network_key_in
 
             identity = peercore.Identity.load(key_file) if key_file else peercore.Identity.create()
-            detail, links[shown] = visit(address, identity)
+            detail, links[shown] = visit(address, identity, network_key_in(network_key))
             checks.append(_check(f"link to {shown}", True, detail))
         except Exception as error:
             checks.append(_check(f"link to {shown}", False, str(error) or type(error).__name__))

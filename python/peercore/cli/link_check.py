@@ -22,12 +22,14 @@ def try_link() -> str:
     return asyncio.run(asyncio.wait_for(_try_link(), _TIMEOUT_S))
 
 
-def visit(address: str, identity: Identity) -> tuple[str, dict[str, float | None] | None]:
+def visit(
+    address: str, identity: Identity, network_key: bytes | None = None
+) -> tuple[str, dict[str, float | None] | None]:
     """Make a link to the node at `address`; return its peer id and how long that took. Raises what goes wrong.
 
     Also returns that node's own links as `Node.links` has them; None if it does not show its status to `identity`.
     """
-    return asyncio.run(asyncio.wait_for(_visit(address, identity), _TIMEOUT_S))
+    return asyncio.run(asyncio.wait_for(_visit(address, Node(identity, None, network_key=network_key)), _TIMEOUT_S))
 
 
 async def _try_link() -> str:
@@ -41,12 +43,12 @@ async def _try_link() -> str:
         return f"{server.addresses[0]}: {times}"
 
 
-async def _visit(address: str, identity: Identity) -> tuple[str, dict[str, float | None] | None]:
+async def _visit(address: str, own: Node) -> tuple[str, dict[str, float | None] | None]:
     async def ask(peer_id: str, message_type: str = "ping") -> Any:
         with contextlib.suppress(RequestFailed):  # it has no handler for this, and says so
             return await own.request(peer_id, message_type)
 
-    async with Node(identity, None) as own:
+    async with own:
         peer_id, times = await _timed(own.dial(address), ask)
         return f"{peer_id}: {times}", _links_in(await ask(peer_id, "status"), own.peer_id)
 

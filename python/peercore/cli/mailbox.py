@@ -12,7 +12,15 @@ from peercore import Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import reported
-from peercore.cli.node import PEER_IDS, KeyFile, Listen, identity_in, print_json, run_async, termination
+from peercore.cli.node import print_json, run_async, termination
+from peercore.cli.node_options import (
+    PEER_IDS,
+    KeyFile,
+    Listen,
+    NetworkKey,
+    Relays,
+    listening_node,
+)
 from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
 from peercore.node.errors import NodeError
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -44,6 +52,8 @@ def serve(
     max_messages: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_MESSAGES,
     max_bytes: Annotated[int, typer.Option(min=1, help="For each recipient.")] = DEFAULT_MAX_BYTES,
     ttl: Annotated[float, typer.Option(min=0.001, help="Seconds for which a message is kept.")] = DEFAULT_TTL_S,
+    network_key: NetworkKey = None,
+    relays: Relays = None,
 ) -> None:
     """Run a mailbox. The first line has its peer id and its addresses. Ctrl-C or SIGTERM ends it."""
     if not ttl < math.inf:
@@ -53,7 +63,7 @@ def serve(
             store = PersistentOfflineQueue(queue)
         except ValueError as error:
             raise typer.BadParameter(str(error), param_hint="QUEUE") from None
-        node = Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"])
+        node = listening_node(identity, network_key, listen, relays)
         run_async(
             _serve(node, store, identity is None, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl)
         )

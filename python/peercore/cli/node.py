@@ -13,26 +13,36 @@ import signal
 import statistics
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Coroutine, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore import Identity, Node, Relay, _core
-from peercore.base.logs import printable
+from peercore import Node, Relay, _core
 from peercore.base.url import without_credentials
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
 from peercore.cli.failures import discard_output, reader_watch, reported
+from peercore.cli.node_options import (
+    ADDRESSES,
+    LOOPBACK,
+    PEER_IDS,
+    KeyFile,
+    Listen,
+    NetworkKey,
+    Relays,
+    checked_by,
+    dialling_node,
+    identity_in,
+    listening_node,
+)
 from peercore.identity import check_peer_id
 from peercore.metrics import Monitor
 from peercore.node.errors import NodeError, RequestFailed
 from peercore.node.nat import check as nat
 from peercore.node.nat.relay_client import Observation, check_address
-from peercore.transports.host import Host
-from peercore.transports.schemes import Transports
 
 _EPILOG = f"""\b
 Addresses are tcp://host:port (port 0: any that is free), tls://, ws://, wss://, unix:///path, pipe://NAMESPACE/NAME,
@@ -55,25 +65,6 @@ app = new_app(
 )
 
 
-def checked_by(check: Callable[[str], object]) -> Callable[[Any], Any]:
-    """Return a callback that makes a ValueError for a parameter's word wrong usage, before anything is done."""
-
-    def callback(given: Any) -> Any:
-        try:
-            for word in [given] if isinstance(given, str) else given or ():
-                check(word)
-        except ValueError as error:
-            raise typer.BadParameter(printable(str(error))) from None
-        return given
-
-    return callback
-
-
-def check_node_address(address: str) -> None:
-    """Raise ValueError unless a node can listen on the address or dial it, and ImportError for a missing extra."""
-    Transports(Host("", 0, "")).check(address.strip())
-
-
 def _check_text(word: str) -> None:
     if re.search("[\udc80-\udcff]", word):  # what Python makes of such bytes in an argument
         raise ValueError(f"{os.fsencode(word)!r:.80} is not UTF-8; check the terminal's encoding")
@@ -87,13 +78,6 @@ def _check_known_peer(word: str) -> None:
     _core.Node.check_address(address)
 
 
-ADDRESSES, PEER_IDS = checked_by(check_node_address), checked_by(check_peer_id)
-
-# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-KeyFile = Annotated[
-    Optional[Path],  # noqa: UP045
-    typer.Option(help="File of the node's key, made if there is none. Default: a new key.", show_default=False),
-]
 Address = Annotated[str, typer.Argument(help="Where the peer listens.", show_default=False, callback=ADDRESSES)]
 MessageType = Annotated[
     str,
@@ -102,12 +86,6 @@ MessageType = Annotated[
 PeerId = Annotated[
     Optional[str],  # noqa: UP045
     typer.Option(help="Expected peer id.", show_default=False, callback=PEER_IDS),
-]
-Listen = Annotated[
-    Optional[list[str]],  # noqa: UP045
-    typer.Option(
-        help="Where to listen; may be given several times. Default: any port of this machine.", callback=ADDRESSES
-    ),
 ]
 
 
@@ -124,13 +102,15 @@ def node(
             callback=PEER_IDS,
         ),
     ] = None,
+    network_key: NetworkKey = None,
+    relays: Relays = None,
 ) -> None:
     """Run a node that prints every message as a line of JSON and echoes the payload of requests.
 
     The first line has its peer id and its addresses. Ctrl-C ends it.
     """
-    if runs_alone(context, listen, identity, status_for):
-        run_async(_serve(identity_in(identity), listen or ["tcp://127.0.0.1:0"], status_for or []))
+    if runs_alone(context, listen, identity, status_for, network_key, relays):
+        run_async(_serve(listening_node(identity, network_key, listen, relays), status_for or []))
 
 
 @app.command()
@@ -139,9 +119,10 @@ def ping(
     peer_id: PeerId = None,
     count: Annotated[int, typer.Option(min=1, help="How many times.")] = 5,
     identity: KeyFile = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Measure how long a node takes to respond."""
-    run_async(_ping(identity_in(identity), address, peer_id, count))
+    run_async(_ping(dialling_node(identity, network_key), address, peer_id, count))
 
 
 @app.command()
@@ -152,10 +133,11 @@ def send(
     peer_id: PeerId = None,
     request: Annotated[bool, typer.Option("--request", help="Wait for the response and print it as JSON.")] = False,
     identity: KeyFile = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Send one message to a node."""
     value = payload_in(payload)  # first: no key is made for a command that cannot be done
-    run_async(_send(identity_in(identity), address, peer_id, message_type, value, request))
+    run_async(_send(dialling_node(identity, network_key), address, peer_id, message_type, value, request))
 
 
 @app.command()
@@ -189,7 +171,7 @@ def relay(
     for peer_id, _, address in (each.partition("=") for each in peers or []):
         if known.setdefault(peer_id, address) != address:
             raise typer.BadParameter(f"{peer_id} is given two addresses; keep one", param_hint="PEERS")
-    run_async(_relay(listen or ["tcp://127.0.0.1:0"], known, allow or []))
+    run_async(_relay(listen or [LOOPBACK], known, allow or []))
 
 
 @app.command()
@@ -223,17 +205,6 @@ def run_async(work: Coroutine[Any, Any, None]) -> None:
     """Run a command's work; end the program with a line and an exit code for what can go wrong."""
     with reported("", NodeError, ValueError, asyncio.TimeoutError):
         asyncio.run(work)
-
-
-def identity_in(path: Path | None) -> Identity:
-    """Return the identity in a file, which is made if there is none; without a path a new one.
-
-    The library announces a new file with a warning, which `logging` prints on stderr.
-    """
-    try:
-        return Identity.create() if path is None else Identity.load_or_create(path)
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="--identity") from None
 
 
 def payload_in(text: str) -> Any:
@@ -288,13 +259,13 @@ class MessagePrinter:
             raise self._error
 
 
-async def _serve(identity: Identity, listen: list[str], status_for: list[str]) -> None:
+async def _serve(running: Node, status_for: list[str]) -> None:
     def show(message: Any) -> Any:
         printer.print({"sender": message.sender, "type": message.type, "payload": message.payload})
         return message.payload
 
     printer = MessagePrinter()
-    async with Node(identity, listen) as running:
+    async with running:
         running.on("*", show)
         running.on("ping", lambda message: message.payload)
         running.on("status", Monitor(node=running).answer_to(*status_for))
@@ -302,8 +273,8 @@ async def _serve(identity: Identity, listen: list[str], status_for: list[str]) -
         await printer.until_end()
 
 
-async def _ping(identity: Identity, address: str, peer_id: str | None, count: int) -> None:
-    async with Node(identity, None) as own:
+async def _ping(own: Node, address: str, peer_id: str | None, count: int) -> None:
+    async with own:
         begun = time.perf_counter()
         peer = await own.dial(address, peer_id)
         typer.echo(f"{peer}: linked in {1000 * (time.perf_counter() - begun):.2f} ms")
@@ -316,8 +287,8 @@ async def _ping(identity: Identity, address: str, peer_id: str | None, count: in
         typer.echo(f"{count} responses: fastest {min(times):.2f} ms, median {statistics.median(times):.2f} ms")
 
 
-async def _send(identity: Identity, address: str, peer_id: str | None, kind: str, payload: Any, request: bool) -> None:
-    async with Node(identity, None) as own:
+async def _send(own: Node, address: str, peer_id: str | None, kind: str, payload: Any, request: bool) -> None:
+    async with own:
         peer = await own.dial(address, peer_id)
         if request:
             print_json(await own.request(peer, kind, payload))

@@ -10,21 +10,18 @@ from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore import Identity, Node
+from peercore import Node
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
-from peercore.cli.node import (
+from peercore.cli.node import MessagePrinter, MessageType, payload_in, print_json, run_async, runs_alone
+from peercore.cli.node_options import (
     ADDRESSES,
     PEER_IDS,
     KeyFile,
     Listen,
-    MessagePrinter,
-    MessageType,
-    identity_in,
-    payload_in,
-    print_json,
-    run_async,
-    runs_alone,
+    NetworkKey,
+    dialling_node,
+    listening_node,
 )
 from peercore.node.errors import TooFewRelays, UnknownPeer
 from peercore.services.distributed_registry import DistributedRegistry
@@ -56,14 +53,15 @@ def onion(
         typer.Option(help="Address of another relay; may be given several times.", callback=ADDRESSES),
     ] = None,
     identity: KeyFile = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Pass on the packets of others, and print every message to this node as a line of JSON.
 
     Requests are answered with their payload. The first line has the peer id and the addresses. Ctrl-C or
     SIGTERM ends it.
     """
-    if runs_alone(context, listen, join, identity):
-        run_async(_serve(identity_in(identity), listen or ["tcp://127.0.0.1:0"], join or []))
+    if runs_alone(context, listen, join, identity, network_key):
+        run_async(_serve(listening_node(identity, network_key, listen, None, onion_relay=True), join or []))
 
 
 @app.command()
@@ -78,9 +76,11 @@ def send(
     hops: Annotated[int, typer.Option(min=1, max=5, help="Relays on the way.")] = 3,
     request: Annotated[bool, typer.Option("--request", help="Print the response as JSON.")] = False,
     timeout: Annotated[float, typer.Option(min=0.1, help="Seconds to wait.")] = 30.0,
+    network_key: NetworkKey = None,
 ) -> None:
     """Send one message over relays; it has arrived when this ends well."""
-    run_async(_send(join, (peer_id, message_type, payload_in(payload)), hops, request, timeout))
+    message = peer_id, message_type, payload_in(payload)
+    run_async(_send(dialling_node(None, network_key), join, message, hops, request, timeout))
 
 
 @contextlib.asynccontextmanager
@@ -98,9 +98,8 @@ async def _member(node: Node, others: list[str], gossip_interval: float) -> Asyn
             await registry.stop()
 
 
-async def _serve(identity: Identity, listen: list[str], others: list[str]) -> None:
+async def _serve(node: Node, others: list[str]) -> None:
     printer = MessagePrinter()
-    node = Node(identity, listen, onion_relay=True)
     async with _member(node, others, _GOSSIP_S) as registry:
 
         def show(message: Any) -> Any:
@@ -113,8 +112,9 @@ async def _serve(identity: Identity, listen: list[str], others: list[str]) -> No
         await printer.until_end()
 
 
-async def _send(others: list[str], message: tuple[str, str, Any], hops: int, request: bool, timeout: float) -> None:
-    node = Node(Identity.create(), None)
+async def _send(
+    node: Node, others: list[str], message: tuple[str, str, Any], hops: int, request: bool, timeout: float
+) -> None:
     async with _member(node, others, _FAST_GOSSIP_S) as registry:
         await node.onion.join(registry, announce=False)
         end = time.monotonic() + timeout

@@ -14,7 +14,13 @@ from peercore import Node
 from peercore.base.logs import printable
 from peercore.base.url import HTTP_SCHEMES, parse_url, without_credentials
 from peercore.cli.failures import whoever_reads
-from peercore.cli.node import KeyFile, PeerId, check_node_address, identity_in, run_async
+from peercore.cli.node import PeerId, run_async
+from peercore.cli.node_options import (
+    KeyFile,
+    NetworkKey,
+    check_node_address,
+    dialling_node,
+)
 from peercore.cli.queue_view import console, json_text
 from peercore.metrics.asgi import HEALTH
 from peercore.metrics.health import DEGRADED, HEALTHY, state_named
@@ -32,6 +38,7 @@ def status(
     identity: KeyFile = None,
     timeout: Annotated[float, typer.Option(min=0.1, help="Seconds to wait.")] = 10.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print the response as JSON.")] = False,
+    network_key: NetworkKey = None,
 ) -> None:
     """Show how a running service is: its components, what is wrong with them, and what they count.
 
@@ -51,7 +58,8 @@ def status(
 
     async def ask() -> None:
         if not is_url:
-            code, health = 200, await _over_link(target, peer_id, identity, timeout)
+            own = dialling_node(identity, network_key, connection_timeout=timeout)
+            code, health = 200, await _over_link(own, target, peer_id, timeout)
         else:
             code, health = await _over_http(target, timeout)
         with whoever_reads():
@@ -108,8 +116,8 @@ async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
         raise ValueError(f"{shown} responds with status {code} and no health report: see Monitor.asgi_app") from None
 
 
-async def _over_link(address: str, peer_id: str | None, identity: Any, timeout: float) -> dict[str, Any]:
-    async with Node(identity_in(identity), None, connection_timeout=timeout) as own:
+async def _over_link(own: Node, address: str, peer_id: str | None, timeout: float) -> dict[str, Any]:
+    async with own:
         peer = await own.dial(address, peer_id)
         try:
             return _checked(await own.request(peer, _TYPE, timeout=timeout))

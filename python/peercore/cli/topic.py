@@ -7,21 +7,21 @@ from typing import Annotated, Any, Optional
 
 import typer
 
-from peercore import Identity, Node
+from peercore import Node
 from peercore.base.url import scheme_of
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app, require_command
 from peercore.cli.failures import complain
-from peercore.cli.node import (
+from peercore.cli.node import payload_in, print_json, run_async, termination
+from peercore.cli.node_options import (
     KeyFile,
     Listen,
+    NetworkKey,
+    Relays,
     check_node_address,
     checked_by,
-    identity_in,
-    payload_in,
-    print_json,
-    run_async,
-    termination,
+    dialling_node,
+    listening_node,
 )
 from peercore.node.errors import Unconfirmed
 from peercore.topics import TopicMessage, Topics
@@ -59,11 +59,12 @@ def pub(
     qos: Qos = 0,
     retain: Annotated[bool, typer.Option("--retain", help="Keep it for later subscribers; if empty, delete.")] = False,
     identity: KeyFile = None,
+    network_key: NetworkKey = None,
 ) -> None:
     """Publish one message; another node has it when this ends well."""
     _check(check_name, topic, "TOPIC")
     value = payload_in(payload) if payload else b""
-    run_async(_publish(identity_in(identity), join, (topic, value, qos, retain)))
+    run_async(_publish(dialling_node(identity, network_key), join, (topic, value, qos, retain)))
 
 
 @app.command()
@@ -77,13 +78,15 @@ def sub(
     qos: Qos = 0,
     count: Annotated[int, typer.Option(min=0, help="End after so many messages; 0: never.")] = 0,
     identity: KeyFile = None,
+    network_key: NetworkKey = None,
+    relays: Relays = None,
 ) -> None:
     """Print every message that matches as a line of JSON.
 
     The first line has the peer id and the addresses. Ctrl-C or SIGTERM ends it.
     """
     _check(check_filter, filter, "FILTER")
-    run_async(_subscribe(Node(identity_in(identity), listen or ["tcp://127.0.0.1:0"]), join or [], filter, qos, count))
+    run_async(_subscribe(listening_node(identity, network_key, listen, relays), join or [], filter, qos, count))
 
 
 def _check(check: Callable[[str], None], text: str, name: str) -> None:
@@ -108,8 +111,8 @@ async def _dial_any(node: Node, addresses: list[str]) -> None:
         raise last
 
 
-async def _publish(identity: Identity, others: list[str], message: tuple[str, Any, int, bool]) -> None:
-    async with Node(identity, None) as node, Topics(node) as topics:
+async def _publish(node: Node, others: list[str], message: tuple[str, Any, int, bool]) -> None:
+    async with node, Topics(node) as topics:
         await _dial_any(node, others)
         await topics.publish(*message)
     if topics.get_stats()["unconfirmed"]:

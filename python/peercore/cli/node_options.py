@@ -1,0 +1,117 @@
+"""The options of every command that runs a node, and the node that they describe."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Any, Optional
+
+import typer
+
+from peercore import Identity, Node
+from peercore.base.logs import printable
+from peercore.base.paths import user_path
+from peercore.base.text_files import read_text
+from peercore.identity import check_peer_id
+from peercore.node.nat.relay_client import check_address
+from peercore.transports.host import Host
+from peercore.transports.schemes import Transports
+
+LOOPBACK = "tcp://127.0.0.1:0"
+_MAX_KEY_FILE_BYTES = 1024
+
+
+def checked_by(check: Callable[[str], object]) -> Callable[[Any], Any]:
+    """Return a callback that makes a ValueError for a parameter's word wrong usage, before anything is done."""
+
+    def callback(given: Any) -> Any:
+        try:
+            for word in [given] if isinstance(given, str) else given or ():
+                check(word)
+        except ValueError as error:
+            raise typer.BadParameter(printable(str(error))) from None
+        return given
+
+    return callback
+
+
+def check_node_address(address: str) -> None:
+    """Raise ValueError unless a node can listen on the address or dial it, and ImportError for a missing extra."""
+    Transports(Host("", 0, "")).check(address.strip())
+
+
+ADDRESSES, PEER_IDS = checked_by(check_node_address), checked_by(check_peer_id)
+
+# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
+KeyFile = Annotated[
+    Optional[Path],  # noqa: UP045
+    typer.Option(help="File of the node's key, made if there is none. Default: a new key.", show_default=False),
+]
+Listen = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option(
+        help="Where to listen; may be given several times. Default: any port of this machine.", callback=ADDRESSES
+    ),
+]
+NetworkKey = Annotated[
+    Optional[Path],  # noqa: UP045
+    typer.Option(help="File with a private mesh's key, in hex.", show_default=False),
+]
+Relays = Annotated[
+    Optional[list[str]],  # noqa: UP045
+    typer.Option(
+        "--relay",
+        help="relay://host:port through which others reach this node; may be given several times. Needs --identity.",
+        show_default=False,
+        callback=checked_by(check_address),
+    ),
+]
+
+
+def node_arguments(identity: Path | None, network_key: Path | None, relays: list[str] | None = None) -> dict[str, Any]:
+    """Return the keywords of a Node or P2PNode. Raises typer.BadParameter, and makes no key file then."""
+    if relays and identity is None:
+        raise typer.BadParameter(
+            "a relay serves only the peer ids that it allows: add --identity", param_hint="--relay"
+        )
+    return {"network_key": network_key_in(network_key), "identity": identity_in(identity), "relays": relays or None}
+
+
+def dialling_node(identity: Path | None, network_key: Path | None, **options: Any) -> Node:
+    """Return a node that others cannot dial."""
+    return Node(listen=None, **node_arguments(identity, network_key), **options)
+
+
+def listening_node(
+    identity: Path | None, network_key: Path | None, listen: list[str] | None, relays: list[str] | None, **options: Any
+) -> Node:
+    """Return a node that others can dial, by default from this host alone."""
+    return Node(listen=listen or LOOPBACK, **node_arguments(identity, network_key, relays), **options)
+
+
+def identity_in(path: Path | None) -> Identity:
+    """Return the identity in a file, which is made if there is none; without a path a new one.
+
+    The library announces a new file with a warning, which `logging` prints on stderr.
+    """
+    try:
+        return Identity.create() if path is None else Identity.load_or_create(path)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="--identity") from None
+
+
+def network_key_in(path: Path | None) -> bytes | None:
+    """Return the key in a file; None without a path. Raises typer.BadParameter."""
+    if path is None:
+        return None
+    try:
+        digits = read_text(user_path("the key's file", path), _MAX_KEY_FILE_BYTES).strip()
+        if not re.fullmatch("[0-9a-fA-F]{64}", digits):
+            raise ValueError(f"{path} holds something else")
+    except OSError as error:
+        raise typer.BadParameter(str(error), param_hint="--network-key") from None
+    except ValueError as error:
+        text = f"expected a file with 64 hex digits, as from `openssl rand -hex 32`: {error}"
+        raise typer.BadParameter(text, param_hint="--network-key") from None
+    return bytes.fromhex(digits)
