@@ -12,7 +12,7 @@ from peercore.agents.access import logger
 from peercore.agents.host_session import HostSession
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream, StreamClosed
-from peercore.base.backoff import backoff_delay
+from peercore.base.attempts import Attempts
 from peercore.base.waiting import end_task, wait_for
 
 _HANDSHAKE_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
@@ -86,7 +86,7 @@ class Bridge:
 
     async def _keep_session(self) -> None:
         """Return only if the first response of the agent's node is a refusal that waiting does not mend."""
-        host, failures = self._host, 0
+        host, attempts = self._host, Attempts(0.05, _MAX_DELAY_S, stable_s=_STABLE_S)
         while True:
             try:
                 stream = await self._open_session()
@@ -94,12 +94,13 @@ class Bridge:
                 if not self._was_open and _is_mistake(error):
                     return host.on_loss(error.message, monotonic())
                 self._on_loss(error.message)
+                delay = attempts.next_delay()
             else:
-                self._was_open, began = True, monotonic()
+                self._was_open = True
+                attempts.succeeded()
                 self._on_loss(await self._use(stream))
-                failures = 0 if monotonic() - began > _STABLE_S else failures
+                delay = attempts.next_delay()
                 await self._until(host.is_wanted)
-            delay, failures = backoff_delay(failures, 0.05, _MAX_DELAY_S, jitter=0.2), failures + 1
             await asyncio.sleep(min(delay, _MAX_DELAY_FOR_REQUESTS_S))
             await self._until(lambda: host.next_deadline() is not None, max(delay - _MAX_DELAY_FOR_REQUESTS_S, 0))
 

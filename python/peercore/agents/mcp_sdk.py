@@ -17,10 +17,9 @@ from peercore.agents.roots import Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import MAX_CALLS, Session
 from peercore.agents.stream import StreamClosed
-from peercore.base.backoff import backoff_delay
+from peercore.base.attempts import Attempts
 from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
-from peercore.base.waiting import wait_for
 
 with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     import anyio.to_thread
@@ -62,14 +61,11 @@ class _Lifespan:
         try:
             if previous is not None:  # its clean-up would close what this run opens
                 await asyncio.wait([previous.task])
-            failures = 0
-            while not await self._hold(server) and self.agents:
-                self._wanted.clear()
-                self.started.set()
-                with suppress(asyncio.TimeoutError):
-                    await wait_for(self._wanted.wait(), backoff_delay(failures, 1.0, _MAX_RETRY_DELAY_S))
+            async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S, wake=self._wanted):
                 self.started.clear()
-                failures += 1
+                if await self._hold(server) or not self.agents:
+                    return
+                self.started.set()
         finally:
             self.started.set()
 

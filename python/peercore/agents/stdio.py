@@ -18,9 +18,10 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stdio_client import NotSent, StdioClient
 from peercore.agents.stream import StreamClosed
+from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
 from peercore.base.paths import user_path
-from peercore.base.waiting import end_task, wait_for
+from peercore.base.waiting import end_task, is_set_within, wait_for
 
 _START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
@@ -109,17 +110,17 @@ class StdioAgent(Agent):
 
     async def run(self) -> None:
         """Keep the shared process running, but do not start it beside a session unless a call needs it."""
-        self._wanted, self._starting, failures = asyncio.Event(), asyncio.Lock(), 0
+        self._wanted, self._starting = asyncio.Event(), asyncio.Lock()
+        attempts = Attempts(0.2, _MAX_RESTART_DELAY_S, stable_s=_STABLE_S)
         try:
             while True:
-                began, has_given_way = monotonic(), False
+                has_given_way = False
                 try:
-                    has_given_way = await self._run_shared()
+                    has_given_way = await self._run_shared(attempts.succeeded)
                 except (OSError, RpcError) as error:
                     self._on_failed_start(str(error))
-                failures = failures + 1 if monotonic() - began < _STABLE_S and not has_given_way else 0
-                delay = _MAX_RESTART_DELAY_S if has_given_way else backoff_delay(failures, 0.1, _MAX_RESTART_DELAY_S)
-                while not await _is_set(self._wanted, delay) and self._sessions:
+                delay = _MAX_RESTART_DELAY_S if has_given_way else attempts.next_delay()
+                while not await is_set_within(self._wanted, delay) and self._sessions:
                     delay = _MAX_RESTART_DELAY_S
         finally:
             self._wake(f"the agent {self.name!r} has been withdrawn")
@@ -127,7 +128,7 @@ class StdioAgent(Agent):
                 self._stateless.close()
             await self._until_ended()
 
-    async def _run_shared(self) -> bool:
+    async def _run_shared(self, on_started: Callable[[], None]) -> bool:
         """Return when the process has ended: True if it has given way to a session."""
         async with self._starting:
             await self._take_lock_from_abandoned()
@@ -135,6 +136,7 @@ class StdioAgent(Agent):
             client = self._shared = await self._connect(StdioClient.initialize, _START_TIMEOUT_S)
         self._start_took, self._is_used, self._may_be_stateless = monotonic() - began, bool(self._waiters), True
         following = asyncio.create_task(self._follow_tools(client))
+        on_started()
         self._wake(client)
         try:
             await asyncio.wait([client.reading])
@@ -161,7 +163,7 @@ class StdioAgent(Agent):
             self.set_tools(self.tools if tools is None else tools)
             await asyncio.sleep(_MIN_LIST_INTERVAL_S)
             delay = backoff_delay(quiet, _MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S)
-            quiet = 0 if await _is_set(client.tools_may_differ, delay) else quiet + 1
+            quiet = 0 if await is_set_within(client.tools_may_differ, delay) else quiet + 1
 
     def _wake(self, outcome: StdioClient | str) -> None:
         self._wanted.clear()
@@ -239,7 +241,7 @@ class StdioAgent(Agent):
             await self._take_lock_from_abandoned()
             if (shared := self._shared) is None or self._runs_twice:
                 return
-            await _is_set(self.started, _ROOM_WAIT_S)
+            await is_set_within(self.started, _ROOM_WAIT_S)
             if self._is_used:
                 if second := await self._connect_second(StdioClient.initialize):
                     second.close()
@@ -249,10 +251,3 @@ class StdioAgent(Agent):
                 logger.warning("No second process of the agent %r starts, so its first ends for a session", self.name)
             self._shared = None
             shared.process.stop()
-
-
-async def _is_set(event: asyncio.Event, timeout: float) -> bool:
-    if not event.is_set():
-        with suppress(asyncio.TimeoutError):
-            await wait_for(event.wait(), timeout)
-    return event.is_set()
