@@ -83,7 +83,7 @@ class Directory(Protocol):
 
     def _alive(self) -> list[Record]:
         hidden = {self.node.peer_id, *self._disconnected}
-        records = self._records.by_node.values()
+        records = list(self._records.by_node.values())  # metrics read from another thread
         return [record for record in records if record.agents is not None and record.node_id not in hidden]
 
     # -- neighbours

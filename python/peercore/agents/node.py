@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from peercore.agents import rpc
 from peercore.agents.access import caller, logger, permits
@@ -27,6 +27,9 @@ from peercore.agents.seeds import list_seeds, read_seeds
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
 from peercore.agents.stream import Stream
+from peercore.base import life_cycle
+from peercore.base.monitored import monitored
+from peercore.base.task_group import TaskGroup
 from peercore.identity import Identity
 from peercore.node.arguments import read_addresses, read_flag, read_interval
 from peercore.node.node import Node
@@ -37,7 +40,6 @@ if TYPE_CHECKING:
     from a2a.client import ClientConfig, ClientFactory
     from a2a.types import AgentCard
 
-_Self = TypeVar("_Self", bound="P2PNode")
 
 _NODE = "node"
 """The name under which a node responds itself."""
@@ -48,6 +50,7 @@ _DRAIN_S = 2.0
 """For running calls, when their agent is withdrawn."""
 
 
+@monitored
 class P2PNode:
     """Offers agents to the other nodes of a mesh, and calls theirs. Use ``async with``, or `start` and `stop`.
 
@@ -105,7 +108,8 @@ class P2PNode:
         self._agents = self._server.agents
         self._agents[_NODE] = FunctionAgent(_NODE, self._describe)
         self._runs: dict[Agent, asyncio.Task[None]] = {}
-        self._ending: set[asyncio.Task[None]] = set()
+        self._ending = TaskGroup()
+        self._calls_made = self._calls_made_failed = 0
         self._starts_until = 0.0
         self._ids = itertools.count(1)
         self._balancer = Balancer(self._client.responds)
@@ -176,12 +180,8 @@ class P2PNode:
         finally:
             await self.node.stop()
 
-    async def __aenter__(self: _Self) -> _Self:
-        await self.start()
-        return self
-
-    async def __aexit__(self, *exception: object) -> None:
-        await self.stop()
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     @property
     def address(self) -> str | None:
@@ -191,6 +191,24 @@ class P2PNode:
     def _advertised(self) -> list[str]:
         public = [self._public] if self._public and self._server.running else []
         return list(dict.fromkeys(public + advertised(self.node.addresses)))
+
+    def get_stats(self) -> dict[str, int]:
+        """Return gauges (`agents`, `peers`, `calls_running`, `sessions`) and counters.
+
+        A call to this node's agents ends in `calls_succeeded`, `calls_failed`, `calls_refused` or `calls_cancelled`.
+        `calls_made` are this node's own, and `calls_made_failed` those that gave an error. The requests within a
+        session are not counted. `callers_denied` counts the greetings of peers that may not call.
+        """
+        agents = list(self._agents.values())  # metrics read from another thread
+        return {
+            "agents": len(agents) - 1,  # without the node's own
+            "peers": len(self.peer_registry.list_peers()),
+            "calls_running": sum(len(agent.work) for agent in agents),
+            "sessions": sum(len(agent.sessions) for agent in agents),
+            "calls_made": self._calls_made,
+            "calls_made_failed": self._calls_made_failed,
+            **self._server.counts,
+        }
 
     # -- this node's agents
 
@@ -270,9 +288,7 @@ class P2PNode:
         # At once, so that a client keeps its next request for the agent's successor instead of having it refused.
         for stream in list(agent.sessions.values()):
             stream.close(self._server.why_withdrawn(agent.name))
-        task = self._server.spawn(end(self._runs.pop(agent), set(agent.work)))
-        self._ending.add(task)
-        task.add_done_callback(self._ending.discard)
+        self._ending.keep(self._server.spawn(end(self._runs.pop(agent), set(agent.work))))
 
     def _offered(self) -> dict[str, list[str]]:
         agents = [self._agents[name] for name in self.list_agents()] if self._server.is_open else []
@@ -334,19 +350,23 @@ class P2PNode:
         dict
             With "result" or "error". The ``data`` of the mesh's own errors is ``{"may_have_run": bool}``.
         """
+        self._calls_made += 1
         try:
             node_id, name = self._split(target)
             result = await self._call(node_id, name, method, rpc.encode_params(method, params))
         except RpcError as error:
+            self._calls_made_failed += 1
             return rpc.error_response(next(self._ids), error)
         return rpc.result_response(next(self._ids), result)
 
     async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
         """As `call_agent`, to the providers in turn. It tries the next one only if the call cannot have run."""
+        self._calls_made += 1
         try:
             result = await self._call_provider(capability, method, rpc.encode_params(method, params))
             return rpc.result_response(next(self._ids), result)
         except RpcError as error:
+            self._calls_made_failed += 1
             return rpc.error_response(next(self._ids), error)
 
     async def handle_request(self, request: Mapping[str, Any] | str | bytes) -> dict[str, Any]:

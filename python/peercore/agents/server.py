@@ -25,6 +25,7 @@ _REMEMBERED_CALLS = 4096
 _MAX_NAMES = 4096
 _CLOSE_GRACE_S = 0.5
 """For an agent to read the last messages of a session that has been closed."""
+_COUNTERS = ("calls_succeeded", "calls_failed", "calls_refused", "calls_cancelled", "callers_denied")
 _STALE = [rpc.STALE, b"null"]
 
 
@@ -69,6 +70,7 @@ class Server(Protocol):
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
         self.is_open = False
+        self.counts = dict.fromkeys(_COUNTERS, 0)
         self._allow, self._give_up_after = allow, give_up_after
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
@@ -113,6 +115,7 @@ class Server(Protocol):
             peer_id = principal_of(link, delegation)
             needs_proof = self._allow is None and self.node.network_key is None
             if not (is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)):
+                self.counts["callers_denied"] += 1
                 return rpc.pack_error(self._denied(peer_id, f"the node {self.node.peer_id}"))
             quota = self._quotas.setdefault(peer_id, Quota())
             caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self, link, rpc.DOWN))
@@ -188,7 +191,7 @@ class Server(Protocol):
         task, quota = asyncio.current_task(), caller.quota
         assert task is not None
         key = id(task) if number is None else number
-        caller.calls[key] = task
+        caller.calls[key], outcome = task, "calls_cancelled"
         try:
             if (size := len(name) + len(method)) > _MAX_NAMES:
                 raise Refused(
@@ -206,8 +209,10 @@ class Server(Protocol):
                 current_caller.set(caller.peer_id)
                 agent.work.add(task)
                 try:
-                    return [rpc.RESULT, agent.encode(await agent.call(method, params))]
+                    result, outcome = agent.encode(await agent.call(method, params)), "calls_succeeded"
+                    return [rpc.RESULT, result]
                 except Exception as error:
+                    outcome = "calls_failed"
                     return rpc.pack_error(agent.as_rpc_error(error, method))
                 except asyncio.CancelledError:
                     if self.is_open and self.agents.get(name) is agent:
@@ -218,8 +223,10 @@ class Server(Protocol):
             finally:
                 quota.calls.release()
         except Refused as error:
+            outcome = "calls_refused"
             return rpc.pack_error(error)
         finally:
+            self.counts[outcome] += 1
             del caller.calls[key]
 
     def why_withdrawn(self, name: str) -> str:

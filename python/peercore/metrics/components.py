@@ -537,6 +537,27 @@ COMPONENTS = {
             ),
         ),
     ),
+    "agents": Component(
+        "Agents",
+        "node",
+        ("P2PNode",),
+        reading.agents,
+        (
+            Metric("registered", "Agents of this node.", "agents"),
+            Metric("peers", "Other nodes that are alive.", "peers"),
+            Metric("running_calls", "Calls that this node's agents are working on.", "calls_running"),
+            Metric("sessions", "Open sessions with this node's agents.", "sessions"),
+            Metric(
+                "calls_total",
+                "Calls to this node's agents, outside sessions.",
+                {f"calls_{each}": each for each in ("succeeded", "failed", "refused", "cancelled")},
+                "outcome",
+            ),
+            Metric("callers_denied_total", "Greetings of peers that may not call.", "callers_denied"),
+            Metric("calls_made_total", "Calls that this node has made, outside sessions.", "calls_made"),
+            Metric("calls_made_failed_total", "Calls of this node that gave an error.", "calls_made_failed"),
+        ),
+    ),
     "relay": Component(
         "Relay",
         "relay",

@@ -43,6 +43,7 @@ _SHOWN = {
     "topics": ("neighbours", "published_total", "delivered_total", "dropped_total", "lost_total", "refused_total"),
     "mailbox": ("online_clients", "stored_total", "delivered_total", "refused_total"),
     "mailbox_client": ("messages_total", "refused_total"),
+    "agents": ("running_calls", "sessions", "calls_total", "calls_made_failed_total"),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
 """Component -> its metrics that are worth a look every day."""

@@ -257,6 +257,43 @@ def _unreachable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
         yield f"{unreachable} connections could not reach their target peer {growth.span}"
 
 
+@_rule(DEGRADED, "groups")
+def _group_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """messages recently failed for a member, or the handler raised"""
+    if failed := growth.of("failed", figures):
+        yield f"{failed} deliveries to members failed {growth.span}"
+    if raised := growth.of("handlers_failed", figures):
+        yield f"the handler raised {raised} times {growth.span}"
+
+
+@_rule(DEGRADED, "topics")
+def _topics_lose(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """messages were recently dropped or lost"""
+    if lost := growth.of("dropped", figures) + growth.of("lost", figures):
+        yield f"{lost} messages were dropped or lost {growth.span}"
+
+
+@_rule(DEGRADED, "mailbox")
+def _mail_undelivered(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """messages recently expired or became dead letters"""
+    if ended := growth.of("expired", figures) + growth.of("dead", figures):
+        yield f"{ended} messages expired or became dead letters {growth.span}"
+
+
+@_rule(DEGRADED, "mailbox_client")
+def _mail_unhandled(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """a handler recently failed or was missing"""
+    if unhandled := growth.of("unhandled", figures):
+        yield f"{unhandled} deliveries found no working handler {growth.span}"
+
+
+@_rule(DEGRADED, "agents")
+def _calls_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """more calls to its agents recently failed than succeeded"""
+    if (failed := growth.of("calls_failed", figures)) > (succeeded := growth.of("calls_succeeded", figures)):
+        yield f"{failed} of {failed + succeeded} calls to its agents failed {growth.span}"
+
+
 def worst(states: Iterable[str]) -> str:
     """Return the worst of some states; healthy for none."""
     return max(states, key=STATES.index, default=HEALTHY)

@@ -184,6 +184,13 @@ def protocol(protocol: Any) -> Figures:
     return dict(protocol.get_stats())
 
 
+def agents(node: Any) -> Figures:
+    """Of a P2PNode."""
+    if not node.peer_registry.running:
+        raise Closed("this P2PNode is not running")
+    return dict(node.get_stats())
+
+
 def mailbox(mailbox: Any) -> Figures:
     """Of a Mailbox."""
     return _grouped(protocol(mailbox), "refused")

@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry
 from watched import everything
 
 from peercore import Node, metrics
+from peercore.agents import P2PNode
 from peercore.metrics.health import RULES, Growth, reasons
 from peercore.node.message import HttpMessage
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
@@ -230,3 +231,36 @@ async def test_a_node_tells_only_whom_it_was_told_to() -> None:
         assert answers[1] is None
         by_http = HttpMessage(friend.peer_id, "status", None)  # anybody can say that
         assert await metrics.Monitor(node=node).answer_to(friend.peer_id)(by_http) is None
+
+
+async def test_calls_to_agents_are_counted_and_many_failures_degrade():
+    async with P2PNode(identity(1)) as server, P2PNode(identity(2), None, [server.address]) as client:
+        server.register_agent("divide", lambda _, params: 1 / params[0])
+        monitor = metrics.Monitor(tools=server)
+        for name, number in (("divide", 1), ("divide", 0), ("nobody", 1), ("divide", 0)):
+            assert monitor.health()["status"] == "healthy"
+            await client.call_agent(f"{server.node_id}:{name}", "run", [number])
+        assert "2 of 3 calls to its agents failed" in monitor.health()["reasons"][0]
+        served, made = ({name: n for name, n in each.get_stats().items() if n} for each in (server, client))
+        assert served == {"agents": 1, "peers": 1, "calls_succeeded": 1, "calls_failed": 2, "calls_refused": 1}
+        assert made == {"peers": 1, "calls_made": 4, "calls_made_failed": 3}
+
+
+@pytest.mark.parametrize(
+    ("name", "counter"),
+    [
+        ("groups", "failed"),
+        ("groups", "handlers_failed"),
+        ("topics", "lost"),
+        ("topics", "dropped"),
+        ("mailbox", "expired"),
+        ("mailbox", "dead"),
+        ("mail", "unhandled"),
+    ],
+)
+async def test_a_protocol_whose_messages_do_not_arrive_is_degraded(tmp_path, name, counter):
+    async with everything(tmp_path) as components:
+        monitor = metrics.Monitor(it=components[name])
+        assert counter in monitor.health()["components"]["it"]["figures"]
+        components[name]._counts[counter] += 77
+        assert [" 77 " in reason for reason in monitor.health()["reasons"]] == [True]

@@ -10,6 +10,7 @@ from typing import Any
 from node_pairs import identity
 
 from peercore import Node, Relay
+from peercore.agents import P2PNode
 from peercore.discovery import Discovery
 from peercore.groups import Groups
 from peercore.mailbox import Mailbox, MailboxClient
@@ -45,7 +46,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
         for protocol in post.values():
             protocol.attach()
-        with Relay() as relay:
+        async with Relay() as relay, P2PNode(identity(2)) as tools:
             yield {
                 "limiter": EndpointRateLimiter(),
                 "orders": queue,
@@ -62,6 +63,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "groups": groups,
                 **post,
                 "relay": relay,
+                "tools": tools,
                 "discovery": discovery,
             }
         await discovery.__aexit__()
