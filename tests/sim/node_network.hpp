@@ -89,9 +89,11 @@ class SimNode final : public TestNode {
     listen(address);
   }
   Peer& add_peer(const SimNode& other) { return *node->add_peer(other.id, other.address).value(); }
+  bool allows(const std::string& peer_id) override { return peer_id != refused; }
 
   const std::string id;
   const Endpoint address;
+  std::string refused;  ///< a peer id
 
  private:
   Network& network_;

@@ -105,6 +105,41 @@ TEST_F(NodePeersTest, ALinkSurvivesAPartitionThatEndsBeforeTheKeepAliveTimeout) 
   EXPECT_EQ(network.dials.size(), 1U);
 }
 
+TEST_F(NodePeersTest, RevokingEndsEverythingWithThePeerAtEachStepOfFurtherHandshakes) {
+  for (int step = 0; step < 16; ++step) {
+    SimNode host(network, static_cast<std::uint8_t>(3 + step % 2));
+    SimNode guest(network, static_cast<std::uint8_t>(4 - step % 2));
+    Peer& peer = host.add_peer(guest);
+    guest.answers = false;
+    const Ticket request = host.ask(guest.id, "before");
+    run_until([&] { return !guest.messages.empty(); });
+    bool dial_ended = false;
+    host.node->dial(guest.address, guest.id, [&](const auto&) { dial_ended = true; });
+    guest.node->dial(host.address, host.id, nullptr);
+    network.run_for(Seconds{0.0005 * step});
+    guest.send(host.id, "in flight");
+    host.refused = guest.id;
+    host.node->revoke(peer);
+    EXPECT_TRUE(dial_ended);
+    EXPECT_THAT(host.failed, ElementsAre(Pair(request, Errc::link_lost)));
+    guest.node->leave();
+    run_until([&] { return host.node->quiet() && guest.node->quiet(); });
+    EXPECT_THAT(host.messages, ElementsAre());
+    EXPECT_EQ(peer.connections, 0U);
+  }
+}
+
+TEST_F(NodePeersTest, ARevokedPeerThatIsAllowedAgainWaitsForNoOldResponse) {
+  right.answers = false;
+  const Ticket ticket = left.ask(right.id, "dropped");
+  network.run_for(Seconds{1});
+  right.node->revoke(*right.node->find(left.id));
+  right.node->flush();
+  network.run_for(Seconds{1});
+  EXPECT_THAT(left.failed, ElementsAre(Pair(ticket, Errc::link_lost)));
+  link_up();
+}
+
 TEST_F(NodePeersTest, ARequestFailsAtItsTimeout) {
   right.answers = false;
   const Ticket ticket = left.ask(right.id, "what", Seconds{7});

@@ -326,11 +326,9 @@ void register_node(py::module_& module) {
       .def(
           "remove_peer",
           [](NodeHost& self, const std::string& peer_id) {
-            if (node::Peer* const peer = node_of(self).find(peer_id)) {
-              self.remove_peer(*peer);
-            }
+            return node_of(self).find(peer_id) != nullptr && self.remove_peer(peer_id);
           },
-          py::arg("peer_id"), "Forget a peer's address.")
+          py::arg("peer_id"), "Forget a peer's address. If `allow` refuses it, end its links and return True.")
       .def(
           "add_hook",
           [](NodeHost& self, std::shared_ptr<ReceiveHook> hook) {

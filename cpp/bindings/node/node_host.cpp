@@ -160,9 +160,46 @@ node::Peer* NodeHost::find(std::string_view peer_id) {
   return peer != nullptr && !peer->endpoint && peer->connections == 0 && state_of(*peer).removed ? nullptr : peer;
 }
 
-void NodeHost::remove_peer(node::Peer& peer) {
-  state_of(peer).removed = true;
-  node_->remove_peer(peer);
+bool NodeHost::remove_peer(const std::string& peer_id) {
+  bool refused = false;
+  if (removing_.insert(peer_id).second) {  // `allow` itself may remove the peer
+    refused = !allows(peer_id);
+    removing_.erase(peer_id);
+  }
+  node::Peer* const peer = running() ? node_->find(peer_id) : nullptr;
+  if (peer == nullptr) {
+    return false;
+  }
+  state_of(*peer).removed = true;
+  if (refused) {
+    const CollectionPaused paused;
+    drop_undelivered(state_of(*peer).id.get());
+    node_->revoke(*peer);
+    driver_->want_batch();
+  } else {
+    node_->remove_peer(*peer);
+  }
+  return refused;
+}
+
+void NodeHost::drop_undelivered(PyObject* sender) {
+  // Returns whether the list is empty afterwards.
+  const auto drop_from = [sender](const Ref& messages) {
+    PyObject** const begin = PySequence_Fast_ITEMS(messages.get());
+    const auto is_kept = [sender](PyObject* each) {
+      const MessageObject* const message = message_of(each);
+      return message == nullptr || message->sender != sender;
+    };
+    const Py_ssize_t kept = std::stable_partition(begin, begin + PyList_GET_SIZE(messages.get()), is_kept) - begin;
+    if (PyList_SetSlice(messages.get(), kept, PY_SSIZE_T_MAX, nullptr) < 0) {
+      PyErr_WriteUnraisable(sender);
+    }
+    return kept == 0;
+  };
+  std::erase_if(calls_, [&](const Call& each) { return each.callee.get() == deliver_.get() && drop_from(each.first); });
+  if (arrived_ && drop_from(arrived_)) {
+    arrived_ = {};
+  }
 }
 
 node::Peer* NodeHost::require_peer(std::string_view peer_id) {

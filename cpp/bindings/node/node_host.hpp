@@ -7,6 +7,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <unordered_set>
 #include <vector>
 
 #include "base/loop_io.hpp"
@@ -114,7 +115,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   /// `callback(peer id, level)` is called after the loop iteration.
   void set_congestion_callback(PyObject* callback) { on_congestion_ = Ref::share(callback); }
   void want_batch() noexcept { driver_->want_batch(); }
-  void remove_peer(node::Peer& peer);
+  /// True if `allow` now refuses the peer: it is then revoked (`Node::revoke`), and its undelivered messages dropped.
+  bool remove_peer(const std::string& peer_id);
   /// As `Node::learn`. If a search has found nothing of an unknown peer, what waits for it fails with UnknownPeer.
   void learn(node::Peer& peer, node::Ways::Origin origin, const std::vector<node::Endpoint>& endpoints);
   void add_hook(std::shared_ptr<ReceiveHook> hook);
@@ -187,6 +189,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] static Ref type_of(PeerState& state, std::string_view type);
   [[nodiscard]] Ref reject(node::Peer& peer);
   void enqueue(Ref message, PyObject* type);
+  void drop_undelivered(PyObject* sender);
   /// Calls a method of `ways_` after this turn.
   void call_ways(const char* method, Ref argument);
   void finish_leaving();
@@ -207,6 +210,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   Ref arrived_type_;                      ///< the second argument of `deliver` for them
   Ref left_;                              ///< future of `leave`
   std::vector<std::shared_ptr<ReceiveHook>> hooks_;
+  std::unordered_set<std::string> removing_;                             ///< while `remove_peer` asks `allow`
   std::string lookup_key_;                                               ///< so that `find` need not allocate
   std::string encode_buffer_;                                            ///< for `EncodedPayload`
   std::shared_ptr<NodeHost*> self_ = std::make_shared<NodeHost*>(this);  ///< for `PendingRequest`

@@ -449,6 +449,9 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
     if (!session_->is_newer(hello)) {
       return Violation::none;  // the leader has moved to another link and will end this one
     }
+    if (session_->has_missed_messages(hello)) {
+      return Violation::hello_invalid;  // before it costs the working link its session
+    }
     carry(*session_);
     session_->turn_ = hello.turn;
   }

@@ -249,6 +249,15 @@ Hello Session::make_hello(std::size_t lanes) noexcept {
 
 bool Session::is_newer(const Hello& hello) const noexcept { return hello.session != peer_ || hello.turn > turn_; }
 
+bool Session::has_missed_messages(const Hello& hello) const noexcept {
+  for (std::size_t lane = 0; hello.known == id_ && lane < hello.lane_count; ++lane) {
+    if (hello.lanes[lane].taken < outgoing_[lane].first()) {
+      return true;
+    }
+  }
+  return false;
+}
+
 Violation Session::resume(const Hello& hello, bool& restarted) noexcept {
   const bool same = hello.session == peer_;
   const bool known = hello.known == id_;

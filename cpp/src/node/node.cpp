@@ -144,6 +144,26 @@ void Node::remove_peer(Peer& peer) {
   }
 }
 
+void Node::revoke(Peer& peer) {
+  const Error error{Errc::link_lost, not_allowed(peer.id).detail};
+  disconnect(peer, link::Reason::refused, error);
+  std::vector<std::uint64_t> dials;
+  for (const auto& [number, attempt] : attempts_) {
+    if (attempt.peer_id == peer.id) {
+      dials.push_back(number);
+    }
+  }
+  for (const std::uint64_t number : dials) {
+    finish(number, error);  // `on_peer` refuses a handshake that has begun
+  }
+  // If the peer is allowed again it sees a restart, and so stops waiting for responses to what the owner has dropped.
+  if (const auto id = link::draw_session_id()) {
+    peer.session->renew(id.value());
+  }
+  give_up(peer, error);
+  remove_peer(peer);
+}
+
 Peer* Node::find(const std::string& peer_id) const noexcept {
   const auto found = peers_.find(peer_id);
   return found != peers_.end() ? found->second.get() : nullptr;
@@ -400,6 +420,9 @@ link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& rem
   } else {
     connection.peer = peer.value();
     ++connection.peer->connections;
+    if (connection.peer->connection == nullptr && connection.peer->needs_link()) {
+      start_give_up_timer(*connection.peer);  // `on_closed` does not while handshakes overlap
+    }
     if (!connection.source.empty()) {
       ++links_from_[connection.source];
     }
@@ -422,6 +445,7 @@ void Node::on_open(Connection& connection, bool restarted) {
   peer.last_error.reset();
   scheduler_.cancel(peer.redial_at);
   scheduler_.cancel(peer.give_up_at);
+  peer.last_chance = 0;
   if (restarted) {
     observer_.on_link(peer, false);
     peer.unanswered = 0;
@@ -501,6 +525,13 @@ void Node::flush_later(Connection& connection, Connection::Flush when) {
   connection.flush_due = std::max(connection.flush_due, when);
 }
 
+void Node::uncount_source(const Connection& connection) {
+  if (const auto others = links_from_.find(connection.source);
+      connection.peer != nullptr && others != links_from_.end() && --others->second == 0) {
+    links_from_.erase(others);
+  }
+}
+
 void Node::on_closed(Connection& connection) {
   const std::uint64_t number = connection.number();
   const link::Reason reason = connection.link().reason();
@@ -514,10 +545,7 @@ void Node::on_closed(Connection& connection) {
   if (peer != nullptr && peer->leaving == &connection) {
     peer->leaving = nullptr;
   }
-  if (const auto others = links_from_.find(connection.source);
-      peer != nullptr && others != links_from_.end() && --others->second == 0) {
-    links_from_.erase(others);
-  }
+  uncount_source(connection);
   handshakes_.end(number);
   routes_.erase(number);
   connections_.erase(number);  // first, because its link refers to the peer's session
@@ -536,6 +564,9 @@ void Node::on_closed(Connection& connection) {
     const bool alone = peer->connections == 0 && (leaving_ || !scheduler_.is_scheduled(peer->give_up_at));
     if (was_current || alone) {
       on_disconnected(*peer, !graceful);
+    }
+    if (was_current && reason == link::Reason::replaced) {
+      on_displaced(*peer);
     }
   }
   const auto attempt = attempts_.find(number);
@@ -689,9 +720,7 @@ void Node::need_link(Peer& peer, Connection::Flush when) {
     flush_later(*peer.connection, when);
     return;
   }
-  if (!scheduler_.is_scheduled(peer.give_up_at)) {
-    peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
-  }
+  start_give_up_timer(peer);
   // A dial would undo a move to a better way that the peer is making.
   const bool opening = peer.session->link() != nullptr && !peer.session->link()->open();
   if (peer.dial == 0 && !opening && !scheduler_.is_scheduled(peer.redial_at)) {
@@ -743,21 +772,72 @@ void Node::on_disconnected(Peer& peer, bool lost) {
     return;
   }
   scheduler_.cancel(peer.give_up_at);
-  peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
+  start_give_up_timer(peer);
   if (lost || peer.needs_link()) {
     redial(peer);
     check_soon(peer, kHeadStart);
   }
 }
 
+// The peer has replaced the link. If this node has no other connection, the new link is another node's, with the same
+// key. Two such nodes can take the link from each other for ever, each time before a large message is through.
+void Node::on_displaced(Peer& peer) {
+  if (peer.connections > 0 || handshakes_.size() > 0) {
+    return;
+  }
+  const Seconds now = scheduler_.now();
+  const Seconds previous = std::exchange(peer.displaced_at, now);
+  if (!peer.displaced_since || now > previous + config_.give_up_after) {
+    peer.displaced_since = now;
+  } else if (now >= *peer.displaced_since + config_.give_up_after) {
+    give_up(peer, {Errc::link_lost, "the peer keeps replacing the link: another node may have this node's key"});
+  }
+}
+
+void Node::start_give_up_timer(Peer& peer) {
+  if (!scheduler_.is_scheduled(peer.give_up_at)) {
+    peer.give_up_at = scheduler_.schedule(scheduler_.now() + config_.give_up_after, give_up_, tag_of(peer));
+  }
+}
+
+// Ends the peer's links. Their connections no longer belong to it, and close later: one may be in the middle of a read.
+void Node::disconnect(Peer& peer, link::Reason reason, const Error& error) {
+  if (std::exchange(peer.connections, 0) == 0) {
+    return;
+  }
+  for (const auto& [number, connection] : connections_) {
+    if (connection->peer == &peer) {
+      connection->leave(reason);
+      uncount_source(*connection);
+      connection->peer = nullptr;
+      connection->refusal = error.message();
+      flush_later(*connection, Connection::Flush::now);
+    }
+  }
+  peer.connection = peer.leaving = nullptr;
+  peer.seen_at = scheduler_.now();
+  if (std::exchange(peer.congestion, {}).level() != bandwidth::Congestion::none) {
+    observer_.on_congestion(peer);
+  }
+  observer_.on_link(peer, false);
+}
+
+// Connections that exist at the deadline may still open. Later ones are not waited for, since failing handshakes can
+// overlap without end.
 void Node::on_give_up(std::uint64_t tag) {
   Peer& peer = peer_of(tag);
   if (peer.needs_link()) {
     ++counters_.gave_up;
   }
   const bool replaced = peer.last_error && peer.last_error->code == Errc::link_wrong_peer;
-  give_up(peer, replaced ? Error(*peer.last_error)
-                         : Error{Errc::link_lost, with_last_error("the peer could not be reached", peer)});
+  const Error error =
+      replaced ? *peer.last_error : Error{Errc::link_lost, with_last_error("the peer could not be reached", peer)};
+  peer.last_chance = peer.last_chance != 0 ? peer.last_chance : last_number_;
+  const auto may_open = [&](const auto& each) { return each.second->peer == &peer && each.first <= peer.last_chance; };
+  if (peer.connections > 0 && std::none_of(connections_.begin(), connections_.end(), may_open)) {
+    disconnect(peer, link::Reason::silent, error);
+  }
+  give_up(peer, error);
 }
 
 // Drops undelivered messages, so the peer sees this node as restarted. The receive positions are kept.
@@ -774,6 +854,8 @@ void Node::give_up(Peer& peer, const Error& error) {
   }
   peer.probes.clear();
   scheduler_.cancel(peer.check_at);
+  peer.last_chance = 0;
+  peer.displaced_since.reset();
   peer.searches = 0;
   peer.unanswered = 0;
   peer.full = false;

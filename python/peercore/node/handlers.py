@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from typing import Any
 
@@ -70,6 +70,7 @@ class Handlers:
         self._backpressure = Hold.NONE
         self._grace_period: asyncio.TimerHandle | None = None
         self._early: list[_core.Message] = []  # waiting for a handler during the grace period
+        self._rest: Iterator[_core.Message] = iter(())  # of the batch that is being delivered
 
     def serve(self, core: _core.Node) -> None:
         """Take the messages of a node that has just started."""
@@ -125,6 +126,7 @@ class Handlers:
             self._deliver_together(handler, messages)
             return
         rest, copy, by_type, batched = iter(messages), self.context.copy, self._by_type, self._together
+        self._rest = rest
         try:
             for message in rest:
                 if message.type in batched:
@@ -151,6 +153,14 @@ class Handlers:
             if left := list(rest):
                 asyncio.get_running_loop().call_soon(self.deliver, left, None)
             raise
+
+    def drop_from(self, peer_id: str) -> None:
+        """Drop a peer's messages that no handler has got yet."""
+        self._early = [message for message in self._early if message.sender != peer_id]
+        others = [message for message in self._rest if message.sender != peer_id]  # ends the loop in `deliver`
+        if others and self.core is not None:
+            self.core.deliver_again(others)
+        self._update_backpressure()
 
     def _deliver_together(self, handler: Handler, messages: list[_core.Message]) -> None:
         def log(error: Exception) -> None:

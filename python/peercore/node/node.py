@@ -369,13 +369,16 @@ class Node(_core.NodeCalls):
             self._added[peer_id] = addresses
 
     def remove_peer(self, peer_id: str) -> None:
-        """Forget a peer's address. An open link stays; without one, what waits for the peer fails with LinkLost."""
+        """Forget a peer's address. An open link stays; without one, what waits for the peer fails with LinkLost.
+
+        If `allow` now refuses the peer, its link closes at once, and its messages that no handler has got are dropped.
+        """
         check_text(peer_id=peer_id)
         self._added.pop(peer_id, None)
         self._ways.forget(peer_id)
         self._http.peers.pop(peer_id, None)
-        if self._core is not None:
-            self._core.remove_peer(peer_id)
+        if self._core is not None and self._core.remove_peer(peer_id):
+            self._handlers.drop_from(peer_id)
 
     async def dial(self, address: str, peer_id: str | None = None) -> str:
         """Open a link to the node at `address` and return its peer id.

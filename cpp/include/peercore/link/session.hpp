@@ -116,6 +116,8 @@ class Session {
   [[nodiscard]] Hello make_hello(std::size_t lanes) noexcept;
   /// Whether this is the leader's latest hello so far.
   [[nodiscard]] bool is_newer(const Hello& hello) const noexcept;
+  /// Whether the hello's sender lacks messages that were acknowledged: another node with its key has taken them.
+  [[nodiscard]] bool has_missed_messages(const Hello& hello) const noexcept;
   /// Resumes at the positions in the hello. `restarted` as in `Link::Observer::on_open`.
   [[nodiscard]] Violation resume(const Hello& hello, bool& restarted) noexcept;
   /// Detaches from the link.

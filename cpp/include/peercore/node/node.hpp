@@ -105,6 +105,9 @@ class Node final : private Connection::Owner {
   void await_link(Peer& peer, Linked linked);
   /// Forgets the peer's addresses. An open link stays; without one, what waits for the peer fails with Errc::link_lost.
   void remove_peer(Peer& peer);
+  /// As `remove_peer`, for a peer that `Observer::allows` now refuses: its links and dials end at once, and nothing
+  /// more is read from them. The next `flush` tells the peer. Safe in `Observer::on_message` and `allows`.
+  void revoke(Peer& peer);
   /// Null for an unknown peer.
   [[nodiscard]] Peer* find(const std::string& peer_id) const noexcept;
   [[nodiscard]] const std::unordered_map<std::string, std::unique_ptr<Peer>>& peers() const noexcept { return peers_; }
@@ -201,6 +204,7 @@ class Node final : private Connection::Owner {
   void on_expired(Peer& peer, Ticket ticket) override;
   void on_trim(std::uint64_t /*tag*/) { context_.blocks().trim(); }
   void flush_later(Connection& connection, Connection::Flush when);
+  void uncount_source(const Connection& connection);
   void stop_connecting(const Error& error);
   void connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStream>> stream);
   Connection& begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
@@ -224,6 +228,9 @@ class Node final : private Connection::Owner {
   void stop_timers(Peer& peer) noexcept;
   void need_link(Peer& peer, Connection::Flush when = Connection::Flush::now);
   void redial(Peer& peer);
+  void start_give_up_timer(Peer& peer);
+  void disconnect(Peer& peer, link::Reason reason, const Error& error);
+  void on_displaced(Peer& peer);
   void give_up(Peer& peer, const Error& error);
   void fail_requests(const Peer& peer, const Error& error, bool only_taken);
   void on_disconnected(Peer& peer, bool lost);

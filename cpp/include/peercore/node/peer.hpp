@@ -60,6 +60,9 @@ class Peer {
   unsigned redials = 0;    ///< since the last link
   net::Timer redial_at;
   net::Timer give_up_at;
+  std::uint64_t last_chance = 0;  ///< once `give_up_at` has passed: the newest connection that is still waited for
+  std::optional<Seconds> displaced_since;  ///< the first of a series of `Node::on_displaced`
+  Seconds displaced_at{0};                 ///< the latest
   Seconds seen_at{0};
   std::optional<Error> last_error;  ///< of the last dial; cleared by a link
   std::vector<Linked> linked;       ///< waiters for the next link
