@@ -10,7 +10,7 @@ from dataclasses import fields
 from typing import Any
 
 from peercore import _core
-from peercore.base import loop_io
+from peercore.base import life_cycle, loop_io
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.pool.attempts import perform
@@ -151,6 +151,9 @@ class PooledConnectionManager(_core.HttpPool):
             await session.aclose()
         loop_io.sweep()
         await asyncio.sleep(0)  # lets the failed requests run
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     # -- peers
 

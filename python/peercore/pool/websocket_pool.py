@@ -13,6 +13,7 @@ from functools import partial
 from ssl import SSLContext
 from typing import Any, Optional
 
+from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
@@ -182,6 +183,9 @@ class WebSocketConnectionPool:
         await _wait_for_tasks([*awaited, *self._background_tasks], STOP_TIMEOUT_S)
         await _wait_for_tasks(cancel(*self._background_tasks))
         logger.info("WebSocket connection pool stopped")
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     # -- registration
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
+from peercore.base import life_cycle
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.originals import Originals
@@ -334,6 +335,9 @@ class DistributedRegistry(_core.DistributedRegistry):
         deadline = asyncio.get_running_loop().time() + timeout
         await self._checks.end(deadline)
         await self._callbacks.end(deadline)
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
 
     # -- v1.2's private methods, which callers use
 

@@ -12,6 +12,8 @@ from peercore.groups import Groups
 from peercore.mailbox import Mailbox, MailboxClient
 from peercore.node import Protocol
 from peercore.node.errors import UnknownPeer
+from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
+from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 from peercore.services.rate_limiter import EndpointRateLimiter, TokenBucketRateLimiter
@@ -61,7 +63,15 @@ async def test_it_stops_at_any_time_and_starts_again(make, node, queue):
 
 @pytest.mark.parametrize(
     ("kind", "arguments"),
-    [(Relay, []), (TokenBucketRateLimiter, []), (EndpointRateLimiter, []), (MultiHopRouter, ["a"])],
+    [
+        (Relay, []),
+        (TokenBucketRateLimiter, []),
+        (EndpointRateLimiter, []),
+        (MultiHopRouter, ["a"]),
+        (DistributedRegistry, ["a"]),
+        (PooledConnectionManager, []),
+        (WebSocketConnectionPool, []),
+    ],
 )
 async def test_async_with_starts_and_stops_a_service(kind, arguments):
     calls = []
