@@ -283,6 +283,12 @@ class History:
             return self._with_checkpoint(identity, max(self.depth, root.depth) + 1), []
         return self, []
 
+    def is_credible(self) -> bool:
+        """Whether the promotions lead from the founder to the root's author, for a node that knows nothing else."""
+        if Change.read(self.first).group is None:  # a checkpoint lists no promotions of version 1
+            return True
+        return self.root.author in History(self.first)._owners_after(self.root.promotions)
+
     def _guarantor(self, root: Checkpoint, sender: str) -> str | None:
         """Return the owner on whose word a checkpoint counts, if there is one.
 

@@ -435,6 +435,8 @@ class Groups(Protocol):
             if (session := self._session_of(request.group)) is None:
                 if (history := history_for(self.node.identity, request.group, request.changes)) is None:
                     return unknown_group(self.node.identity)
+                if peer not in inviters and not history.is_credible():
+                    raise GroupError("it cannot verify the group's owners: have it join with a token")
                 if not inviters:
                     self._check_room(peer)
                 self._adopt(session := self._new_session(history, "" if inviters else peer))

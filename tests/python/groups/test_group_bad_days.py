@@ -552,3 +552,37 @@ async def test_a_current_member_that_asks_for_the_version_is_not_logged_as_old(s
     await ann.create(ben)
     await ann.groups._channel._check_version(ben.id, SAFETY_S)
     assert "version" not in caplog.text
+
+
+async def test_an_owner_without_a_directory_takes_no_checkpoint_that_a_member_has_made_up(start):
+    ann, ben = await start(1), await start(2)
+    team = await ann.create(ben)
+    await ann.stop()
+    await ben.stop()
+    forged = history.History.create(ben.node.identity, "team")
+    forged.change(ben.node.identity, ann.id, "member")
+    forged.id, forged.first = team._replica.history.id, team._replica.history.first
+    forged = forged._with_checkpoint(ben.node.identity, 99)
+    ann = await start(1)
+    news = [forged.id, forged.generation, forged.heads, forged.records(), b"", [], b"", b"", b"", False, []]
+    assert "cannot verify" in await ann.groups._respond(ben.id, ["sync", news])
+    assert ann.groups.all() == []
+
+
+@pytest.mark.parametrize("successor", ["appointed", "heir"])
+async def test_a_newcomer_gets_a_group_that_a_successor_has_compacted(start, successor):
+    ann, ben, cat, dan = await start(1), await start(2), await start(3), identity(4)
+    team = await ann.create(ben)
+    await team.add(ben.id if successor == "appointed" else dan.peer_id, "owner")
+    await until(lambda: ben.team.members == team.members)
+    await ann.stop()
+    before, after = team._replica.history, team._replica.history.copy()
+    for owner in [ann.node.identity, *[dan] * (successor == "heir")]:
+        (left := before.copy()).change(owner, owner.peer_id, None)
+        after.add(left.records()[-1])
+    ben.team._replica.commit(after._with_checkpoint(ben.node.identity, after.depth + 1))
+    ben.node.add_peer(cat.id, cat.node.addresses)
+    await ben.team.add(cat.id)
+    if successor == "heir":
+        await cat.groups.join(ben.team.invite())
+    assert await delivered(await ben.team.send("x")) == {cat.id}
