@@ -122,20 +122,21 @@ def test_lines_stay_readable() -> None:
 LAYERS = [
     {"_core", "base"},
     {"asgi", "cbor", "compat", "identity", "originals", "roles"},
-    {"dht", "outbox", "ratelimit", "sealing", "wire"},
+    {"dht", "outbox", "ratelimit", "sealing", "signed", "wire"},
     {"pool", "queue"},
     {"transports"},
     {"node"},
+    {"members"},
     {"bandwidth", "groups", "mailbox", "registry", "topics"},
     {"discovery", "http_dht", "onion"},
     {"agents", "routing"},
-    {"overlay", "services"},
+    {"mesh", "overlay", "services"},
     {"errors", "metrics"},
     {"bench"},
     {"demo"},
     {"cli"},
 ]
-EXPORTED = {"Identity": "identity", "Message": "node", "Node": "node", "Relay": "node"}
+EXPORTED = {"Identity": "identity", "Mesh": "mesh", "Message": "node", "Node": "node", "Relay": "node"}
 # Released names that lead upwards: `node.onion`, and v1.2's module attributes, which callers patch.
 UPWARDS = {("node/node.py", "onion"), ("ratelimit/dependency.py", "services"), ("routing/stack.py", "services")}
 UPWARDS |= {("base/monitored.py", "metrics")}  # only below `run --metrics`

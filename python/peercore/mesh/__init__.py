@@ -1,0 +1,1 @@
+"""One mesh of agents: one ticket to join, one member list, one access rule."""
