@@ -1,0 +1,200 @@
+"""A member's folder: its key, and a database that a running `Mesh` and any number of commands share."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import os
+import sqlite3
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from peercore import cbor
+from peercore.base.fork import reset_after_fork
+from peercore.base.paths import user_path
+from peercore.identity import Identity
+from peercore.mesh.statements import Admission, Invitation, Statement
+
+_Result = TypeVar("_Result")
+
+_VERSION = 1
+_KEY, _DATABASE = "identity.pem", "mesh.db"
+_BUSY_TIMEOUT_S = 30.0
+_TABLES = (
+    "settings (name TEXT PRIMARY KEY, value BLOB NOT NULL)",
+    "statements (number INTEGER PRIMARY KEY, id BLOB UNIQUE NOT NULL, record BLOB NOT NULL)",
+    "uses (ticket BLOB, peer_id TEXT, PRIMARY KEY (ticket, peer_id))",
+    "promised_names (ticket BLOB PRIMARY KEY, name TEXT NOT NULL, expires_ms INTEGER NOT NULL)",
+    "records (peer_id TEXT PRIMARY KEY, record BLOB NOT NULL)",
+)
+_ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
+
+
+class Folder:
+    """Calls raise OSError, and return when what they wrote is on disk. With the path None all is in memory.
+
+    Raises ValueError if the folder is new, and `may_be_new` is False.
+    """
+
+    def __init__(self, path: str | os.PathLike[str] | None, *, may_be_new: bool) -> None:
+        if path == "":
+            raise ValueError("the folder is an empty text: give a path, or None to keep nothing")
+        self.path = None if path is None else Path(user_path("folder", path)).absolute()
+        if not may_be_new and (self.path is None or not (self.path / _DATABASE).exists()):
+            raise self.without_mesh()
+        self.identity = Identity.create() if self.path is None else _identity_in(self.path)
+        self._exit = ExitStack()
+        self._lock: int | None = None
+        self._last_read = 0
+        reset_after_fork(self, Folder._unlock)  # or a child that outlives this process would keep the lock
+
+    def without_mesh(self) -> ValueError:
+        """Return the error for a start that neither founds nor joins."""
+        what = "a member without a folder" if self.path is None else f"the folder {self.path}"
+        return ValueError(
+            f"{what} belongs to no mesh: found one with create=True (--create), or give a ticket as join= (--join)"
+        )
+
+    def part(self, name: str) -> Path | None:
+        """Return a folder within this one."""
+        if self.path is None:
+            return None
+        (self.path / name).mkdir(0o700, exist_ok=True)
+        return self.path / name
+
+    async def open(self, *, is_exclusive: bool) -> None:
+        """Open the database. `close` must follow, also after an error."""
+        if is_exclusive and self.path is not None:
+            self._lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+            self._exit.callback(self._unlock)
+            try:
+                fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise OSError(errno.EBUSY, f"the folder {self.path} is in use: another Mesh runs on it") from None
+        if self.path is not None:
+            with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
+                (self.path / _DATABASE).touch(0o600, exist_ok=False)
+            (self.path / _DATABASE).chmod(0o600)
+        name = ":memory:" if self.path is None else self.path / _DATABASE
+        self._db, self._last_read = sqlite3.connect(name, _BUSY_TIMEOUT_S, check_same_thread=False), 0
+        self._exit.callback(self._db.close)
+        self._thread = self._exit.enter_context(ThreadPoolExecutor(1, "peercore-mesh"))
+        await self._transact(_prepare)
+
+    def close(self) -> None:
+        """Finish what is being written, and release the folder."""
+        self._exit.close()
+
+    def _unlock(self) -> None:
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    async def settings(self) -> dict[str, Any]:
+        """Return all that `set` and `settle` have written."""
+        rows = "SELECT name, value FROM settings"
+        return await self._transact(lambda db: {name: cbor.decode(value) for name, value in db.execute(rows)})
+
+    async def set(self, **settings: object) -> None:
+        """Write settings."""
+        rows = [(name, cbor.encode(value)) for name, value in settings.items()]
+        await self._transact(lambda db: db.executemany("REPLACE INTO settings VALUES (?, ?)", rows).close())
+
+    async def settle(self, proof: list[Admission], **settings: object) -> None:
+        """Make the folder a member's, unless another process has been first."""
+        settings["proof"] = [each.record for each in proof]
+        rows = [(name, cbor.encode(value)) for name, value in settings.items()]
+        await self._transact(lambda db: db.executemany("INSERT OR IGNORE INTO settings VALUES (?, ?)", rows).close())
+
+    async def new_statements(self) -> list[bytes]:
+        """Return the records that any process has added since the last call."""
+        rows = await self._read("SELECT number, record FROM statements WHERE number > ? ORDER BY 1", self._last_read)
+        self._last_read = rows[-1][0] if rows else self._last_read
+        return [record for _, record in rows]
+
+    async def add_statements(self, statements: Iterable[Statement]) -> None:
+        """Store statements."""
+        rows = [(each.id, each.record) for each in statements]
+        await self._transact(lambda db: db.executemany(_ADD_STATEMENT, rows).close())
+
+    async def users_of(self, invitation: Invitation) -> list[str]:
+        """Return the peers that have redeemed a counted ticket here."""
+        return [peer_id for (peer_id,) in await self._read("SELECT peer_id FROM uses WHERE ticket = ?", invitation.id)]
+
+    async def add_use(self, invitation: Invitation, admission: Admission) -> None:
+        """Count the use of a ticket, and store the admission if it lasts."""
+
+        def write(db: sqlite3.Connection) -> None:
+            db.execute("INSERT OR IGNORE INTO uses VALUES (?, ?)", (invitation.id, admission.peer_id))
+            db.execute("DELETE FROM promised_names WHERE ticket = ?", (invitation.id,))
+            if admission.is_lasting:
+                db.execute(_ADD_STATEMENT, (admission.id, admission.record))
+
+        await self._transact(write)
+
+    async def promise_name(self, invitation: Invitation) -> None:
+        """Note the name on a new ticket."""
+        row = invitation.id, invitation.name, invitation.expires_ms
+        await self._transact(lambda db: db.execute("INSERT INTO promised_names VALUES (?, ?, ?)", row).close())
+
+    async def promised_names(self, now_ms: float) -> list[str]:
+        """Return the names on this member's tickets that are neither used nor expired."""
+        return [name for (name,) in await self._read("SELECT name FROM promised_names WHERE expires_ms > ?", now_ms)]
+
+    async def records(self) -> list[bytes]:
+        """Return the last known record of each member, the newest first."""
+        return [record for (record,) in await self._read("SELECT record FROM records ORDER BY rowid DESC")]
+
+    async def set_records(self, records: Mapping[str, bytes | None]) -> None:
+        """Replace the records of members, by peer id. None deletes one."""
+
+        def write(db: sqlite3.Connection) -> None:
+            db.executemany("DELETE FROM records WHERE peer_id = ?", [(peer_id,) for peer_id in records])
+            db.executemany("INSERT INTO records VALUES (?, ?)", [row for row in records.items() if row[1]])
+
+        await self._transact(write)
+
+    def unusable(self, cause: object) -> OSError:
+        """Return the error for a database that cannot be read or written."""
+        return OSError(f"the file {_DATABASE} in {self.path} cannot be used: {cause}")
+
+    async def _read(self, query: str, *values: object) -> list[Any]:
+        return await self._transact(lambda db: db.execute(query, values).fetchall())
+
+    async def _transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
+        def run() -> _Result:
+            try:
+                with self._db:
+                    return work(self._db)
+            except (sqlite3.Error, ValueError) as error:
+                raise self.unusable(error) from error
+
+        return await asyncio.get_running_loop().run_in_executor(self._thread, run)
+
+
+def _identity_in(path: Path) -> Identity:
+    path.mkdir(0o700, parents=True, exist_ok=True)
+    if (path / _DATABASE).exists() and not (path / _KEY).exists():
+        raise FileNotFoundError(f"the key {path / _KEY} is missing: restore it, or join again with a new folder")
+    if not (path / _KEY).exists():
+        with suppress(FileExistsError):  # another process was first
+            Identity.create().save(path / _KEY)
+    for each, mode in ((path, 0o700), (path / _KEY, 0o600)):
+        with suppress(PermissionError):  # such as a volume that belongs to root
+            each.chmod(mode)
+    return Identity.load(path / _KEY)
+
+
+def _prepare(db: sqlite3.Connection) -> None:
+    (version,) = db.execute("PRAGMA user_version").fetchone()
+    if version > _VERSION:
+        raise ValueError(f"it has version {version}, and this release reads version {_VERSION}: upgrade peercore")
+    if version == 0:
+        db.execute("BEGIN IMMEDIATE")
+        for table in _TABLES:
+            db.execute(f"CREATE TABLE IF NOT EXISTS {table}")
+        db.execute(f"PRAGMA user_version = {_VERSION}")

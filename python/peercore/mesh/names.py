@@ -1,0 +1,46 @@
+"""The names of members."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import socket
+from collections.abc import Container
+
+_MAX_LENGTH = 63  # so no name is a peer id
+_NAME = re.compile(rf"\w[\w.-]{{0,{_MAX_LENGTH - 1}}}")
+_ID_DIGITS = 12
+
+
+def check_name(name: object) -> str:
+    """Return `name` if a member may have it. Raises TypeError or ValueError."""
+    if not isinstance(name, str):
+        raise TypeError(f"a member's name must be a str, not {type(name).__name__}")
+    if not _NAME.fullmatch(name):
+        # A long text may be a ticket in the wrong place.
+        shown = repr(name) if len(name) <= _MAX_LENGTH else f"a text of {len(name)} characters"
+        raise ValueError(
+            f'a member\'s name has 1 to {_MAX_LENGTH} letters, digits, "_", "." or "-", '
+            f"and begins with neither of the last two; got {shown}"
+        )
+    return name
+
+
+def host_name() -> str:
+    """Return the name of this host, without its domain, as a member's name."""
+    return re.sub(r"[^\w-]+", "-", socket.gethostname().partition(".")[0]).strip("-")[:_MAX_LENGTH] or "member"
+
+
+def with_peer_id(name: str, peer_id: str) -> str:
+    """Return a name that ends in the start of a peer id."""
+    return _with_suffix(name, peer_id[:_ID_DIGITS])
+
+
+def first_free(name: str, taken: Container[str]) -> str:
+    """Return `name`, or else the first of NAME-2, NAME-3 and so on that is not taken."""
+    numbered = (_with_suffix(name, str(number)) for number in itertools.count(2))
+    return next(each for each in itertools.chain([name], numbered) if each not in taken)
+
+
+def _with_suffix(name: str, suffix: str) -> str:
+    return f"{name[: _MAX_LENGTH - len(suffix) - 1]}-{suffix}"

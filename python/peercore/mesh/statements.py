@@ -1,0 +1,196 @@
+"""The signed statements that decide who is a member (docs/formats/mesh.md).
+
+Reading one checks all that needs no other statement, and raises ValueError. The roster checks the rest.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from peercore.identity import Identity
+from peercore.mesh.names import check_name, with_peer_id
+from peercore.signed import Format, id_of
+
+MAX_WORK = 32
+_MAX_ADMISSION_BYTES = 4096
+_NONE = type(None)
+
+_FOUNDING = Format("mesh founding", 1, (bytes, str))
+_INVITATION = Format("mesh invitation", 1, (bytes, bytes, bytes, (str, _NONE), bool, (int, _NONE), int, int))
+_APPLICATION = Format("mesh application", 1, (bytes, bytes, str, bool, int))
+_ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int))
+_REMOVAL = Format("mesh removal", 1, (bytes, (str, _NONE), [bytes], [bytes]))
+_FOUNDING_TAG, _ADMISSION_TAG, _REMOVAL_TAG = b"F", b"A", b"R"
+
+
+@dataclass(frozen=True)
+class Invitation:
+    """The public half of a ticket: an admin's terms for whoever has the secret of `ticket_key`."""
+
+    id: bytes
+    record: bytes
+    inviter: str
+    mesh_id: bytes
+    inviter_admission: bytes
+    ticket_key: bytes
+    name: str | None
+    is_admin: bool
+    uses: int | None
+    expires_ms: int
+    work: int
+
+    @classmethod
+    def sign(cls, identity: Identity, *terms: object) -> Invitation:
+        """Return a new one. `terms` are the fields from `mesh_id` on."""
+        return cls.read(_INVITATION.sign(identity, *terms))
+
+    @classmethod
+    def read(cls, record: bytes) -> Invitation:
+        """Return the invitation in a record."""
+        inviter, _, terms = _INVITATION.open(record)
+        invitation = cls(id_of(record), record, inviter, *terms)
+        if invitation.name is not None:
+            check_name(invitation.name)
+        if invitation.work > MAX_WORK:
+            raise ValueError(f"work must be at most {MAX_WORK} bits, got {invitation.work}")
+        if invitation.is_admin and invitation.uses is None:
+            raise ValueError("an admin's ticket needs a number of uses, because only the founder may admit an admin")
+        return invitation
+
+    def find_work(self, public_key: bytes, nonces: Iterable[int]) -> int | None:
+        """Return the first of the nonces that is a proof of work for a joiner's key."""
+        prefix = b"peercore mesh work\0" + self.mesh_id + public_key
+        highest = ((1 << 256 - self.work) - 1).to_bytes(32, "big")
+        hashed = hashlib.sha256
+        return next((each for each in nonces if hashed(prefix + each.to_bytes(8, "big")).digest() <= highest), None)
+
+    def claim_for(self, public_key: bytes) -> bytes:
+        """Return what a joiner signs with the ticket's secret. The signature is of no use with any other key."""
+        return b"peercore mesh ticket\0" + self.id + public_key
+
+
+@dataclass(frozen=True)
+class Application:
+    """A request to join, by one who has shown the ticket's secret and its work."""
+
+    record: bytes
+    peer_id: str
+    public_key: bytes
+    invitation: Invitation
+    name: str  # the ticket's, or else the joiner's wish
+    is_lasting: bool  # it has a folder
+
+    @classmethod
+    def sign(
+        cls, identity: Identity, invitation: Invitation, secret: Identity, name: str, is_lasting: bool, nonce: int
+    ) -> Application:
+        """Return a new one."""
+        claim = secret.sign(invitation.claim_for(identity.public_key))
+        return cls.read(_APPLICATION.sign(identity, invitation.record, claim, name, is_lasting, nonce))
+
+    @classmethod
+    def read(cls, record: bytes) -> Application:
+        """Return the application in a record."""
+        peer_id, public_key, (terms, claim, name, is_lasting, nonce) = _APPLICATION.open(record)
+        invitation = Invitation.read(terms)
+        if not Identity.verify(invitation.ticket_key, invitation.claim_for(public_key), claim):
+            raise ValueError("the joiner does not have the ticket's secret")
+        if invitation.find_work(public_key, [nonce]) is None:
+            raise ValueError(f"the joiner has not shown {invitation.work} bits of work")
+        return cls(record, peer_id, public_key, invitation, invitation.name or check_name(name), is_lasting)
+
+
+@dataclass(frozen=True)
+class Admission:
+    """A key is a member under a name. The founder's has no invitation, and its id is that of the mesh."""
+
+    id: bytes
+    record: bytes
+    author: str
+    basis: tuple[bytes, ...]  # the admissions of its author and of the inviter
+    peer_id: str
+    public_key: bytes
+    name: str
+    invitation: Invitation | None = None
+    is_lasting: bool = True
+    serial: int = 0  # how many statements its author knew, by which the earlier claim to a name wins
+
+    @property
+    def is_admin(self) -> bool:
+        """Whether the member may invite and remove."""
+        return self.invitation is None or self.invitation.is_admin
+
+    @property
+    def sources(self) -> tuple[str | bytes, ...]:
+        """The members and the ticket through which it came about."""
+        return (self.author, self.invitation.inviter, self.invitation.id) if self.invitation else ()
+
+    @classmethod
+    def found(cls, identity: Identity, name: str) -> Admission:
+        """Return the first admission of a new mesh."""
+        return cls.read(_FOUNDING_TAG + _FOUNDING.sign(identity, os.urandom(16), name))
+
+    @classmethod
+    def sign(cls, identity: Identity, own: Admission, application: Application, name: str, serial: int) -> Admission:
+        """Return a new one."""
+        return cls.read(_ADMISSION_TAG + _ADMISSION.sign(identity, own.id, application.record, name, serial))
+
+    @classmethod
+    def read(cls, record: bytes) -> Admission:
+        """Return the admission in a record."""
+        if len(record) > _MAX_ADMISSION_BYTES or record[:1] not in (_FOUNDING_TAG, _ADMISSION_TAG):
+            raise ValueError(f"expected an admission of at most {_MAX_ADMISSION_BYTES} bytes")
+        if record[:1] == _FOUNDING_TAG:
+            founder, public_key, (_, name) = _FOUNDING.open(record[1:])
+            return cls(id_of(record), record, founder, (), founder, public_key, check_name(name))
+        author, _, (own, applied, name, serial) = _ADMISSION.open(record[1:])
+        joiner = Application.read(applied)
+        invitation = joiner.invitation
+        if invitation.uses is not None and author != invitation.inviter:
+            raise ValueError("a counted ticket is redeemed only at its inviter")
+        if invitation.uses is None and name != with_peer_id(joiner.name, joiner.peer_id):
+            raise ValueError("the name of a fleet's member must end in the start of its peer id")
+        about = joiner.peer_id, joiner.public_key, check_name(name), invitation, joiner.is_lasting, serial
+        return cls(id_of(record), record, author, (own, invitation.inviter_admission), *about)
+
+
+@dataclass(frozen=True)
+class Removal:
+    """Ends a member, tickets, or both. Of the statements that came about through them, only those in `kept` stay."""
+
+    id: bytes
+    record: bytes
+    author: str
+    basis: tuple[bytes, ...]  # the admission of its author
+    peer_id: str | None
+    tickets: tuple[bytes, ...]
+    kept: frozenset[bytes]
+
+    @property
+    def sources(self) -> tuple[str | bytes, ...]:
+        """As `Admission.sources`."""
+        return (self.author,)
+
+    @classmethod
+    def sign(
+        cls, identity: Identity, own: Admission, peer_id: str | None, tickets: list[bytes], kept: list[bytes]
+    ) -> Removal:
+        """Return a new one."""
+        return cls.read(_REMOVAL_TAG + _REMOVAL.sign(identity, own.id, peer_id, tickets, kept))
+
+    @classmethod
+    def read(cls, record: bytes) -> Removal:
+        """Return the removal in a record."""
+        author, _, (own, peer_id, tickets, kept) = _REMOVAL.open(record[1:])
+        return cls(id_of(record), record, author, (own,), peer_id, tuple(tickets), frozenset(kept))
+
+
+Statement = Admission | Removal
+
+
+def read_statement(record: bytes) -> Statement:
+    """Return the admission or removal in a record."""
+    return Removal.read(record) if record[:1] == _REMOVAL_TAG else Admission.read(record)
