@@ -26,14 +26,27 @@ with contextlib.suppress(ImportError):
 
 if TYPE_CHECKING:
     from peercore.identity import Identity
+    from peercore.mesh.mesh import Mesh
     from peercore.node.message import Message
     from peercore.node.node import Node
     from peercore.node.relay import Relay
 
-__all__ = ["Identity", "Message", "Node", "OverlayError", "Relay", "__version__", "install", "installed", "uninstall"]
+__all__ = [
+    "Identity",
+    "Mesh",
+    "Message",
+    "Node",
+    "OverlayError",
+    "Relay",
+    "__version__",
+    "install",
+    "installed",
+    "uninstall",
+]
 
 _CLASSES = {
     "Identity": "peercore.identity",
+    "Mesh": "peercore.mesh.mesh",
     "Message": "peercore.node.message",
     "Node": "peercore.node.node",
     "Relay": "peercore.node.relay",

@@ -7,6 +7,7 @@ from peercore.agents.rpc import RpcError
 from peercore.cbor import CborError
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed, UnknownRecipient
+from peercore.mesh.errors import InvalidTicket
 from peercore.node.errors import (
     HandshakeError,
     LinkLost,
@@ -36,6 +37,7 @@ __all__ = [
     "CborError",
     "GroupError",
     "HandshakeError",
+    "InvalidTicket",
     "InvalidToken",
     "LinkLost",
     "MailboxError",

@@ -145,9 +145,9 @@ class Folder:
         """Return the names on this member's tickets that are neither used nor expired."""
         return [name for (name,) in await self._read("SELECT name FROM promised_names WHERE expires_ms > ?", now_ms)]
 
-    async def records(self) -> list[bytes]:
-        """Return the last known record of each member, the newest first."""
-        return [record for (record,) in await self._read("SELECT record FROM records ORDER BY rowid DESC")]
+    async def records(self) -> list[tuple[str, bytes]]:
+        """Return the peer id and the last known record of each member, the newest first."""
+        return await self._read("SELECT peer_id, record FROM records ORDER BY rowid DESC")
 
     async def set_records(self, records: Mapping[str, bytes | None]) -> None:
         """Replace the records of members, by peer id. None deletes one."""

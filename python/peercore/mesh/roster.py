@@ -186,7 +186,9 @@ class Roster:
         if self.statements.keys() != before.keys():
             changed = {peer_id for peer_id, _ in names.items() ^ self.names.items()}
             changed |= {peer_id for peer_id, each in self.members.items() if members.get(peer_id) is not each}
-            self._tell(changed, any(isinstance(self.statements[one], Removal) for one in self.statements.keys() - before))
+            self._tell(
+                changed, any(isinstance(self.statements[one], Removal) for one in self.statements.keys() - before)
+            )
 
     def _take(self, statement: Statement) -> bool:
         if statement.id in self.statements or not self.holds(statement):

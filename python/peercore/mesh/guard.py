@@ -1,0 +1,56 @@
+"""Holds the node and its membership to the access rule."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peercore.members import Members
+from peercore.mesh.access import Access
+from peercore.mesh.member_list import SECTION, logger
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+
+_SWEEP_S = 7.0
+
+
+class Guard(Protocol):
+    """Lets only members' records in, ends the links of those who are removed, and forgets visitors that have gone."""
+
+    def __init__(self, node: Node, access: Access, own_id: str) -> None:
+        super().__init__(node)
+        self._access, self._own_id, self._members = access, own_id, Members.of(node)
+        self._absent: set[str] = set()
+        self._members.accepts = self._accepts
+        access.roster.watchers.append(self._on_roster)
+
+    def on_start(self) -> None:
+        """Begin to look for visitors that have gone."""
+        self.every(_SWEEP_S, self._sweep)
+        self._on_roster({self._own_id}, is_removal=True)
+
+    def _accepts(self, peer_id: str, sections: dict[str, Any]) -> bool:
+        match sections.get(SECTION):
+            case {"credentials": credentials} if not self._access.admits(peer_id):
+                try:
+                    self._access.take(peer_id, credentials)
+                except ValueError:
+                    return False
+        return self._access.admits(peer_id)
+
+    def _on_roster(self, changed: set[str], is_removal: bool) -> None:
+        if not self.running or not (ended := changed - self._access.roster.members.keys()):
+            return
+        if self._own_id in ended:
+            logger.error("This member was removed from the mesh. To come back, join with a new ticket and folder.")
+        ended |= {peer_id for peer_id, member in self._access.delegates.items() if member in ended}
+        for peer_id in ended - {self.node.peer_id}:
+            self.node.remove_peer(peer_id)
+            self._members.expel(peer_id)
+
+    def _sweep(self) -> None:
+        """Forget those that had neither record nor link at two sweeps: a newcomer needs a moment for them."""
+        unlinked = self._access.visitors() - {self._own_id, *self.node.links}
+        absent = {peer_id for peer_id in unlinked if self._members.get(peer_id) is None}
+        if gone := absent & self._absent:
+            self._access.forget(gone)
+        self._absent = absent - gone

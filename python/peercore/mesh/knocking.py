@@ -1,0 +1,156 @@
+"""The way in: joining with a ticket, and showing credentials to members that do not know this node."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from peercore import cbor
+from peercore.base.attempts import Attempts
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.task_group import TaskGroup
+from peercore.members import Members
+from peercore.mesh.errors import InvalidTicket
+from peercore.mesh.member_list import logger
+from peercore.mesh.roster import Roster
+from peercore.mesh.statements import Admission, Application
+from peercore.mesh.ticket import Contacts, check_unexpired
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+from peercore.signed import fields
+
+_Result = TypeVar("_Result")
+
+VERSION = 1
+MAX_BYTES = 16_000
+JOIN, PROVE = "join", "prove"
+ADMITTED, INVALID, REMOVED, UNAVAILABLE = "admitted", "invalid ticket", "removed", "unavailable"
+
+_HEAD_START_S = 0.1
+"""Of each address before the next is tried too."""
+_MAX_ATTEMPTS = 256
+_MAX_CAUSES_SHOWN = 4
+_PAUSE_S = 1.0
+"""Between two knocks at a peer that goes on refusing the link."""
+_MAX_PAUSE_S = 15.0
+
+
+class Knocker(Protocol):
+    """Knocks at the `Door` of others. `credentials` are set once this node has some."""
+
+    def __init__(self, node: Node, roster: Roster) -> None:
+        super().__init__(node)
+        self.credentials: list[Any] | None = None
+        self._roster = roster
+        self._knocking: set[str] = set()
+        self._throttle = LogThrottle(3, 60.0)
+
+    async def join(self, application: Application, contacts: Contacts) -> list[Admission]:
+        """Return the joiner's proof of membership. Raises InvalidTicket or ConnectionError."""
+        try:
+            return await _first_of(contacts, partial(self._apply, application))
+        except ConnectionError as error:
+            check_unexpired(application.invitation)
+            who = "its inviter" if application.invitation.uses else "its inviter or a hub"
+            raise ConnectionError(f"cannot join: the ticket needs {who} to be up and reachable ({error})") from None
+
+    def keep_entering(self, contacts: Callable[[], Contacts]) -> asyncio.Future[bool]:
+        """Join through the first contact that responds, now and whenever there is no neighbour.
+
+        Return whether the first round has reached anybody.
+        """
+        first: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.spawn(self._keep_entering(contacts, first))
+        return first
+
+    async def _keep_entering(self, contacts: Callable[[], Contacts], first: asyncio.Future[bool]) -> None:
+        async for attempt in Attempts(_PAUSE_S, _MAX_PAUSE_S):
+            is_in = False
+            with suppress(ConnectionError):
+                if not Members.of(self.node).neighbours:
+                    await _first_of(contacts(), self._prove)
+                is_in = True
+                attempt.succeeded()
+            if not first.done():
+                first.set_result(is_in)
+
+    def on_start(self) -> None:
+        """Forget the knocks of an earlier run."""
+        self._knocking.clear()
+
+    def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
+        """A member that refuses a link may not have heard of this node yet."""
+        if cause == "refused" and self.credentials and peer_id not in self._knocking:
+            self._knocking.add(peer_id)
+            self.spawn(self._introduce(peer_id, address))
+
+    async def _introduce(self, peer_id: str, address: str) -> None:
+        try:
+            with suppress(OSError, ValueError):  # the next refusal leads here again
+                await self._prove(peer_id, address)
+            await asyncio.sleep(_PAUSE_S)
+        finally:
+            self._knocking.discard(peer_id)
+
+    async def _apply(self, application: Application, peer_id: str, address: str) -> list[Admission]:
+        verdict, content = await self._ask(peer_id, address, JOIN, application.record)
+        if verdict != ADMITTED:
+            raise (InvalidTicket if verdict == INVALID else ConnectionError)(_printable(content))
+        trial = Roster(application.invitation.mesh_id)
+        trial.add(proof := trial.read_proof(application.peer_id, content))
+        if proof[0].id != trial.mesh_id or application.peer_id not in trial.members:
+            raise ConnectionError("its admission does not hold")
+        return proof
+
+    async def _prove(self, peer_id: str, address: str) -> None:
+        verdict, content = await self._ask(peer_id, address, PROVE, self.credentials)
+        if verdict == ADMITTED and peer_id in self._roster.members:
+            return Members.of(self.node).suggest(peer_id, [address])
+        if verdict == REMOVED:
+            self._roster.add(self._roster.read(*fields([content], [bytes])))
+        elif verdict != ADMITTED and self._throttle.admit() is not None:
+            logger.warning("%s refuses a link: %s", self._roster.names.get(peer_id, peer_id), _printable(content))
+        raise ConnectionError("it refuses this member")
+
+    async def _ask(self, peer_id: str, address: str, kind: str, content: object) -> list[Any]:
+        response = await self.knock(address, peer_id, cbor.encode([VERSION, kind, content]))
+        return fields(cbor.decode(response), str, (str, list))
+
+
+async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, _Result]]) -> _Result:
+    """Return the first result of ``attempt(peer_id, address)``. Raises InvalidTicket at once, or ConnectionError."""
+    rounds = itertools.zip_longest(*([(peer_id, each) for each in all_] for peer_id, all_ in contacts.items()))
+    waiting = [way for ways in rounds for way in ways if way][:_MAX_ATTEMPTS]
+    causes: list[str] = []
+
+    async def outcome_of(peer_id: str, address: str) -> list[_Result] | InvalidTicket:
+        try:
+            return [await attempt(peer_id, address)]
+        except InvalidTicket as error:
+            return error
+        except (OSError, ValueError, ImportError) as error:
+            causes.append(_printable(error if address in str(error) else f"{address}: {error}"))
+            return []
+
+    tasks, pending = TaskGroup(), set()
+    try:
+        while waiting or pending:
+            if waiting:
+                pending.add(tasks.spawn(outcome_of(*waiting.pop(0))))
+            done, pending = await asyncio.wait(pending, timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
+            for outcome in (task.result() for task in done):
+                if isinstance(outcome, InvalidTicket):
+                    raise outcome
+                if outcome:
+                    return outcome[0]
+    finally:
+        await tasks.stop()
+    raise ConnectionError("; ".join(causes[:_MAX_CAUSES_SHOWN]) or "no address is known")
+
+
+def _printable(text: object) -> str:
+    return "".join(each if each.isprintable() else " " for each in str(text)[:300])

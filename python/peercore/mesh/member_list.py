@@ -1,0 +1,187 @@
+"""`Mesh.members`: the roster's names, joined with what the membership knows of each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from time import monotonic
+from typing import Any
+
+from peercore.base.logs import get_logger
+from peercore.members import Entry, Members
+from peercore.mesh.access import Access
+from peercore.mesh.statements import Admission
+
+logger = get_logger("peercore.mesh")
+
+SECTION = "mesh"
+_PENALTY = 0.7
+"""What one fault leaves of a score. Two in close succession make it low."""
+_LOW_SCORE = 0.6
+_RECOVERY_HALF_LIFE_S = 60.0
+
+
+@dataclass
+class Member:
+    """One member, as this one sees it. The object follows all later changes.
+
+    Attributes
+    ----------
+    status
+        "alive"; "suspect" if it has missed a probe; "dead" if it stays silent or has crashed; "left" if it has
+        stopped in good order, was removed, or has not been seen running.
+    region, labels, is_hub
+        As the member states them.
+    is_lasting
+        Whether it has a folder, and so stays listed while it is away.
+    """
+
+    name: str
+    peer_id: str
+    public_key: bytes = field(repr=False)
+    status: str = "left"
+    region: str | None = None
+    labels: dict[str, Any] = field(default_factory=dict)
+    is_admin: bool = False
+    is_hub: bool = False
+    is_lasting: bool = True
+    _entry: Entry | None = field(default=None, repr=False, compare=False)
+    _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)  # of the score, and when
+
+    @property
+    def is_living(self) -> bool:
+        """Whether it is alive or only suspect."""
+        return self.status in ("alive", "suspect")
+
+    @property
+    def rtt(self) -> float | None:
+        """The round trip to it in seconds; None if no link has measured it."""
+        return self._entry.rtt if self._entry else None
+
+    @property
+    def score(self) -> float:
+        """From 0 to 1. Invalid data and lost calls lower it, and time restores it."""
+        deficit, since = self._deficit
+        return 1.0 - deficit * 0.5 ** ((monotonic() - since) / _RECOVERY_HALF_LIFE_S) if deficit else 1.0
+
+    @property
+    def has_low_score(self) -> bool:
+        """Whether other providers are preferred to it."""
+        return self.score < _LOW_SCORE
+
+
+class MemberList(Mapping[str, Member]):
+    """The members by name, this one included. A peer id works as a key too.
+
+    Attributes
+    ----------
+    own, proof
+        This member, and the records that prove its membership. They are set at the start.
+    """
+
+    own: Member
+    proof: list[bytes]
+
+    def __init__(self, access: Access, members: Members) -> None:
+        self._access, self._roster, self._members = access, access.roster, members
+        self._by_id: dict[str, Member] = {}
+        self._by_name: dict[str, Member] = {}
+        self._watchers: list[Callable[[Member], object]] = []
+        self._roster.watchers.append(self._on_roster)
+        members.watch(lambda entry: self.refresh(entry.peer_id))
+        members.on_invalid = self.lower_score
+
+    def __getitem__(self, key: str) -> Member:
+        return self._by_id.get(key) or self._by_name[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted(self._by_name))
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def __repr__(self) -> str:
+        return f"<members: {', '.join(f'{name} ({each.status})' for name, each in self.items())}>"
+
+    def acting(self, peer_id: str) -> Member | None:
+        """Return the member that a linked peer is, or is a delegate of."""
+        peer_id = self._access.member_behind(peer_id)
+        if (member := self._by_id.get(peer_id)) is None and (admission := self._roster.members.get(peer_id)):
+            return self._describe(admission, None)  # it has no folder, and its record is still on its way
+        return member
+
+    def is_removed(self, peer_id: str) -> bool:
+        """Return whether an admin has removed the peer."""
+        return self._roster.is_removed(peer_id)
+
+    def name_in(self, peer_id: str, proof: object) -> str | None:
+        """Return the name of a member that may have been forgotten, or None if its proof does not hold."""
+        try:
+            self._access.take(peer_id, [proof, None])
+        except ValueError:
+            return None
+        return self._roster.names.get(peer_id)
+
+    def watch(self, callback: Callable[[Member], object]) -> Callable[[], None]:
+        """Have `callback` called with each member that changes or goes. Return a function that ends this."""
+        self._watchers.append(callback)
+        return partial(self._watchers.remove, callback)
+
+    def lower_score(self, peer_id: str) -> None:
+        """Count invalid data or a lost call against a peer."""
+        if member := self.acting(peer_id):
+            member._deficit = 1.0 - member.score * _PENALTY, monotonic()
+
+    def set_own(self, proof: list[Admission]) -> None:
+        """Say which member this is."""
+        self.proof = [each.record for each in proof]
+        for peer_id in list(self._roster.members):
+            self.refresh(peer_id)
+        self.own = self._by_id.get(proof[-1].peer_id) or self._describe(proof[-1], None)
+
+    def refresh(self, peer_id: str) -> None:
+        """Bring one member up to date, and tell the watchers if it has changed."""
+        admission, entry, known = self._roster.members.get(peer_id), self._entry_of(peer_id), self._by_id.get(peer_id)
+        if known and self._by_name.get(known.name) is known:
+            del self._by_name[known.name]
+        if admission is None or not (admission.is_lasting or entry):
+            if known:
+                del self._by_id[peer_id]
+                known.status = "left"
+                self._tell(known)
+            return
+        now = self._describe(admission, entry)
+        has_changed = now != known and bool(known or entry)  # a newcomer is reported when it is seen running
+        member = self._by_id[peer_id] = self._by_name[now.name] = known or now
+        vars(member).update(vars(now), _deficit=member._deficit)
+        if has_changed:
+            self._tell(member)
+
+    def _on_roster(self, changed: set[str], is_removal: bool) -> None:
+        for peer_id in changed:
+            self.refresh(peer_id)
+
+    def _entry_of(self, peer_id: str) -> Entry | None:
+        if not self._members.running:
+            return None
+        entry = self._members.own if peer_id == self._members.node.peer_id else self._members.get(peer_id)
+        return None if entry is None or entry.is_forgotten else entry
+
+    def _describe(self, admission: Admission, entry: Entry | None) -> Member:
+        name = self._roster.names.get(admission.peer_id, admission.name)
+        member = Member(name, admission.peer_id, admission.public_key, _entry=entry)
+        member.is_admin, member.is_lasting = admission.is_admin, admission.is_lasting
+        if entry is not None:
+            member.status, member.is_hub = entry.status, entry.sections.get("hub") is True
+            match entry.sections.get(SECTION):
+                case {"region": str() | None as region, "labels": dict(labels)}:
+                    member.region, member.labels = region, labels
+        return member
+
+    def _tell(self, member: Member) -> None:
+        for watcher in list(self._watchers):
+            try:
+                watcher(member)
+            except Exception:
+                logger.exception("A callback failed for the member %s", member.name)

@@ -1,0 +1,186 @@
+"""peercore.Mesh: one member of a mesh, with all that runs on it."""
+
+from __future__ import annotations
+
+import copy
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from peercore import cbor
+from peercore.base.monitored import monitored
+from peercore.base.url import parse_url
+from peercore.groups import Groups
+from peercore.mesh.door import Door
+from peercore.mesh.folder import Folder
+from peercore.mesh.hubs import Hubs
+from peercore.mesh.mail import Mail
+from peercore.mesh.member_list import Member, logger
+from peercore.mesh.participant import Participant
+from peercore.mesh.statements import Admission
+from peercore.mesh.ticket import Ticket
+from peercore.node.arguments import check_handler, read_addresses, read_flag
+from peercore.topics import Topics
+from peercore.transports.addresses import is_wildcard, public_form
+
+_Callback = TypeVar("_Callback", bound=Callable[[Member], object])
+
+_MAX_DESCRIPTION_BYTES = 4096
+_PORT = re.compile(r"((?:tcp|tls|wss?)://[^/]*:)(\d+)(/.*|)")
+
+
+@monitored
+class Mesh(Participant):
+    """One member of a mesh. Only members get a link to it. Use ``async with``, or `start` and `stop`.
+
+    Parameters
+    ----------
+    folder
+        Holds the key and all state, for one `Mesh` at a time. None keeps nothing.
+    create, join
+        Found a new mesh, or join one with a ticket from `invite`. Both are ignored once the folder belongs to it.
+    name
+        For a new folder, unless the ticket has one. By default the host's.
+    listen
+        As for a `Node`. A first address with port 0 gets the port that the folder remembers. None: it only dials.
+    advertise
+        Addresses at which others reach this member from outside, as behind Docker.
+    hub
+        Relay for members that cannot be dialled, keep mail for those that sleep, and admit fleets.
+    region, labels
+        A text, and a dict such as ``{"gpu": 2}``, for others to choose by. Together at most 4 KiB.
+    **options
+        Those of `Node`, but for `allow`.
+
+    Attributes
+    ----------
+    members
+        Maps names to members, this one included. A peer id works as a key too.
+    node, topics, groups
+        The `Node`, and the `Topics` and `Groups` that run on it.
+    register_agent, unregister_agent, list_agents, find_agents, mcp_transport, a2a_card, a2a_factory
+        As the methods of `P2PNode`, with names in place of peer ids.
+    send, on
+        Send a message that waits for its receiver, and set the handler of a type.
+    has_founded
+        Whether this object has founded the mesh.
+
+    Raises
+    ------
+    InvalidTicket, TypeError, ValueError, OSError
+        The ticket is damaged, an argument is bad, or the folder belongs to no mesh or cannot be made.
+    """
+
+    def __init__(
+        self,
+        folder: str | os.PathLike[str] | None,
+        *,
+        create: bool = False,
+        join: str | None = None,
+        name: str | None = None,
+        listen: str | Iterable[str] | None = "tcp://0.0.0.0:0",
+        advertise: str | Iterable[str] | None = None,
+        hub: bool = False,
+        region: str | None = None,
+        labels: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> None:
+        self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
+        self._listen = [] if listen is None else read_addresses(listen)
+        self._advertise = _read_advertise(advertise)
+        if not self._listen and (hub or self._advertise):
+            raise ValueError(f"{'a hub' if hub else 'a member with advertise='} must listen, but listen is {listen}")
+        ticket, description = None if join is None else Ticket.read(join), _describe(region, labels)
+        home = Folder(folder, may_be_new=self._may_found or ticket is not None)
+        super().__init__(home, home.identity, ticket, name, options)
+        self._section = description
+        self._membership.own_addresses = lambda: self.addresses
+        self._door = Door(self.node, self._access, home, self._sync, hub)
+        self.hubs = Hubs(self.node, self.members, hub)
+        self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub)
+        self.topics, self.groups = Topics(self.node), Groups(self.node, home.part("groups"))
+        self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail]
+        self.has_founded = False
+        agents = self.agents
+        self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent
+        self.list_agents, self.find_agents = agents.list_agents, agents.find_agents
+        self.mcp_transport, self.a2a_card, self.a2a_factory = agents.mcp_transport, agents.a2a_card, agents.a2a_factory
+        self.send, self.on = self.mail.send, self.mail.on
+
+    @property
+    def addresses(self) -> list[str]:
+        """Where the others are told to reach this member."""
+        return list(dict.fromkeys(self._advertise + self._membership.advertised_addresses()))
+
+    def on_member(self, callback: _Callback) -> _Callback:
+        """Add a plain or async callback, which gets a copy of each member that has changed. Works as a decorator."""
+
+        def call_soon(member: Member) -> None:
+            if self._guard.running:
+                self._guard.call_later(0, partial(callback, copy.copy(member)))
+
+        check_handler(callback)
+        self.members.watch(call_soon)
+        return callback
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the counters and gauges of all parts, each with its part's name in front, as `members_alive`."""
+        self._check_running()
+        statuses = Counter(dict.fromkeys(("alive", "suspect", "dead", "left"), 0))
+        statuses.update(member.status for name in self.members if (member := self.members.get(name)))
+        parts = {name: getattr(self, name).get_stats() for name in ("agents", "topics", "groups", "mail", "hubs")}
+        parts |= {"members": {**self._membership.get_stats(), **statuses}, "door": self._door.get_stats()}
+        return {f"{part}_{key}": value for part, stats in parts.items() for key, value in stats.items()}
+
+    async def _start_node(self, settings: dict[str, Any]) -> None:
+        first, port = _PORT.fullmatch(self._listen[0]) if self._listen else None, settings.get("port")
+        if first and first[2] == "0" and port:
+            try:
+                return await self._listen_at([f"{first[1]}{port}{first[3]}", *self._listen[1:]])
+            except OSError as error:
+                logger.warning("This member moves to another port, and its open tickets lead nowhere: %s", error)
+        await self._listen_at(self._listen)
+        if first and (bound := _PORT.fullmatch(self.node.addresses[0])) and int(bound[2]) != port:
+            with suppress(OSError):  # a full disk must not keep a member from starting
+                await self._folder.set(port=int(bound[2]))
+
+    async def _listen_at(self, addresses: list[str]) -> None:
+        self._door.set_listen(addresses)
+        await self.node.start()
+
+    async def _settle(self) -> None:
+        if not self._may_found:
+            return await super()._settle()
+        if self._ticket is not None:
+            raise ValueError("a new member either founds a mesh or joins one: give create= or a ticket, not both")
+        await self._folder.settle([Admission.found(self.node.identity, self._wanted_name)])
+        self.has_founded = True
+
+    def __repr__(self) -> str:
+        return f"<Mesh {self.name}, one of {len(self.members)}>" if self.running else "<Mesh, not running>"
+
+
+def _read_advertise(given: str | Iterable[str] | None) -> list[str]:
+    addresses = [] if given is None else [public_form(each) for each in read_addresses(given)]
+    for address in addresses:
+        with suppress(ValueError):
+            url = parse_url(address)
+            if url.host and not is_wildcard(address) and (url.port or url.scheme not in ("tcp", "tls", "http")):
+                continue
+        raise ValueError(f'advertise needs an address that others can dial, such as "tcp://host:7400", not {address!r}')
+    return addresses
+
+
+def _describe(region: object, labels: object) -> dict[str, Any]:
+    if not isinstance(region, str | None):
+        raise TypeError(f"region must be a str, not {type(region).__name__}")
+    labels = {} if labels is None else labels
+    if not isinstance(labels, Mapping) or not all(isinstance(key, str) for key in labels):
+        raise TypeError(f'labels must be a dict with texts as keys, such as {{"gpu": 2}}, not {labels!r:.100}')
+    if len(encoded := cbor.encode({"region": region, "labels": dict(labels)})) > _MAX_DESCRIPTION_BYTES:
+        raise ValueError(f"region and labels take {len(encoded)} bytes, and the limit is {_MAX_DESCRIPTION_BYTES}")
+    return dict(cbor.decode(encoded))  # a copy, as the others will read it

@@ -1,0 +1,293 @@
+"""What a `Mesh` and the commands on its folder have in common: the way in, calls, and an admin's acts."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.access import delegate
+from peercore.base import life_cycle
+from peercore.base.options import check_int, check_seconds
+from peercore.base.waiting import is_set_within
+from peercore.identity import Identity
+from peercore.members import Members
+from peercore.mesh.access import Access
+from peercore.mesh.address_book import AddressBook
+from peercore.mesh.agents import MeshAgents
+from peercore.mesh.errors import InvalidTicket
+from peercore.mesh.folder import Folder
+from peercore.mesh.guard import Guard
+from peercore.mesh.knocking import Knocker
+from peercore.mesh.member_list import SECTION, Member, MemberList, logger
+from peercore.mesh.names import check_name, host_name
+from peercore.mesh.roster import Roster
+from peercore.mesh.roster_sync import RosterSync
+from peercore.mesh.statements import Admission, Invitation, Removal
+from peercore.mesh.ticket import Contacts, Ticket
+from peercore.node.errors import NodeClosed, UnknownPeer
+from peercore.node.node import Node
+
+_NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are limited for each peer instead
+_FIRST_EXCHANGE_S = 15.0
+"""For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
+_SPREAD_S = 5.0
+_HUBS_IN_TICKET, _ADDRESSES_IN_TICKET = 4, 8
+_NEVER_MS = 2**62
+
+
+class Participant:
+    """A node that is the folder's member, or with another `identity` its delegate."""
+
+    _search_s = 3.0
+    """How long a later start waits for any member to respond. The search then goes on in the background."""
+
+    def __init__(
+        self, folder: Folder, identity: Identity, ticket: Ticket | None, name: str | None, options: dict[str, Any]
+    ) -> None:
+        if "allow" in options:
+            raise TypeError("a mesh takes no allow=, since only members get a link; register_agent has one for names")
+        self._folder, self._ticket, self._own_id = folder, ticket, folder.identity.peer_id
+        self._wanted_name = host_name() if name is None else check_name(name)
+        self._delegation = None if identity is folder.identity else delegate(folder.identity, identity.peer_id)
+        self._roster = Roster()
+        self._access = Access(self._roster)
+        options = _NODE_DEFAULTS | options
+        self.node = Node(identity, None, allow=self._access.admits, **options)
+        self._membership = Members.of(self.node)
+        self.members = MemberList(self._access, self._membership)
+        self.agents = MeshAgents(self.node, self.members, options["give_up_after"], self._delegation)
+        self._guard = Guard(self.node, self._access, self._own_id)
+        self._knocker = Knocker(self.node, self._roster)
+        self._sync = RosterSync(self.node, self._roster, folder, self.members)
+        self._address_book = AddressBook(self.node, self._roster, folder)
+        self._parts: list[Any] = [self._guard, self._sync, self._address_book, self.agents]
+        self._section: dict[str, Any] = {}
+        self._exit: AsyncExitStack | None = None
+        self._changing = asyncio.Lock()
+
+    # -- life cycle
+
+    async def start(self) -> None:
+        """Join or found the mesh if the folder is new, and meet the other members.
+
+        Raises
+        ------
+        InvalidTicket, ConnectionError
+            The ticket is refused; nobody that takes it was reached, and it can be used again.
+        OSError, ValueError
+            The folder is in use, damaged, or belongs to no mesh; or as `Node.start`.
+        """
+        async with self._changing, AsyncExitStack() as stack:
+            if self.running:
+                raise RuntimeError("this mesh has been started already")
+            stack.callback(self._folder.close)
+            await self._folder.open(is_exclusive=self._delegation is None)
+            settings = await self._folder.settings()
+            stack.push_async_callback(self.node.stop)
+            await self._start_node(settings)
+            await stack.enter_async_context(self._knocker)
+            if is_new := "proof" not in settings:
+                await self._settle()
+                settings = await self._folder.settings()
+            await self._take_place(settings["proof"])
+            for part in self._parts:
+                await part.start()
+                stack.push_async_callback(part.stop)
+            self._membership.announce()
+            self.members.refresh(self._own_id)
+            hints = settings.get("contacts", {}) | (self._ticket.contacts if self._ticket else {})
+            await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
+            await self._address_book.save()
+            self._exit = stack.pop_all()
+
+    async def stop(self) -> None:
+        """Take leave of the others, and release the folder. Running calls get two seconds. Safe to call at any time."""
+        async with self._changing:
+            if self._exit is not None:
+                try:
+                    await self._exit.aclose()
+                finally:
+                    self._exit = None
+
+    __aenter__ = life_cycle.enter
+    __aexit__ = life_cycle.leave
+
+    @property
+    def running(self) -> bool:
+        """Whether it has started, and has not finished stopping."""
+        return self._exit is not None
+
+    async def _start_node(self, settings: dict[str, Any]) -> None:
+        await self.node.start()
+
+    async def _settle(self) -> None:
+        """Make the new folder a member's."""
+        if (ticket := self._ticket) is None:
+            raise self._folder.without_mesh()
+        application = await ticket.apply(self._folder.identity, self._wanted_name, self._folder.path is not None)
+        await self._folder.settle(await self._knocker.join(application, ticket.contacts), contacts=ticket.contacts)
+
+    async def _take_place(self, records: object) -> None:
+        """Load the roster, and put this node's credentials into its record."""
+        try:
+            proof: list[Admission] = self._roster.read_proof(self._own_id, records)
+        except ValueError as error:
+            raise self._folder.unusable(f"it is damaged, or belongs to another key: {error}") from None
+        if self._ticket and self._ticket.invitation.mesh_id != proof[0].id:
+            raise InvalidTicket(f"the ticket is of another mesh than the folder {self._folder.path}: use a new folder")
+        self._roster.mesh_id = proof[0].id
+        await self._sync.load(proof)
+        self._knocker.credentials = [records, self._delegation]
+        self._membership.set_section(SECTION, self._section | {"credentials": self._knocker.credentials})
+        self._membership.announce()
+        self.members.set_own(proof)
+
+    async def _meet(self, hints: Contacts, timeout: float) -> None:
+        """Wait for the lists of a first member, so that the start ends with current ones if anybody is up."""
+        reached = self._knocker.keep_entering(lambda: self._address_book.contacts(self._own_id, hints))
+        await asyncio.wait([reached], timeout=timeout)
+        if reached.done() and reached.result() and await is_set_within(self._sync.has_compared, _FIRST_EXCHANGE_S):
+            await self._membership.joined(_FIRST_EXCHANGE_S)
+
+    def _check_running(self) -> None:
+        if not self.running:
+            raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
+
+    # -- this member and the others
+
+    @property
+    def name(self) -> str:
+        """This member's name. It is known once the mesh has started."""
+        if not self._roster.mesh_id:
+            self._check_running()
+        return self.members.own.name
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this member has learned that it is one no longer."""
+        return bool(self._roster.mesh_id) and self._own_id not in self._roster.members
+
+    async def call(
+        self,
+        target: str,
+        method: str,
+        params: Any = None,
+        *,
+        timeout: float | None = None,
+        where: Callable[[Member], object] | None = None,
+    ) -> Any:
+        """Call an agent, at most once, and return its result. Cancelling the call cancels the agent's work.
+
+        Parameters
+        ----------
+        target
+            ``"member:agent"``, or an agent's name or capability alone. Of the living providers, those without a low
+            score are preferred, then those in this member's region, then the one with the fewest of its calls.
+        timeout
+            Seconds; None for no limit.
+        where
+            Only members for which it is true may get the call.
+
+        Raises
+        ------
+        RpcError
+            The agent's own error, or one of the mesh, whose `data` is ``{"may_have_run": bool}``.
+        """
+        if self._own_id not in self._roster.members and self.is_removed:
+            raise rpc.Refused(rpc.INVALID_REQUEST, "this member was removed from the mesh")
+        return await self.agents.call(target, method, params, timeout=timeout, where=where)
+
+    # -- an admin's acts
+
+    async def invite(
+        self, name: str | None = None, *, admin: bool = False, uses: int | None = 1, ttl: float = 86400, work: int = 0
+    ) -> str:
+        """Return a ticket with which others join. It is a secret.
+
+        Parameters
+        ----------
+        name
+            The joiner's name. None leaves the choice to the joiner.
+        admin
+            The joiner may invite and remove members.
+        uses
+            How many may join, while this member is up. None: any number, also at the hubs that the mesh has now.
+        ttl
+            Seconds until the ticket expires, or `math.inf`. Those who have joined stay.
+        work
+            Bits of proof of work, up to 32, that each joiner must show. Each bit doubles its time.
+
+        Raises
+        ------
+        NotPermitted
+            This member is no admin, or `admin` is set and it is not the founder.
+        TypeError, ValueError
+            An argument is bad, or no member that would take the ticket can be dialled.
+        """
+        self._check_running()
+        if not isinstance(admin, bool):
+            raise TypeError(f"admin must be True or False, got {admin!r}")
+        own = self._roster.check_admin(self._own_id, "invite an admin" if admin else "invite", concerns_admin=admin)
+        name, uses = None if name is None else check_name(name), None if uses is None else check_int("uses", uses)
+        expires_ms = int(min((time.time() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _NEVER_MS))
+        secret, contacts = Identity.create(), self._contacts_for_ticket(is_for_fleet=uses is None)
+        terms = secret.public_key, name, admin, uses, expires_ms, check_int("work", work, minimum=0)
+        invitation = Invitation.sign(self._folder.identity, self._roster.mesh_id, own.id, *terms)
+        if name is not None and uses is not None:
+            await self._folder.promise_name(invitation)
+            if name in self.members and self.members[name].is_lasting:
+                logger.warning("The name %s is taken. Unless that member is removed, the joiner gets a suffix.", name)
+        return Ticket(invitation, secret, contacts).text()
+
+    async def revoke(self, ticket: str) -> None:
+        """End a ticket. Those who are known here to have joined with it stay. Raises NotPermitted or InvalidTicket."""
+        self._check_running()
+        invitation = Ticket.read(ticket).invitation
+        if invitation.mesh_id != self._roster.mesh_id:
+            raise InvalidTicket("the ticket is of another mesh")
+        await self._catch_up()
+        await self._enact(self._roster.sign_revocation(self._folder.identity, invitation))
+
+    async def remove(self, name: str) -> None:
+        """Close a member's links everywhere and for good, and revoke the ticket that it came with.
+
+        Raises
+        ------
+        NotPermitted, UnknownPeer
+            Only admins remove members, only the founder removes admins, and nobody removes the founder.
+        OSError
+            The removal is in force, but not on this member's disk.
+        """
+        self._check_running()
+        self._roster.check_admin(self._own_id, "remove a member")
+        await self._catch_up()
+        if name not in self.members:
+            raise UnknownPeer(f"the mesh has no member {name!r:.70}")
+        await self._enact(self._roster.sign_removal(self._folder.identity, self.members[name].peer_id))
+
+    async def _catch_up(self) -> None:
+        """Learn of the latest admissions, since a removal voids those that it does not list."""
+        with suppress(OSError):
+            await self._sync.load()
+        await self._sync.compare_again()
+
+    async def _enact(self, removal: Removal) -> None:
+        self._roster.add([removal])
+        await self._sync.save()
+        if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
+            logger.warning("No other member was reached. They learn of the change when they next meet this one.")
+
+    def _contacts_for_ticket(self, is_for_fleet: bool) -> Contacts:
+        self._membership.announce()
+        own = self._membership.get(self._own_id) if self._delegation else self._membership.own
+        hubs = [each for each in self.members.values() if each.is_hub and is_for_fleet]
+        hubs.sort(key=lambda each: not each.is_living)
+        entries = [own, *(self._membership.get(each.peer_id) for each in hubs[:_HUBS_IN_TICKET])]
+        contacts = {each.peer_id: list(each.addresses[:_ADDRESSES_IN_TICKET]) for each in entries if each}
+        if not any(contacts.values()):
+            raise ValueError("nobody could use the ticket: this member has no address. Let it listen, or add a hub")
+        return contacts

@@ -1,0 +1,161 @@
+"""Keeps a roster equal to those of the linked members, and to the folder."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.mesh.folder import Folder
+from peercore.mesh.member_list import MemberList, logger
+from peercore.mesh.roster import Roster
+from peercore.mesh.statements import Admission
+from peercore.node.errors import NodeError
+from peercore.node.message import Message
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+from peercore.signed import fields
+
+_COMPARE, _EXCHANGE = "peercore.mesh.1.compare", "peercore.mesh.1.exchange"
+_BATCH = 128  # statements; checking them holds up the loop for about 40 ms
+_TICK_S = 1.0
+
+
+class RosterSync(Protocol):
+    """Compares digests on each new link and after each change, and exchanges what differs.
+
+    Attributes
+    ----------
+    has_compared
+        Set once this roster has all that some other member had.
+    """
+
+    def __init__(self, node: Node, roster: Roster, folder: Folder, member_list: MemberList) -> None:
+        super().__init__(node)
+        self._roster, self._folder, self._member_list = roster, folder, member_list
+        self._stored: set[bytes] = set()
+        self._stored_digest = self._digest_at_tick = b""
+        self._told: dict[str, bytes] = {}  # by linked peer: the digest of a roster of which it has all
+        self._telling: dict[str, asyncio.Task[None]] = {}
+        self._throttle = LogThrottle(1, 60.0)
+        roster.watchers.append(self._on_change)
+        self.claim(_COMPARE, self._on_compare)
+        self.claim(_EXCHANGE, self._on_exchange)
+
+    async def load(self, proof: Iterable[Admission] = ()) -> None:
+        """Take in what is new in the folder; at the start together with this member's proof. Raises OSError."""
+        try:
+            statements = self._roster.read(await self._folder.new_statements())
+        except (TypeError, ValueError) as error:  # it may be a removal, so it must not be skipped
+            raise self._folder.unusable(f"a statement is damaged: {error}") from None
+        self._stored.update(each.id for each in statements)
+        self._roster.add([*proof, *statements])
+
+    async def save(self) -> None:
+        """Write what the folder lacks. Raises OSError."""
+        if (digest := self._roster.digest) != self._stored_digest:
+            new = [each for each in self._roster.shared.values() if each.id not in self._stored]
+            await self._folder.add_statements(new)
+            self._stored.update(each.id for each in new)
+            self._stored_digest = digest
+
+    async def compare_again(self) -> None:
+        """Fetch what the linked members have, from those that respond within a moment."""
+        self._told = dict.fromkeys(self._told, b"")
+        self._tell(self._told)
+        if self._telling:
+            await asyncio.wait(self._telling.values(), timeout=_TICK_S)
+
+    async def spread(self, timeout: float) -> bool:
+        """Tell all linked members. Return when the first has the roster, or False if none has in time."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + timeout
+        self._tell(self._told)
+        while self._roster.digest not in self._told.values():
+            if not self._telling or loop.time() >= end:
+                return False
+            await asyncio.wait(self._telling.values(), timeout=end - loop.time(), return_when=asyncio.FIRST_COMPLETED)
+        return True
+
+    def on_start(self) -> None:
+        """Begin to follow the folder, to which commands write too."""
+        self.has_compared = asyncio.Event()
+        self._told, self._telling = {}, {}
+        self.every(_TICK_S, self._tick)
+
+    async def __aexit__(self, *exception: object) -> None:
+        await super().__aexit__(*exception)
+        await self._follow_folder()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Either side may have been away."""
+        if up:
+            self._told[peer_id] = b""
+            self._tell([peer_id])
+        else:
+            self._told.pop(peer_id, None)
+
+    def _on_change(self, changed: set[str], is_removal: bool) -> None:
+        if is_removal and self.running:
+            self._tell(self._told)
+            self.spawn(self._follow_folder())
+
+    async def _tick(self) -> None:
+        # An admission waits for a whole tick, by when the newcomer's record has usually taken it everywhere.
+        self._tell([peer_id for peer_id, digest in self._told.items() if digest != self._digest_at_tick])
+        self._digest_at_tick = self._roster.digest
+        await self._follow_folder()
+
+    async def _follow_folder(self) -> None:
+        try:
+            await self.load()
+            await self.save()
+        except OSError as error:
+            if self._throttle.admit() is not None:
+                logger.error("The member list is not saved, because %s", error)
+
+    def _tell(self, peer_ids: Iterable[str]) -> None:
+        for peer_id in peer_ids:
+            if peer_id not in self._telling and self._told[peer_id] != self._roster.digest:
+                self._telling[peer_id] = self.spawn(self._keep_telling(peer_id))
+
+    async def _keep_telling(self, peer_id: str) -> None:
+        try:
+            with suppress(NodeError, OSError, asyncio.TimeoutError):  # the next tick tries again
+                while self._told.get(peer_id) not in (None, digest := self._roster.digest):
+                    await self._reconcile(peer_id, digest)
+                    self.has_compared.set()
+                    if peer_id in self._told:
+                        self._told[peer_id] = digest
+        except ValueError:
+            self._member_list.lower_score(peer_id)
+        finally:
+            del self._telling[peer_id]
+
+    async def _reconcile(self, peer_id: str, digest: bytes) -> None:
+        if (theirs := await self.node.request(peer_id, _COMPARE, digest, priority="critical")) is None:
+            return
+        known, own = set(*fields([theirs], [bytes])), self._roster.shared
+        offered = [each.record for each in own.values() if each.id not in known]
+        wanted = [each for each in theirs if each not in own]
+        for start in range(0, max(len(offered), len(wanted)), _BATCH):
+            batch = [offered[start : start + _BATCH], wanted[start : start + _BATCH]]
+            self._take(await self.node.request(peer_id, _EXCHANGE, batch, priority="critical"))
+
+    def _on_compare(self, message: Message) -> list[bytes] | None:
+        return None if message.payload == self._roster.digest else list(self._roster.shared)
+
+    def _on_exchange(self, message: Message) -> list[bytes]:
+        try:
+            offered, wanted = fields(message.payload, list, [bytes])
+            self._take(offered)
+        except ValueError:
+            self._member_list.lower_score(message.sender)
+            return []
+        shared = self._roster.shared
+        return [shared[each].record for each in dict.fromkeys(wanted[:_BATCH]) if each in shared]
+
+    def _take(self, records: Any) -> None:
+        self._roster.add(self._roster.read(fields([records], [bytes])[0][:_BATCH]))

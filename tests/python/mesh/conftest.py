@@ -1,0 +1,3 @@
+"""Fixtures of the mesh's tests."""
+
+from meshes import meshes  # noqa: F401
