@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from peercore import cbor
 from peercore.base.atomic_file import DISK_FULL, atomic_write
-from peercore.mailbox.envelope import Letter
 
 _VERSION = 2
 _BLOCK = 1024  # numbers of a session that share a bitmap
 _MAX_BLOCKS = 100_000
+
+
+class Numbered(Protocol):
+    """What tells the letters of one sender apart."""
+
+    @property
+    def session(self) -> bytes:
+        """Random, and new whenever the numbers begin again."""
+
+    @property
+    def number(self) -> int:
+        """Grows within a session."""
 
 
 class ReplayGuard:
@@ -40,7 +51,7 @@ class ReplayGuard:
             except ValueError as error:
                 raise ValueError(f"{path} cannot be read ({error}): restore it, or delete it to start anew") from None
 
-    def has_seen(self, sender: str, letter: Letter) -> bool:
+    def has_seen(self, sender: str, letter: Numbered) -> bool:
         """Whether this letter is known to have been handled."""
         session = f"{sender}/{letter.session.hex()}"
         if int.from_bytes(self._blocks.get(_block_key(sender, letter), b""), "little") >> letter.number % _BLOCK & 1:
@@ -49,7 +60,7 @@ class ReplayGuard:
             f"{session}/{letter.number}" not in self._marks
         )
 
-    def add(self, sender: str, letter: Letter) -> None:
+    def add(self, sender: str, letter: Numbered) -> None:
         """Note a letter that was handled."""
         key = _block_key(sender, letter)
         bits = int.from_bytes(self._blocks.pop(key, b""), "little") | 1 << letter.number % _BLOCK
@@ -80,7 +91,7 @@ class ReplayGuard:
                 raise ValueError("it has the fields of neither version 1 nor version 2")
 
 
-def _block_key(sender: str, letter: Letter) -> bytes:
+def _block_key(sender: str, letter: Numbered) -> bytes:
     """Return a short key, since the whole file is written after each message."""
     return hashlib.sha256(f"{sender}/{letter.session.hex()}/{letter.number // _BLOCK}".encode()).digest()[:8]
 

@@ -1,0 +1,5 @@
+"""Messages between members: in order, once, and through hubs to those that sleep (docs/mesh_messages.md)."""
+
+from peercore.mesh.mail.mail import Mail
+
+__all__ = ["Mail"]

@@ -1,0 +1,153 @@
+"""The receiving side: opens letters, and runs the handler of each once."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+from collections import Counter
+from contextvars import ContextVar
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
+
+from peercore import cbor
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
+from peercore.mailbox.envelope import MailMessage
+from peercore.mailbox.replays import ReplayGuard
+from peercore.mesh.mail.letter import Serial, open_letter
+from peercore.mesh.mail.order import EPOCH_BYTES, verdict
+from peercore.node.handlers import DEFAULT_TYPE, Handler
+
+if TYPE_CHECKING:
+    from peercore.mesh.member_list import MemberList
+    from peercore.node.protocol import Protocol
+
+logger = get_logger("peercore.mesh")
+
+_GRACE_PERIOD_S = 5.0  # many programs set their handlers just after the start
+_SLOW_HANDLER_S = 60.0
+_HANDLER: ContextVar[asyncio.Task[Any] | None] = ContextVar("mail handler", default=None)
+
+
+def is_in_handler() -> bool:
+    """Return whether the caller is a running handler, or a task that one has started."""
+    return (task := _HANDLER.get()) is not None and not task.done()
+
+
+class Inbox:
+    """Handles each sender's letters one at a time. `path` notes which were handled, here or behind this hub."""
+
+    def __init__(self, protocol: Protocol, members: MemberList, path: Path | None, counts: Counter[str]) -> None:
+        self._protocol, self._members, self._path, self._counts = protocol, members, path, counts
+        self._handlers: dict[str, Handler] = {}
+        self._epoch = os.urandom(EPOCH_BYTES)
+        self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._tasks = TaskGroup()
+        self._guard = ReplayGuard(None)
+        self._is_open, self._is_saved = False, True
+        self._saving = asyncio.Lock()
+        self._throttle = LogThrottle(10, 60.0)
+
+    def open(self) -> None:
+        """Take letters. Raises ValueError and OSError if the file cannot be read."""
+        if self._path is not None:
+            self._guard = ReplayGuard(self._path)
+        self._is_open, self._saving = True, asyncio.Lock()
+
+    async def close(self, timeout: float) -> None:
+        """Take no more letters, and give the running handlers `timeout` seconds."""
+        self._is_open = False
+        if tasks := self._tasks.others():
+            await asyncio.wait(tasks, timeout=timeout)
+
+    def assign(self, message_type: str, handler: Handler) -> None:
+        """Set the handler of a type."""
+        self._handlers[message_type] = handler
+        self._epoch = os.urandom(EPOCH_BYTES)
+
+    def is_handled(self, sender: str, serial: Serial) -> bool:
+        """Return whether a letter is known to have been handled."""
+        return self._guard.has_seen(sender, serial)
+
+    def note_handled(self, sender: str, serial: Serial) -> None:
+        """Remember a letter, until `save` only in memory."""
+        self._guard.add(sender, serial)
+        self._is_saved = self._path is None
+
+    async def save(self) -> None:
+        """Write what was handled. If that fails, mail still arrives, and the next call tries again."""
+        async with self._saving:
+            if not self._is_saved:
+                self._is_saved = True
+                try:
+                    await asyncio.to_thread(self._guard.save, self._guard.encode())
+                except OSError as error:
+                    self._is_saved = False
+                    self._warn("Cannot note which mail was handled; trying on: %s", error)
+
+    async def receive(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> list[Any]:
+        """Return the response to an offer. One without a letter asks whether the handlers have changed."""
+        if sealed is None:
+            return [verdict(skipped_in, self._epoch, is_repeat=False, has_handler=False), self._epoch]
+        try:
+            sender, letter = open_letter(self._protocol.node.identity, sealed)
+            payload = cbor.decode(letter.payload)
+        except ValueError as error:
+            self._counts["invalid"] += 1
+            self._warn("A message that %s has delivered is refused: %s", holder, error)
+            return ["refused", str(error)]
+        member = self._members.get(sender)
+        name = self._members.name_in(sender, letter.proof) if member is None else member.name
+        if name is None or self._members.is_removed(sender):
+            self._counts["dropped"] += 1
+            return ["refused", "its sender is no member"]
+        message = MailMessage(name, letter.type, payload, letter.serial.message_id(sender))
+        work = self._protocol.spawn(self._take(sender, letter.serial, message, skipped_in))
+        return await asyncio.shield(self._tasks.keep(work))
+
+    async def _take(self, sender: str, serial: Serial, message: MailMessage, skipped_in: bytes | None) -> list[Any]:
+        async with self._senders.setdefault(sender, asyncio.Lock()):
+            if not self._is_open:
+                return ["invalid", "the receiver is stopping"]
+            handler = self._handlers.get(message.type, self._handlers.get(DEFAULT_TYPE))
+            is_repeat = self.is_handled(sender, serial)
+            word = verdict(skipped_in, self._epoch, is_repeat=is_repeat, has_handler=handler is not None)
+            if word == "handled":
+                self._counts["repeats"] += 1
+            elif word == "skip":
+                self._counts["unhandled"] += 1
+                self._protocol.call_later(_GRACE_PERIOD_S, partial(self._warn_if_unhandled, message.type))
+            elif word is None and handler is not None:
+                await self._run(handler, message)
+                self._counts["received"] += 1
+                self.note_handled(sender, serial)
+                await self.save()
+            return [word or "handled", self._epoch]
+
+    async def _run(self, handler: Handler, message: MailMessage) -> None:
+        text = "The handler of %.300r has not returned for %g s, and later mail waits for it"
+        warning = asyncio.get_running_loop().call_later(_SLOW_HANDLER_S, self._warn, text, message, _SLOW_HANDLER_S)
+        _HANDLER.set(asyncio.current_task())
+        try:
+            if inspect.isawaitable(result := handler(message)):
+                await result
+        except asyncio.CancelledError:
+            self._warn("The handler of %.300r was cancelled, so the message will come again", message)
+            raise
+        except Exception:
+            self._counts["handlers_failed"] += 1
+            logger.exception("The handler of %.300r failed", message)
+        finally:
+            warning.cancel()
+
+    def _warn_if_unhandled(self, message_type: str) -> None:
+        if self._handlers.keys().isdisjoint((message_type, DEFAULT_TYPE)):
+            self._warn("Mail of the type %.100r waits until mesh.on sets a handler for it", message_type)
+
+    def _warn(self, text: str, *arguments: object) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning(text, *arguments)

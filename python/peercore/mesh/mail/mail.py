@@ -1,0 +1,226 @@
+"""Mail: the protocol behind `Mesh.send` and `Mesh.on`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Coroutine
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakValueDictionary
+
+from peercore import cbor
+from peercore.base.task_group import TaskGroup
+from peercore.base.waiting import is_set_within
+from peercore.mailbox.box import Box
+from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
+from peercore.mesh.mail.inbox import Inbox
+from peercore.mesh.mail.letter import REQUEST_TYPE, Letter, Serial, check_size, seal_letter
+from peercore.mesh.mail.memory_box import MemoryBox
+from peercore.mesh.mail.route import MAX_CHECKED, Route
+from peercore.node.arguments import check_handler, check_text
+from peercore.node.errors import NodeClosed, UnknownPeer
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.mesh.hubs import Hubs
+    from peercore.mesh.member_list import Member, MemberList
+    from peercore.node.handlers import Handler
+    from peercore.node.node import Node
+    from peercore.queue.offline_queue import PersistentOfflineQueue
+
+_Self = TypeVar("_Self", bound="Mail")
+_Result = TypeVar("_Result")
+
+_NEWS_TIMEOUT_S = 2.0  # for a name that is not listed yet
+_STOP_TIMEOUT_S = 5.0
+_MAINTAIN_S = 5.0
+_COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
+
+
+class Mail(Protocol):
+    """Sends and receives a member's messages, and on a hub keeps those of others. `folder=None` writes no file."""
+
+    def __init__(self, node: Node, member_list: MemberList, hubs: Hubs, folder: Path | None, is_hub: bool) -> None:
+        super().__init__(node)
+        self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
+        self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
+        self.inbox = Inbox(self, member_list, folder and folder / "handled.cbor", self._counts)
+        self._path, self._is_hub = folder and folder / "letters.db", is_hub
+        self._queue: PersistentOfflineQueue | None = None
+        self._routes: dict[str, Route] = {}
+        self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._writes = TaskGroup()
+        self.claim(REQUEST_TYPE, self._on_request)
+
+    async def send(self, name: str, message_type: str, payload: Any = None) -> None:
+        """Return once the handler has run, or the message is on a hub's disk, or else on this member's.
+
+        Raises
+        ------
+        UnknownPeer, NotAllowed
+            No member has this name or peer id; this member was removed.
+        MailboxFull, MailboxError, MessageTooLarge, TypeError, ValueError
+            The message is not kept. A payload is whatever `peercore.cbor` encodes, below 10 MiB.
+        ConnectionError
+            This member has no folder, and neither the receiver nor a hub has confirmed the message. It may arrive.
+        """
+        check_text(name=name, message_type=message_type)
+        encoded = cbor.encode(payload)
+        member = await self._find(name)
+        if self.members.is_removed(self.node.peer_id):
+            raise NotAllowed("this member was removed from the mesh")
+        route = self._route(member.peer_id)
+        letter = Letter(next(route.serials), message_type, encoded, self.members.proof)
+        await route.send(letter.serial, seal_letter(self.node.identity, member.public_key, letter))
+        self._counts["sent"] += 1
+
+    def on(self, message_type: str, handler: Handler | None = None) -> Any:
+        """Set the plain or async handler of a type, or with "*" of all others. Without one, return a decorator."""
+        check_text(message_type=message_type)
+        if handler is None:
+            return partial(self.on, message_type)
+        check_handler(handler)
+        self.inbox.assign(message_type, handler)
+        return handler
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the counters of docs/mesh_messages.md, and how many messages are `waiting` here."""
+        return {**self._counts, "waiting": sum(len(route.box.backlog.mails) for route in list(self._routes.values()))}
+
+    async def __aenter__(self: _Self) -> _Self:
+        self.inbox.open()
+        try:
+            if self._path is not None and self._path.exists():
+                for receiver, count in (await self._open_queue().get_stats()).by_recipient.items():
+                    await self._route(receiver).box.maintain(count)
+        except sqlite3.Error as error:
+            await self._close_queue()
+            raise MailboxError(f"{self._path} cannot be read ({error}): restore it, or delete it") from error
+        self.attach()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            await self.inbox.close(_STOP_TIMEOUT_S)
+            await asyncio.gather(*(route.drain() for route in self._routes.values()))
+        finally:
+            await super().__aexit__(*exception)
+            await self._close_queue()
+            await self.inbox.save()
+
+    def on_start(self) -> None:
+        """Follow the member list, and send what an earlier run has left."""
+        self._news = asyncio.Event()
+        self._unwatch = self.members.watch(self._on_member)
+        self.every(_MAINTAIN_S, self._maintain)
+        self._refresh()
+
+    def on_stop(self) -> None:
+        """Stop following the member list."""
+        self._unwatch()
+
+    async def finish(self, write: Coroutine[Any, Any, _Result]) -> _Result:
+        """Complete a write even if the caller is cancelled. A row that no backlog knows would arrive out of order."""
+        return await asyncio.shield(self._writes.spawn(write))
+
+    async def _find(self, name: str) -> Member:
+        end = time.monotonic() + _NEWS_TIMEOUT_S
+        async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
+            while self.running:
+                if (member := self.members.get(name)) is not None:
+                    return member
+                if not await is_set_within(self._news, end - time.monotonic()):
+                    raise UnknownPeer(f"the mesh has no member {name!r}: mesh.members lists the names")
+        raise NodeClosed("the mesh is not running: use `async with Mesh(…)`")
+
+    def _on_member(self, member: Member) -> None:
+        self._news.set()
+        self._news = asyncio.Event()
+        if self.members.is_removed(member.peer_id):
+            for route in self._routes.values():
+                route.drop_removed()
+        if member.is_hub:
+            self.call_later(0, self._refresh)  # after `hubs` has seen the change
+        if member.peer_id in self._routes:
+            self._routes[member.peer_id].refresh()
+
+    def _refresh(self) -> None:
+        for route in self._routes.values():
+            route.refresh()
+
+    async def _maintain(self) -> None:
+        for receiver, route in list(self._routes.items()):
+            if route.box.backlog.mails:
+                route.drop_removed()
+                route.refresh()
+            with contextlib.suppress(sqlite3.Error):  # the route logs it when it needs the file
+                await route.box.maintain(len(route.box.backlog.mails))
+            if not (route.box.backlog.mails or self._writes or receiver in self.members):
+                del self._routes[receiver]
+        await self.inbox.save()
+
+    # -- the store, which a member without mail never opens
+
+    def _route(self, receiver: str) -> Route:
+        if receiver not in self._routes:
+            box = Box(self._open_queue(), receiver, self._counts) if self.has_disk else MemoryBox(self._counts)
+            self._routes[receiver] = Route(self, receiver, box)
+        return self._routes[receiver]
+
+    def _open_queue(self) -> PersistentOfflineQueue:
+        if self._queue is None:
+            from peercore.queue.offline_queue import PersistentOfflineQueue
+
+            self._queue = PersistentOfflineQueue(str(self._path))
+        return self._queue
+
+    async def _close_queue(self) -> None:
+        self._refresh()  # ends the waits of `send`
+        if writes := self._writes.others():
+            await asyncio.wait(writes)
+        queue, routes, self._queue, self._routes = self._queue, self._routes, None, {}
+        for route in routes.values():
+            await route.box.flush()
+        if queue is not None:
+            await queue.close()
+
+    # -- requests
+
+    async def _on_request(self, request: Any) -> list[Any]:
+        try:
+            match request.payload:
+                case ["offer", bytes() | None as skipped_in, bytes() | None as sealed]:
+                    return await self.inbox.receive(request.sender, skipped_in, sealed)
+                case ["check", str(receiver), list(serials)] if len(serials) <= MAX_CHECKED:
+                    return [[self._state(request.sender, receiver, Serial.read(each))] for each in serials]
+                case ["put", str(receiver), serial, bytes(sealed)]:
+                    return await self._put(request.sender, receiver, Serial.read(serial), sealed)
+            raise ValueError("the request is not one of the mail protocol")
+        except MailboxError as error:
+            return ["full" if isinstance(error, MailboxFull) else "invalid", str(error)]
+        except ValueError as error:
+            self._counts["invalid"] += 1
+            self.members.lower_score(request.sender)
+            return ["invalid", str(error)]
+
+    def _state(self, sender: str, receiver: str, serial: Serial) -> str:
+        if self.inbox.is_handled(sender, serial):
+            return "handled"
+        route = self._routes.get(receiver)
+        return "stored" if route is not None and serial.message_id(sender) in route.box.backlog.mails else "missing"
+
+    async def _put(self, sender: str, receiver: str, serial: Serial, sealed: bytes) -> list[str]:
+        check_size(sealed)
+        if not (self._is_hub and self.has_disk):
+            return ["not_allowed", f"{self.members.own.name} is no hub with a folder"]
+        if (member := self.members.get(receiver)) is None or member.peer_id != receiver:
+            return ["unknown_recipient", "the hub does not list the receiver"]
+        if self.inbox.is_handled(sender, serial):
+            return ["handled"]
+        await self.finish(self._route(receiver).store(sender, serial, sealed))
+        return ["stored"]

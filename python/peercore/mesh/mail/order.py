@@ -1,0 +1,77 @@
+"""Which letter goes where next. No loop, no clock, no store.
+
+A sender keeps each letter until it is handled, and gives a hub a letter only after all earlier ones that it keeps. So
+whoever holds a letter also holds every earlier one that is not handled yet. Each holder offers its letters one at a
+time, and the receiver ignores repeats. The receiver therefore never sees a gap, and never waits for a lost hub.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+from peercore.mailbox.backlog import Backlog, Mail
+
+EPOCH_BYTES = 8
+_NOW = 0.0  # the backlog's clock stands still, since only a new handler makes a skipped letter due again
+
+
+def verdict(skipped_in: object, epoch: bytes, *, is_repeat: bool, has_handler: bool) -> str | None:
+    """Return a receiver's response to a letter, or None if its handler is to run.
+
+    `epoch` names the receiver's present set of handlers, and `skipped_in` is `Order.skipped_in` of the holder.
+    """
+    if skipped_in not in (None, epoch):
+        return "rewind"
+    if is_repeat:
+        return "handled"
+    return None if has_handler else "skip"
+
+
+class Order:
+    """One holder's view of its letters for one receiver. `own_id` is the holder's peer id."""
+
+    def __init__(self, backlog: Backlog, own_id: str) -> None:
+        self.skipped_in: bytes | None = None  # the receiver's epoch, if letters were passed over for want of a handler
+        self._backlog, self._own_id = backlog, own_id
+        self._released = 0  # own letters up to this number go to hubs
+        self._placed: dict[str, int] = {}  # each hub has them up to this number
+
+    def next(self) -> Mail | None:
+        """Return the letter to offer to the receiver."""
+        return self._backlog.next(_NOW)
+
+    def waits(self, mail: Mail) -> bool:
+        """Return whether a letter is still held."""
+        return self._backlog.mails.get(mail.id) is mail
+
+    def skip(self, mail: Mail, epoch: bytes) -> None:
+        """Pass over a letter that has no handler, until `rewind`."""
+        if self.waits(mail):
+            self._backlog.failed(mail, _NOW, has_handler=False)
+            self.skipped_in = epoch
+
+    def rewind(self) -> None:
+        """Begin again with the oldest letter, because the receiver's handlers have changed."""
+        self._backlog.rewind()
+        self.skipped_in = None
+
+    def release(self) -> None:
+        """Let all own letters so far go to hubs."""
+        if self._backlog.mails:
+            self._released = next(reversed(self._backlog.mails.values())).number
+
+    def lacking_at(self, hub: str) -> list[Mail]:
+        """Return the letters to give to a hub, each after the one before it is `placed` or has ended."""
+        placed = self._placed.get(hub, 0)
+        if placed >= self._released:
+            return []
+        newer = itertools.takewhile(lambda mail: mail.number > placed, reversed(self._backlog.mails.values()))
+        return [mail for mail in newer if mail.sender == self._own_id and mail.number <= self._released][::-1]
+
+    def placed(self, hub: str, mail: Mail) -> None:
+        """Note that a hub has a letter on its disk."""
+        self._placed[hub] = mail.number
+
+    def forget(self, hub: str) -> None:
+        """Assume nothing about what a hub has."""
+        self._placed.pop(hub, None)

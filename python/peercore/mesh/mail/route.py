@@ -1,0 +1,324 @@
+"""The letters that a member holds for one receiver, and the tasks that take them there and to hubs."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import sqlite3
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.attempts import Attempts
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.base.waiting import is_set_within
+from peercore.mailbox.backlog import Mail as Held
+from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull
+from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES
+from peercore.mesh.mail.inbox import is_in_handler
+from peercore.mesh.mail.letter import REQUEST_TYPE, SESSION_BYTES, Serial
+from peercore.mesh.mail.order import EPOCH_BYTES, Order
+from peercore.node.errors import NodeError, UnknownPeer
+
+if TYPE_CHECKING:
+    from peercore.mailbox.box import Box
+    from peercore.mesh.mail.mail import Mail
+    from peercore.mesh.mail.memory_box import MemoryBox
+
+logger = get_logger("peercore.mesh")
+
+MAX_CHECKED = 1000  # serials in one request
+_RECEIVER_TIMEOUT_S = 3.0  # then the letter goes to the hubs
+_HUB_TIMEOUT_S = 5.0  # then it is only on the sender's disk
+_DRAIN_TIMEOUT_S = 1.0
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
+_LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
+_QUIET_FAILURES = 4  # a restart of the peer, or news that is still on its way, causes a few
+_FAILURES = (NodeError, OSError, asyncio.TimeoutError, sqlite3.Error)
+
+
+@dataclass
+class _Send:
+    """A call of `send` that waits."""
+
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    is_settled: bool = False  # the letter is handled, on a hub's disk, or dropped with `error`
+    error: Exception | None = None
+
+    async def wait(self, timeout: float, has_hope: Callable[[], bool]) -> None:
+        end = time.monotonic() + timeout
+        while not self.is_settled and has_hope() and (left := end - time.monotonic()) > 0:
+            self.changed.clear()
+            await is_set_within(self.changed, left)
+
+
+class Route:
+    """This member's own letters for a receiver, and on a hub those of others too. Without letters it has no task."""
+
+    def __init__(self, mail: Mail, receiver: str, box: Box | MemoryBox) -> None:
+        self.box = box
+        self.serials = map(Serial, itertools.repeat(os.urandom(SESSION_BYTES)), itertools.count())
+        self._mail, self._members, self._receiver, self._own_id = mail, mail.members, receiver, mail.node.peer_id
+        self._order = Order(box.backlog, self._own_id)
+        self._sends: dict[str, _Send] = {}
+        self._storing, self._wake = asyncio.Lock(), asyncio.Event()
+        self._tasks: dict[str, asyncio.Task[None]] = {}  # by the peer that each talks to
+        self._refusals: dict[str, Exception] = {}  # of the hubs for which no send waits
+        self._is_stalled = False  # the receiver has not responded to the latest offer
+        self._progress = 0
+        self._throttle = LogThrottle(3, 60.0)
+
+    async def send(self, serial: Serial, sealed: bytes) -> None:
+        """Store an own letter, and wait until it has got as far as it can. Calls keep their order."""
+        message_id = serial.message_id(self._own_id)
+        # The handler of an earlier letter may be waiting for the handler that sends this one.
+        may_deadlock = is_in_handler() and (self._storing.locked() or self._order.next() is not None)
+        call = self._sends[message_id] = _Send()
+        try:
+            held = await self._mail.finish(self._store_own(serial, sealed))
+            if may_deadlock and self._is_reachable():
+                return
+            await call.wait(_RECEIVER_TIMEOUT_S, lambda: self._is_reachable() and not held.is_stuck)
+            if not call.is_settled:
+                self._release()
+                await call.wait(_HUB_TIMEOUT_S, self._has_willing_hub)
+            if not self._mail.has_disk:
+                await self._wait_or_withdraw(call, held)
+            if call.error is not None:
+                raise call.error
+        finally:
+            del self._sends[message_id]
+
+    async def store(self, sender: str, serial: Serial, sealed: bytes) -> Held:
+        """Put a letter behind the others. Raises MailboxFull and MailboxError."""
+        member = self._members.get(self._receiver)
+        ttl = _LASTING_TTL_S if member is not None and member.is_lasting else _PASSING_TTL_S
+        quota = DEFAULT_MAX_MESSAGES, DEFAULT_MAX_BYTES
+        try:
+            held = await self.box.put(sender, sealed, ttl, *quota, serial.message_id(sender))
+        except sqlite3.Error as error:  # its text names the file, which is for the operator only
+            self._warn("cannot be stored", error)
+            raise MailboxError(f"{self._members.own.name} cannot store the message, and its log says why") from error
+        self._advance()
+        return held
+
+    async def drain(self) -> None:
+        """Wait briefly for the letters that are on their way, such as a second hub's copy or a handler's reply."""
+        busy = [task for hub, task in self._tasks.items() if hub != self._receiver and hub not in self._refusals]
+        if self._is_reachable() and self._order.next() and self._receiver in self._tasks:
+            busy.append(self._tasks[self._receiver])
+        if busy:
+            await asyncio.wait(busy, timeout=_DRAIN_TIMEOUT_S)
+
+    def refresh(self) -> None:
+        """Act on a change of the receiver or of the hubs."""
+        self._advance()
+        self._notify()
+
+    def drop_removed(self) -> None:
+        """Drop the letters from and to removed members."""
+        letters = list(self.box.backlog.mails.values())
+        removed = set(filter(self._members.is_removed, {self._receiver, *(held.sender for held in letters)}))
+        for held in letters:
+            if removed & {held.sender, self._receiver}:
+                self._end(held, UnknownPeer("the message's sender or receiver was removed from the mesh"))
+
+    def _hubs(self) -> list[str]:
+        if self._receiver == self._own_id or not self._mail.running:
+            return []
+        return [hub for hub in self._mail.hubs.nearest() if hub != self._receiver]
+
+    def _has_willing_hub(self) -> bool:
+        return any(hub not in self._refusals for hub in self._hubs())
+
+    def _is_living(self) -> bool:
+        return self._mail.running and (member := self._members.get(self._receiver)) is not None and member.is_living
+
+    def _is_reachable(self) -> bool:
+        return self._is_living() and not self._is_stalled
+
+    def _advance(self) -> None:
+        """Start the tasks that have work, and end those whose peer has gone."""
+        if not self._is_reachable():
+            self._order.release()
+        peers = self._hubs() + [self._receiver] * self._is_living()
+        for peer_id in self._tasks.keys() - peers:
+            self._forget(peer_id)
+        for peer_id in peers if self.box.backlog.mails else ():
+            if peer_id in self._tasks and not self._tasks[peer_id].done():
+                continue
+            if peer_id == self._receiver:
+                self._is_stalled = False
+                self._tasks[peer_id] = self._mail.spawn(self._keep_offering())
+            elif self._order.lacking_at(peer_id):
+                self._tasks[peer_id] = self._mail.spawn(self._keep_placing(peer_id))
+        if not self._is_stalled:
+            self._wake.set()
+
+    def _forget(self, peer_id: str) -> None:
+        if task := self._tasks.pop(peer_id, None):
+            task.cancel()
+        self._order.forget(peer_id)
+        self._refusals.pop(peer_id, None)
+
+    def _release(self) -> None:
+        self._order.release()
+        self._advance()
+
+    def _notify(self) -> None:
+        for call in self._sends.values():
+            call.changed.set()
+
+    def _settle(self, held: Held, error: Exception | None = None) -> None:
+        self._progress += 1
+        if call := self._sends.get(held.id):
+            call.is_settled, call.error = True, error
+            call.changed.set()
+
+    def _end(self, held: Held, error: Exception | None = None) -> None:
+        if error is not None:
+            self._warn("is dropped", error)
+        elif held.sender != self._own_id:  # the sender asks later, so that it can delete its copy
+            self._mail.inbox.note_handled(held.sender, Serial.of(held.id))
+        self.box.end(held, "delivered" if error is None else "dropped")
+        self._settle(held, error)
+
+    def _name(self) -> str:
+        return self._receiver if (member := self._members.get(self._receiver)) is None else member.name
+
+    def _warn(self, event: str, error: Exception) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning("Mail for %s %s: %.300r", self._name(), event, error)
+
+    async def _request(self, peer_id: str, *request: Any) -> Any:
+        """Ask without a timeout, which no large letter or slow handler would fit. `_advance` ends a futile wait."""
+        if peer_id == self._own_id:
+            return await self._mail.inbox.receive(peer_id, *request[1:])
+        return await self._mail.node.request(peer_id, REQUEST_TYPE, request, timeout=None)
+
+    # -- own letters
+
+    async def _store_own(self, serial: Serial, sealed: bytes) -> Held:
+        async with self._storing:
+            try:
+                return await self.store(self._own_id, serial, sealed)
+            except MailboxFull:  # perhaps of copies that the hubs have delivered since
+                hubs = self._hubs()
+                for hub in hubs:
+                    self._forget(hub)
+                self._release()
+                if checks := [self._tasks[hub] for hub in hubs if hub in self._tasks]:
+                    await asyncio.wait(checks, timeout=_HUB_TIMEOUT_S)
+                return await self.store(self._own_id, serial, sealed)
+
+    async def _wait_or_withdraw(self, call: _Send, held: Held) -> None:
+        """Wait for as long as the letters ahead move on, since this one has no disk to stay on."""
+        progress = None
+        while progress != self._progress:
+            progress = self._progress
+            await call.wait(_HUB_TIMEOUT_S, lambda: self._is_living() or self._has_willing_hub())
+            if held.is_stuck:
+                break
+        if not call.is_settled:
+            self.box.end(held, "dropped")
+            for refusal in self._refusals.values():
+                if isinstance(refusal, MailboxFull):
+                    raise MailboxFull(str(refusal))
+            raise ConnectionError(
+                f"neither {self._name()} nor a hub has taken the message, and a Mesh without a folder cannot keep it"
+            )
+
+    # -- to the receiver
+
+    async def _keep_offering(self) -> None:
+        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, wake=self._wake):
+            try:
+                if self.box.backlog.mails and self._order.next() is None:
+                    await self._offer(None, None)
+                while held := self._order.next():
+                    if self._members.is_removed(held.sender):
+                        self.drop_removed()
+                    elif (sealed := await self.box.read(held)) is not None:
+                        await self._offer(held, sealed)
+                    await self.box.flush()
+                    attempt.succeeded()
+            except _FAILURES as error:
+                self._stall()
+                if attempt.failures == _QUIET_FAILURES:
+                    self._warn("waits", error)
+            if not self.box.backlog.mails:
+                return
+
+    async def _offer(self, held: Held | None, sealed: bytes | None) -> None:
+        timer = self._mail.call_later(_RECEIVER_TIMEOUT_S, self._stall)
+        try:
+            response = await self._request(self._receiver, "offer", self._order.skipped_in, sealed)
+        finally:
+            timer.cancel()
+        self._is_stalled = False
+        match response:
+            case ["handled", _] if held:
+                self._end(held)
+            case ["refused", str(reason)] if held:
+                self._end(held, MailboxError(f"{self._name()} has refused the message: {reason[:300]!r}"))
+            case ["rewind", _] if self._order.skipped_in is not None:
+                self._order.rewind()
+            case ["skip", bytes(epoch)] if len(epoch) == EPOCH_BYTES:
+                if held:
+                    self._order.skip(held, epoch)
+                    self._release()
+                    if call := self._sends.get(held.id):
+                        call.changed.set()
+            case _:
+                raise _refusal(response)
+
+    def _stall(self) -> None:
+        self._is_stalled = True
+        self.refresh()
+
+    # -- to a hub
+
+    async def _keep_placing(self, hub: str) -> None:
+        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S):
+            try:
+                while letters := self._order.lacking_at(hub)[:MAX_CHECKED]:
+                    await self._place(hub, letters)
+                    await self.box.flush()
+                self._refusals.pop(hub, None)
+                return
+            except _FAILURES as error:
+                if hub not in self._refusals and (
+                    isinstance(error, MailboxFull) or attempt.failures >= _QUIET_FAILURES
+                ):
+                    self._warn(f"is not taken by the hub {hub}", error)
+                    self._refusals[hub] = error
+                    self._notify()
+
+    async def _place(self, hub: str, letters: list[Held]) -> None:
+        serials = [bytes(Serial.of(held.id)) for held in letters]
+        states = await self._request(hub, "check", self._receiver, serials) if len(letters) > 1 else [["missing"]]
+        if type(states) is not list or len(states) != len(letters) or type(states[0]) is not list:
+            raise _refusal(states)
+        for held, serial, known in zip(letters, serials, states, strict=True):
+            state = known
+            if state == ["missing"]:
+                if not self._order.waits(held) or (sealed := await self.box.read(held)) is None:
+                    continue
+                state = await self._request(hub, "put", self._receiver, serial, sealed)
+            if state == ["handled"]:
+                self._end(held)
+            elif state != ["stored"]:
+                raise _refusal(state)
+            self._order.placed(hub, held)
+            self._refusals.pop(hub, None)
+            self._settle(held)
+
+
+def _refusal(response: Any) -> NodeError:
+    match response:
+        case [str(reason), str(text)] if reason in REFUSALS:
+            return REFUSALS[reason](text[:1000])
+    return MailboxError("the member's response is not one of the mail protocol")
