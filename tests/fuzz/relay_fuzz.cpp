@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "byte_reader.hpp"
+#include "fake_streams.hpp"
 #include "peercore/crypto/bytes.hpp"
 #include "peercore/crypto/link_identity.hpp"
 #include "peercore/node/relay.hpp"
@@ -19,56 +20,6 @@ namespace {
 constexpr std::size_t kMaxClients = 16;
 constexpr std::size_t kMaxPassages = 2;
 constexpr std::size_t kTokenDigits = 64;
-
-/// One connection, as its client sees it.
-struct Client {
-  std::string unread;  ///< by the relay
-  std::string received;
-  bool ended = false;
-  bool full = false;    ///< takes no more bytes
-  bool closed = false;  ///< by the relay
-  bool proved = false;  ///< has sent a valid proof
-  net::ByteStream::Watcher* watcher = nullptr;
-};
-
-class Stream final : public net::ByteStream {
- public:
-  explicit Stream(Client& client) : client_(client) {}
-  Stream(const Stream&) = delete;
-  Stream& operator=(const Stream&) = delete;
-  ~Stream() override {
-    require(client_.watcher == nullptr, "a stream is unwatched before it is destroyed");
-    client_.closed = true;
-  }
-
-  Result<void> watch(Watcher& watcher, bool /*reading*/, bool /*writing*/) override {
-    client_.watcher = &watcher;
-    return {};
-  }
-  void unwatch() noexcept override { client_.watcher = nullptr; }
-  Io read(char* into, std::size_t size) override {
-    if (client_.unread.empty()) {
-      return {client_.ended ? Io::Kind::closed : Io::Kind::would_block};
-    }
-    const std::size_t bytes = client_.unread.copy(into, size);
-    client_.unread.erase(0, bytes);
-    return {Io::Kind::done, bytes};
-  }
-  Io write(std::string_view head, std::string_view body) override {
-    if (client_.full) {
-      return {Io::Kind::would_block};
-    }
-    require(head != "granted" || body.empty() || client_.proved, "only a valid proof gets a reservation");
-    client_.received.append(head).append(body);
-    return {Io::Kind::done, head.size() + body.size()};
-  }
-  void shutdown() noexcept override {}
-  [[nodiscard]] const Error& error() const noexcept override { return error_; }
-
- private:
-  Client& client_;
-  Error error_{Errc::connection_lost, "unused"};
-};
 
 class Listener final : public node::Transport {
  public:
@@ -85,25 +36,6 @@ class Listener final : public node::Transport {
 
  private:
   Accepted& accepted_;
-};
-
-struct VirtualClock : Clock {
-  [[nodiscard]] Seconds monotonic() const noexcept override { return time; }
-  [[nodiscard]] Seconds wall() const noexcept override { return time; }
-  Seconds time{1000};
-};
-
-class VirtualTime final : private VirtualClock, public net::Scheduler {
- public:
-  VirtualTime() : net::Scheduler(static_cast<const Clock&>(*this)) {}
-  void advance(Seconds by) {
-    time += by;
-    while (timers_.run_due(time, kMaxClients) > 0) {
-    }
-  }
-
- private:
-  void on_scheduled() override {}
 };
 
 class Run {

@@ -141,6 +141,51 @@ TEST_P(NodeWaysTest, ALinkWithoutAnAlternativeIsLeftAlone) {
   EXPECT_EQ(network.dials.size(), 1U);
 }
 
+TEST_P(NodeWaysTest, AnIdleLinkIsRarelyPingedAndMovesOnceItIsUsed) {
+  const Endpoint relay = way("relay", "far");
+  add({way("tcp", "near"), relay});
+  traffic_for(1);
+  network.run_for(Seconds{5});
+  const std::uint64_t before = left.node->link_context().counters().records_sent;
+  network.run_for(Seconds{60});
+  EXPECT_LE(left.node->link_context().counters().records_sent, before + 6);
+  network.partition({"near"});
+  EXPECT_TRUE(moves_to(relay, 4));
+}
+
+TEST_P(NodeWaysTest, ABusyLinkMovesThoughOnlyThePeerSends) {
+  const Endpoint relay = way("relay", "far");
+  add({way("tcp", "near"), relay});
+  traffic_for(1);
+  for (int count = 0; count < 200; ++count) {
+    right.send(left.id, told.emplace_back("news"));
+    network.run_for(Seconds{0.05});
+  }
+  network.partition({"near"});
+  EXPECT_TRUE(network.run_until([&] { return uses(relay); }, Seconds{4.5}));
+}
+
+TEST_P(NodeWaysTest, AReleasedLinkStaysClosedUntilSomethingIsSent) {
+  add({right.address});
+  for (const auto& [one, other] : {std::pair(&left, &right), std::pair(&right, &left)}) {
+    traffic_for(1);
+    const std::size_t dials = network.dials.size();
+    EXPECT_TRUE(one->node->release(*one->node->find(other->id)));
+    one->node->flush();
+    network.run_for(Config().give_up_after);
+    EXPECT_EQ(left.node->connections() + left.node->counters().lost, 0U);
+    EXPECT_EQ(network.dials.size(), dials);
+  }
+}
+
+TEST_P(NodeWaysTest, ARequestThatCrossesAReleaseGetsItsResponse) {
+  add({right.address});
+  traffic_for(1);
+  left.ask(right.id, asked.emplace_back("crossing"));
+  EXPECT_FALSE(left.node->release(*left.node->find(right.id)));
+  EXPECT_TRUE(right.node->release(*right.node->find(left.id)));
+}
+
 TEST_P(NodeWaysTest, LosesNothingWhileWaysComeAndGoAtRandom) {
   network.max_delay = Seconds{0.04};
   const std::vector<Endpoint> ways{way("tcp", "a"), way("tcp", "b"), way("ws", "c"), way("relay", "d")};

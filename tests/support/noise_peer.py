@@ -38,6 +38,7 @@ class NoisePeer:
         ephemeral: bytes | None = None,
         features: int = 0,
         network_key: bytes | None = None,
+        prologue: bytes = b"peercore link 1",
     ) -> None:
         key = Ed25519PrivateKey.from_private_bytes(identity)
         self.public_key = key.public_key().public_bytes_raw()
@@ -51,7 +52,7 @@ class NoisePeer:
         if network_key:
             self.noise.set_psks(network_key)
         (self.noise.set_as_initiator if initiator else self.noise.set_as_responder)()
-        self.noise.set_prologue(b"peercore link 1")
+        self.noise.set_prologue(prologue)
         self.noise.set_keypair_from_private_bytes(Keypair.STATIC, static)
         if ephemeral is not None:
             self.noise.set_keypair_from_private_bytes(Keypair.EPHEMERAL, ephemeral)

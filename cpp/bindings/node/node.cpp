@@ -201,10 +201,24 @@ py::dict stats(NodeHost& host) {
   for (const auto& [name, value] : values) {
     all[name] = value;
   }
+  if (const node::Relay* const relay = node.relay()) {
+    all["relay_reservations"] = relay->reservations();
+    all["relay_passages"] = relay->passages();
+    all["relay_refused"] = relay->counters().refused;
+    all["relay_bytes"] = relay->counters().bytes;
+  }
   return all;
 }
 
 }  // namespace
+
+NodeHost& running(NodeHost& host) {
+  if (!host.require_running()) {
+    throw py::error_already_set();
+  }
+  host.want_batch();
+  return host;
+}
 
 NodeHost* host_of(PyObject* object) noexcept {
   static const py::detail::type_info* const type = py::detail::get_type_info(typeid(NodeHost));
@@ -213,6 +227,7 @@ NodeHost* host_of(PyObject* object) noexcept {
 }
 
 void register_node_ways(py::module_& module);
+void register_node_protocol(py::module_& module);
 void register_bandwidth(py::module_& module);
 
 void register_node(py::module_& module) {
@@ -326,7 +341,8 @@ void register_node(py::module_& module) {
       .def(
           "remove_peer",
           [](NodeHost& self, const std::string& peer_id) {
-            return node_of(self).find(peer_id) != nullptr && self.remove_peer(peer_id);
+            const bool is_known = node_of(self).find(peer_id) != nullptr;
+            return (is_known || self.node().relay() != nullptr) && self.remove_peer(peer_id);
           },
           py::arg("peer_id"), "Forget a peer's address. If `allow` refuses it, end its links and return True.")
       .def(
@@ -360,6 +376,7 @@ void register_node(py::module_& module) {
       .def(
           "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
   register_node_ways(module);
+  register_node_protocol(module);
   register_bandwidth(module);
   if (!register_node_calls(module.ptr(), py::type::of<NodeHost>().ptr())) {
     throw py::error_already_set();

@@ -166,6 +166,9 @@ bool NodeHost::remove_peer(const std::string& peer_id) {
     refused = !allows(peer_id);
     removing_.erase(peer_id);
   }
+  if (node::Relay* const relay = refused && running() ? node_->relay() : nullptr) {
+    relay->revoke(peer_id);
+  }
   node::Peer* const peer = running() ? node_->find(peer_id) : nullptr;
   if (peer == nullptr) {
     return false;
@@ -412,6 +415,36 @@ PyObject* NodeHost::await_link(node::Peer& peer) {
   return future.release();
 }
 
+PyObject* NodeHost::knock(const node::Endpoint& to, const std::string& peer_id, std::string_view request,
+                          std::uint64_t& number) {
+  Ref future = Ref::steal(driver_->new_future());
+  if (!future) {
+    return nullptr;
+  }
+  const node::Ticket ticket = ticket_of(future.get());
+  const auto begun = node_->knocks().knock(to, peer_id, request, [this, ticket](const Result<std::string>& response) {
+    if (response) {
+      set_future_result(future_of(ticket).get(), pybind11::bytes(response.value()).ptr());
+    } else {
+      on_failed(ticket | kPosted, response.error());
+    }
+  });
+  if (!begun) {
+    const Ref unused = future_of(ticket);
+    return raise(begun.error());
+  }
+  number = begun.value();
+  return future.release();
+}
+
+void NodeHost::answer_knocks(bool on) {
+  const auto pass_on = [this](std::uint64_t number, const std::string& peer_id, std::string_view request) {
+    const CollectionPaused paused;
+    call_ways("knocked", Ref::steal(Py_BuildValue("KsO", number, peer_id.c_str(), pybind11::bytes(request).ptr())));
+  };
+  node_->knocks().set_handler(on ? pass_on : node::Knocks::Handler());
+}
+
 PyObject* NodeHost::room(node::Peer& peer) {
   Ref future = Ref::steal(driver_->new_future());
   if (future) {
@@ -637,6 +670,13 @@ bool NodeHost::allows(const std::string& peer_id) {
 void NodeHost::on_unreachable(node::Peer& peer) {
   const CollectionPaused paused;
   call_ways("search", Ref::share(state_of(peer).id.get()));
+}
+
+void NodeHost::on_dial_failed(const std::string& peer_id, const node::Endpoint& at, node::DialFailure cause) {
+  constexpr std::array kNames{"other", "refused", "gone"};
+  const CollectionPaused paused;
+  const char* const name = kNames.at(static_cast<std::size_t>(cause));
+  call_ways("dial_failed", Ref::steal(Py_BuildValue("sss", peer_id.c_str(), at.text().c_str(), name)));
 }
 
 void NodeHost::call_ways(const char* method, Ref argument) {

@@ -94,6 +94,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   [[nodiscard]] PyObject* dial_over(std::unique_ptr<net::ByteStream> stream, const std::string& scheme,
                                     const std::string& peer_id);
   [[nodiscard]] PyObject* await_link(node::Peer& peer);
+  [[nodiscard]] PyObject* knock(const node::Endpoint& to, const std::string& peer_id, std::string_view request,
+                                std::uint64_t& number);
   /// Done when the peer's send queue has shrunk.
   [[nodiscard]] PyObject* room(node::Peer& peer);
   /// Done when every link has closed gracefully or timed out.
@@ -119,6 +121,8 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   bool remove_peer(const std::string& peer_id);
   /// As `Node::learn`. If a search has found nothing of an unknown peer, what waits for it fails with UnknownPeer.
   void learn(node::Peer& peer, node::Ways::Origin origin, const std::vector<node::Endpoint>& endpoints);
+  /// Whether knocks go to `ways.knocked`.
+  void answer_knocks(bool on);
   void add_hook(std::shared_ptr<ReceiveHook> hook);
   void remove_hook(const std::shared_ptr<ReceiveHook>& hook);
   /// Cuts every connection. Pending futures fail with LinkLost.
@@ -171,6 +175,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   void on_congestion(node::Peer& peer) override;
   [[nodiscard]] bool allows(const std::string& peer_id) override;
   void on_unreachable(node::Peer& peer) override;
+  void on_dial_failed(const std::string& peer_id, const node::Endpoint& at, node::DialFailure cause) override;
   link::TailAllocator::TailBuffer allocate_tail(std::string_view beginning, std::size_t size) override;
 
   [[nodiscard]] bool has_pending_events() const noexcept override { return has_undelivered() || left_; }
@@ -229,6 +234,9 @@ struct PendingRequest {
     }
   }
 };
+
+/// Returns the host, which will write to its links after this loop iteration. Throws NodeClosed.
+NodeHost& running(NodeHost& host);
 
 /// The host in a peercore._core.Node; null for any other object.
 [[nodiscard]] NodeHost* host_of(PyObject* object) noexcept;

@@ -140,14 +140,6 @@ std::unique_ptr<net::ByteStream> stream_of(NodeHost& host, const py::object& med
                                         std::move(wakeup));
 }
 
-NodeHost& running(NodeHost& host) {
-  if (!host.require_running()) {
-    throw py::error_already_set();
-  }
-  host.want_batch();
-  return host;
-}
-
 std::vector<node::Endpoint> endpoints_of(const py::list& addresses) {
   std::vector<node::Endpoint> endpoints;
   for (const py::handle address : addresses) {

@@ -31,7 +31,7 @@ LinkHandshake::LinkHandshake(const LinkIdentity& own, IdentityVerifier& verifier
       verifier_(verifier),
       role_(options.role),
       wanted_(std::move(options.peer_id)),
-      noise_(options.role, own.static_key(), kPrologue, std::move(options.ephemeral), own.network_key()) {}
+      noise_(options.role, own.static_key(), options.prologue, std::move(options.ephemeral), own.network_key()) {}
 
 Result<void> LinkHandshake::start(std::string& out) {
   return role_ == Role::initiator ? write({}, out) : Result<void>();

@@ -20,7 +20,7 @@ constexpr bool is_packed(std::uint8_t kind) noexcept {
 }
 
 Reason reason_of(std::uint8_t sent) noexcept {
-  return sent <= static_cast<std::uint8_t>(Reason::internal_error) ? static_cast<Reason>(sent) : Reason::leaving;
+  return sent <= static_cast<std::uint8_t>(Reason::released) ? static_cast<Reason>(sent) : Reason::leaving;
 }
 
 // Reserved at the end of a record for the ping, leaving, drained, end and rekey frames.
@@ -49,6 +49,8 @@ std::string_view name_of(Reason reason) noexcept {
       return "protocol error";
     case Reason::internal_error:
       return "internal error";
+    case Reason::released:
+      return "released";
     case Reason::lost:
       return "lost";
   }
@@ -118,7 +120,7 @@ void Link::fail(Violation violation) {
 // be acknowledged here, so this link must open before it ends.
 void Link::leave(Reason reason, Seconds now) {
   const bool unknown = state_ == State::handshake && !handshake_->awaits_last();
-  if (state_ == State::ended || unknown || reason != Reason::leaving) {
+  if (state_ == State::ended || unknown || !drains(reason)) {
     end(reason);
   } else if (!leaving_) {
     due_.leaving = state_ == State::open;
@@ -581,7 +583,7 @@ void Link::tell_moved() {
 void Link::on_end(Reason reason) {
   end(reason);
   due_.end = false;
-  if (reason != Reason::leaving && reason != Reason::replaced) {
+  if (!drains(reason) && reason != Reason::replaced) {
     error_ = Error{Errc::link_lost, "the peer ended the link: " + std::string(name_of(reason))};
   }
 }

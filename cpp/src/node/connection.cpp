@@ -20,7 +20,14 @@ Connection::Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net
 Connection::~Connection() {
   count_use(false);
   shared_.scheduler.cancel(timer_);
+  if (stream_ != nullptr) {
+    stream_->unwatch();
+  }
+}
+
+std::unique_ptr<net::ByteStream> Connection::take_stream() noexcept {
   stream_->unwatch();
+  return std::move(stream_);
 }
 
 void Connection::flush() {
@@ -41,6 +48,19 @@ bool Connection::defer_flush() {
 }
 
 void Connection::on_ready(bool /*hung_up*/) {
+  if (shows_first_byte) [[unlikely]] {
+    char byte = 0;
+    const Kind kind = stream_->read(&byte, 1).kind;
+    if (kind == Kind::would_block) {
+      flush();
+      return;
+    }
+    shows_first_byte = false;
+    if (kind == Kind::done && shared_.owner.on_first_byte(*this, byte)) {
+      return;
+    }
+    static_cast<void>(link_.receive({&byte, kind == Kind::done ? 1U : 0U}, shared_.scheduler.now()));
+  }
   read();
   flush();
 }
@@ -48,6 +68,10 @@ void Connection::on_ready(bool /*hung_up*/) {
 void Connection::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
   const Seconds now = shared_.scheduler.now();
   timer_at_ = Seconds::max();
+  if (shows_first_byte && stream_->has_buffered()) {
+    on_ready(false);
+    return;
+  }
   if (stream_->has_buffered() || link_.is_behind()) {
     read();
   }

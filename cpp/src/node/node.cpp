@@ -1,10 +1,12 @@
 #include "peercore/node/node.hpp"
 
 #include <algorithm>
+#include <cerrno>
 #include <utility>
 
 #include "peercore/base/backoff.hpp"
 #include "peercore/crypto/random.hpp"
+#include "peercore/net/system_calls.hpp"
 
 namespace peercore::node {
 namespace {
@@ -33,6 +35,22 @@ std::string_view likely_cause(Connection& connection, bool has_network_key) {
   }
   const bool was_silent = connection.dialled && connection.relay.empty() && !connection.link().error();
   return was_silent ? "; the other node may require a network_key" : "";
+}
+
+// An Error has no errno, but a transport ends its text with the system's words in brackets. A broker or a relay that
+// refuses the connection says nothing about the peer.
+DialFailure failure_of(const Route& route, const Error& error) {
+  const auto is = [&](int number) { return error.detail.ends_with(net::describe_errno(number) + ")"); };
+  const bool is_direct = rank_of(route.scheme) <= rank_of("ws");
+  return is_direct && (is(ECONNREFUSED) || is(ENOENT)) ? DialFailure::gone : DialFailure::other;
+}
+
+DialFailure failure_of(const Connection& connection) {
+  if (connection.link().reason() == link::Reason::refused && connection.refusal.empty()) {
+    return DialFailure::refused;
+  }
+  const bool is_gone = connection.peer_is_gone || connection.error().code == Errc::link_wrong_peer;
+  return is_gone ? DialFailure::gone : DialFailure::other;
 }
 
 }  // namespace
@@ -69,6 +87,7 @@ Node::Node(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, cryp
       id_(crypto::peer_id_of(identity_.public_key())),
       shared_{scheduler, context_, *this, config_, counters_},
       handshakes_(config.max_handshakes, config.max_handshakes_per_source),
+      knocks_(scheduler, *transport_, identity_, verifier_, config_),
       random_(static_cast<std::uint32_t>(seed)),
       // 40 random bits, so that a response to a previous process never matches a request of this one.
       last_number_(seed >> 24U) {}
@@ -162,6 +181,28 @@ void Node::revoke(Peer& peer) {
   }
   give_up(peer, error);
   remove_peer(peer);
+}
+
+bool Node::release(Peer& peer) {
+  if (peer.session->unsent_bytes() + peer.requests + peer.unanswered + peer.expected + peer.linked.size() > 0) {
+    return false;
+  }
+  peer.wanted = false;
+  if (Connection* const connection = peer.connection) {
+    connection->leave(link::Reason::released);
+    on_leaving(*connection, link::Reason::released);
+  }
+  return true;
+}
+
+void Node::set_relaying(bool on) {
+  if (!on) {
+    relay_.reset();
+  } else if (relay_ == nullptr) {
+    Relay::Config config;
+    config.allows = [this](const std::string& peer_id) { return observer_.allows(peer_id); };
+    relay_ = std::make_unique<Relay>(scheduler_, nullptr, config);
+  }
 }
 
 Peer* Node::find(const std::string& peer_id) const noexcept {
@@ -288,6 +329,8 @@ void Node::leave() {
 
 void Node::cut(const Error& error) {
   stop_connecting(error);
+  knocks_.end_all(error);
+  relay_.reset();
   while (!connections_.empty()) {
     on_closed(*connections_.begin()->second);
   }
@@ -312,7 +355,25 @@ void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& sc
   Connection& connection =
       begin(number, std::move(stream), {crypto::LinkHandshake::Role::responder, {}}, {scheme, std::nullopt});
   connection.source = source;
+  connection.shows_first_byte = knocks_.has_handler() || relay_ != nullptr;
   connection.flush();
+}
+
+bool Node::on_first_byte(Connection& connection, char byte) {
+  const std::string& scheme = routes_.at(connection.number()).scheme;
+  if (connection.dialled) {
+    connection.peer_is_gone = byte == Relay::kGoneByte;
+    return false;
+  }
+  if (byte == Knocks::kFirstByte && knocks_.has_handler()) {
+    knocks_.accept(connection.take_stream(), connection.source);
+  } else if (byte == Relay::kFirstByte && relay_ != nullptr && (scheme == "tcp" || scheme == "unix")) {
+    relay_->accept(connection.take_stream(), connection.source, {&byte, 1});
+  } else {
+    return false;
+  }
+  on_closed(connection);
+  return true;
 }
 
 void Node::stop_connecting(const Error& error) {
@@ -328,16 +389,17 @@ void Node::stop_connecting(const Error& error) {
 }
 
 void Node::connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStream>> stream) {
+  const Attempt& attempt = attempts_.at(number);
   if (!stream) {
-    finish(number, stream.error());
+    finish(number, stream.error(), failure_of(attempt.route, stream.error()));
     return;
   }
-  const Attempt& attempt = attempts_.at(number);
   Connection& connection = begin(number, std::move(stream).value(),
                                  {crypto::LinkHandshake::Role::initiator, attempt.peer_id}, attempt.route);
   connection.dialled = true;
   const std::optional<Endpoint>& to = attempt.route.endpoint;
   connection.relay = to && to->relay ? to->text() : "";
+  connection.shows_first_byte = !connection.relay.empty();
   connection.flush();
 }
 
@@ -348,7 +410,7 @@ Connection& Node::begin(std::uint64_t number, std::unique_ptr<net::ByteStream> s
 }
 
 // Ends a dial attempt. Its waiters are called last.
-void Node::finish(std::uint64_t attempt, Result<Peer*> result) {
+void Node::finish(std::uint64_t attempt, Result<Peer*> result, DialFailure cause) {
   const auto found = attempts_.find(attempt);
   if (found == attempts_.end()) {
     return;
@@ -363,6 +425,9 @@ void Node::finish(std::uint64_t attempt, Result<Peer*> result) {
     ++counters_.dials_failed;
     if (peer != nullptr) {
       on_dial_failed(*peer, ended.route, result.error());
+    }
+    if (ended.route.endpoint && !ended.peer_id.empty() && !leaving_) {
+      observer_.on_dial_failed(ended.peer_id, *ended.route.endpoint, cause);
     }
   }
   for (const Linked& linked : ended.linked) {
@@ -509,7 +574,12 @@ void Node::on_leaving(Connection& connection, link::Reason reason) {
   Peer* const peer = connection.peer;
   if (peer != nullptr && peer->connection == &connection) {
     peer->connection = nullptr;
-    if (reason != link::Reason::replaced) {
+    if (reason == link::Reason::released) {
+      peer->leaving = &connection;
+      peer->wanted = false;
+      peer->seen_at = scheduler_.now();
+      scheduler_.cancel(peer->check_at);
+    } else if (reason != link::Reason::replaced) {
       peer->leaving = &connection;
       // A peer that leaves a busy link is probably restarting, so redial it; not so for an idle link.
       on_disconnected(*peer, scheduler_.now() < connection.link().used_at() + config_.max_idle / 2);
@@ -536,6 +606,7 @@ void Node::on_closed(Connection& connection) {
   const std::uint64_t number = connection.number();
   const link::Reason reason = connection.link().reason();
   Error error = connection.error();
+  const DialFailure cause = failure_of(connection);
   Peer* const peer = connection.peer;
   if (connection.refusal.empty()) {
     error.detail += likely_cause(connection, config_.network_key.has_value());
@@ -549,8 +620,8 @@ void Node::on_closed(Connection& connection) {
   handshakes_.end(number);
   routes_.erase(number);
   connections_.erase(number);  // first, because its link refers to the peer's session
-  const bool graceful = reason == link::Reason::leaving || reason == link::Reason::replaced;
-  counters_.left += reason == link::Reason::leaving ? 1U : 0U;
+  const bool graceful = link::drains(reason) || reason == link::Reason::replaced;
+  counters_.left += link::drains(reason) ? 1U : 0U;
   counters_.lost += was_current && !graceful ? 1U : 0U;
   if (was_current && !graceful && peer->route.endpoint) {
     peer->ways.on_failed(*peer->route.endpoint, scheduler_.now());
@@ -562,7 +633,8 @@ void Node::on_closed(Connection& connection) {
       observer_.on_link(*peer, false);
     }
     const bool alone = peer->connections == 0 && (leaving_ || !scheduler_.is_scheduled(peer->give_up_at));
-    if (was_current || alone) {
+    const bool is_done_with = reason == link::Reason::released && !peer->needs_link();
+    if (was_current || (alone && !is_done_with)) {
       on_disconnected(*peer, !graceful);
     }
     if (was_current && reason == link::Reason::replaced) {
@@ -581,7 +653,7 @@ void Node::on_closed(Connection& connection) {
     }
     finish(number, peer);
   } else {
-    finish(number, error);
+    finish(number, error, cause);
   }
   // If every competing link has ended, dial again.
   if (Peer* const left = find(peer_id); left != nullptr && left->connections == 0 && !leaving_) {

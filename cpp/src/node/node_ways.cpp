@@ -12,8 +12,12 @@ namespace peercore::node {
 namespace {
 
 constexpr Seconds kMaxSearchDelay{2.0};
-// For a link that has an alternative: how often it is checked, and pinged if nothing has arrived meanwhile.
+// For a link that has an alternative: how often it is checked, and pinged if it is busy and nothing arrives.
 constexpr Seconds kCheckInterval{1.0};
+// An idle link is pinged only after this, since a node may have many.
+constexpr Seconds kIdlePingAfter{15.0};
+// A link that brings this much between two checks is busy. Pings and a protocol's heartbeats stay below it.
+constexpr std::uint64_t kBusyBytes = 256;
 // After this and a few round trips without a response to that ping, the other ways are probed.
 constexpr Seconds kSilence{1.5};
 
@@ -114,12 +118,7 @@ void Node::on_check(std::uint64_t tag) {
   check_soon(peer, linked ? kCheckInterval : backoff_delay(peer.searches++, kHeadStart, kMaxSearchDelay));
   const Seconds now = scheduler_.now();
   if (linked && !is_silent(peer)) {
-    link::Link* const link = peer.session->link();
-    if (link != nullptr && peer.pinged_at <= link->received_at() && now >= link->received_at() + kCheckInterval) {
-      peer.pinged_at = now;
-      link->ping(now);
-      flush_later(*peer.connection, Connection::Flush::now);
-    }
+    ping_if_due(peer);
     for (const Endpoint& endpoint : peer.ways.take_due_probes(peer.route, now)) {
       probe(peer, endpoint);
     }
@@ -135,6 +134,23 @@ void Node::on_check(std::uint64_t tag) {
   }
   if (peer.needs_link()) {
     observer_.on_unreachable(peer);
+  }
+}
+
+// What only the peer sends counts as well, because the peer may know no other way to this node.
+void Node::ping_if_due(Peer& peer) {
+  const Seconds now = scheduler_.now();
+  const std::uint64_t received = peer.session->traffic().received;
+  if (received - std::exchange(peer.received_at_check, received) >= kBusyBytes) {
+    peer.busy_until = now + 3 * kCheckInterval;
+  }
+  const bool is_busy = peer.needs_link() || peer.expected > 0 || now < peer.busy_until;
+  link::Link* const link = peer.session->link();
+  if (link != nullptr && peer.pinged_at <= link->received_at() &&
+      now >= link->received_at() + (is_busy ? kCheckInterval : kIdlePingAfter)) {
+    peer.pinged_at = now;
+    link->ping(now);
+    flush_later(*peer.connection, Connection::Flush::now);
   }
 }
 

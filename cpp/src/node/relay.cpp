@@ -31,7 +31,9 @@ constexpr std::size_t kSignatureAt = sizeof(crypto::PublicKey);
 constexpr std::size_t kNameAt = kSignatureAt + sizeof(crypto::Signature);
 constexpr std::size_t kProofBytes = kNameAt + 32;
 constexpr std::size_t kMaxReservationsPerPeer = 4;
-constexpr Seconds kBurst{1.0};
+constexpr Seconds kRateBurst{1.0};
+/// How long a closed reservation says that its peer is gone. Later the peer may just as well be at another relay.
+constexpr Seconds kGoneFor{10.0};
 /// A passage with a rate limit reads this much of its allowance at a time.
 constexpr Seconds kSlice{0.05};
 constexpr std::size_t kBufferBytes = std::size_t{64} << 10U;
@@ -73,10 +75,14 @@ class Relay::Passage final : private net::TimerHeap::Handler {
       forget(*side);
     }
     relay_.calls_.erase(token_);
-    if (peer_passages_ != nullptr) {
-      --*peer_passages_;
+    if (const auto count = relay_.passages_to_.find(holder_);
+        count != relay_.passages_to_.end() && --count->second == 0) {
+      relay_.passages_to_.erase(count);
     }
   }
+
+  /// The peer through whose reservation it goes, or empty.
+  [[nodiscard]] const std::string& holder() const noexcept { return holder_; }
 
   void dial(const Endpoint& to, const std::string& peer_id) {
     const Seconds by = relay_.scheduler_.now() + relay_.config_.request_within;
@@ -84,12 +90,12 @@ class Relay::Passage final : private net::TimerHeap::Handler {
                                     [this](auto stream) { connected(stream ? std::move(stream).value() : nullptr); });
   }
 
-  /// Waits for a peer with a reservation to present `token`. Counts in `peer_passages` while it lives.
-  void await_fetch(std::string token, std::size_t& peer_passages) {
+  /// Waits for a peer with a reservation to present `token`.
+  void await_fetch(std::string token, const std::string& peer_id) {
     token_ = std::move(token);
     relay_.calls_[token_] = this;
-    peer_passages_ = &peer_passages;
-    ++peer_passages;
+    holder_ = peer_id;
+    ++relay_.passages_to_[holder_];
     end_in(relay_.config_.request_within);
   }
 
@@ -170,7 +176,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
     if (hung_up && (side.ended || side.paused || other.is_behind())) {
       forget(side);  // or it would be reported forever
     }
-    if (peer_passages_ != nullptr && called_.ended) {
+    if (!holder_.empty() && called_.ended) {
       end_in(relay_.config_.request_within);  // a caller that was turned away may not keep one of the peer's passages
     }
     return settle();
@@ -273,7 +279,7 @@ class Relay::Passage final : private net::TimerHeap::Handler {
   Seconds deadline_{0};
   net::Timer timer_;
   std::string token_;
-  std::size_t* peer_passages_ = nullptr;
+  std::string holder_;
   Transport::Handle dial_;
   Side caller_{*this};
   Side called_{*this};
@@ -301,7 +307,10 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   }
 
   /// Here and below, false means that the client must be ended.
-  [[nodiscard]] bool begin() { return stream_->watch(*this, true, false).ok(); }
+  [[nodiscard]] bool begin(std::string_view begun) {
+    input_ = begun;
+    return stream_->watch(*this, true, false).ok();
+  }
   /// Lines are short, so a client whose socket is full has stopped reading.
   [[nodiscard]] bool say(const std::string& line) { return stream_->write(line, "\n").bytes == line.size() + 1; }
 
@@ -331,6 +340,9 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   [[nodiscard]] bool read() {
     const std::size_t size = state_ == State::request ? kRequestBytes : kProofBytes;
     const net::ByteStream::Io io = stream_->read(relay_.buffer_.data(), size - input_.size());
+    if (state_ == State::reserved && (io.kind == Kind::closed || io.kind == Kind::failed)) {
+      relay_.note_gone(peer_id_);
+    }
     if (io.kind != Kind::done || state_ == State::served) {
       return io.kind == Kind::would_block;
     }
@@ -373,7 +385,8 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
   }
 
   [[nodiscard]] bool challenge(const std::string& peer_id) {
-    const std::optional<std::string> token = relay_.allowed_.contains(peer_id) ? draw_token() : std::nullopt;
+    const bool may_try = relay_.config_.allows || relay_.allowed_.contains(peer_id);
+    const std::optional<std::string> token = may_try ? draw_token() : std::nullopt;
     if (!token) {
       return refuse();
     }
@@ -390,7 +403,7 @@ class Relay::Client final : private net::ByteStream::Watcher, private net::Timer
     const std::string message = std::string(kLease) + challenge_ + name_;
     if (crypto::peer_id_of(key) != peer_id_ ||
         !crypto::verify({crypto::view_of(key), message, proof.substr(kSignatureAt, kNameAt - kSignatureAt)}) ||
-        !relay_.reserve(*this)) {
+        (relay_.config_.allows && !relay_.config_.allows(peer_id_)) || !relay_.reserve(*this)) {
       return refuse();
     }
     state_ = State::reserved;
@@ -453,18 +466,27 @@ Result<void> Relay::allow(const std::string& peer_id) {
   if (auto valid = check_peer_id(peer_id); !valid) {
     return valid;
   }
-  allowed_.try_emplace(peer_id);
+  allowed_.insert(peer_id);
   return {};
 }
 
-void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source) {
+void Relay::revoke(const std::string& peer_id) {
+  while (reservations_.contains(peer_id)) {
+    end_client(reservations_.at(peer_id).front()->number());
+  }
+  if (passages_to_.contains(peer_id)) {
+    std::erase_if(passages_, [&](const auto& each) { return each.second->holder() == peer_id; });
+  }
+}
+
+void Relay::accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun) {
   ++counters_.accepted;
   const std::uint64_t number = ++last_number_;
   if (const auto too_many = waiting_.begin(number, source)) {
     end_client(*too_many);
   }
   const auto& client = clients_[number] = std::make_unique<Client>(*this, number, std::move(stream), source);
-  if (!client->begin()) {
+  if (!client->begin(begun)) {
     end_client(number);
   }
 }
@@ -474,11 +496,16 @@ void Relay::open_passage(std::unique_ptr<net::ByteStream> caller, const std::str
   const auto held = reservations_.find(peer_id);
   const auto configured = peers_.find(peer_id);
   const bool reserved = held != reservations_.end();
+  const std::size_t to_peer = passages_to_.contains(peer_id) ? passages_to_.at(peer_id) : 0;
   const bool has_room = passages_.size() < config_.max_passages &&
-                        (!reserved || (allowed_.at(peer_id) < config_.max_passages_per_peer && admit(source)));
+                        (!reserved || (to_peer < config_.max_passages_per_peer && admit(source)));
   const std::optional<std::string> token = reserved && has_room ? draw_token() : std::nullopt;
   if (!token && (reserved || !has_room || configured == peers_.end())) {
     ++counters_.refused;
+    if (const auto gone = gone_until_.find(peer_id);
+        !reserved && gone != gone_until_.end() && scheduler_.now() < gone->second) {
+      static_cast<void>(caller->write({&kGoneByte, 1}));
+    }
     return;
   }
   const std::uint64_t number = ++last_number_;
@@ -487,7 +514,7 @@ void Relay::open_passage(std::unique_ptr<net::ByteStream> caller, const std::str
     passage->dial(configured->second, peer_id);
     return;
   }
-  passage->await_fetch(*token, allowed_.at(peer_id));
+  passage->await_fetch(*token, peer_id);
   if (Client& holder = *held->second.front(); !holder.say("call " + *token)) {
     end_client(holder.number());
     passage->connected(nullptr);
@@ -497,12 +524,12 @@ void Relay::open_passage(std::unique_ptr<net::ByteStream> caller, const std::str
 // A token bucket for each source, as one time (GCRA). Full ones are dropped, which bounds the table.
 bool Relay::admit(const std::string& source) {
   const Seconds now = scheduler_.now();
-  if (now >= pruned_at_ + kBurst) {
+  if (now >= pruned_at_ + kRateBurst) {
     pruned_at_ = now;
     std::erase_if(sources_, [&](const auto& each) { return each.second <= now; });
   }
   Seconds& full_at = sources_[source];
-  if (full_at >= now + kBurst) {
+  if (full_at >= now + kRateBurst) {
     return false;
   }
   full_at = std::max(full_at, now) + Seconds{1 / config_.max_passage_rate};
@@ -524,6 +551,12 @@ bool Relay::reserve(Client& client) {
   }
   waiting_.end(client.number());
   return true;
+}
+
+void Relay::note_gone(const std::string& peer_id) {
+  const Seconds now = scheduler_.now();
+  std::erase_if(gone_until_, [&](const auto& each) { return each.second <= now; });
+  gone_until_[peer_id] = now + kGoneFor;
 }
 
 void Relay::end_client(std::uint64_t number) {

@@ -12,9 +12,10 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
 from peercore.base.task_group import TaskGroup
-from peercore.node.arguments import check_message_handler
+from peercore.node.arguments import check_message_handler, check_text, read_addresses
 from peercore.node.errors import NodeClosed, version_mismatch
 from peercore.node.handlers import DEFAULT_TYPE, Handler
+from peercore.node.knocks import KnockHandler, KnockResponder, knock
 from peercore.transports.addresses import advertised
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class Protocol:
         self.__timers: dict[Timer, asyncio.TimerHandle] = {}
         self.__tasks = TaskGroup()
         self.__hooks: list[_core.ReceiveHook] = []
-        self.__send_hooks: list[Callable[[str], None]] = []
+        self.__undo_at_stop: list[Callable[[], object]] = []
         self.__running = self.__started = False
 
     # -- for subclasses to override
@@ -67,6 +68,18 @@ class Protocol:
 
     def on_link(self, peer_id: str, up: bool) -> Awaitable[None] | None:
         """As a callback of `Node.on_link`, from `on_start` to `on_stop`; first for the links that are open already."""
+        return None
+
+    def on_dial_failed(self, peer_id: str, address: str, cause: str) -> Awaitable[None] | None:
+        """Called for each failed dial that named a peer. The node goes on dialling while messages wait.
+
+        Parameters
+        ----------
+        cause
+            "refused": the peer proved its id and turned this node away, by its `allow` or a limit on links.
+            "gone": nothing listens at this address, another node does, or the relay there has just seen the peer go.
+            "other": anything else, such as a timeout or a relay that is down.
+        """
         return None
 
     def node_stats(self) -> dict[str, int]:
@@ -112,7 +125,85 @@ class Protocol:
         """Have `hook` called with the peer id before each send, until the protocol stops. It may add that peer."""
         self.__loop()
         self.node._before_send.append(hook)
-        self.__send_hooks.append(hook)
+        self.__undo_at_stop.append(lambda: self.node._before_send.remove(hook))
+
+    def set_listen(self, addresses: str | Iterable[str] | None) -> None:
+        """Replace the node's `listen`, from its next start on."""
+        self.node._listen = [] if addresses is None else read_addresses(addresses)
+
+    def add_listener(self, address: str) -> str:
+        """Listen at one more TCP, TLS or Unix address until the node stops, and return it with its port."""
+        bound = self.__core().listen(address)
+        self.node.transport_host.add_address(bound)
+        return bound
+
+    # -- links
+
+    def address_in_use(self, peer_id: str) -> str | None:
+        """Return the address at which the node dialled the peer's link, or its last one. None if the peer dialled."""
+        core = self.__live_core()
+        return None if core is None else core.address_in_use(peer_id)
+
+    def relay_to_punch_through(self, peer_id: str) -> tuple[str, bool] | None:
+        """Return the relay of a link and whether this node dialled. None without one, or if the peer cannot punch."""
+        core = self.__live_core()
+        return None if core is None else core.relay_of(peer_id)
+
+    def release_link(self, peer_id: str) -> bool:
+        """Close a link in good order. Neither side dials again until it has something to send.
+
+        Returns False if the link stays, because a message has yet to leave or a response is outstanding.
+        """
+        core = self.__live_core()
+        return core is None or core.release_link(peer_id)
+
+    def serve_as_relay(self) -> None:
+        """Make the node's TCP and Unix listeners a relay's too, until the protocol stops.
+
+        Those whom the node's `allow` admits get reservations. `Node.remove_peer` ends those of a peer that it refuses.
+        """
+        core = self.__core()
+        core.set_relaying(True)
+        self.__undo_at_stop.append(lambda: core.set_relaying(False) if core.running else None)
+
+    # -- knocks
+
+    async def knock(self, address: str, peer_id: str, request: bytes) -> bytes:
+        """Send one request on a connection of its own, and return the response. Each has at most 16,000 bytes.
+
+        Both nodes prove their ids, and the network key applies. It is no link: neither node's `allow` is asked, and a
+        link between them is not disturbed. Connecting, and then the rest, may each take `connection_timeout`.
+
+        Raises
+        ------
+        ConnectionError
+            The peer is not there, answers no knocks, or does not respond in time.
+        ValueError
+            A bad address or peer id, or too long a request.
+        """
+        check_text(address=address, peer_id=peer_id)
+        return await knock(self.__core(), self.node._ways.transports.check(address.strip()), peer_id, request)
+
+    def answer_knocks(self, handler: KnockHandler) -> None:
+        """Respond to knocks with ``await handler(peer_id, request)``, until the protocol stops. Anybody may knock.
+
+        If the handler raises, or takes longer than `connection_timeout`, the connection closes without a response.
+
+        Raises
+        ------
+        RuntimeError
+            The node has such a handler already.
+        """
+        core, ways = self.__core(), self.node._ways
+        if ways.knock_responder is not None:
+            raise RuntimeError("a protocol on this node answers knocks already")
+        responder = ways.knock_responder = KnockResponder(core, handler, self.spawn, ways.host.connection_timeout)
+
+        def stop() -> None:
+            ways.knock_responder = None
+            responder.close()
+
+        self.__undo_at_stop.append(stop)
 
     # -- lifecycle
 
@@ -120,6 +211,15 @@ class Protocol:
     def running(self) -> bool:
         """Whether it is attached to a running node. True until the node has finished stopping."""
         return self.__running
+
+    @property
+    def has_outlived_its_loop(self) -> bool:
+        """Whether the node's event loop was closed before the node was stopped."""
+        return self.node._has_outlived_its_loop()
+
+    def attached(self, kind: type[_Result]) -> list[_Result]:
+        """Return the protocols of a class that are attached to this node."""
+        return [protocol for protocol in self.node._protocols if isinstance(protocol, kind)]
 
     def attach(self) -> None:
         """Claim the message types, and start now or when the node does.
@@ -333,6 +433,10 @@ class Protocol:
         self.__loop()
         return self.node._running()
 
+    def __live_core(self) -> _core.Node | None:
+        core = self.node._core
+        return core if core is not None and core.running else None
+
     # -- called by the node
 
     def _node_started(self) -> None:
@@ -347,6 +451,10 @@ class Protocol:
         if self.__started:
             self.__call(self.on_link, peer_id, up)
 
+    def _dial_failed(self, peer_id: str, address: str, cause: str) -> None:
+        if self.__started:
+            self.__call(self.on_dial_failed, peer_id, address, cause)
+
     def _node_stopping(self) -> None:
         self.__cancel_timers()
         if self.__started:
@@ -358,8 +466,8 @@ class Protocol:
         self._node_stopping()
         was_running, self.__running = self.__running, False
         self.__cancel_timers()
-        while self.__send_hooks:
-            self.node._before_send.remove(self.__send_hooks.pop())
+        while self.__undo_at_stop:
+            self.__undo_at_stop.pop()()
         hooks, self.__hooks = self.__hooks, []
         if (core := self.node._core) is not None:
             for hook in hooks:

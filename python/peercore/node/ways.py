@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import inspect
 import itertools
+import os
 from collections.abc import Callable, Iterable
 
 from peercore import _core
@@ -12,6 +14,7 @@ from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
+from peercore.node.knocks import KnockResponder
 from peercore.node.protocol import Protocol
 from peercore.transports.addresses import nearest
 from peercore.transports.host import Host, native_form
@@ -61,6 +64,7 @@ class Ways:
         self.host = host
         self.transports = Transports(host)
         self.allows_all = allow is None
+        self.knock_responder: KnockResponder | None = None
         self._allow = _read_allow(allow)
         self._protocols = protocols
         self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first
@@ -169,6 +173,16 @@ class Ways:
         """Open a stream to an address that is not native."""
         self._tasks.spawn(self._dial(*request))
 
+    def dial_failed(self, failure: tuple[str, str, str]) -> None:
+        """Tell the protocols."""
+        for protocol in list(self._protocols):
+            protocol._dial_failed(*failure)
+
+    def knocked(self, knock: tuple[int, str, bytes]) -> None:
+        """Pass a knock to the protocol that answers them."""
+        if self.knock_responder is not None:
+            self.knock_responder.take(*knock)
+
     # -- tasks
 
     async def _dial(self, number: int, address: str, peer_id: str) -> None:
@@ -180,8 +194,11 @@ class Ways:
             else:
                 stream.close()
         except Exception as error:
+            reason = f"cannot connect to {address}: {type(error).__name__}: {error}"
+            if isinstance(error, ConnectionRefusedError | FileNotFoundError):
+                reason += f" ({os.strerror(errno.ECONNREFUSED)})"  # as a native dial says that nothing listens
             if core is not None and core.running:
-                core.fail_dial(number, f"cannot connect to {address}: {type(error).__name__}: {error}")
+                core.fail_dial(number, reason)
 
     async def _search(self, peer_id: str) -> None:
         """Ask all protocols at once, and use their results in their order."""

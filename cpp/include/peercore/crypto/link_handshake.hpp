@@ -36,6 +36,8 @@ class LinkHandshake {
     std::string peer_id;
     /// For tests; otherwise generated.
     std::optional<DhKeyPair> ephemeral;
+    /// What the handshake is for. It fails unless both sides agree.
+    std::string_view prologue = kPrologue;
   };
 
   /// `own` and `verifier` outlive the handshake.

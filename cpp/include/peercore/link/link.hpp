@@ -31,10 +31,15 @@ enum class Reason : std::uint8_t {
   silent = 3,          ///< a ping or the handshake timed out
   protocol_error = 4,  ///< the peer broke the wire format
   internal_error = 5,  ///< a local failure, such as out of memory
+  released = 6,        ///< as `leaving`, but not to be redialled until there is something to send
   lost = 255,          ///< never sent: the connection ended without an end frame
 };
 
 [[nodiscard]] std::string_view name_of(Reason reason) noexcept;
+/// Whether both sides drain before a link ends for this reason.
+[[nodiscard]] constexpr bool drains(Reason reason) noexcept {
+  return reason == Reason::leaving || reason == Reason::released;
+}
 
 /// The protocol on one connection, without I/O: handshake, encrypted records, frames. After `receive`, `on_time`,
 /// `leave`, `ping`, `Session::send` or `Session::hold`, the owner writes what `output` returns.

@@ -37,6 +37,8 @@ class Connection final : private net::ByteStream::Watcher,
     virtual void on_leaving(Connection& connection, link::Reason reason) = 0;
     /// `Peer::congestion` has a new level.
     virtual void on_congestion(Peer& peer) = 0;
+    /// See `shows_first_byte`. True if the stream is no link, and the owner has destroyed the connection.
+    virtual bool on_first_byte(Connection& connection, char byte) = 0;
     /// Destroy the connection now. Called once.
     virtual void on_closed(Connection& connection) = 0;
 
@@ -85,6 +87,8 @@ class Connection final : private net::ByteStream::Watcher,
   }
   /// As `link::Link::leave`; then `flush`.
   void leave(link::Reason reason);
+  /// For `Owner::on_first_byte`. The connection can only be destroyed afterwards.
+  [[nodiscard]] std::unique_ptr<net::ByteStream> take_stream() noexcept;
 
   [[nodiscard]] std::uint64_t number() const noexcept { return number_; }
   [[nodiscard]] const link::Link& link() const noexcept { return link_; }
@@ -98,6 +102,8 @@ class Connection final : private net::ByteStream::Watcher,
   bool dialled = false;           ///< by this node
   std::string relay;              ///< the relay that it was dialled through, or empty
   std::string source;             ///< of an accepted connection; empty: no per-source limit
+  bool shows_first_byte = false;  ///< to the owner, before the link gets it
+  bool peer_is_gone = false;      ///< according to `relay`
 
  private:
   /// Per loop iteration, for fairness.

@@ -20,10 +20,19 @@
 #include "peercore/node/counters.hpp"
 #include "peercore/node/endpoint.hpp"
 #include "peercore/node/handshakes.hpp"
+#include "peercore/node/knocks.hpp"
 #include "peercore/node/peer.hpp"
+#include "peercore/node/relay.hpp"
 #include "peercore/node/transport.hpp"
 
 namespace peercore::node {
+
+/// What a failed dial says about the peer.
+enum class DialFailure : std::uint8_t {
+  other,
+  refused,  ///< it has proved its id, and turned this node away
+  gone,     ///< nothing listens at the address, another node does, or the relay there has seen the peer go
+};
 
 /// Listens, dials, keeps a link to every peer that is needed, and reconnects with back-off.
 ///
@@ -60,6 +69,8 @@ class Node final : private Connection::Owner {
     [[nodiscard]] virtual bool allows(const std::string& /*peer_id*/) { return true; }
     /// Something waits for a peer that has no address, or none that works so far: see `learn`. Repeats with back-off.
     virtual void on_unreachable(Peer& /*peer*/) {}
+    /// A dial that named a peer has failed.
+    virtual void on_dial_failed(const std::string& /*peer_id*/, const Endpoint& /*at*/, DialFailure /*cause*/) {}
 
    protected:
     Observer() = default;
@@ -108,9 +119,18 @@ class Node final : private Connection::Owner {
   /// As `remove_peer`, for a peer that `Observer::allows` now refuses: its links and dials end at once, and nothing
   /// more is read from them. The next `flush` tells the peer. Safe in `Observer::on_message` and `allows`.
   void revoke(Peer& peer);
+  /// Closes the peer's link gracefully, and neither side redials until it has something to send. False if the link
+  /// stays, because a message has yet to leave or a response is outstanding.
+  bool release(Peer& peer);
   /// Null for an unknown peer.
   [[nodiscard]] Peer* find(const std::string& peer_id) const noexcept;
   [[nodiscard]] const std::unordered_map<std::string, std::unique_ptr<Peer>>& peers() const noexcept { return peers_; }
+
+  [[nodiscard]] Knocks& knocks() noexcept { return knocks_; }
+  /// Whether its TCP and Unix listeners are also a relay's, with reservations for those whom `Observer::allows`.
+  void set_relaying(bool on);
+  /// Null unless it is relaying.
+  [[nodiscard]] Relay* relay() noexcept { return relay_.get(); }
 
   /// Queues a message for the next `flush` and returns its end position; errors as `link::Session::send`. With a
   /// ticket, `on_delivered` or `on_failed` follows.
@@ -199,6 +219,7 @@ class Node final : private Connection::Owner {
   void on_message(Connection& connection, const link::Message& message) override;
   void on_acknowledged(Connection& connection, link::Place up_to) override;
   void on_leaving(Connection& connection, link::Reason reason) override;
+  bool on_first_byte(Connection& connection, char byte) override;
   void on_closed(Connection& connection) override;
   void on_congestion(Peer& peer) override { observer_.on_congestion(peer); }
   void on_expired(Peer& peer, Ticket ticket) override;
@@ -209,7 +230,7 @@ class Node final : private Connection::Owner {
   void connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStream>> stream);
   Connection& begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
                     Route route);
-  void finish(std::uint64_t attempt, Result<Peer*> result);
+  void finish(std::uint64_t attempt, Result<Peer*> result, DialFailure cause = DialFailure::other);
   void on_dial_failed(Peer& peer, const Route& route, const Error& error);
   void abandon_attempt(Peer& peer);
 
@@ -217,6 +238,7 @@ class Node final : private Connection::Owner {
   void dial_next(Peer& peer);
   void check_soon(Peer& peer, Seconds delay);
   void on_check(std::uint64_t peer);
+  void ping_if_due(Peer& peer);
   [[nodiscard]] bool is_silent(const Peer& peer) const;
   void probe(Peer& peer, const Endpoint& endpoint);
   void on_probed(Peer& peer, const Endpoint& endpoint, std::optional<Seconds> round_trip);
@@ -280,6 +302,8 @@ class Node final : private Connection::Owner {
   Counters counters_;
   Connection::Shared shared_;
   Handshakes handshakes_;
+  Knocks knocks_;
+  std::unique_ptr<Relay> relay_;
   std::minstd_rand random_;  ///< redial jitter; not for secrets
   Due<&Node::on_redial> redial_{*this};
   Due<&Node::on_give_up> give_up_{*this};

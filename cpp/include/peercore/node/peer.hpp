@@ -41,9 +41,11 @@ class Peer {
   Route route;  ///< of `connection`
   std::vector<std::unique_ptr<Probe>> probes;
   net::Timer check_at;
-  Seconds pinged_at{0};   ///< to detect silence
-  unsigned searches = 0;  ///< since the last link
-  bool sought = false;    ///< known only by its id so far (`Node::seek`)
+  Seconds pinged_at{0};                 ///< to detect silence
+  Seconds busy_until{0};                ///< until when silence is looked for early
+  std::uint64_t received_at_check = 0;  ///< `link::Traffic::received` at the last check
+  unsigned searches = 0;                ///< since the last link
+  bool sought = false;                  ///< known only by its id so far (`Node::seek`)
 
   std::unique_ptr<link::Session> session;
   Connection* connection = nullptr;  ///< carries the session

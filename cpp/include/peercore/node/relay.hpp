@@ -2,11 +2,13 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <limits>
 #include <memory>
 #include <string>
 #include <string_view>
 #include <unordered_map>
+#include <unordered_set>
 #include <vector>
 
 #include "peercore/base/clock.hpp"
@@ -29,6 +31,11 @@ namespace peercore::node {
 /// Not thread-safe. `scheduler` outlives it. Destroying it closes every passage (a pair of forwarded connections).
 class Relay final {
  public:
+  /// Of every request.
+  static constexpr char kFirstByte = 'p';
+  /// All that a caller gets if its peer has just closed its reservation, as the end of a process does.
+  static constexpr char kGoneByte = 'g';
+
   struct Config {
     /// The timeout for a client's request, and again for dialling the peer.
     Seconds request_within{10.0};
@@ -46,6 +53,8 @@ class Relay final {
     /// Clients that have no passage or reservation yet, in total and per source. Beyond that the oldest is dropped.
     std::size_t max_waiting = 1024;
     std::size_t max_waiting_per_source = 512;
+    /// If set, it decides on each reservation in place of `allow`, once the peer has proved its id. May call `revoke`.
+    std::function<bool(const std::string& peer_id)> allows{};
   };
 
   /// Monotonic.
@@ -57,6 +66,7 @@ class Relay final {
     std::uint64_t bytes = 0;        ///< forwarded
   };
 
+  /// `transport` may be null if neither `listen` nor `set_peer` is used.
   Relay(net::Scheduler& scheduler, std::unique_ptr<Transport> transport, const Config& config);
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
@@ -70,6 +80,10 @@ class Relay final {
   void forget_peer(const std::string& peer_id) { peers_.erase(peer_id); }
   /// Lets a peer hold reservations. Errc::invalid_argument for an invalid id.
   [[nodiscard]] Result<void> allow(const std::string& peer_id);
+  /// Ends a peer's reservations, and the passages that came through them.
+  void revoke(const std::string& peer_id);
+  /// Takes a client as if a listener had accepted it. `begun` is the part of its request that has been read.
+  void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source, std::string_view begun = {});
 
   [[nodiscard]] std::size_t passages() const noexcept { return passages_.size(); }
   /// Peers that hold one.
@@ -80,10 +94,10 @@ class Relay final {
   class Passage;
   class Client;
 
-  void accept(std::unique_ptr<net::ByteStream> stream, const std::string& source);
   void open_passage(std::unique_ptr<net::ByteStream> caller, const std::string& peer_id, const std::string& source);
   [[nodiscard]] bool admit(const std::string& source);
   [[nodiscard]] bool reserve(Client& client);
+  void note_gone(const std::string& peer_id);
   void end_client(std::uint64_t number);
 
   net::Scheduler& scheduler_;
@@ -95,8 +109,9 @@ class Relay final {
   std::uint64_t last_number_ = 0;
   std::vector<Transport::Handle> listeners_;
   std::unordered_map<std::string, Endpoint> peers_;
-  /// Allowed peer -> the number of passages through its reservations.
-  std::unordered_map<std::string, std::size_t> allowed_;
+  std::unordered_set<std::string> allowed_;
+  std::unordered_map<std::string, std::size_t> passages_to_;            ///< through each peer's reservations; never 0
+  std::unordered_map<std::string, Seconds> gone_until_;                 ///< the peers for `kGoneByte`
   std::unordered_map<std::string, std::vector<Client*>> reservations_;  ///< by peer, the oldest first
   std::unordered_map<std::string, Passage*> calls_;                     ///< by token, until the peer fetches it
   std::unordered_map<std::string, Seconds> sources_;                    ///< when each has its full burst again

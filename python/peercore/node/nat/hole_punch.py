@@ -66,20 +66,25 @@ def retry_delay(attempts: int) -> float:
 
 
 class HolePunch(Protocol):
-    """Every node responds to offers; one with `makes_offers` also makes them, to peers that called through a relay."""
+    """Every node responds to offers; one with a reservation also makes them, to peers that called through a relay."""
 
-    def __init__(self, node: Node, makes_offers: bool) -> None:
+    def __init__(self, node: Node) -> None:
         super().__init__(node)
-        self._makes_offers = makes_offers
+        self._makes_offers = False
         self._punching: set[str] = set()
         self._retries: dict[str, tuple[int, float]] = {}  # peer id -> attempts, and the time of the next
         self.claim(OFFER, self._on_offer)
 
     def on_start(self) -> None:
-        """Look for relayed links now and then, since a link that moves is not reported."""
+        """Forget the last run."""
         self._punching.clear()
         self._retries.clear()
-        if self._makes_offers:
+        self._makes_offers = False
+
+    def make_offers(self) -> None:
+        """Look for relayed links now and then until the node stops, since a link that moves is not reported."""
+        if not self._makes_offers:
+            self._makes_offers = True
             self.every(_MIN_INTERVAL_S, self._scan)
 
     def on_link(self, peer_id: str, up: bool) -> None:
@@ -98,8 +103,7 @@ class HolePunch(Protocol):
 
     def _relay_of(self, peer_id: str, dialled: bool) -> str | None:
         """Return the relay of a link to a peer that punches holes, if it was opened in that direction."""
-        core = self.node._core
-        found = core.relay_of(peer_id) if core is not None and core.running else None
+        found = self.relay_to_punch_through(peer_id)
         return found[0] if found is not None and found[1] == dialled and "///" not in found[0] else None
 
     def _begin(self, peer_id: str) -> bool:

@@ -10,6 +10,7 @@ from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import wait_for
+from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import RelayClient, token_in
 from peercore.node.protocol import Protocol
 
@@ -26,6 +27,8 @@ _MAX_FETCHING = 256
 class Reservation(Protocol):
     """Holds the reservation, and hands the node the passages that the relay announces.
 
+    It can be attached and detached while the node runs.
+
     Attributes
     ----------
     tried
@@ -36,36 +39,48 @@ class Reservation(Protocol):
         super().__init__(node)
         self.tried = asyncio.Event()
         self._address = address
+        self._logged = ""
 
     def on_start(self) -> None:
         """Begin to reserve."""
-        self.tried = asyncio.Event()
+        self.tried, self._logged = asyncio.Event(), ""
         self._keeping = self.spawn(self._keep())
+        for hole_punch in self.attached(HolePunch):
+            hole_punch.make_offers()
 
     def on_stop(self) -> None:
         """Give the reservation up, so that callers are not sent to a node that is leaving."""
-        self.node.transport_host.remove_address(self._address)
+        self._set_held(False)
         if not self._keeping.get_loop().is_closed():
             self._keeping.cancel()
 
     async def _keep(self) -> None:
-        host, logged = self.node.transport_host, ""
         # Not every success counts: two nodes with one identity take the reservation from each other.
         async for attempt in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S):
             try:
                 with RelayClient() as relay:
-                    await wait_for(relay.reserve(self._address, self.node.identity), host.connection_timeout)
+                    await wait_for(self._reserve(relay), self.node.transport_host.connection_timeout)
                     attempt.succeeded()
-                    logged = ""
-                    host.add_address(self._address)
+                    self._logged = ""
+                    self._set_held(True)
                     self.tried.set()
                     await self._serve(relay)
             except (OSError, asyncio.TimeoutError) as error:
-                if logged != (reason := str(error) or "it does not respond"):
-                    logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
-                logged = reason
-            host.remove_address(self._address)
+                if self._logged != (reason := str(error) or "it does not respond"):
+                    self._log_failure(reason)
+                self._logged = reason
+            self._set_held(False)
             self.tried.set()
+
+    async def _reserve(self, relay: RelayClient) -> None:
+        await relay.reserve(self._address, self.node.identity)
+
+    def _set_held(self, held: bool) -> None:
+        host = self.node.transport_host
+        (host.add_address if held else host.remove_address)(self._address)
+
+    def _log_failure(self, reason: str) -> None:
+        logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
 
     async def _serve(self, relay: RelayClient) -> None:
         """Raises OSError or TimeoutError when the reservation is lost."""

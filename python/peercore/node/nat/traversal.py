@@ -32,7 +32,7 @@ class Traversal:
             from peercore.node.nat.upnp import PortMapping
 
             self._holders.append(PortMapping(node))
-        for protocol in (HolePunch(node, makes_offers=bool(addresses)), *self._holders):
+        for protocol in (HolePunch(node), *self._holders):
             protocol.attach()
 
     async def first_attempts(self) -> None:

@@ -154,8 +154,7 @@ class PortMapping(Protocol):
             if url.host in (ip, "0.0.0.0", "::") and url.port >= min_port:
                 return url.port
         self.node.transport_host.remove_address(self._listener)  # of an address that the host had before
-        self._listener = self.node._running().listen(f"tcp://{ip}:0")
-        self.node.transport_host.add_address(self._listener)
+        self._listener = self.add_listener(f"tcp://{ip}:0")
         return parse_url(self._listener).port
 
 
