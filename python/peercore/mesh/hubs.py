@@ -1,0 +1,216 @@
+"""Hubs: the members that relay for the others, and each member's choice of two (docs/nat.md, "Hubs")."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
+from peercore.base.url import parse_url, scheme_of
+from peercore.base.waiting import is_set_within
+from peercore.members import Entry, Members
+from peercore.node.nat.relay_client import RelayClient, check_address
+from peercore.node.nat.reservation import Reservation
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.mesh.member_list import Member, MemberList
+    from peercore.node.node import Node
+
+logger = get_logger("peercore.mesh")
+
+SECTION = "hub"
+MEASURE_INTERVAL_S = 30.0
+"""One hub is measured at a time, so the cost does not grow with their number."""
+_CHOSEN = 2
+_MAX_TRIED = 8
+"""Addresses of one hub."""
+_HEAD_START_S = 0.25
+_RESPONSE_TIMEOUT_S = 5.0
+_START_TIMEOUT_S = 1.0
+
+
+class Hubs(Protocol):
+    """Makes a hub's node a relay. On any other member, holds reservations at the two nearest hubs."""
+
+    def __init__(self, node: Node, member_list: MemberList, is_hub: bool) -> None:
+        super().__init__(node)
+        self._members, self._member_list, self._is_hub = Members.of(node), member_list, is_hub
+        self._hubs: dict[str, Entry] = {}
+        self._samples: dict[str, list[float]] = {}  # each hub's last two round trips; the stalest hub comes first
+        self._chosen: list[str] = []
+        self._reservations: dict[str, _HubReservation] = {}
+        self._replaced = 0
+        if is_hub:
+            self._members.set_section(SECTION, True)
+
+    def nearest(self) -> list[str]:
+        """Return the peer ids of up to two other living hubs."""
+        return [peer_id for peer_id in self._chosen if self._hubs[peer_id].is_living]
+
+    def get_stats(self) -> dict[str, int]:
+        """Return how many other hubs are `known`, `living` and hold `reservations` for us, or were `replaced`."""
+        return {
+            "known": len(self._hubs),
+            "living": sum(hub.is_living for hub in list(self._hubs.values())),
+            "reservations": sum(bool(each.addresses) for each in list(self._reservations.values())),
+            "replaced": self._replaced,
+        }
+
+    async def start(self) -> None:
+        """Start, and wait briefly for the reservations, so that the member's first tickets name them."""
+        await super().start()
+        await asyncio.gather(*(is_set_within(each.tried, _START_TIMEOUT_S) for each in self._reservations.values()))
+
+    def on_start(self) -> None:
+        """Follow the list of members."""
+        if self._is_hub:
+            self.serve_as_relay()
+            if not relay_addresses(self.node.addresses):
+                logger.warning("This hub cannot relay, because it listens at no tcp:// address")
+        self._stop_watching = self._member_list.watch(self._on_member)
+        for member in list(self._member_list.values()):
+            self._on_member(member)
+        self.every(MEASURE_INTERVAL_S, self._measure_stalest)
+
+    def on_stop(self) -> None:
+        """Give the reservations up."""
+        self._stop_watching()
+        self._chosen, self._hubs, self._samples = [], {}, {}
+        self._reserve_at([])
+
+    async def find_addresses(self, peer_id: str) -> list[str]:
+        """Return a hub's way to a member through its own relay: it may be unable to dial its outside address."""
+        entry = self._members.get(peer_id) if self._is_hub else None
+        if entry is None or set(entry.addresses).isdisjoint(relay_addresses(self._members.own.addresses)):
+            return []
+        return relay_addresses(self.advertised_addresses())[-1:]
+
+    def _on_member(self, member: Member) -> None:
+        peer_id = member.peer_id
+        entry = self._members.get(peer_id) if peer_id != self.node.peer_id else None
+        if entry is not None and member.is_hub and peer_id in self._member_list:
+            self._hubs[peer_id] = entry
+        elif self._hubs.pop(peer_id, None) is None:
+            return
+        living = {each for each, hub in self._hubs.items() if hub.is_living}
+        if peer_id not in living:
+            self._samples.pop(peer_id, None)
+        if len(living) > _CHOSEN:
+            for each in living.difference(self._samples):
+                self._samples[each] = []
+                self.spawn(self._measure(each, times=2))
+        self._choose()
+
+    async def _measure_stalest(self) -> None:
+        if len(self._samples) > _CHOSEN:
+            await self._measure(next(iter(self._samples)))
+
+    async def _measure(self, peer_id: str, times: int = 1) -> None:
+        if (hub := self._hubs.get(peer_id)) is None:
+            return
+        round_trips = [(await first_to_respond(relay_addresses(hub.addresses)))[1] for _ in range(times)]
+        if peer_id in self._samples:
+            self._samples[peer_id] = (self._samples.pop(peer_id) + round_trips)[-2:]
+            self._choose()
+
+    def _choose(self) -> None:
+        """A hub that is away is kept while no living one can replace it, since it may be the only way back in."""
+        chosen = sorted(self._hubs, key=self._rank)[:_CHOSEN]
+        self._replaced += len(set(self._chosen).difference(chosen))
+        self._chosen = chosen
+        if not self._is_hub:
+            self._reserve_at(chosen)
+
+    def _rank(self, peer_id: str) -> tuple[bool, float, bool, int]:
+        """Lower is better. A chosen hub has a margin, since each change sends a new record to every member."""
+        samples, is_chosen = self._samples.get(peer_id), peer_id in self._chosen
+        round_trip = min(samples or [0.0]) * 0.7 - 0.005 if is_chosen else max(samples or [_RESPONSE_TIMEOUT_S])
+        spread = int(peer_id, 16) ^ int(self.node.peer_id, 16)
+        return not self._hubs[peer_id].is_living, round_trip, not is_chosen, spread
+
+    def _reserve_at(self, chosen: list[str]) -> None:
+        for peer_id in set(self._reservations).difference(chosen):
+            self._reservations.pop(peer_id).detach()
+        for peer_id in chosen:
+            if peer_id not in self._reservations:
+                self._reservations[peer_id] = _HubReservation(self.node, self._hubs[peer_id])
+                self._reservations[peer_id].attach()
+
+
+class _HubReservation(Reservation):
+    """A reservation at whichever of a hub's addresses works.
+
+    Attributes
+    ----------
+    addresses
+        What it has added to the node's: the hub's first address, which is its most public one, and the one in use.
+    """
+
+    def __init__(self, node: Node, hub: Entry) -> None:
+        super().__init__(node, "")
+        self.addresses: list[str] = []
+        self._hub = hub
+
+    async def _reserve(self, relay: RelayClient) -> None:
+        addresses = relay_addresses(self._hub.addresses)
+        self._address = addresses[0] if len(addresses) == 1 else (await first_to_respond(addresses))[0]
+        if not self._address:
+            raise ConnectionError("none of its addresses responds")
+        # Under one name at all addresses, so that it replaces a reservation whose end the hub has not noticed.
+        await relay.reserve(self._address, self.node.identity, name=self._hub.peer_id)
+
+    def _set_held(self, held: bool) -> None:
+        host, members = self.node.transport_host, Members.of(self.node)
+        for address in self.addresses:
+            host.remove_address(address)
+        self.addresses = [*relay_addresses(self._hub.addresses)[:1], self._address] if held else []
+        for address in self.addresses:
+            host.add_address(address)
+        if held:
+            members.announce()
+            members.suggest(self._hub.peer_id, self._hub.addresses)
+
+    def _log_failure(self, reason: str) -> None:
+        logger.info("No reservation at the hub %s, which is tried again: %s", self._hub.peer_id, reason)
+
+
+def relay_addresses(addresses: Iterable[str]) -> list[str]:
+    """Return where a hub with these untrusted addresses relays."""
+    found = []
+    for address in addresses:
+        with suppress(ValueError):
+            if scheme_of(address) == "tcp" and parse_url(address).host.encode("idna"):
+                found.append(check_address("relay" + address[len("tcp") :]))
+    return found[:_MAX_TRIED]
+
+
+async def first_to_respond(addresses: list[str]) -> tuple[str, float]:
+    """Return the address at which a relay responds first, and its round trip; else "" and infinity.
+
+    Each address has a head start on the next.
+    """
+
+    async def ask(address: str) -> None:
+        with RelayClient() as relay, suppress(OSError):
+            responses.append((address, (await relay.observe(address)).round_trip))
+
+    responses: list[tuple[str, float]] = []
+    asking = TaskGroup()
+    try:
+        for address in addresses:
+            asking.spawn(ask(address))
+            await asyncio.wait(asking, timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
+            if responses:
+                break
+        while asking and not responses:
+            done, _ = await asyncio.wait(asking, timeout=_RESPONSE_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
+            if not done:
+                break
+    finally:
+        await asking.stop()
+    return responses[0] if responses else ("", math.inf)
