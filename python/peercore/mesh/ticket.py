@@ -62,10 +62,11 @@ class Ticket:
 
     async def apply(self, identity: Identity, name: str, is_lasting: bool) -> Application:
         """Do the work that the ticket asks for, without holding up the event loop, and return the request to join."""
-        nonces, invitation = itertools.count(), self.invitation
-        while (nonce := invitation.find_work(identity.public_key, itertools.islice(nonces, _NONCES_AT_ONCE))) is None:
+        nonces, nonce = itertools.count(), None
+        while nonce is None:
             await asyncio.sleep(0)
-        return Application.sign(identity, invitation, self.secret, name, is_lasting, nonce)
+            nonce = self.invitation.find_work(identity.public_key, itertools.islice(nonces, _NONCES_AT_ONCE))
+        return Application.sign(identity, self.invitation, self.secret, name, is_lasting, nonce)
 
 
 def check_unexpired(invitation: Invitation) -> None:
