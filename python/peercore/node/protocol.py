@@ -16,7 +16,7 @@ from peercore.node.arguments import check_message_handler, check_text, read_addr
 from peercore.node.errors import NodeClosed, version_mismatch
 from peercore.node.handlers import DEFAULT_TYPE, Handler
 from peercore.node.knocks import KnockHandler, KnockResponder, knock
-from peercore.transports.addresses import advertised
+from peercore.transports.addresses import advertised, public_form
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -179,10 +179,13 @@ class Protocol:
         ConnectionError
             The peer is not there, answers no knocks, or does not respond in time.
         ValueError
-            A bad address or peer id, or too long a request.
+            A bad address or peer id, or too long a request. The address may come from the network, so one with a
+            password, or of a plug-in that is not in use, is bad too.
         """
         check_text(address=address, peer_id=peer_id)
-        return await knock(self.__core(), self.node._ways.transports.check(address.strip()), peer_id, request)
+        if not self.node._ways.transports.may_learn(address):
+            raise ValueError(f"cannot knock at {public_form(address)!r}: it is malformed, or not safe to dial")
+        return await knock(self.__core(), address, peer_id, request)
 
     def answer_knocks(self, handler: KnockHandler) -> None:
         """Respond to knocks with ``await handler(peer_id, request)``, until the protocol stops. Anybody may knock.

@@ -15,6 +15,7 @@ from peercore.node import Protocol
 from peercore.node.errors import WrongPeerError
 from peercore.node.nat.relay_client import Refused, RelayClient
 from peercore.node.nat.reservation import Reservation
+from peercore.pool.errors import PeerConnectError
 
 
 class Door(Protocol):
@@ -37,7 +38,7 @@ class Door(Protocol):
 
     async def cause_at(self, address, peer_id):
         self.causes.clear()
-        with pytest.raises(OSError):
+        with pytest.raises((ConnectionError, PeerConnectError)):
             await self.node.dial(address, peer_id)
         await until(lambda: self.causes)
         assert self.causes[0][:2] == (peer_id, address)
@@ -106,6 +107,8 @@ async def test_a_knock_needs_the_right_peer_and_network_key(door):
         await guest.knock(host.address, host.id, bytes(16_001))
     with pytest.raises(ValueError, match="peer id"):
         await guest.knock(host.address, "", b"")
+    with pytest.raises(ValueError, match="not safe"):
+        await guest.knock(host.address.replace("tcp://", "ws://user:secret@"), host.id, b"")
     assert host.knocks == []
     assert await guest.knock(host.address, host.id, b"ab") == b"ba"
 
