@@ -13,6 +13,7 @@ from peercore import _core
 from peercore.base import life_cycle, loop_io
 from peercore.base.monitored import monitored
 from peercore.base.native import native
+from peercore.base.task_group import TaskGroup
 from peercore.pool.attempts import perform
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.call import Call, read_call
@@ -120,7 +121,7 @@ class PooledConnectionManager(_core.HttpPool):
         self._metrics: dict[str, ConnectionMetrics] = {}
         self._retry_counts: dict[str, int] = {}
         self._cleanup_task: asyncio.Task[None] | None = None
-        self._finishing: set[asyncio.Task[Any]] = set()
+        self._finishing = TaskGroup()
         self._loop_lock: asyncio.Lock | None = None
         weakref.finalize(self, _close_all, self._peers).atexit = False
 
@@ -292,11 +293,9 @@ class PooledConnectionManager(_core.HttpPool):
 
     def _finish_in_task(self, rest: Coroutine[Any, Any, Any], outcome: asyncio.Future[Any]) -> asyncio.Task[Any]:
         """Have a Task run the rest of a submitted request, and `outcome` its result."""
-        task = asyncio.get_running_loop().create_task(rest)
-        self._finishing.add(task)
+        task = self._finishing.spawn(rest)
 
         def forward(task: asyncio.Task[Any]) -> None:
-            self._finishing.discard(task)
             error = None if task.cancelled() else task.exception()
             if outcome.done():
                 return

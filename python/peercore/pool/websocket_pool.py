@@ -6,7 +6,7 @@ import asyncio
 import random as random_module
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from datetime import datetime, timezone
 from functools import partial
@@ -17,6 +17,7 @@ from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
+from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
 from peercore.base.waiting import wait_for
 from peercore.pool import websocket_flush
@@ -143,7 +144,7 @@ class WebSocketConnectionPool:
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._unregistered_ids: dict[str, None] = {}  # those with a state or a queue, least recent first
         self._links_to_close: list[Link] = []  # their own loop is closed
-        self._background_tasks: set[asyncio.Task[None]] = set()
+        self._background_tasks = TaskGroup()
         self.default_reconnect_interval = default_reconnect_interval
         self.default_max_reconnect_attempts = default_max_reconnect_attempts
         self.default_heartbeat_interval = default_heartbeat_interval
@@ -505,18 +506,11 @@ class WebSocketConnectionPool:
         cancel(link.flushing)
 
         def begin(which: Link) -> None:
-            which.closing = self._spawn(which.close(timeout))
+            which.closing = self._background_tasks.spawn(which.close(timeout))
 
         if not link.close_soon(begin):
             self._links_to_close.append(link)
         return link.closing
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a background task, which `stop` waits for."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._background_tasks.add(task)
-        task.add_done_callback(self._background_tasks.discard)
-        return task
 
     def _received(self, peer_id: str) -> int:
         metrics = self._metrics.get(peer_id)
@@ -588,7 +582,7 @@ class WebSocketConnectionPool:
         if link.probation is not None:
             link.probation.cancel()
         if self._links.get(peer_id) is link:
-            self._spawn(self._lost(peer_id, link, link.websocket.error))
+            self._background_tasks.spawn(self._lost(peer_id, link, link.websocket.error))
 
     def _note_loss(self, peer_id: str, link: Link, error: Exception) -> bool:
         """Note for the back-off how a connection ended; return whether that counts as a failure of the peer."""
@@ -605,7 +599,7 @@ class WebSocketConnectionPool:
     def _start_reader(self, peer_id: str) -> None:
         """Have a task give what comes to the peer's handler, if it has one and this side opened the connection."""
         if not is_running(self._readers.get(peer_id)) and self._has_reader_work(peer_id):
-            self._readers[peer_id] = self._spawn(self._read(peer_id))
+            self._readers[peer_id] = self._background_tasks.spawn(self._read(peer_id))
 
     def _has_reader_work(self, peer_id: str) -> bool:
         link = self._source(peer_id)

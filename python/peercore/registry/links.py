@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.task_group import TaskGroup
 from peercore.base.url import without_credentials
 from peercore.registry import moves
 
@@ -37,7 +38,7 @@ class LinkGossip:
     def __init__(self, registry: DistributedRegistry, node: Node, bootstrap: Iterable[Any]) -> None:
         self._registry = registry
         self._node = node
-        self._sending: set[asyncio.Task[Any] | None] = set()
+        self._sending = TaskGroup()
         self._waiting: Counter[str] = Counter()
         self._addresses: dict[str, str] = {}
         self._introduced: set[str] = set()  # peers whose address the node has only from gossip
@@ -106,14 +107,13 @@ class LinkGossip:
 
     def stop(self) -> None:
         """Stop waiting for unreachable nodes. Messages for open links are already queued."""
-        for task in self._sending:
-            if task is not None:
-                task.cancel()
+        self._sending.cancel()
 
     async def _send(self, node_id: str, message: dict[str, Any]) -> None:
         if self._waiting[node_id] >= _MAX_WAITING:
             return
         task = asyncio.current_task()
+        assert task is not None
         self._sending.add(task)
         self._waiting[node_id] += 1
         try:
