@@ -19,6 +19,7 @@ from peercore.groups import records
 from peercore.groups.errors import NotAMember, NotPermitted
 from peercore.identity import check_peer_id
 from peercore.roles import OWNER, RANK, leaves_no_owner, needed_role
+from peercore.signed import id_of
 
 ID_BYTES = 32
 _MAX_CHANGE_BYTES = 4096
@@ -58,7 +59,7 @@ class Change:
         """Return what a record says. Raises ValueError."""
         shapes = [bytes], str, (str, type(None)), [bytes]
         author, content = records.verify(record, "change", *shapes, added=(bytes, bytes, int, bytes, bytes))
-        change = cls(records.id_of(record), record, author, *content)
+        change = cls(id_of(record), record, author, *content)
         change.depth = change.depth or 0
         check_peer_id(change.target)
         limit = (_MAX_LEAVE_BYTES if change.is_leave else _MAX_CHANGE_BYTES) + 34 * len(change.parents)

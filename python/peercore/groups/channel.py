@@ -15,6 +15,7 @@ from peercore.groups import records
 from peercore.groups.sending import PIECE_BYTES
 from peercore.node import Protocol
 from peercore.node.errors import LinkLost, NodeError, RequestFailed, UnknownPeer, version_mismatch
+from peercore.signed import fields, id_of
 
 _SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.2.{name}" for name in ("sync", "forward", "forwarded"))
 _OLD_TYPES = [f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded", "join")]
@@ -108,15 +109,15 @@ class Channel:
         response = await self._node.request(forwarder, _FORWARD, [group, peer, proof, data], timeout=timeout)
         if response is None:
             raise LinkLost(f"{forwarder} has no link to {peer}")
-        response_proof, data = records.fields(response, bytes, bytes)
-        expected = peer, [records.id_of(proof), records.digest(data)]
+        response_proof, data = fields(response, bytes, bytes)
+        expected = peer, [id_of(proof), records.digest(data)]
         if records.verify(response_proof, "response", bytes, bytes) != expected:
             raise ValueError("the response is not the member's")
         return cbor.decode(data)
 
     async def _on_forward(self, message: Any) -> Any:
         try:
-            group, target, *forwarded = records.fields(message.payload, bytes, str, bytes, bytes)
+            group, target, *forwarded = fields(message.payload, bytes, str, bytes, bytes)
             if target in self.linked and self._may_forward(group, message.sender, target):
                 return await self._node.request(target, _FORWARDED, forwarded, timeout=_TIMEOUT_S)
         except (NodeError, ValueError, asyncio.TimeoutError):
@@ -125,11 +126,11 @@ class Channel:
 
     async def _on_forwarded(self, message: Any) -> Any:
         try:
-            proof, data = records.fields(message.payload, bytes, bytes)
+            proof, data = fields(message.payload, bytes, bytes)
             sender, (target, digest, _) = records.verify(proof, "request", str, bytes, bytes)
             if (target, digest) != (self._node.peer_id, records.digest(data)):
                 return None
             data = cbor.encode(await self._respond(sender, cbor.decode(data)))
         except ValueError:
             return None
-        return [records.sign(self._node.identity, "response", records.id_of(proof), records.digest(data)), data]
+        return [records.sign(self._node.identity, "response", id_of(proof), records.digest(data)), data]

@@ -9,6 +9,7 @@ from peercore.groups import records
 from peercore.groups.changes import Change, View
 from peercore.identity import Identity
 from peercore.roles import OWNER, RANK
+from peercore.signed import fields, id_of
 
 EVERYBODY = ""
 """The key in `barred` that stands for all that had to be left out."""
@@ -41,7 +42,7 @@ class Checkpoint(NamedTuple):
         owners = [Change.read(each) for each in promotions]
         if any(change.group != group or change.role != OWNER for change in owners):
             raise ValueError("the checkpoint lists a change as a promotion that is none")
-        return cls(records.id_of(record), record, author, depth, view, _read_depths(seen), _read_depths(barred), owners)
+        return cls(id_of(record), record, author, depth, view, _read_depths(seen), _read_depths(barred), owners)
 
 
 def write_checkpoint(
@@ -72,7 +73,7 @@ def write_checkpoint(
 
 
 def _read_entry(entry: Any) -> Change:
-    record, *rest = records.fields(entry, bytes, (str, type(None)), int, int, bytes)
+    record, *rest = fields(entry, bytes, (str, type(None)), int, int, bytes)
     change = Change.read(record)
     change.old_role, change.depth, change.since, change.invitations = rest
     if change.old_role not in RANK:
@@ -81,4 +82,4 @@ def _read_entry(entry: Any) -> Change:
 
 
 def _read_depths(pairs: list[Any]) -> dict[str, int]:
-    return dict(records.fields(pair, str, int) for pair in pairs)
+    return dict(fields(pair, str, int) for pair in pairs)

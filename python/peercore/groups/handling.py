@@ -7,10 +7,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from peercore.groups import records
 from peercore.groups.receiving import Incoming
 from peercore.groups.records import Offer, OfferResponse, Request
 from peercore.groups.replica import Replica
+from peercore.signed import id_of
 
 if TYPE_CHECKING:
     from peercore.groups.protocol import Groups
@@ -53,7 +53,7 @@ class Handling:
         author = newest.author
         source, at = self._sources.get(author, (peer, 0.0))
         is_wanted = source == peer or time.monotonic() - at > _SOURCE_TIMEOUT_S
-        is_wanted &= replica.may_speak(author, records.id_of(offer.newest)) and self._host._has_handler.is_set()
+        is_wanted &= replica.may_speak(author, id_of(offer.newest)) and self._host._has_handler.is_set()
         if is_wanted and offer.pieces and self._is_ready_for(author):
             messages, refusal = replica.receive_copies(offer, newest)
             self._start(peer, author, newest.stream, messages)

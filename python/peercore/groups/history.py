@@ -19,6 +19,7 @@ from peercore.groups.checkpoint import EVERYBODY, Checkpoint, write_checkpoint
 from peercore.groups.errors import GroupError, NotAMember, NotPermitted
 from peercore.identity import Identity
 from peercore.roles import ADMIN, OWNER, RANK, VIEWER, needed_role
+from peercore.signed import id_of
 
 COMPACT_AFTER = 1000
 """Changes after which the senior owner makes a checkpoint. Other owners wait twice as long, and so seldom race."""
@@ -74,7 +75,7 @@ class History:
         """Return the history whose `records` these are. Raises as `add`."""
         if not all_records:
             raise ValueError("the group has no first change")
-        checkpoint, changes = _split(records.id_of(all_records[0]), all_records)
+        checkpoint, changes = _split(id_of(all_records[0]), all_records)
         history = cls(all_records[0], checkpoint)
         for record in changes:
             history.add(record)
@@ -119,7 +120,7 @@ class History:
 
     def add(self, record: bytes) -> None:
         """Take in a change whose parents are known. Raises ValueError or GroupError if it is not valid."""
-        if not self.knows([records.id_of(record)]):
+        if not self.knows([id_of(record)]):
             self._insert(*self._place(record))
 
     def add_from(self, sender: str, changes: Iterable[bytes]) -> None:
@@ -130,7 +131,7 @@ class History:
         """
         roles, void_changes = self.view.roles, 0
         for record in changes:
-            if self.knows([records.id_of(record)]):
+            if self.knows([id_of(record)]):
                 continue
             change, view = self._place(record)
             if not _is_witness(sender, view, roles):
@@ -150,14 +151,14 @@ class History:
         """
         roles: dict[str, str | None] = dict(self.view.roles)
         root = None
-        if offered and records.id_of(offered[0]) == self.id:
+        if offered and id_of(offered[0]) == self.id:
             root, offered = _split(self.id, offered)
         authors, targets = set(), set()
         is_newer = root is not None and (root.depth, root.id) > (self.root.depth, self.root.id)
         if root and is_newer and (guarantor := self._guarantor(root, sender)):
             authors.add(guarantor)
             targets = {EVERYBODY, *(peer for peer in roles if RANK[root.view.roles.get(peer)] < RANK[roles[peer]])}
-        for change in (Change.read(each) for each in offered if not self.knows([records.id_of(each)])):
+        for change in (Change.read(each) for each in offered if not self.knows([id_of(each)])):
             if authors or RANK[roles.get(change.author)] >= RANK[ADMIN]:
                 authors.add(change.author)
                 if change.role is None or RANK[change.role] < RANK[roles.get(change.target)]:
@@ -264,7 +265,7 @@ class History:
 
         The deeper checkpoint counts, if an owner has made it. is_trusted: the sender's word is enough for that.
         """
-        if not offered or records.id_of(offered[0]) != self.id:
+        if not offered or id_of(offered[0]) != self.id:
             return self, offered
         root, changes = _split(self.id, offered)
         if (self.id if root is None else root.id) == self.root.id:

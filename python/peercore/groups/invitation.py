@@ -11,6 +11,7 @@ from peercore.groups.checkpoint import EVERYBODY
 from peercore.groups.errors import InvalidToken
 from peercore.groups.history import History
 from peercore.identity import Identity
+from peercore.signed import id_of
 
 _PREFIX = "group-"
 
@@ -62,4 +63,4 @@ def read_token(token: str) -> Invitation:
     except ValueError as error:
         raise InvalidToken(f"the token is damaged ({error}): copy all of what invite() returned") from None
     del content[-2]  # the nonce
-    return Invitation(records.id_of(record), inviter, *content)
+    return Invitation(id_of(record), inviter, *content)

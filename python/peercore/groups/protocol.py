@@ -17,7 +17,6 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
 from peercore.base.paths import user_path
-from peercore.groups import records
 from peercore.groups.channel import Channel
 from peercore.groups.delivery import Delivery
 from peercore.groups.errors import GroupError, InvalidToken, NotPermitted
@@ -35,6 +34,7 @@ from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
+from peercore.signed import fields
 
 if TYPE_CHECKING:
     from peercore.node.node import Node
@@ -424,7 +424,7 @@ class Groups(Protocol):
     async def _respond(self, peer: str, payload: Any) -> Any:
         try:
             self._check_running()
-            kind, content = records.fields(payload, str, list)
+            kind, content = fields(payload, str, list)
             if kind == "offer":
                 offer = Offer.read(content)
                 if (session := self._session_of(offer.group)) is None:
@@ -447,7 +447,7 @@ class Groups(Protocol):
 
     async def _on_join(self, message: Any) -> str:
         try:
-            invitation, joiner = read_token(*records.fields([message.payload], str)), message.sender
+            invitation, joiner = read_token(*fields([message.payload], str)), message.sender
             if invitation.inviter != self.node.peer_id or (group := self.get(invitation.group.hex())) is None:
                 raise InvalidToken("the inviter is no longer in the group: ask another admin")
             session = group._session

@@ -11,6 +11,7 @@ from peercore.groups.records import Header, Piece
 from peercore.groups.sending import BATCH_OVERHEAD, MAX_MESSAGE_BYTES, PIECE_BYTES, Batch
 from peercore.identity import Identity
 from peercore.sealing import unseal
+from peercore.signed import fields, id_of
 
 MAX_STREAMS = 10_000
 """For each sender; the oldest is forgotten. A member that has missed more of its runs may get messages twice."""
@@ -80,7 +81,7 @@ class Inbox:
         if records.digest(self._key) != header.key_digest or records.digest(data) != header.data_digest:
             raise ValueError("the key or the data of a batch is not what was signed")
         data = _core.aead_decrypt(self._key, cbor.encode(header[:7]), data)
-        (messages,) = records.fields([cbor.decode(data)], [bytes])
+        (messages,) = fields([cbor.decode(data)], [bytes])
         if len(messages) != last - first + 1:
             raise ValueError(f"a batch of the messages {first} to {last} has {len(messages)}")
         if header.depth is not None:  # nobody could check the place of a copy of version 1
@@ -88,7 +89,7 @@ class Inbox:
             self._keep(
                 header, Batch(first, last, self._key, size, piece.header, len(parts), stream, header.depth, parts)
             )
-        batch = records.id_of(piece.header)
+        batch = id_of(piece.header)
         return [Incoming(batch, number, each) for number, each in enumerate(messages, first) if number > after]
 
     def _is_next(self, header: Header, after: int, oldest: int) -> bool:

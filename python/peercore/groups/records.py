@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.identity import Identity, peer_id_of
+from peercore.signed import fields
 
 VERSION = 2
 _SIGNATURE_BYTES = 64
@@ -16,20 +17,6 @@ _SIGNATURE_BYTES = 64
 def digest(data: bytes) -> bytes:
     """Return the SHA-256 of `data`."""
     return hashlib.sha256(data).digest()
-
-
-def fields(value: Any, *shapes: Any) -> list[Any]:
-    """Return `value` if it is a list with one item of each shape: a type, a tuple of types, or `[type]` for a list."""
-    if type(value) is not list or len(value) != len(shapes):
-        raise ValueError(f"expected an array of {len(shapes)} fields")
-    for number, (item, shape) in enumerate(zip(value, shapes, strict=True)):
-        if type(shape) is list:
-            fits = type(item) is list and all(type(each) is shape[0] for each in item)
-        else:
-            fits = type(item) is shape or (type(shape) is tuple and type(item) in shape)
-        if not fits or (type(item) is int and not 0 <= item < 2**63):
-            raise ValueError(f"field {number} has the wrong type or is out of range")
-    return value
 
 
 def sign(identity: Identity, kind: str, *content: Any) -> bytes:
@@ -63,11 +50,6 @@ def is_of_kind(record: bytes, kind: str) -> bool:
     body = record[:-_SIGNATURE_BYTES]
     _, public_key, _ = fields(cbor.decode(body), int, bytes, list)
     return Identity.verify(public_key, _signed_text(kind, body), record[-_SIGNATURE_BYTES:])
-
-
-def id_of(record: bytes) -> bytes:
-    """Return the hash of a record without its signature, of which an author can make many."""
-    return digest(record[:-_SIGNATURE_BYTES])
 
 
 def _signed_text(kind: str, body: bytes) -> bytes:

@@ -19,6 +19,7 @@ from peercore.groups.sending import Batch, SendLog, first_pieces
 from peercore.identity import Identity, peer_id_of
 from peercore.roles import MEMBER, RANK
 from peercore.sealing import seal
+from peercore.signed import id_of
 
 
 @dataclass(slots=True)
@@ -67,7 +68,7 @@ class Replica:
         history = self.history.compacted(self.identity).copy()
         if role is None and target == self.me:  # the others still accept the batches that a leave names
             self.log.close_batch()
-            notes = [records.id_of(batch.header) for batch in self.log.batches[:MAX_PARTING_BATCHES]]
+            notes = [id_of(batch.header) for batch in self.log.batches[:MAX_PARTING_BATCHES]]
         if role is not None and history.view.roles.get(target) == role:
             history.view.check(self.me, target, role)
         else:
@@ -93,7 +94,7 @@ class Replica:
         back_dated, cards = b"", news.cards
         changes: Sequence[bytes] = news.changes
         # Changes without their root are of no use to a history that has moved on to another.
-        if changes and (news.generation == self.history.generation or records.id_of(changes[0]) == self.history.id):
+        if changes and (news.generation == self.history.generation or id_of(changes[0]) == self.history.id):
             try:
                 self.history, changes = self.history.rebased(self.identity, peer, changes, is_trusted=is_trusted)
                 self.history.add_from(peer, changes)
@@ -247,7 +248,7 @@ class Replica:
         messages: list[Incoming] = []
         inbox = self.inbox_of(author)
         for piece in pieces:
-            if not self.may_speak(author, records.id_of(piece.header)):
+            if not self.may_speak(author, id_of(piece.header)):
                 return messages, "" if messages else "the sender may not send to this member"
             after = messages[-1].number if messages else inbox.positions.get(stream, 0)
             try:
@@ -262,7 +263,7 @@ class Replica:
 
     def prune_copies(self) -> None:
         """Drop the copies that nobody needs or would accept."""
-        self.copies.prune(lambda author, batch: self.may_speak(author, records.id_of(batch.header)))
+        self.copies.prune(lambda author, batch: self.may_speak(author, id_of(batch.header)))
 
     def offer(
         self, stream: Stream, last: OfferResponse | None, pieces: list[tuple[Batch, int]], contents: list[bytes]
@@ -314,7 +315,7 @@ class Replica:
 
 def history_for(identity: Identity, group: bytes, changes: Sequence[bytes]) -> History | None:
     """Return the history of a group that is new here, if `changes` are all of it and make this node a member."""
-    if not changes or records.id_of(changes[0]) != group:
+    if not changes or id_of(changes[0]) != group:
         return None
     history = History.of(changes)
     return history if identity.peer_id in history.view.roles else None

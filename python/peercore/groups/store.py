@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 from peercore import cbor
 from peercore.groups.errors import GroupError
 from peercore.groups.receiving import MAX_STREAMS
-from peercore.groups.records import Header, fields
+from peercore.groups.records import Header
 from peercore.groups.sending import Batch
+from peercore.signed import fields
 
 _VERSION = 2
 _FILES = ("groups.db", "groups.db-wal", "positions")

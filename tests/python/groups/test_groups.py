@@ -15,6 +15,7 @@ from waiting import SAFETY_S, until
 from peercore import Node
 from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, handling, records
 from peercore.node.errors import NodeClosed
+from peercore.signed import id_of
 from tests.python.groups.members import delivered
 
 
@@ -272,7 +273,7 @@ async def test_a_forwarder_can_neither_read_nor_change_nor_confirm(start, monkey
         carried.append(payload[1])
         if changes == "request":
             return await request(peer, kind, [payload[0], payload[1][:-1] + bytes([payload[1][-1] ^ 1])], **options)
-        return [records.sign(ann.node.identity, "response", records.id_of(payload[0]), records.digest(b"\0")), b"\0"]
+        return [records.sign(ann.node.identity, "response", id_of(payload[0]), records.digest(b"\0")), b"\0"]
 
     with monkeypatch.context() as patch:
         patch.setattr(ann.node, "request", forward)
