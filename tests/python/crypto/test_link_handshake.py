@@ -1,62 +1,80 @@
 """The handshake of links and the records after it, against another implementation of Noise."""
 
-import copy
-import pickle
-import socket
-from collections.abc import Iterator
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
 
 import pytest
+from node_pairs import identity
 from noise_peer import NoisePeer, read_example
+from waiting import SAFETY_S, until
 
-from peercore import _core
-from peercore.identity import Identity
+from peercore import Node, cbor
+from peercore.base.url import parse_url
+from peercore.node.errors import HandshakeError, WrongPeerError
 
 SEED, STATIC = bytes(range(32)), bytes(range(32, 64))
-ERRORS = _core.error_table()
-NO_LINK = ERRORS["link handshake failed"]
-WRONG_PEER = ERRORS["peer identity mismatch"]
-VIOLATION = ERRORS["the peer violated the link protocol"]
+HELLO, PING, PONG, REKEY, DATA = b"\x01", b"\x02", b"\x03", b"\x04", b"\x10"
+END_FOR_A_VIOLATION = b"\x07\x04"
+RECORD_BYTES = 16384
+
+
+class Connection:
+    """The other implementation's end of a connection with a node."""
+
+    def __init__(self, peer: NoisePeer, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.peer, self.reader, self.writer = peer, reader, writer
+
+    async def read(self) -> bytes:
+        length = await asyncio.wait_for(self.reader.readexactly(2), SAFETY_S)
+        return length + await self.reader.readexactly(int.from_bytes(length, "big"))
+
+    def send(self, frames: bytes) -> None:
+        self.writer.write(self.peer.seal(frames))
+
+    async def expect(self, part: bytes) -> bytes:
+        """Return the next record that holds these bytes."""
+        while part not in (record := self.peer.open(await self.read())):
+            pass
+        return record
+
+    async def shake_hands(self, messages: int = 3) -> None:
+        for turn in range(messages):
+            if self.peer.initiator == (turn != 1):
+                self.writer.write(self.peer.write())
+            else:
+                self.peer.read(await self.read())
+
+    async def link(self) -> None:
+        await self.shake_hands()
+        lane = b"\0\0\0\x80\x80\x40"  # nothing has been sent, and the window is 1 MiB
+        hello = b"s" * 16 + bytes(16) + b"\x01" + lane * 4
+        self.send(HELLO + bytes([len(hello)]) + hello)
+        assert self.peer.open(await self.read()).startswith(HELLO)
 
 
 @pytest.fixture
-def sockets() -> Iterator[tuple[socket.socket, socket.socket]]:
-    """Both ends of a connection."""
-    one, other = socket.socketpair()
-    with one, other:
-        yield one, other
+async def node() -> AsyncIterator[Node]:
+    async with Node(identity(1)) as node:
+        yield node
 
 
-def shake_hands(ours: _core.LinkHandshake, theirs: NoisePeer, sockets: tuple[socket.socket, socket.socket]) -> None:
-    """Run the three messages over the sockets; ours reads whatever pieces come, theirs reads whole messages."""
-    here, there = sockets
-
-    def take() -> None:
-        size = int.from_bytes(there.recv(2), "big")
-        theirs.read(size.to_bytes(2, "big") + there.recv(size, socket.MSG_WAITALL))
-
-    def give(data: bytes) -> None:
-        there.sendall(data)
-        while data:
-            piece = here.recv(100)
-            taken, answer = ours.receive(piece)
-            assert taken == len(piece)
-            here.sendall(answer)
-            data = data[taken:]
-
-    here.sendall(ours.start())
-    if not theirs.initiator:
-        take()
-    give(theirs.write())
-    take()
-    if theirs.initiator:
-        give(theirs.write())
-
-
-def pair_of(initiator: bool) -> tuple[_core.LinkHandshake, NoisePeer]:
-    """Return our side in a role, which wants the other one, and the other one."""
-    theirs = NoisePeer(not initiator, SEED, STATIC, features=0b0110)
-    key = _core.SigningKey.generate()
-    return _core.LinkHandshake(key, initiator, peer_id=theirs.peer_id, features=0b0011), theirs
+@contextlib.asynccontextmanager
+async def connect(node: Node, peer: NoisePeer, wanted: str | None = None) -> AsyncIterator[Connection]:
+    """Let the initiator dial. If that is the node, the end of the block raises what its dial has raised."""
+    dials = []
+    if peer.initiator:
+        reader, writer = await asyncio.open_connection("127.0.0.1", parse_url(node.addresses[0]).port)
+    else:
+        accepted = asyncio.Queue()
+        server = await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0)
+        with contextlib.closing(server):
+            address = f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            dials.append(asyncio.create_task(node.dial(address, wanted or peer.peer_id)))
+            reader, writer = await accepted.get()
+    with contextlib.closing(writer):
+        yield Connection(peer, reader, writer)
+        await asyncio.gather(*dials)
 
 
 def test_the_worked_example_is_what_others_make() -> None:
@@ -87,69 +105,50 @@ def test_the_worked_example_is_what_others_make() -> None:
 
 
 @pytest.mark.parametrize("initiator", [True, False], ids=["initiator", "responder"])
-def test_links_with_another_implementation(initiator: bool, sockets: tuple[socket.socket, socket.socket]) -> None:
-    ours, theirs = pair_of(initiator)
-    assert not ours.finished
-    shake_hands(ours, theirs, sockets)
-    assert ours.finished
-    assert (ours.peer_id, ours.peer_public_key) == (theirs.peer_id, theirs.public_key)
-    assert (ours.version, ours.features) == (1, 0b0010)
-    for text in (b"", b"text", bytes(16384)):
-        assert theirs.noise.decrypt(ours.seal(text)) == text
-        assert ours.open(theirs.noise.encrypt(text)) == text
-    ours.rekey_sending()
-    theirs.noise.rekey_inbound_cipher()
-    assert theirs.noise.decrypt(ours.seal(b"with a new key")) == b"with a new key"
-    theirs.noise.rekey_outbound_cipher()
-    ours.rekey_receiving()
-    assert ours.open(theirs.noise.encrypt(b"and back")) == b"and back"
+async def test_a_node_links_with_another_implementation(node: Node, initiator: bool) -> None:
+    theirs, got = NoisePeer(initiator, SEED, STATIC, features=1 << 31), []
+    node.on("t", got.append)
+    async with connect(node, theirs) as connection:
+        await connection.link()
+        assert theirs.seen == node.peer_id
+        message = b"\0\x01t" + cbor.encode("text")
+        connection.send(b"")
+        connection.send(DATA + bytes([len(message) + 1, len(message)]) + message)
+        await until(lambda: got)
+        assert (got[0].sender, got[0].payload) == (theirs.peer_id, "text")
+
+        connection.send(b"\x80\0" * (RECORD_BYTES // 2))  # frames of a later version fill the largest record
+        connection.send(REKEY)
+        theirs.noise.rekey_outbound_cipher()
+        connection.send(PING + b"\x55")
+        await connection.expect(PONG + b"\x55")
+
+        sending = asyncio.ensure_future(node.send(theirs.peer_id, "t", b"x" * 500, compress=False))
+        await connection.expect(b"x" * 500)
+        sending.cancel()
+        node.remove_peer(theirs.peer_id)
 
 
-def test_the_other_side_sees_our_peer_id(sockets: tuple[socket.socket, socket.socket]) -> None:
-    identity = Identity.from_seed(bytes(32))
+async def test_a_stranger_is_refused(node: Node) -> None:
     theirs = NoisePeer(False, SEED, STATIC)
-    shake_hands(_core.LinkHandshake(_core.SigningKey(bytes(32)), True), theirs, sockets)
-    assert theirs.seen == identity.peer_id
+    with pytest.raises(WrongPeerError, match=theirs.peer_id):
+        async with connect(node, theirs, wanted="0" * 64) as connection:
+            await connection.shake_hands(2)
 
 
-def test_a_stranger_is_refused() -> None:
-    ours = _core.LinkHandshake(_core.SigningKey.generate(), True, peer_id="0" * 64)
+async def test_a_signature_of_somebody_else_is_refused(node: Node) -> None:
     theirs = NoisePeer(False, SEED, STATIC)
-    theirs.read(ours.start())
-    with pytest.raises(WRONG_PEER, match=theirs.peer_id):
-        ours.receive(theirs.write())
-    assert not ours.finished
-
-
-def test_a_signature_of_somebody_else_is_refused() -> None:
-    ours, theirs = pair_of(True)
     theirs.payload = NoisePeer(False, SEED, bytes(32)).payload
-    theirs.read(ours.start())
-    with pytest.raises(NO_LINK, match="has not signed its static key"):
-        ours.receive(theirs.write())
+    with pytest.raises(HandshakeError, match="has not signed its static key"):
+        async with connect(node, theirs) as connection:
+            await connection.shake_hands(2)
 
 
-def test_changed_and_repeated_records_are_refused(sockets: tuple[socket.socket, socket.socket]) -> None:
-    ours, theirs = pair_of(False)
-    shake_hands(ours, theirs, sockets)
-    record = theirs.noise.encrypt(b"text")
-    with pytest.raises(VIOLATION, match="does not authenticate"):
-        ours.open(record[:-1] + bytes([record[-1] ^ 1]))
-    assert ours.open(record) == b"text"
-    with pytest.raises(VIOLATION, match="does not authenticate"):
-        ours.open(record)
-
-
-def test_misuse_is_a_value_error() -> None:
-    ours = _core.LinkHandshake(_core.SigningKey.generate(), True)
-    for misuse in (lambda: ours.seal(b""), lambda: ours.open(b""), ours.rekey_sending, lambda: ours.peer_id):
-        with pytest.raises(ValueError, match="not finished"):
-            misuse()
-
-
-def test_keys_do_not_leave() -> None:
-    ours = _core.LinkHandshake(_core.SigningKey(SEED), True)
-    assert repr(ours).startswith("<peercore._core.LinkHandshake object at ")
-    for leak in (pickle.dumps, copy.copy):
-        with pytest.raises(TypeError, match="is not pickled"):
-            leak(ours)
+@pytest.mark.parametrize("fault", ["changed", "repeated"])
+async def test_changed_and_repeated_records_end_the_link(node: Node, fault: str) -> None:
+    async with connect(node, NoisePeer(True, SEED, STATIC)) as connection:
+        await connection.link()
+        record = connection.peer.seal(PING + b"\x55")
+        connection.writer.write(record * 2 if fault == "repeated" else record[:-1] + bytes([record[-1] ^ 1]))
+        await connection.expect(END_FOR_A_VIOLATION)
+        await until(lambda: not node.links)

@@ -29,7 +29,6 @@ peercore._core.QueueEngine
 peercore._core.EntryTable
 peercore._core.EntryVerifier
 peercore._core.SigningKey
-peercore._core.LinkHandshake
 peercore._core.WebSocketHandshake
 peercore._core.WebSocketServerHandshake
 peercore._core.LoopIo

@@ -1,16 +1,21 @@
-"""Reads one HTTP answer with the parsers that ours is compared with: h11's and aiohttp's."""
+"""Reads one HTTP answer with a pool, and with the parsers that it is compared with: h11's and aiohttp's."""
 
 import asyncio
+import bisect
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
+from unittest import mock
+from urllib.parse import quote
 
 import h11
 from aiohttp import http_exceptions
 from aiohttp.base_protocol import BaseProtocol
-from aiohttp.client_exceptions import ClientPayloadError
+from aiohttp.client_exceptions import ClientError, ClientPayloadError
 
-import peercore._core as core
+from peercore.pool import attempts
+from peercore.services.connection_pool import PooledConnectionManager
 
 NO_LIMIT = 2**20
 
@@ -32,12 +37,52 @@ Reader = Callable[[bytes, bool], Answer]
 
 
 def read_ours(data: bytes, head: bool) -> tuple[Answer, int]:
-    """Return the first answer that our parser reads from the bytes, and how many bytes it is long."""
-    answers, error = core.parse_http_responses(data, head)
-    if not answers:
-        raise RefusedError(error)
-    first = answers[0]
-    return Answer(first["status"], lower(first["headers"]), first["body"], first["keep_alive"]), first["size"]
+    """Return the first answer that a pool reads from the bytes, and how many of them it takes."""
+    # A Unix socket, since many thousand connections would use up the ports. The pool would raise for a status of 500.
+    with (
+        closing(asyncio.new_event_loop()) as loop,
+        TemporaryDirectory() as folder,
+        mock.patch.object(attempts, "SERVER_ERROR", 1000),
+    ):
+
+        def read(sent: bytes, closes: bool = True) -> Answer | None:
+            return loop.run_until_complete(read_with_pool(f"{folder}/socket", sent, head, closes))
+
+        if (answer := read(data)) is None:
+            raise RefusedError("the pool has raised")
+        size = len(data)
+        if read(data + b"x") != answer:  # only the end of the connection ends it
+            return answer, size
+        if read(data[:-1]) == answer:
+            size = bisect.bisect_left(range(size), True, key=lambda end: read(data[:end]) == answer)
+        return read(data[:size], closes=False), size
+
+
+async def read_with_pool(path: str, data: bytes, head: bool, closes: bool) -> Answer | None:
+    """Return what a pool makes of a server that sends these bytes, or None if it raises."""
+    ended = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(data)
+            if closes:
+                writer.write_eof()
+            await reader.read()
+        ended.set()
+
+    answer = None
+    async with await asyncio.start_unix_server(serve, path):
+        async with PooledConnectionManager() as pool:
+            pool.register_peer("peer", f"http+unix://{quote(path, safe='')}", max_retries=1)
+            with suppress(ClientError):
+                method = "HEAD" if head else "GET"
+                response = await pool.request_full("peer", method, "/", allow_redirects=False, auto_decompress=False)
+                headers = [[text.encode(errors="surrogateescape") for text in field] for field in response.headers.raw]
+                is_kept = not closes and pool.snapshot()["peer"]["connections"]["idle"] == 1
+                answer = Answer(response.status, lower(headers), response.content, is_kept)
+        await ended.wait()
+    return answer
 
 
 def read_with_h11(data: bytes, head: bool) -> Answer:

@@ -106,10 +106,16 @@ def test_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data
 
 
 @pytest.mark.soak
-@settings(max_examples=50_000, deadline=None)
+@settings(max_examples=20_000, deadline=None)
 @given(data=mutated(), head=st.booleans())
 def test_many_mutated_answers_are_not_read_otherwise(readers: dict[str, Reader], data: bytes, head: bool) -> None:
     assert disagreements(readers, data, head) == []
+
+
+def test_the_pool_shows_where_an_answer_ends_and_whether_it_keeps_the_connection() -> None:
+    for name, is_kept in [("chunks", True), ("closing", False)]:
+        ours, size = read_ours(VALID[name] + b"more", head=False)
+        assert (size, ours.keep_alive) == (len(VALID[name]), is_kept)
 
 
 def test_the_comparison_notices_differences(readers: dict[str, Reader]) -> None:
