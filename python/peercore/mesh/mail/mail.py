@@ -95,7 +95,8 @@ class Mail(Protocol):
     async def __aenter__(self: _Self) -> _Self:
         self.inbox.open()
         try:
-            if self._path is not None and self._path.exists():
+            # A full disk may have left an empty file, and opening that would need room.
+            if self._path is not None and self._path.exists() and self._path.stat().st_size:
                 for receiver, count in (await self._open_queue().get_stats()).by_recipient.items():
                     await self._route(receiver).box.maintain(count)
         except sqlite3.Error as error:
