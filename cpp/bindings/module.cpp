@@ -2,6 +2,7 @@
 #include "base/registration.hpp"
 #include "crypto/sealing.hpp"
 #include "dht/routing.hpp"
+#include "members/membership.hpp"
 
 namespace pc = peercore::bindings;
 
@@ -26,6 +27,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_node(module);
   pc::register_dht(module);
   pc::register_dht_routing(module);
+  pc::register_membership(module);
   pc::register_entry_verifier(module);
   pc::refuse_pickling(module);
 }

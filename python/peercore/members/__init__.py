@@ -1,0 +1,6 @@
+"""Who is there, where, and with what: the one membership under all protocols of a node (docs/membership.md)."""
+
+from peercore.members.members import Members
+from peercore.members.records import Entry
+
+__all__ = ["Entry", "Members"]

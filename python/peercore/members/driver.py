@@ -1,0 +1,259 @@
+"""One run of the membership: it signs and verifies for the native decider, and performs its effects."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from peercore import _core
+from peercore.members import records
+from peercore.members.joiner import Joiner
+from peercore.members.links import LINK_FAILURES, Links, logger
+from peercore.members.records import Entry, Record
+from peercore.members.twins import Twins
+from peercore.node.errors import NodeError
+from peercore.node.ordered import OrderedStream
+
+if TYPE_CHECKING:
+    from peercore.members.members import Members
+
+FRAMES, PROBE = "members.1", "members.probe"
+
+_TICK_S = 0.25
+_REFRESH_S = 1.0
+_PROBE_DEADLINE_S = 5.0
+_STATUSES = ("dead", "alive", "alive", "suspect", "suspect", "dead", "dead", "left")
+"""What protocols see of the decider's: remembered, alive, doubted, suspect, lost, dead, gone, left."""
+_GONE = 6
+
+
+class Callbacks:
+    """Functions that are called together. Their exceptions are logged."""
+
+    def __init__(self) -> None:
+        self._functions: dict[object, Callable[..., object]] = {}
+
+    def add(self, function: Callable[..., object]) -> Callable[[], None]:
+        """Return a function that removes it again."""
+
+        def cancel() -> None:
+            self._functions.pop(cancel, None)
+
+        self._functions[cancel] = function
+        return cancel
+
+    def __call__(self, *arguments: object) -> bool:
+        """Return whether any has returned something true."""
+        results = []
+        for key, function in list(self._functions.items()):
+            try:
+                results.append(key in self._functions and function(*arguments))
+            except Exception:
+                logger.exception("A callback of the membership failed")
+        return any(results)
+
+
+@dataclass
+class Subscribers:
+    """The callbacks of other protocols, which outlast a run."""
+
+    entries: Callbacks = field(default_factory=Callbacks)
+    neighbours: Callbacks = field(default_factory=Callbacks)
+    keepers: Callbacks = field(default_factory=Callbacks)
+
+
+class Driver:
+    """Lives from the start of `Members` to its stop."""
+
+    def __init__(self, members: Members, stream: OrderedStream, subscribers: Subscribers, sections: dict[str, Any]):
+        self.members, self.subscribers, self._stream, self._sections = members, subscribers, stream, sections
+        self.entries: dict[str, Entry] = {}
+        self.invalid = 0
+        self._rank, self._version, self._run = time.time_ns(), 0, os.urandom(records.RUN_BYTES)
+        self._addresses = records.fitting(members.own_addresses())
+        # The collector cannot see a cycle that goes through the decider.
+        self.core = _core.Membership(self.sign(), time.monotonic(), weakref.proxy(self))
+        self.links, self.joiner, self._twins = Links(self), Joiner(self), Twins(self)
+        self._is_busy = self._is_flush_due = self._has_left = False
+        self._timer = members.call_later(0, self.flush)
+        members.own.status = "alive"
+        members.call_later(0, self._tick)
+        members.every(_TICK_S, self._tick)
+        members.every(_REFRESH_S, self._refresh)
+
+    def decider(self) -> _core.Membership:
+        """Return the decider for an event. The effects are performed in the next turn of the loop at the latest."""
+        self.core.advance(time.monotonic())
+        if not self._is_flush_due and not self._has_left and not self.members.has_outlived_its_loop:
+            self._is_flush_due = True
+            self._flush_in(0)
+        return self.core
+
+    def leave(self) -> None:
+        """Tell the neighbours."""
+        self._has_left = True
+        if not self.members.has_outlived_its_loop:
+            self.core.leave()
+            self._send(self.core.poll()[0])
+
+    # -- records
+
+    def set_sections(self, sections: dict[str, Any]) -> None:
+        """Have the next flush sign these."""
+        self._sections = sections
+        self.decider()
+
+    def announce(self) -> None:
+        """Sign and send the record, if it has changed."""
+        self._addresses = records.fitting(self.members.own_addresses())
+        self.decider()
+        self.flush()
+
+    def remember(self, record: Record) -> Entry:
+        """See `Members.remember`."""
+        peer_id = record.peer_id
+        if peer_id == self.members.own.peer_id:
+            return self.members.own
+        if self.members.accepts(peer_id, record.sections):
+            self.decider().remember(record)
+            self._update(peer_id)
+        if peer_id not in self.entries:
+            raise ValueError(f"the record of {peer_id} is not accepted")
+        return self.entries[peer_id]
+
+    def expel(self, peer_id: str) -> None:
+        """See `Members.expel`."""
+        if entry := self.entries.get(peer_id):
+            entry.status, entry.is_gone = "left", True
+        self.decider().expel(peer_id)
+        self._update(peer_id)
+        self.joiner.forget(peer_id)
+
+    # -- called by the decider
+
+    def keeps(self, peer_id: str) -> bool:
+        """Return whether a protocol wants a member listed although it does not live."""
+        return self.subscribers.keepers(peer_id)
+
+    def sign(self, rival: int = 0) -> Record:
+        """Return this node's next record, with a rank above `rival`."""
+        if rival:
+            self._rank = rival + 1 + secrets.randbelow(1 << 20)  # two runs may outbid the same one
+        self._version += 1
+        identity = self.members.node.identity
+        record = records.sign(identity, self._rank, self._version, self._run, self._addresses, self._sections)
+        self.members.own.show(record)
+        return record
+
+    def open(self, signed: bytes) -> Record | None:
+        """Return a record, or None if it is not accepted. Raises ValueError."""
+        record = records.verify(signed)
+        is_own = record.peer_id == self.members.own.peer_id
+        return record if is_own or self.members.accepts(record.peer_id, record.sections) else None
+
+    # -- events
+
+    def on_frame(self, peer_id: str, frame: object) -> None:
+        """Act on a frame before the peer's next message is handled. Raises ValueError."""
+        self.joiner.on_response(peer_id)
+        self._is_busy = True
+        try:
+            if type(frame) is not bytes or not self.decider().on_frame(peer_id, frame):
+                raise ValueError("a frame of the membership is malformed")
+        finally:
+            self._is_busy = False
+        self.flush()
+
+    def _tick(self) -> None:
+        self.joiner.tick()
+        self.links.tick()
+
+    def _refresh(self) -> None:
+        self.announce()
+        for peer_id, measured in self.members.node.links.items():
+            if entry := self.entries.get(peer_id):
+                entry.rtt = self.core.round_trip(peer_id) or measured or entry.rtt
+
+    # -- effects
+
+    def flush(self) -> None:
+        """Perform the decider's effects. Within a callback this only signs, so that the effects keep their order."""
+        if self._has_left:
+            return
+        if (self._addresses, self._sections) != (self.members.own.addresses, self.members.own.sections):
+            self.core.set_record(self.sign())
+        if self._is_busy:
+            return
+        self._is_busy, self._is_flush_due = True, False
+        try:
+            self.core.advance(time.monotonic())
+            self._perform()
+        finally:
+            self._is_busy = False
+
+    def _flush_in(self, delay: float) -> None:
+        self._timer.cancel()
+        self._timer = self.members.call_later(delay, self.flush)
+
+    def _perform(self) -> None:
+        frames, changed, neighbours, dials, overdue, delay = self.core.poll()
+        self._flush_in(delay)
+        self._send(frames)
+        self._twins.check()
+        for peer_id in overdue:
+            self.members.spawn(self._probe_urgently(peer_id))
+        for peer_id in changed:
+            self._update(peer_id)
+        for peer_id, up in neighbours:
+            self._set_neighbour(peer_id, up)
+        for peer_id in dials:
+            self.links.open(peer_id)
+
+    def _send(self, frames: list[tuple[str, bytes]]) -> None:
+        for peer_id, frame in frames:
+            if peer_id in self.links.linked:  # or the node would dial
+                with suppress(NodeError):  # digests repair what is lost
+                    self._stream.post(peer_id, frame)
+
+    async def _probe_urgently(self, peer_id: str) -> None:
+        """Probe past the normal messages, which a slow line or the receiver's backpressure may hold up."""
+        with suppress(*LINK_FAILURES):
+            if await self.members.node.send(peer_id, PROBE, priority="critical", deadline=_PROBE_DEADLINE_S):
+                self.decider().on_heard(peer_id)
+
+    def _update(self, peer_id: str) -> None:
+        """Bring an entry up to date, and tell the watchers if they can see a change."""
+        if self._has_left or peer_id == self.members.own.peer_id:
+            return
+        entry = self.entries.get(peer_id)
+        if found := self.core.find(peer_id):
+            record, code = found
+            entry = self.entries[peer_id] = entry or Entry(peer_id, record.public_key)
+            if (entry.signed, entry.status, entry.is_gone) == (record.signed, _STATUSES[code], code >= _GONE):
+                return
+            if entry.signed and entry.addresses != record.addresses:
+                self.links.on_moved(record, is_new_run=entry.run != record.run)
+            entry.show(record)
+            entry.status, entry.is_gone = _STATUSES[code], code >= _GONE
+        elif entry:
+            del self.entries[peer_id]
+            entry.status, entry.is_forgotten = "left" if entry.is_living else entry.status, True
+        else:
+            return
+        self.joiner.on_entry(entry)
+        self.links.on_entry(entry)
+        self.subscribers.entries(entry)
+
+    def _set_neighbour(self, peer_id: str, up: bool) -> None:
+        self.joiner.on_outcome(peer_id, up)
+        if up and (entry := self.entries.get(peer_id)):
+            entry.rtt = self.core.round_trip(peer_id)
+        if up != (peer_id in self.members.neighbours) and not self._has_left:
+            self.members.neighbours ^= {peer_id}
+            self.subscribers.neighbours(peer_id, up)

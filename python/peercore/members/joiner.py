@@ -1,0 +1,218 @@
+"""The ways into a mesh, and back into it after a partition: seeds, known peers, suggestions and absent members."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import math
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from peercore.base.attempts import Attempts
+from peercore.base.backoff import backoff_delay
+from peercore.base.waiting import wait_for
+from peercore.members.links import LINK_FAILURES, logger
+from peercore.members.records import Entry
+from peercore.transports.addresses import public_form
+
+if TYPE_CHECKING:
+    from peercore.members.driver import Driver
+
+_JOIN_TIMEOUT_S = 10.0
+_RESPONSE_S = 2.0
+"""A linked peer that stays silent for so long probably has no membership, and is no longer waited for."""
+_FIRST_RETRY_S, _MAX_RETRY_ALONE_S, _MAX_RETRY_S = 0.25, 1.5, 15.0
+_RETRY_SPACING_S = 1.0
+"""Between any two retries of a node that has neighbours, however many members are absent."""
+_MAX_FIRST_GREETINGS = 8
+_MAX_HINTS = 16
+_SUGGESTION_ATTEMPTS = 4
+
+
+@dataclass
+class _Candidate:
+    """A peer that is greeted now and then, for as long as the decider finds that worthwhile."""
+
+    attempts: int = 0
+    tried_at: float = -math.inf
+    max_attempts: float = math.inf
+    addresses: list[str] = field(default_factory=list)
+
+
+class Joiner:
+    """Part of a `Driver`."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver, self._members = driver, driver.members
+        self._seeds: dict[str, tuple[asyncio.Task[None], asyncio.Future[bool]]] = {}
+        self._outcomes: dict[str, asyncio.Future[bool]] = {}
+        self._peers: dict[str, _Candidate] = {}  # added or linked
+        self._absent: dict[str, _Candidate] = {}  # listed, but not living
+        self._lost: dict[str, _Candidate] = {}  # the last that were forgotten as dead
+        self._suggested: dict[str, _Candidate] = {}
+        self._linked = set(self._members.node.links)  # without those that have dialled since: they greet by themselves
+        self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
+        self._first: set[str] = set()
+        self._retried_at = -math.inf
+
+    # -- seeds
+
+    def add_seed(self, address: str, peer_id: str | None) -> asyncio.Future[bool]:
+        """See `Members.add_seed`."""
+        first: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.remove_seed(peer_id or address)
+        task = self._members.spawn(self._keep_seed(address, peer_id, first))
+        task.add_done_callback(lambda _: None if first.done() else first.set_result(False))
+        self._seeds[peer_id or address] = task, first
+        return first
+
+    def remove_seed(self, key: str) -> None:
+        """See `Members.remove_seed`."""
+        if seed := self._seeds.pop(key, None):
+            seed[0].cancel()
+
+    async def _keep_seed(self, address: str, peer_id: str | None, first: asyncio.Future[bool]) -> None:
+        found, has_failed = "", False
+        async for attempt in Attempts(_FIRST_RETRY_S, 4.0):
+            try:
+                if self._needs_seed(found):
+                    found = await self._join(address, peer_id, found)
+                attempt.succeeded()
+                has_failed = False
+            except LINK_FAILURES as error:
+                if not has_failed:
+                    logger.warning("Cannot join through %s: %s", public_form(address), str(error) or "timeout")
+                has_failed = True
+            except Exception as error:  # a bad address, or a transport that does not load
+                if first.done():
+                    raise
+                return first.set_exception(error)
+            if not first.done():
+                first.set_result(not has_failed)
+
+    def _needs_seed(self, found: str) -> bool:
+        core, own = self._driver.core, self._members.own
+        if core.rival() or not own.is_living or (found and core.is_disconnected(found)):
+            return False
+        # A node that does not listen stays linked, so that its seed can call it.
+        return not found or core.is_worth_greeting(found) or not (own.addresses or found in self._driver.links.linked)
+
+    async def _join(self, address: str, peer_id: str | None, found: str) -> str:
+        links, insists = self._driver.links, not found
+        if found not in (linked := set(links.linked)):
+            found = await self._members.node.dial(address, peer_id)
+            if self._members.own.addresses and found not in linked:
+                links.opened.add(found)
+        self._driver.decider().greet(found, insists)
+        if found not in self._members.neighbours and self._driver.core.is_in_contact(found):
+            outcome = self._outcomes.setdefault(found, asyncio.get_running_loop().create_future())
+            if not await wait_for(asyncio.shield(outcome), _JOIN_TIMEOUT_S):
+                raise ConnectionRefusedError(f"the node {found} has disconnected from this one")
+        return found
+
+    # -- events
+
+    def suggest(self, peer_id: str, addresses: list[str]) -> None:
+        """See `Members.suggest`."""
+        entry = self._members.get(peer_id)
+        if self._driver.core.is_worth_greeting(peer_id) or not (entry and entry.is_living):
+            candidate = _Candidate(max_attempts=_SUGGESTION_ATTEMPTS, addresses=addresses)
+            _put(self._suggested, peer_id, candidate)
+            self._greet(peer_id, candidate)
+
+    def forget(self, peer_id: str) -> None:
+        """Stop trying a peer, unless the application has named it."""
+        for candidates in (self._absent, self._lost, self._suggested):
+            candidates.pop(peer_id, None)
+
+    def on_entry(self, entry: Entry) -> None:
+        """A member that is dead may only be cut off, and one that has left may be unable to dial when it is back."""
+        candidate = self._absent.get(entry.peer_id) or _Candidate()
+        self.forget(entry.peer_id)
+        if entry.is_living or not entry.addresses:
+            return
+        if entry.is_gone:
+            candidate.attempts, candidate.tried_at = candidate.attempts + 1, monotonic()
+        if not entry.is_forgotten:
+            self._absent[entry.peer_id] = candidate
+        elif entry.status == "dead":
+            candidate.addresses = entry.addresses
+            _put(self._lost, entry.peer_id, candidate)
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """As `Protocol.on_link`."""
+        self._unanswered.pop(peer_id, None)
+        if not up:
+            self._linked.discard(peer_id)
+        elif self._members.address_in_use(peer_id):
+            self._linked.add(peer_id)
+            if self._driver.core.is_in_contact(peer_id):
+                self._unanswered[peer_id] = monotonic()
+            elif not self._driver.core.rival():
+                self._peers.pop(peer_id, None)
+                self._members.call_later(0, self.tick)
+
+    def on_response(self, peer_id: str) -> None:
+        """The peer has a membership."""
+        self._unanswered.pop(peer_id, None)
+
+    def on_outcome(self, peer_id: str, is_neighbour: bool) -> None:
+        """A greeting or a neighbourhood has ended."""
+        self._first.discard(peer_id)
+        if is_neighbour and peer_id in self._peers:
+            self._peers[peer_id].attempts = 1
+        if outcome := self._outcomes.pop(peer_id, None):
+            outcome.set_result(is_neighbour)
+
+    # -- greeting
+
+    def has_first_attempts(self) -> bool:
+        """Return whether a way in is being tried for the first time, and may yet succeed."""
+        self.tick()
+        now = monotonic()
+        is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first)
+        return any(is_awaited) or not all(first.done() for _, first in self._seeds.values())
+
+    def tick(self) -> None:
+        """Greet some new candidates, and one of those that have failed."""
+        named = self._members.added_peers() | self._linked
+        self._peers = {peer_id: self._peers.get(peer_id) or _Candidate() for peer_id in named}
+        candidates = self._lost | self._absent | self._suggested | self._peers
+        now, is_alone = monotonic(), not self._members.neighbours
+        may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
+        due = [key for key, each in candidates.items() if (may_retry or not each.attempts) and self._is_due(key, each)]
+        for peer_id in heapq.nsmallest(_MAX_FIRST_GREETINGS, due, key=lambda key: candidates[key].tried_at):
+            candidate = candidates[peer_id]
+            if not candidate.attempts and (is_alone or peer_id in named):
+                self._greet(peer_id, candidate)
+            elif may_retry:
+                may_retry, self._retried_at = False, now
+                self._greet(peer_id, candidate)
+
+    def _is_due(self, peer_id: str, candidate: _Candidate) -> bool:
+        if peer_id in self._unanswered or not self._driver.core.is_worth_greeting(peer_id):
+            return False
+        entry = self._members.get(peer_id)
+        if entry and entry.status == "left" and peer_id not in self._suggested:
+            is_wanted = peer_id in self._peers or self._driver.keeps(peer_id)
+            if not is_wanted or (peer_id in self._driver.links.linked and candidate.attempts):
+                return False
+        max_delay = _MAX_RETRY_S if self._members.neighbours or peer_id in self._lost else _MAX_RETRY_ALONE_S
+        due = candidate.tried_at + backoff_delay(candidate.attempts - 1, _FIRST_RETRY_S, max_delay)
+        return candidate.attempts < candidate.max_attempts and monotonic() >= due
+
+    def _greet(self, peer_id: str, candidate: _Candidate) -> None:
+        self._members.learn_addresses(peer_id, candidate.addresses)
+        self._driver.decider().greet(peer_id, False)
+        if not candidate.attempts and self._driver.core.is_in_contact(peer_id):
+            self._first.add(peer_id)
+        if peer_id in self._driver.links.linked:
+            self._unanswered[peer_id] = monotonic()
+        candidate.attempts, candidate.tried_at = candidate.attempts + 1, monotonic()
+
+
+def _put(candidates: dict[str, _Candidate], peer_id: str, candidate: _Candidate) -> None:
+    candidates[peer_id] = candidate
+    if len(candidates) > _MAX_HINTS:
+        del candidates[next(iter(candidates))]

@@ -1,0 +1,126 @@
+"""The node's links as the membership uses them: it opens and releases some, and asks why one has broken."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from peercore.base.logs import get_logger
+from peercore.base.url import scheme_of
+from peercore.members.records import Entry, Record
+from peercore.node.errors import NodeError
+
+if TYPE_CHECKING:
+    from peercore.members.driver import Driver
+
+logger = get_logger("peercore.members")
+
+LINK_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+DIRECT_SCHEMES = ("tcp", "tls", "unix")
+
+_REDIAL_DELAYS_S = (0.03, 0.2, 0.8)
+"""The first lets a dying process close its listener too, and a newer run with this node's key make itself known."""
+_MAX_CHECKED_ADDRESSES = 8
+
+
+class Links:
+    """Part of a `Driver`.
+
+    Attributes
+    ----------
+    opened
+        The peers that were dialled only to be neighbours. Other links belong to somebody else, and stay.
+    """
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver, self._members, self._node = driver, driver.members, driver.members.node
+        self.linked = set(self._node.links)
+        self.opened: set[str] = set()
+        self._unrefused: dict[str, set[str]] = {}  # the addresses at which a lost neighbour may still listen
+
+    def open(self, peer_id: str) -> None:
+        """Tell the decider when there is a link, or that the attempt has failed."""
+
+        def report() -> None:
+            self._driver.decider().on_link(peer_id, peer_id in self.linked)
+
+        if peer_id in self.linked:
+            return report()
+        self.opened.add(peer_id)
+        if entry := self._members.get(peer_id):
+            self._members.learn_addresses(peer_id, entry.addresses)
+        try:
+            self._members.if_unreachable(peer_id, report)
+        except NodeError:
+            report()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """As `Protocol.on_link`."""
+        (self.linked.add if up else self.linked.discard)(peer_id)
+        self._driver.decider().on_link(peer_id, up)
+        self._driver.joiner.on_link(peer_id, up)
+        self._unrefused.pop(peer_id, None)
+        if not up and (entry := self._members.get(peer_id)):
+            self.on_entry(entry)
+            if peer_id in self._members.neighbours:
+                addresses = self._unrefused[peer_id] = self._telling_addresses(entry)
+                self._members.spawn(self._redial(entry, addresses))
+        self._driver.flush()
+
+    def on_nobody_at(self, peer_id: str, address: str) -> None:
+        """A dial has shown that the peer does not listen at an address."""
+        if address in (addresses := self._unrefused.get(peer_id, set())):
+            addresses.remove(address)
+            if not addresses:
+                self._driver.decider().on_refused(peer_id)
+
+    def on_entry(self, entry: Entry) -> None:
+        """Keep the node from redialling a member that has left."""
+        if entry.status == "left" and entry.peer_id not in self.linked:
+            self._members.release_link(entry.peer_id)
+
+    def on_moved(self, record: Record, is_new_run: bool) -> None:
+        """Give the node a member's new addresses. It would prefer the old ones while an older run listens there."""
+        if is_new_run and record.peer_id in self.linked and record.peer_id not in self._members.added_peers():
+            self._node.remove_peer(record.peer_id)
+        self._members.learn_addresses(record.peer_id, record.addresses)
+
+    def tick(self) -> None:
+        """Release the links of former neighbours. That of a silent one stays, since it may wake up."""
+        for peer_id in self.opened - self._members.neighbours:
+            entry = self._members.get(peer_id)
+            if self._driver.core.is_in_contact(peer_id) or (entry and entry.status in ("suspect", "dead")):
+                continue
+            # The application may count on a link to a peer that it has named, if that cannot dial back.
+            stays = not (entry and self._members.own.addresses) and peer_id in self._members.added_peers()
+            if stays or self._members.release_link(peer_id):
+                self.opened.remove(peer_id)
+
+    def _telling_addresses(self, entry: Entry) -> set[str]:
+        """Return the addresses that all have to refuse before a lost neighbour counts as gone."""
+        if address := self._members.address_in_use(entry.peer_id):
+            return {address}
+        # It had dialled. On another host, its loopback addresses would refuse while it runs.
+        if _are_local(entry.addresses) and not _are_local(self._node.addresses):
+            return set()
+        can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, "relay") for each in entry.addresses)
+        return set(entry.addresses) if can_tell and len(entry.addresses) <= _MAX_CHECKED_ADDRESSES else set()
+
+    async def _redial(self, entry: Entry, addresses: set[str]) -> None:
+        async def dial(address: str) -> None:
+            with suppress(ValueError, *LINK_FAILURES):  # the cause comes through `on_nobody_at`
+                await self._node.dial(address, entry.peer_id)
+                self.opened.add(entry.peer_id)
+
+        for delay in _REDIAL_DELAYS_S:
+            await asyncio.sleep(delay)
+            if entry.peer_id not in self.linked and entry.status == "suspect" and not self._driver.core.rival():
+                await asyncio.gather(*map(dial, list(addresses)))
+        if self._unrefused.get(entry.peer_id) is addresses:
+            del self._unrefused[entry.peer_id]
+
+
+def _are_local(addresses: Iterable[str]) -> bool:
+    return all(each.partition("://")[2].startswith(("127.", "[::1]", "localhost:", "/", "@")) for each in addresses)

@@ -1,0 +1,262 @@
+"""The membership as protocols use it."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from peercore.members import records
+from peercore.members.driver import FRAMES, PROBE, Driver, Subscribers
+from peercore.members.records import Entry
+from peercore.node.errors import NodeClosed
+from peercore.node.message import Message
+from peercore.node.node import Node
+from peercore.node.ordered import OrderedStream
+from peercore.node.protocol import Protocol
+
+_MAX_FRAME_BYTES = records.MAX_RECORD_BYTES + (64 << 10)
+_PROPAGATION_S = 1.0
+"""A search for addresses waits so long for a record that may be on its way."""
+_POLL_S = 0.01
+
+
+class _Holder(Protocol):
+    """Stays attached to a node, so that its `Members` is found even while that is detached."""
+
+    members: Members
+
+
+class Members(Protocol):
+    """The other nodes of a mesh, their records, and whether they live. Get it with `Members.of`.
+
+    It runs while it has a section and its node runs, and then leaves in good order. It belongs to the node's loop.
+
+    Attributes
+    ----------
+    own
+        This node's entry.
+    neighbours
+        The few linked members with which this one exchanges news. The relation is symmetric.
+    own_addresses
+        Returns the addresses for the record. It is polled.
+    accepts
+        Gets the peer id and the sections of a verified record, and returns whether to take it and pass it on.
+    on_invalid
+        Gets the id of a peer that has sent malformed or forged data.
+    """
+
+    def __init__(self, node: Node) -> None:
+        super().__init__(node)
+        self.own = Entry(node.peer_id, node.identity.public_key)
+        self.neighbours: set[str] = set()
+        self.own_addresses: Callable[[], list[str]] = self.advertised_addresses
+        self.accepts: Callable[[str, dict[str, Any]], bool] = lambda peer_id, sections: True
+        self.on_invalid: Callable[[str], object] = lambda peer_id: None
+        self._sections: dict[str, Any] = {}
+        self._subscribers = Subscribers()
+        self._driver: Driver | None = None
+        self._stream = OrderedStream(
+            self, FRAMES, self._on_frame, max_bytes=_MAX_FRAME_BYTES, on_invalid=self._on_malformed
+        )
+        self.claim(PROBE, self._on_probe)
+
+    @classmethod
+    def of(cls, node: Node) -> Members:
+        """Return the node's only membership."""
+        holder = _Holder(node)
+        if existing := holder.attached(_Holder):
+            return existing[0].members
+        holder.members = cls(node)
+        holder.attach()
+        return holder.members
+
+    # -- this node's record
+
+    def set_section(self, name: str, value: Any) -> None:
+        """Put a CBOR value into the record. The changes of one turn of the loop are signed together.
+
+        Raises
+        ------
+        ValueError
+            The record would pass 1 MiB. The old value stays.
+        """
+        self._sections = records.checked_copy(self._sections | {name: value})
+        self._start_if_due()
+        self._announce_soon()
+
+    def remove_section(self, name: str) -> None:
+        """Take a section out of the record, if it is there. Without any, this node leaves."""
+        self._sections = {key: value for key, value in self._sections.items() if key != name}
+        if not self._sections:
+            self.detach()
+        self._announce_soon()
+
+    def announce(self) -> None:
+        """Sign and send the record now, if its sections or addresses have changed."""
+        if self._driver:
+            self._driver.announce()
+
+    # -- the others
+
+    def get(self, peer_id: str) -> Entry | None:
+        """Return another node's entry, in any status."""
+        return driver.entries.get(peer_id) if (driver := self._driver) else None
+
+    def all(self) -> list[Entry]:
+        """Return the other nodes' entries, in any status."""
+        return list(driver.entries.values()) if (driver := self._driver) else []
+
+    def successors(self, section: str, count: int) -> list[Entry]:
+        """Return the first living members after this one in the ring of ids that have the section and an address."""
+        having = (each for each in self.all() if each.is_living and each.addresses and section in each.sections)
+        return heapq.nsmallest(count, having, key=lambda each: (each.peer_id < self.own.peer_id, each.peer_id))
+
+    def watch(self, callback: Callable[[Entry], object]) -> Callable[[], None]:
+        """Have `callback` called for each change of another node's record or status. Return what ends this."""
+        return self._subscribers.entries.add(callback)
+
+    def watch_neighbours(self, callback: Callable[[str, bool], object]) -> Callable[[], None]:
+        """As `watch`, with a peer id and whether it is now a neighbour. A new one's records are known by then."""
+        return self._subscribers.neighbours.add(callback)
+
+    def keep(self, predicate: Callable[[str], bool]) -> Callable[[], None]:
+        """Go on listing and trying the dead or left members whose id `predicate` accepts. Return what ends this."""
+        return self._subscribers.keepers.add(predicate)
+
+    def remember(self, signed: bytes) -> Entry:
+        """Take a record from a file or a third party. If its node is unknown, it is "dead" until it is heard of.
+
+        Raises
+        ------
+        ValueError
+            The record is forged or malformed, `accepts` refuses it, or the table is full.
+        """
+        return self._require_driver().remember(records.verify(signed))
+
+    def expel(self, peer_id: str) -> None:
+        """Forget a member now, as "left". Only `accepts` keeps it from coming back."""
+        if self._driver:
+            self._driver.expel(peer_id)
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the other members by status, the neighbours, and the counters of this run. Safe from any thread."""
+        stats = dict.fromkeys(("alive", "suspect", "dead", "left", "invalid", "probes", "refutations", "repairs"), 0)
+        if driver := self._driver:
+            stats.update(Counter(each.status for each in self.all()), invalid=driver.invalid, **driver.core.counters())
+        return stats | {"neighbours": len(self.neighbours)}
+
+    # -- joining
+
+    def add_seed(self, address: str, peer_id: str | None = None) -> asyncio.Future[bool]:
+        """Join through the node at an address, now and whenever it is not alive. Return the first attempt's result."""
+        return self._require_driver().joiner.add_seed(address, peer_id)
+
+    def remove_seed(self, key: str) -> None:
+        """Stop joining through a seed, named by its id or else its address."""
+        if self._driver:
+            self._driver.joiner.remove_seed(key)
+
+    def suggest(self, peer_id: str, addresses: Iterable[str]) -> None:
+        """Try now to join through a node, unless it is known to be alive. The addresses are untrusted."""
+        if self._driver:
+            self._driver.joiner.suggest(peer_id, list(addresses))
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether first attempts are under way, and there is no neighbour yet."""
+        return self._driver is not None and not self.neighbours and self._driver.joiner.has_first_attempts()
+
+    async def joined(self, timeout: float) -> None:
+        """Wait while `is_joining`, for at most `timeout` seconds."""
+        await _wait_while(lambda: self.is_joining, timeout)
+
+    def disconnect(self, peer_id: str) -> None:
+        """Be no neighbour of a node until `reconnect`, or until either side adds the other as a seed."""
+        self.remove_seed(peer_id)
+        self._set_disconnected(peer_id, True)
+
+    def reconnect(self, peer_id: str) -> None:
+        """Undo `disconnect`."""
+        self._set_disconnected(peer_id, False)
+
+    def is_disconnected(self, peer_id: str) -> bool:
+        """Return whether `disconnect` holds for a node."""
+        with suppress(ValueError):  # it is no peer id
+            return (driver := self._driver) is not None and driver.core.is_disconnected(peer_id)
+        return False
+
+    # -- called by the node
+
+    def on_start(self) -> None:
+        """Begin a new run."""
+        self._stream.clear()
+        self._driver = Driver(self, self._stream, self._subscribers, self._sections)
+
+    def on_stop(self) -> None:
+        """Leave, and forget the others."""
+        driver, self._driver = self._driver, None
+        self.own.status = "left"
+        self.neighbours.clear()
+        if driver:
+            driver.leave()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """A new link may lead to members, and a broken one is a reason for suspicion."""
+        if self._driver:
+            self._driver.links.on_link(peer_id, up)
+
+    def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
+        """A refused connection may show that a member's process has ended."""
+        if self._driver and cause == "gone":
+            self._driver.links.on_nobody_at(peer_id, address)
+
+    async def find_addresses(self, peer_id: str) -> list[str]:
+        """Return the addresses in the node's record."""
+        await _wait_while(lambda: not self.get(peer_id) and (self.neighbours or self.is_joining), _PROPAGATION_S)
+        return entry.addresses if (entry := self.get(peer_id)) else []
+
+    def _on_frame(self, peer_id: str, frame: object) -> None:
+        if self._driver:
+            self._driver.on_frame(peer_id, frame)
+
+    def _on_malformed(self, peer_id: str, error: ValueError) -> None:
+        if self._driver:
+            self._driver.invalid += 1
+            self.on_invalid(peer_id)
+
+    def _on_probe(self, message: Message) -> None:
+        if self._driver:
+            self._driver.decider().on_heard(message.sender)
+
+    def _announce_soon(self) -> None:
+        if self._driver:
+            self._driver.set_sections(self._sections)
+
+    def _set_disconnected(self, peer_id: str, is_disconnected: bool) -> None:
+        if self._driver:
+            with suppress(ValueError):  # it is no peer id
+                self._driver.decider().set_disconnected(peer_id, is_disconnected)
+            self._driver.flush()
+
+    def _start_if_due(self) -> None:
+        """Attach. A node that is starting its protocols in turn thereby starts this one at once."""
+        if self._sections and not self.running:
+            self.detach()
+            self.attach()
+
+    def _require_driver(self) -> Driver:
+        self._start_if_due()
+        if self._driver is None:
+            raise NodeClosed("the membership is not running: set a section and start its node")
+        return self._driver
+
+
+async def _wait_while(condition: Callable[[], object], timeout: float) -> None:
+    now = asyncio.get_running_loop().time
+    end = now() + timeout
+    while condition() and now() < end:  # noqa: ASYNC110  # rare and short
+        await asyncio.sleep(_POLL_S)

@@ -1,0 +1,109 @@
+"""The signed record of a member (docs/formats/members.md), and what protocols see of it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from peercore import cbor
+from peercore.identity import Identity
+from peercore.signed import Format
+
+MAX_RECORD_BYTES = 1 << 20
+RUN_BYTES = 8
+_MAX_ADDRESSES = 32
+_MAX_ADDRESS_BYTES = 512
+_MAX_SECTIONS_BYTES = MAX_RECORD_BYTES - (_MAX_ADDRESSES + 1) * _MAX_ADDRESS_BYTES
+"""Leaves room for the envelope and for any addresses that the node may get later."""
+
+_FORMAT = Format("member record", 1, (int, int, bytes, [str], dict))
+
+
+class Record(NamedTuple):
+    """What a node has said about itself. `rank` orders the runs with one key, and `version` the records of a run."""
+
+    peer_id: str
+    public_key: bytes
+    rank: int
+    version: int
+    run: bytes
+    addresses: list[str]
+    sections: dict[str, Any]
+    signed: bytes
+
+
+@dataclass(eq=False)
+class Entry:
+    """One member, as this node sees it. The object follows all changes until the member is forgotten.
+
+    Attributes
+    ----------
+    run
+        Random bytes that are new at each start.
+    addresses, sections
+        As the member has signed them, and otherwise untrusted. They stay when it dies or leaves.
+    signed
+        The record, for `Members.remember`.
+    status
+        "alive", "suspect", "dead" or "left".
+    rtt
+        The round trip in seconds, if a link has measured it.
+    is_gone
+        Whether its process is known to have ended. A member that is only silent is not gone.
+    is_forgotten
+        Set for the last call of the watchers.
+    """
+
+    peer_id: str
+    public_key: bytes = field(repr=False)
+    run: bytes = field(default=b"", repr=False)
+    addresses: list[str] = field(default_factory=list)
+    sections: dict[str, Any] = field(default_factory=dict, repr=False)
+    signed: bytes = field(default=b"", repr=False)
+    status: str = "left"
+    rtt: float | None = None
+    is_gone: bool = False
+    is_forgotten: bool = False
+
+    @property
+    def is_living(self) -> bool:
+        """Whether it is alive or only suspect."""
+        return self.status in ("alive", "suspect")
+
+    def show(self, record: Record) -> None:
+        """Take the content of a record."""
+        self.run, self.signed = record.run, record.signed
+        self.addresses, self.sections = record.addresses, record.sections
+
+
+def checked_copy(sections: dict[str, Any]) -> dict[str, Any]:
+    """Return the sections as others will read them. Raises ValueError if no record has room for them."""
+    encoded = cbor.encode([[sections]])  # as deeply nested as in a record
+    if len(encoded) > _MAX_SECTIONS_BYTES:
+        raise ValueError(f"the sections take {len(encoded)} bytes, and a record of 1 MiB holds {_MAX_SECTIONS_BYTES}")
+    return dict(cbor.decode(encoded)[0][0])
+
+
+def fitting(addresses: list[str]) -> list[str]:
+    """Return the addresses that a record has room for. Those at relays stay, since they may be the only way."""
+    short = [each for each in dict.fromkeys(addresses) if len(each.encode()) <= _MAX_ADDRESS_BYTES]
+    kept = sorted(short, key=lambda each: not each.startswith("relay"))[:_MAX_ADDRESSES]
+    return [each for each in short if each in kept]
+
+
+def sign(
+    identity: Identity, rank: int, version: int, run: bytes, addresses: list[str], sections: dict[str, Any]
+) -> Record:
+    """Return a new record."""
+    content = rank, version, run, addresses, sections
+    return Record(identity.peer_id, identity.public_key, *content, _FORMAT.sign(identity, *content))
+
+
+def verify(signed: bytes) -> Record:
+    """Return what a record says. Raises ValueError if it is forged, malformed or too large."""
+    if len(signed) > MAX_RECORD_BYTES:
+        raise ValueError(f"a member's record has at most {MAX_RECORD_BYTES} bytes, not {len(signed)}")
+    peer_id, public_key, (rank, version, run, addresses, sections) = _FORMAT.open(signed)
+    if version >= 2**32 or len(run) != RUN_BYTES or len(addresses) > _MAX_ADDRESSES:
+        raise ValueError("the version, the run or the number of addresses in a member's record is out of range")
+    return Record(peer_id, public_key, rank, version, run, fitting(addresses), sections, signed)

@@ -1,0 +1,61 @@
+"""Two runs with one key: the older stands by, since each of its links would displace one of the newer's."""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from peercore.base.attempts import Attempts
+from peercore.base.url import scheme_of
+from peercore.members.links import DIRECT_SCHEMES, LINK_FAILURES, logger
+from peercore.members.records import Record
+from peercore.node.errors import WrongPeerError
+
+if TYPE_CHECKING:
+    from peercore.members.driver import Driver
+
+_CHECK_S = 0.5
+_ADVICE = "Unless this is a rolling restart, give each node an identity of its own"
+
+
+class Twins:
+    """Part of a `Driver`."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver, self._members, self._peer_id = driver, driver.members, driver.members.own.peer_id
+        self._standing_by: asyncio.Task[None] | None = None
+        self._blind_attempts = Attempts(10.0, 60.0)
+        self._has_warned = False
+
+    def check(self) -> None:
+        """Act on what the decider knows of other runs."""
+        if self._driver.core.has_twin() and not self._has_warned:
+            self._has_warned = True
+            logger.warning("An older node runs with the same key (%s), and gives way. %s", self._peer_id, _ADVICE)
+        if self._driver.core.rival() and (self._standing_by is None or self._standing_by.done()):
+            logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
+            self._standing_by = self._members.spawn(self._stand_by())
+
+    async def _stand_by(self) -> None:
+        """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
+        resume_at = monotonic() + self._blind_attempts.next_delay()
+        while rival := self._driver.core.rival():
+            for peer_id in self._driver.entries:
+                self._members.release_link(peer_id)
+            if await self._is_listening(rival):
+                resume_at = monotonic()
+            elif monotonic() >= resume_at:
+                self._driver.decider().resume()
+                return
+            await asyncio.sleep(_CHECK_S)
+
+    async def _is_listening(self, rival: Record) -> bool:
+        for address in rival.addresses:
+            if scheme_of(address) in DIRECT_SCHEMES and address not in self._members.own.addresses:
+                try:
+                    await self._members.node.dial(address)
+                except (ValueError, *LINK_FAILURES) as error:
+                    if isinstance(error, WrongPeerError) and error.answered == self._peer_id:
+                        return True
+        return False
