@@ -1,19 +1,67 @@
-"""The overlay of topics in virtual time: real deciders, signatures and frames, on links with a latency."""
+"""The overlay of topics in virtual time: real deciders, signatures and frames, on links with a latency.
+
+The membership is a model: all on one side of the network learn of a change at the same moment, after a fixed delay.
+"""
 
 from __future__ import annotations
 
 import heapq
 import itertools
-from collections import Counter
+from bisect import bisect
+from collections import Counter, defaultdict
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 from peercore import Identity, cbor
 from peercore.topics.overlay import BUSY_TICK_S, TICK_S, Overlay
 from peercore.topics.retained import Retained
-from peercore.topics.wire import Frame, encode_message
+from peercore.topics.wire import SECTION, VERSION, Frame, encode_message
+
+_NEWS_S, _DETECTION_S = 0.2, 7.0
+
+
+@dataclass
+class Entry:
+    """What the members on one side know of a member."""
+
+    peer_id: str
+    addresses: list[str]
+    sections: dict[str, Any]
+    status: str
+    is_gone: bool
+    is_living: bool
+    is_forgotten: bool = False
+
+
+class View:
+    """Stands for one node's `Members`."""
+
+    def __init__(self, own_id: str) -> None:
+        self.own_id, self.is_joining = own_id, False
+        self.entries: dict[str, Entry] = {}
+        self.ring: list[str] = []  # the living that listen
+        self.neighbours: set[str] = set()
+
+    def get(self, peer_id: str) -> Entry | None:
+        """Return a member's entry."""
+        return self.entries.get(peer_id)
+
+    def all(self) -> list[Entry]:
+        """Return all entries."""
+        return list(self.entries.values())
+
+    def is_disconnected(self, peer_id: str) -> bool:
+        """Return False."""
+        return False
+
+    def successors(self, section: str | None, count: int) -> list[Entry]:
+        """Return the next members in the ring that have a section, or any."""
+        at = bisect(self.ring, self.own_id)
+        entries = (self.entries[each] for each in self.ring[at:] + self.ring[:at] if each != self.own_id)
+        return list(itertools.islice((each for each in entries if not section or section in each.sections), count))
 
 
 class Member:
@@ -24,9 +72,10 @@ class Member:
         self.id, self.listens = self.identity.peer_id, listens
         self.counts: Counter[str] = Counter()
         self.retained = Retained(lambda: network.now, self.counts)
+        self.view = View(self.id)
         self.overlay = Overlay(
             self.identity,
-            lambda: ["sim://"] * listens,
+            cast(Any, self.view),
             encode_message(*will) if will else None,
             self.retained,
             self.counts,
@@ -37,6 +86,8 @@ class Member:
         self.copies: Counter[tuple[bytes, int]] = Counter()
         self.links: dict[Member, float] = {}  # -> latency
         self.alive, self.side, self.has_busy_tick = True, 0, False
+        self.status, self.is_gone, self.place = "alive", False, network.random.random()
+        self.sections = {SECTION: [VERSION, self.overlay.session]}
 
 
 class Network:
@@ -47,15 +98,15 @@ class Network:
         self.random = Random(seed)
         self.members: dict[str, Member] = {}
         self.tamper: Callable[[Member, Frame], Frame] = lambda _, frame: frame
-        self._events: list[tuple[float, int, Member, Callable[[float], object]]] = []
+        self._events: list[tuple[float, int, Member | None, Callable[[float], object]]] = []
         self._order = itertools.count()
+        self._has_news = False
 
-    def add(self, seed: Member | None = None, *, listens: bool = True, will: tuple[str, Any] | None = None) -> Member:
-        """Start a member that knows only `seed`."""
+    def add(self, *, listens: bool = True, will: tuple[str, Any] | None = None) -> Member:
+        """Start a member."""
         member = Member(self, listens, will)
         self.members[member.id] = member
-        if seed is not None:
-            self._at(0, member, partial(member.overlay.membership.add_seeds, [seed.id]))
+        self._spread_news()
         self._at(self.random.random(), member, partial(self._tick, member))
         return member
 
@@ -68,25 +119,82 @@ class Network:
         member.alive = False
         for other in [] if silently else list(member.links):
             self.cut(member, other)
+        member.is_gone = member.listens and not silently
+        if not silently:
+            self.declare(member, "suspect")
+        self._at(0 if member.is_gone else _DETECTION_S, None, lambda _: self.declare(member, "dead"))
+
+    def declare(self, member: Member, status: str) -> None:
+        """Let the membership find a member's status."""
+        member.status = status
+        self._spread_news()
+
+    def partition(self, members: list[Member]) -> None:
+        """Part these members from all others. An empty list heals the network."""
+        for member in self.members.values():
+            member.side = int(member in members)
+        for member in members:
+            for other in [each for each in member.links if not each.side]:
+                self.cut(member, other)
+        self._spread_news()
 
     def cut(self, one: Member, other: Member) -> None:
         """Close a link. What is on its way is lost."""
         for near, far in ((one, other), (other, one)):
             del near.links[far]
-            self._at(0, near, partial(near.overlay.membership.on_link, far.id, False))
+            self._at(0, near, partial(near.overlay.neighbours.on_link, far.id, False))
 
     def run(self, seconds: float) -> None:
         """Let time pass."""
         end = self.now + seconds
         while self._events and self._events[0][0] <= end:
             self.now, _, member, event = heapq.heappop(self._events)
-            if member.alive:
+            if member is None:
+                event(self.now)
+            elif member.alive:
                 event(self.now)
                 self._carry_out(member)
         self.now = end
 
-    def _at(self, delay: float, member: Member, event: Callable[[float], object]) -> None:
+    def _at(self, delay: float, member: Member | None, event: Callable[[float], object]) -> None:
         heapq.heappush(self._events, (self.now + delay, next(self._order), member, event))
+
+    def _spread_news(self) -> None:
+        if not self._has_news:
+            self._has_news = True
+            self._at(_NEWS_S, None, self._update_views)
+
+    def _update_views(self, now: float) -> None:
+        self._has_news = False
+        for side in (0, 1):
+            entries = {}
+            for each in self.members.values():
+                status = each.status if each.side == side else "dead"
+                about = ["sim://"] * each.listens, each.sections, status, each.is_gone and status == "dead"
+                entries[each.id] = Entry(each.id, *about, status != "dead")
+            living = [each for each in self.members.values() if entries[each.id].is_living]
+            ring = sorted(each.id for each in living if each.listens)
+            for member in living:
+                before, member.view.entries, member.view.ring = member.view.entries, entries, ring
+                for entry in entries.values():
+                    if entry.peer_id not in before or before[entry.peer_id].status != entry.status:
+                        member.overlay.neighbours.on_member(cast(Any, entry), now)
+            self._link_neighbours(living)
+
+    def _link_neighbours(self, living: list[Member]) -> None:
+        """Give each two successors in the ring of ids, and one at a random place."""
+        neighbours: defaultdict[str, set[str]] = defaultdict(set)
+        second = sorted((each.place, each.id) for each in living if each.listens)
+        for member in living if second else []:
+            chosen = {each.peer_id for each in member.view.successors(None, 2)}
+            chosen.add(second[bisect(second, (member.place, member.id)) % len(second)][1])
+            for peer_id in sorted(chosen - {member.id}):
+                neighbours[member.id].add(peer_id)
+                neighbours[peer_id].add(member.id)
+                self._dial(member, self.members[peer_id])
+        for member in living:
+            member.view.neighbours = neighbours[member.id]
+            self._at(0, member, member.overlay.neighbours.update)
 
     def _tick(self, member: Member, now: float) -> None:
         member.overlay.tick(now)
@@ -104,9 +212,11 @@ class Network:
             member.counts["invalid"] += 1
 
     def _carry_out(self, member: Member) -> None:
+        if not member.sections:  # it has no topics
+            return
         overlay = member.overlay
         overlay.flush(self.now)
-        for peer_id, _ in overlay.dials:
+        for peer_id in overlay.dials:
             self._dial(member, self.members[peer_id])
         for peer_id, frame in overlay.frames:
             if (latency := member.links.get(peer := self.members[peer_id])) is not None:
@@ -123,28 +233,26 @@ class Network:
     def _dial(self, member: Member, peer: Member) -> None:
         if peer in member.links:
             return
-        if not (peer.alive and peer.listens and peer.side == member.side):
-            self._at(0.05, member, partial(member.overlay.membership.on_unreachable, peer.id))
+        if not (member.alive and peer.alive and peer.listens and peer.side == member.side):
+            self._at(0.05, member, partial(member.overlay.neighbours.on_failure, peer.id))
             return
         member.links[peer] = peer.links[member] = self.random.uniform(0.002, 0.05)
         for near, far in ((member, peer), (peer, member)):
-            self._at(0, near, partial(near.overlay.membership.on_link, far.id, True))
+            self._at(0, near, partial(near.overlay.neighbours.on_link, far.id, True))
 
 
 def survivors_of_a_failure(
     nodes: int, messages: int, seed: int, settle_s: float = 2.0
 ) -> tuple[list[Member], list[tuple[str, str, int]]]:
-    """Publish while a fifth of the nodes die, all seeds among them and half of them silently.
+    """Publish while a fifth of the nodes die, half of them silently.
 
     All start at once, and every tenth does not listen. Returns those that are left, and what each should have got.
     """
     network = Network(seed)
-    seeds = [network.add()]
-    seeds += [network.add(seeds[0]) for _ in range(2)]
-    others = [network.add(network.random.choice(seeds), listens=number % 10 > 0) for number in range(nodes - 3)]
+    members = [network.add(listens=number % 10 > 0) for number in range(nodes)]
     network.run(settle_s)
-    network.random.shuffle(others)
-    dying, surviving = seeds + others[: nodes // 5 - 3], others[nodes // 5 - 3 :]
+    network.random.shuffle(members)
+    dying, surviving = members[: nodes // 5], members[nodes // 5 :]
     published = []
     for number in range(messages):
         publisher = surviving[number % 3]

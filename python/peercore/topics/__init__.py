@@ -1,6 +1,6 @@
 """Publish and subscribe without a broker, with the topic names, filters and retained messages of MQTT 3.1.1.
 
-`overlay`, with its `membership` and `broadcast`, decides and knows no socket or clock. `topics` runs it on a node.
+`overlay`, with its `neighbours` and `broadcast`, decides and knows no socket or clock. `topics` runs it on a node.
 """
 
 from peercore.topics.retained import RetainedFull

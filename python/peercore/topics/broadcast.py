@@ -15,7 +15,7 @@ from typing import Any
 from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
 from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
 from peercore.topics.losses import Losses
-from peercore.topics.wire import Batch, InvalidFrame, check_fields, check_stream
+from peercore.topics.wire import Batch, InvalidFrame, check_fields, check_stream, is_will
 
 LOG_S = 120.0
 ENTRY_BYTES = 500
@@ -94,11 +94,21 @@ class Broadcast:
         """Whether `tick` has something to do soon."""
         return bool(self._unannounced or self._behind)
 
-    def publish(self, batch: Batch, now: float) -> None:
+    def is_behind(self, stream_id: bytes) -> bool:
+        """Whether a neighbour is known to have more of a stream."""
+        return self._streams.get(stream_id) in self._behind
+
+    def has_later_run(self, stream_id: bytes, started: float) -> bool:
+        """Whether another run of a stream's publisher has begun to publish since `started`."""
+        key = stream_id[:PUBLIC_KEY_BYTES]
+        others = (each for each in self._streams.values() if each.id.startswith(key) and each.id != stream_id)
+        return any(each.origin and each.origin[1] > started and not is_will(each.id) for each in others)
+
+    def publish(self, batch: Batch, now: float, uptime: float = 0.0) -> None:
         """Send a batch that starts here, unless it is known. It must be authentic."""
         stream = self._stream(batch.stream, batch.first, now)
         if not stream.has_begun or batch.first >= stream.position:
-            self._accept(stream, batch, now, now, None)
+            self._accept(stream, Entry(batch, len(batch.body) + ENTRY_BYTES, now, now, uptime), None)
 
     def pause(self, stream_id: bytes, paused: bool, now: float, asker: str = "") -> None:
         """Ask a stream's publisher to wait a moment, or to go on unless others have asked too."""
@@ -162,7 +172,7 @@ class Broadcast:
 
     def on_batch(self, peer_id: str, fields: list[Any], now: float) -> None:
         """The neighbour pushes a batch."""
-        check_fields(fields, float, list)
+        check_fields(fields, float, list, float)
         batch = Batch.read(fields[1])
         stream = self._streams.get(batch.stream)
         if stream and stream.has_begun and batch.first < stream.position:
@@ -173,7 +183,8 @@ class Broadcast:
             stream = stream or self._stream(batch.stream, batch.first, now)
             stream.parent = stream.parent or peer_id
             if batch.first <= stream.position or self._gives_up_on_gap(stream, peer_id, batch.first, now):
-                self._accept(stream, batch, now - fields[0], now, peer_id)
+                entry = Entry(batch, len(batch.body) + ENTRY_BYTES, now - fields[0], now, fields[2])
+                self._accept(stream, entry, peer_id)
         if stream.parent != peer_id:
             self._channels[peer_id].send(["prune", stream.id])
 
@@ -243,7 +254,8 @@ class Broadcast:
 
     # -- streams
 
-    def _accept(self, stream: _Stream, batch: Batch, published: float, now: float, sender: str | None) -> None:
+    def _accept(self, stream: _Stream, entry: Entry, sender: str | None) -> None:
+        batch, _, published, now, _ = entry
         if not stream.has_begun:
             stream.children |= self._channels.keys() - stream.offers.keys() - {stream.parent, stream.publisher}
         stream.origin = stream.origin or (batch.end if batch.is_empty else batch.first, published)
@@ -253,7 +265,6 @@ class Broadcast:
         self._unannounced[stream] = None
         if stream in self._behind:
             self._behind[stream] = now
-        entry = Entry(batch, len(batch.body) + ENTRY_BYTES, published, now)
         stream.log.append(entry)
         self._log.append(stream)
         self._log_bytes += entry.size
@@ -293,7 +304,7 @@ class Broadcast:
             return
         stall = _STALL_S
         if stream.log:
-            batch, size, _, _ = stream.log[-1]
+            batch, size, *_ = stream.log[-1]
             if missing * size > _FAR_BEHIND_BYTES * (batch.end - batch.first):  # a burst would soon overrun the logs
                 stall = _SHORT_STALL_S
         if stream.parent is None or now >= self._behind.setdefault(stream, now) + stall * 2**stream.grafts:

@@ -22,6 +22,7 @@ class Entry(NamedTuple):
     size: int  # with an allowance for the objects around it
     published: float  # never too early: the time that it spent on links is not known
     arrived: float
+    uptime: float  # for a will, the seconds from its author's start until it was published; else 0
 
 
 class Channel:
@@ -73,9 +74,10 @@ class Channel:
     def send_batches(self, now: float, *, ignore_window: bool = False) -> None:
         """Send what the window allows."""
         while self.queue and (ignore_window or self.has_room):
-            batch, size, published, _ = self.queue.popleft()
+            batch, size, published, _, uptime = self.queue.popleft()
             self.backlog.consumed(size, now)
-            self.send_numbered("batch", [max(now - published, 0.0), list(batch)], size, now, (batch.stream, batch.end))
+            fields = [max(now - published, 0.0), list(batch), uptime]
+            self.send_numbered("batch", fields, size, now, (batch.stream, batch.end))
 
     def send_numbered(
         self, kind: str, fields: list[Any], size: int, now: float, position: tuple[bytes, int] | None = None

@@ -7,20 +7,36 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import cbor
 from peercore.identity import PUBLIC_KEY_BYTES, Identity, peer_id_of
 from peercore.topics.backlog import Backlog
 from peercore.topics.broadcast import ENTRY_BYTES, LOG_S, Broadcast
 from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
-from peercore.topics.membership import Membership
+from peercore.topics.neighbours import HELLO_TIMEOUT_S, Neighbours
 from peercore.topics.retained import Record, Retained
-from peercore.topics.wire import SESSION_BYTES, Batch, Frame, InvalidFrame, check_fields
+from peercore.topics.wills import Wills
+from peercore.topics.wire import (
+    MAX_WILL_BYTES,
+    SESSION_BYTES,
+    Batch,
+    Frame,
+    InvalidFrame,
+    check_fields,
+    is_will,
+    paired,
+)
+
+if TYPE_CHECKING:
+    from peercore.members import Members
 
 TICK_S, BUSY_TICK_S = 1.0, 0.05
 MAX_WAIT_S = 5.0
 """For a join, an acknowledgement, or room for one batch: no peer can hold up a call for ever."""
+_WILL_DELAY_S = 2 * BUSY_TICK_S  # for neighbours to announce its author's last messages, which take another way
+_MAX_HELD_WILLS = 1000
+_MAX_UPTIME_S = 1e9  # the author names its own, which must not make the frames of its neighbours invalid
 _RECORD_BYTES = 1000  # of the window for each, which bounds the time that checking their signatures takes at once
 
 
@@ -36,7 +52,7 @@ class Delivery(NamedTuple):
 
 
 class Overlay:
-    """Joins membership, broadcast and retained messages.
+    """Joins neighbours, wills, broadcast and retained messages.
 
     After any event the caller calls `flush`, and empties `dials`, `frames` and `deliveries`. It calls `tick` every
     `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are seconds of a monotonic clock.
@@ -45,26 +61,26 @@ class Overlay:
     def __init__(
         self,
         identity: Identity,
-        addresses: Callable[[], list[str]],
+        members: Members,
         will: bytes | None,
         retained: Retained,
         counts: Counter[str],
         random: Random,
         now: float,
     ) -> None:
-        self.dials: list[tuple[str, list[str]]] = []
+        self.dials: list[str] = []
         self.frames: list[tuple[str, Frame]] = []
         self.deliveries: list[Delivery] = []
         self.position = 0  # how many messages this node has published
         self.channels: dict[str, Channel] = {}
         self._identity, self._retained, self._counts = identity, retained, counts
-        self._session = random.randbytes(SESSION_BYTES)
-        self._stream = identity.public_key + self._session
+        self.session, self.started = random.randbytes(SESSION_BYTES - 1) + b"\0", now
+        self._members, self._stream = members, identity.public_key + self.session
         # A will is the only batch of a stream, so nodes take it once however many neighbours publish it.
-        self._will_session = random.randbytes(SESSION_BYTES) if will else None
-        signed = Batch.sign(identity, self._will_session, 0, [will]) if will and self._will_session else None
-        self.membership = Membership(self, identity.peer_id, self._session, addresses, signed, random, now)
-        self.broadcast = broadcast = Broadcast(self._stream, self.channels, self._unpack, self._send_digest, counts)
+        self._will = Batch.sign(identity, paired(self.session), 0, [will]) if will else None
+        self.wills, self.neighbours = Wills(members), Neighbours(self, members, self._will)
+        self.broadcast = broadcast = Broadcast(self._stream, self.channels, self._on_entry, self._send_digest, counts)
+        self._held_wills: deque[tuple[Entry, str]] = deque(maxlen=_MAX_HELD_WILLS)  # published, not yet delivered
         self._tick_due, self._joining_since = now, math.inf
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
@@ -85,18 +101,22 @@ class Overlay:
     @property
     def is_busy(self) -> bool:
         """Whether `tick` is needed soon."""
-        return bool(self._congested) or self.broadcast.is_busy
+        return bool(self._congested or self._held_wills) or self.broadcast.is_busy
 
     def is_joining(self, now: float) -> bool:
         """Whether it has no responsive neighbour, but may be about to. Never for longer than `MAX_WAIT_S` on end."""
         channels = self.channels.values()
         if any(each.is_established and not each.is_stuck(now) for each in channels) or not (
-            self.membership.expects_response(now) or any(not each.is_stuck(now) for each in channels)
+            self._expects_neighbour(now) or any(not each.is_stuck(now) for each in channels)
         ):
             self._joining_since = math.inf
             return False
         self._joining_since = min(self._joining_since, now)
         return now < self._joining_since + MAX_WAIT_S
+
+    def _expects_neighbour(self, now: float) -> bool:
+        may_start_too = now < self.started + HELLO_TIMEOUT_S and bool(self._members.neighbours)
+        return self._members.is_joining or may_start_too or self.neighbours.expects_response(now)
 
     def can_confirm(self, now: float) -> bool:
         """Whether any neighbour can be expected to acknowledge a message."""
@@ -108,7 +128,7 @@ class Overlay:
 
     def publish(self, messages: list[bytes], now: float) -> None:
         """Sign encoded messages as one batch, and send it."""
-        batch = Batch.sign(self._identity, self._session, self.position, messages)
+        batch = Batch.sign(self._identity, self.session, self.position, messages)
         self.position, size = batch.end, len(batch.body) + ENTRY_BYTES
         self._has_published_alone |= not self.channels
         self._unconfirmed.append((batch.end, size))
@@ -120,26 +140,34 @@ class Overlay:
         if type(frame) is not list or not frame or type(frame[0]) is not str:
             raise InvalidFrame("a frame is a list that begins with its kind")
         kind, *fields = frame
-        if self.membership.on_frame(peer_id, kind, fields, now) or peer_id not in self.channels:
-            return
-        if kind in ("batch", "digest", "retained"):
-            check_fields(fields[:1], int)
-            self.channels[peer_id].to_acknowledge = fields.pop(0)
-        if handler := self._handlers.get(kind):
+        if kind in ("hello", "welcome"):
+            self.neighbours.on_greeting(peer_id, kind == "hello", fields, now)
+        elif kind == "bye":
+            self.neighbours.on_bye(peer_id, fields, now)
+        elif peer_id in self.channels and (handler := self._handlers.get(kind)):
+            if kind in ("batch", "digest", "retained"):
+                check_fields(fields[:1], int)
+                self.channels[peer_id].to_acknowledge = fields.pop(0)
             handler(peer_id, fields, now)
 
     def tick(self, now: float) -> None:
         """Do what is due."""
         if now >= self._tick_due:
             self._tick_due = now + TICK_S - BUSY_TICK_S
-            self.membership.tick(now)
+            self.neighbours.is_stale = True
         self.broadcast.tick(now)
+        self._deliver_wills(now)
 
     def flush(self, now: float, backlogs: Iterable[Backlog] = ()) -> None:
         """Send what the windows allow, and apply backpressure, also for the `backlogs` of local subscriptions."""
-        self.membership.set_stuck({peer_id for peer_id, each in self.channels.items() if each.is_stuck(now)}, now)
+        if self.neighbours.is_stale:
+            self.neighbours.update(now)
+            for will, started in self.wills.take_due(now):
+                self.broadcast.publish(will, now, min(now - started, _MAX_UPTIME_S))
         congested: set[bytes] = set()
-        for channel in self.channels.values():
+        for peer_id, channel in self.channels.items():
+            if channel.is_stuck(now):
+                self.neighbours.on_stuck(peer_id, now)
             if channel.gaps and channel.has_room:
                 self.broadcast.report_gaps(channel, now)
             channel.send_batches(now)
@@ -161,12 +189,12 @@ class Overlay:
 
     def leave(self, now: float) -> set[str]:
         """Hand over what is queued, and say goodbye. Returns the neighbours that can be expected to respond."""
-        if self._will_session:  # takes the will's place, also at holders that miss the goodbye
-            self.broadcast.publish(Batch.sign(self._identity, self._will_session, 0, []), now)
+        if self._will:  # takes the will's place, also at holders that miss the goodbye
+            self.broadcast.publish(Batch.sign(self._identity, paired(self.session), 0, []), now)
         for channel in self.channels.values():
             self.broadcast.report_gaps(channel, now)
             channel.send_batches(now, ignore_window=not channel.is_stuck(now))
-        self.membership.leave()
+        self.neighbours.leave()
         return {peer_id for peer_id, channel in self.channels.items() if not channel.is_stuck(now)}
 
     def _count_unconfirmed(self, now: float) -> None:
@@ -175,15 +203,11 @@ class Overlay:
         while self._unconfirmed_backlog.size > MAX_QUEUE_BYTES:
             self._unconfirmed_backlog.discarded(self._unconfirmed.popleft()[1])
 
-    # -- for membership
+    # -- for `neighbours`
 
     def send(self, peer_id: str, frame: Frame) -> None:
         """Queue a frame for the caller."""
         self.frames.append((peer_id, frame))
-
-    def dial(self, peer_id: str, addresses: list[str]) -> None:
-        """Queue a dial for the caller."""
-        self.dials.append((peer_id, addresses))
 
     def neighbour_up(self, peer_id: str, started: float, now: float) -> None:
         """Compare streams and retained messages with a new neighbour."""
@@ -191,17 +215,30 @@ class Overlay:
         self.broadcast.neighbour_up(peer_id, now)
         self._send_digest(peer_id, now)
 
-    def neighbour_down(self, peer_id: str, now: float) -> None:
-        """Forget what was queued for a neighbour."""
-        del self.channels[peer_id]
-        self.broadcast.neighbour_down(peer_id, now)
-
-    def publish_will(self, will: Batch, now: float) -> None:
-        """Publish the will of a lost neighbour."""
-        if will.is_authentic():
-            self.broadcast.publish(will, now)
+    def neighbour_down(self, peer_id: str, now: float, *, link_lost: bool = False) -> None:
+        """Forget what was queued for a peer, if it is a neighbour."""
+        if self.channels.pop(peer_id, None):
+            self.broadcast.neighbour_down(peer_id, now)
+            self.wills.on_parted(peer_id, link_lost, now)
 
     # -- messages
+
+    def _on_entry(self, entry: Entry, sender: str) -> None:
+        if not is_will(entry.batch.stream):
+            self._unpack(entry, sender)
+        elif not entry.batch.is_empty and len(entry.batch.body) <= 2 * MAX_WILL_BYTES:
+            self._held_wills.append((entry, sender))
+
+    def _deliver_wills(self, now: float) -> None:
+        """Deliver each after the last messages of its run, unless a later run has published."""
+        while self._held_wills:
+            entry, sender = self._held_wills[0]
+            stream = paired(entry.batch.stream)
+            if now < entry.arrived + (MAX_WAIT_S if self.broadcast.is_behind(stream) else _WILL_DELAY_S):
+                return
+            self._held_wills.popleft()
+            if not self.broadcast.has_later_run(stream, entry.published - entry.uptime):
+                self._unpack(entry, sender)
 
     def _unpack(self, entry: Entry, sender: str) -> None:
         """Make deliveries of a batch, and store its retained messages."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import math
 import time
 from collections import Counter, deque
@@ -17,10 +16,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from peercore import cbor
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.monitored import monitored
+from peercore.members import Entry, Members
 from peercore.node.arguments import check_handler, read_flag
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
+from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
-from peercore.topics import wire
+from peercore.topics import older, wire
 from peercore.topics.names import check_filter, check_name, matches
 from peercore.topics.overlay import BUSY_TICK_S, MAX_WAIT_S, TICK_S, Overlay, retained_delivery
 from peercore.topics.retained import Retained
@@ -33,8 +34,6 @@ if TYPE_CHECKING:
 _Self = TypeVar("_Self", bound="Topics")
 
 _GRACE_S = 1.0  # at the end: for handlers, and for the neighbours' goodbyes
-_MAX_NEW_SEEDS = 256  # at a time
-_MAX_UNSENT = 5000  # link messages; far more than a window, so only a peer that asks without reading gets there
 _COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
 
 
@@ -42,12 +41,13 @@ _COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refu
 class Topics(Protocol):
     """Publish and subscribe among all nodes that are linked, directly or through others. Use ``async with``.
 
-    It joins through the peers that the node knows or is linked to, now or later. Every node carries every message.
+    It meets the others through the node's membership, which joins through the peers that the node knows or is linked
+    to, now or later. Every node with topics carries every message.
 
     Parameters
     ----------
     will
-        ``(topic, payload)``, at most 64 KiB: what this node's neighbours publish in its name when they lose it.
+        ``(topic, payload)``, at most 64 KiB: what this node's neighbours publish in its name when it dies.
 
     Raises
     ------
@@ -69,15 +69,21 @@ class Topics(Protocol):
         self._waiting_until = math.inf
         self._unconfirmed: deque[tuple[int, float, asyncio.Future[bool]]] = deque()  # position, timeout
         self._joins: list[asyncio.Future[None]] = []
-        self._seen: set[str] = set()  # peers of the node
-        self._reassemblers: dict[str, wire.Reassembler] = {}
-        self._unsent: dict[str, list[Any]] = {}
+        self._members = Members.of(node)
+        self._watches: list[Callable[[], object]] = []  # the functions that end them
         self._farewells: set[str] = set()  # neighbours that have yet to say goodbye
         self._all_gone: asyncio.Future[None] | None = None
         self._step_is_scheduled = False
         self._busy_tick: Timer | None = None
         self._throttle = LogThrottle(10, 60.0)
-        self.claim(wire.MESSAGE_TYPE, self._on_messages, together=True)
+        self._stream = OrderedStream(
+            self,
+            wire.MESSAGE_TYPE,
+            self._on_frame,
+            max_bytes=wire.MAX_MESSAGE_BYTES + BATCH_BYTES,
+            on_invalid=self._on_invalid,
+        )
+        older.claim(self)
 
     async def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> bool | None:
         """Send a message to every matching subscription, this node's too, in the order of the calls.
@@ -200,10 +206,15 @@ class Topics(Protocol):
             await super().__aexit__(*exception)
 
     def on_start(self) -> None:
-        """Begin a new stream, and greet the node's peers."""
+        """Begin a new stream, and tell the members."""
         self._loop = asyncio.get_running_loop()
-        identity, addresses, now = self.node.identity, self.advertised_addresses, monotonic()
-        self._overlay = Overlay(identity, addresses, self._will, self._retained, self._counts, SystemRandom(), now)
+        identity, members, now = self.node.identity, self._members, monotonic()
+        overlay = Overlay(identity, members, self._will, self._retained, self._counts, SystemRandom(), now)
+        members.set_section(wire.SECTION, [wire.VERSION, overlay.session])
+        self._overlay = overlay
+        self._watches = [members.watch(self._on_member), members.watch_neighbours(self._on_neighbour)]
+        self._stream.clear()
+        self.call_later(TICK_S, partial(self._probe, set(self.node.links)))
         self._step_is_scheduled, self._busy_tick = False, None
         self.every(TICK_S, self._tick)
         self._schedule_step()
@@ -216,6 +227,9 @@ class Topics(Protocol):
         self._publish_batch(overlay, monotonic())
         self._farewells = overlay.leave(monotonic())
         self._send(overlay)
+        while self._watches:
+            self._watches.pop()()
+        self._members.remove_section(wire.SECTION)
         if not self._loop.is_closed():
             self._dispatch(overlay, monotonic())
             for _, admitted in self._waiting:
@@ -225,17 +239,16 @@ class Topics(Protocol):
                 _resolve(joined, None)
             for position, _, future in self._unconfirmed:
                 self._conclude(future, position <= overlay.broadcast.confirmed)
-        for state in (self._waiting, self._unconfirmed, self._joins, self._seen, self._reassemblers, self._unsent):
+        for state in (self._waiting, self._unconfirmed, self._joins):
             state.clear()
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """Greet a new peer, or replace a lost neighbour."""
+        """Greet a member that was dialled, or replace a lost neighbour."""
         if not up:
-            self._reassemblers.pop(peer_id, None)
-            self._unsent.pop(peer_id, None)
+            self._stream.discard(peer_id)
             self._on_gone(peer_id)
         if self._overlay is not None:
-            self._overlay.membership.on_link(peer_id, up, monotonic())
+            self._overlay.neighbours.on_link(peer_id, up, monotonic())
             self._schedule_step()
 
     def _on_gone(self, peer_id: str) -> None:
@@ -313,59 +326,50 @@ class Topics(Protocol):
         self._step()
         if overlay.is_joining(monotonic()):
             self._joins.append(joined := self._loop.create_future())
+            self._schedule_step()
             await joined
 
     # -- driving the overlay
 
-    def _on_messages(self, messages: list[Any]) -> None:
-        if (overlay := self._overlay) is None:
-            for message in messages:
-                with contextlib.suppress(ValueError):
-                    match wire.Reassembler().add(message.payload, from_neighbour=False):
-                        case ["bye", *_]:
-                            self._on_gone(message.sender)
-            return
-        now = monotonic()
-        for message in messages:
-            peer_id = message.sender
-            reassembler = self._reassemblers.setdefault(peer_id, wire.Reassembler())
-            try:
-                if (frame := reassembler.add(message.payload, from_neighbour=peer_id in overlay.channels)) is not None:
-                    overlay.on_frame(peer_id, frame, now)
-                else:
-                    overlay.membership.on_heard(peer_id, now)
-            except ValueError as error:
-                self._counts["invalid"] += 1
-                if self._throttle.admit() is not None:
-                    logger.warning("Invalid frame from %s: %s", peer_id, error, extra={"peer_id": peer_id})
-        self._schedule_step()
+    def _on_frame(self, peer_id: str, frame: Any) -> None:
+        if self._overlay is not None:
+            self._schedule_step()
+            self._overlay.on_frame(peer_id, frame, monotonic())
+        elif type(frame) is list and frame[:1] == ["bye"]:
+            self._on_gone(peer_id)
+
+    def _on_invalid(self, peer_id: str, error: ValueError) -> None:
+        self._counts["invalid"] += 1
+        self._members.on_invalid(peer_id)
+        if self._throttle.admit() is not None:
+            logger.warning("Invalid frame from %s: %s", peer_id, error, extra={"peer_id": peer_id})
+
+    def _on_member(self, entry: Entry) -> None:
+        if self._overlay is not None:
+            self._overlay.neighbours.on_member(entry, monotonic())
+            self._schedule_step()
+
+    def _on_neighbour(self, peer_id: str, up: bool) -> None:
+        if self._overlay is not None:
+            self._overlay.neighbours.is_stale = True
+            self._schedule_step()
 
     def _on_unreachable(self, peer_id: str) -> None:
-        if self._overlay is not None and peer_id not in self._overlay.membership.linked:
-            self._unsent.pop(peer_id, None)
-            self._overlay.membership.on_unreachable(peer_id, monotonic())
+        if self._overlay is not None and peer_id not in self._overlay.neighbours.linked:
+            self._overlay.neighbours.on_failure(peer_id, monotonic())
             self._schedule_step()
+
+    def _probe(self, earlier_links: set[str]) -> None:
+        older.probe(self, [each for each in earlier_links & self.node.links.keys() if not self._members.get(each)])
 
     def _tick(self) -> None:
         if self._overlay is not None:
-            self._find_seeds(self._overlay)
             self._overlay.tick(monotonic())
             self._step()
 
     def _on_busy_tick(self) -> None:
         self._busy_tick = None
-        if self._overlay is not None:
-            self._overlay.tick(monotonic())
-            self._step()
-
-    def _find_seeds(self, overlay: Overlay) -> None:
-        peers = self.node.peers
-        self._seen &= (known := set(peers))
-        if new := list(itertools.islice(known - self._seen, _MAX_NEW_SEEDS)):
-            self._seen.update(new)
-            overlay.membership.add_seeds(
-                [each for each in new if self.node.speaks_links(each) and peers[each]], monotonic()
-            )
+        self._tick()
 
     def _schedule_step(self) -> None:
         def step() -> None:
@@ -380,8 +384,6 @@ class Topics(Protocol):
         """Publish the batch, carry out what the overlay has decided, and wake those who wait."""
         if (overlay := self._overlay) is None:
             return
-        if not overlay.channels:
-            self._find_seeds(overlay)
         now = monotonic()
         self._publish_batch(overlay, now)
         self._dispatch(overlay, now)
@@ -392,7 +394,7 @@ class Topics(Protocol):
             self._confirm(overlay, now)
         while self._joins and not overlay.is_joining(now):
             _resolve(self._joins.pop(0), None)
-        if self._busy_tick is None and (overlay.is_busy or self._waiting or self._unconfirmed or self._unsent):
+        if self._busy_tick is None and (overlay.is_busy or self._waiting or self._unconfirmed or self._joins):
             self._busy_tick = self.call_later(BUSY_TICK_S, self._on_busy_tick)
 
     def _dispatch(self, overlay: Overlay, now: float) -> None:
@@ -402,27 +404,17 @@ class Topics(Protocol):
 
     def _send(self, overlay: Overlay) -> None:
         dials, frames, overlay.dials, overlay.frames = overlay.dials, overlay.frames, [], []
-        linked, full = (
-            overlay.membership.linked,
-            {each for each in self._unsent if len(self._unsent[each]) > _MAX_UNSENT},
-        )
         for peer_id, frame in frames:
-            if peer_id not in full and (peer_id in linked or frame[0] == "hello"):
-                self._unsent.setdefault(peer_id, []).extend(wire.split(frame))
-        for peer_id, addresses in dials:
-            if addresses:  # the node will list it, but it is no seed
-                self._seen.add(peer_id)
-                self.learn_addresses(peer_id, addresses)
+            if peer_id in overlay.neighbours.linked:
+                with contextlib.suppress(NodeError):  # only a peer that asks without reading fills the stream
+                    self._stream.post(peer_id, frame)
+        for peer_id in dials:
+            if entry := self._members.get(peer_id):
+                self.learn_addresses(peer_id, entry.addresses)
             try:
                 self.if_unreachable(peer_id, partial(self._on_unreachable, peer_id))
             except NodeError:
                 self._on_unreachable(peer_id)
-        # A greeting waits here for its link: in the node's queue it would have a dead peer redialled, and reported.
-        for peer_id in linked & self._unsent.keys():
-            unsent = self._unsent.pop(peer_id)
-            with contextlib.suppress(NodeError):
-                if rest := unsent[self.send_nowait(peer_id, wire.MESSAGE_TYPE, *unsent) :]:
-                    self._unsent[peer_id] = rest
 
 
 def _resolve(future: asyncio.Future[Any], result: object) -> None:

@@ -1,21 +1,25 @@
-"""What nodes exchange about topics: frames, signed batches, and the pieces in which frames cross a link."""
+"""What nodes exchange about topics: a section of their records, frames, and signed batches."""
 
 from __future__ import annotations
 
 import hashlib
 import struct
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import cbor
 from peercore.identity import PUBLIC_KEY_BYTES, Identity
 
-MESSAGE_TYPE = "peercore.topics.1"
+if TYPE_CHECKING:
+    from peercore.members import Entry
+
+VERSION = 2
+MESSAGE_TYPE = f"peercore.topics.{VERSION}"
+SECTION = "topics"
 MAX_MESSAGE_BYTES = 17 << 20
 """Of topic and payload, encoded: a payload of 16 MiB fits."""
 MAX_WILL_BYTES = 1 << 16
 BATCH_BYTES = 60_000
 SESSION_BYTES = 8
-_PIECE_BYTES = 64_000  # a link keeps the order only among messages of up to 64 KiB
 
 Frame = list[Any]
 """Its kind, then its fields."""
@@ -84,31 +88,25 @@ def check_stream(stream: bytes) -> None:
         raise InvalidFrame(f"a stream id of {len(stream)} bytes")
 
 
-def split(frame: Frame) -> list[list[Any]]:
-    """Return the payloads of the link messages that carry a frame."""
-    data = memoryview(cbor.encode(frame))
-    return [[start, len(data), data[start : start + _PIECE_BYTES]] for start in range(0, len(data), _PIECE_BYTES)]
+def check_session(session: bytes) -> None:
+    """Raise InvalidFrame unless it is the session of a run."""
+    if len(session) != SESSION_BYTES or is_will(session):
+        raise InvalidFrame(f"a session has {SESSION_BYTES} bytes, of which the last is even")
 
 
-class Reassembler:
-    """Undoes `split` for one peer."""
+def is_will(stream: bytes) -> bool:
+    """Whether a stream or session is that of a will."""
+    return bool(stream[-1] & 1)
 
-    def __init__(self) -> None:
-        self._data = bytearray()
 
-    def add(self, piece: Any, *, from_neighbour: bool) -> Any:
-        """Return the frame that this piece completes, or None. Raises ValueError."""
-        check_fields(piece, int, int, bytes)
-        start, size, data = piece
-        if start == 0:
-            self._data.clear()
-            if len(data) == size:
-                return cbor.decode(data)
-        limit = MAX_MESSAGE_BYTES + BATCH_BYTES if from_neighbour else 2 * MAX_WILL_BYTES
-        if start != len(self._data) or not start + len(data) <= size <= limit:
-            raise InvalidFrame(f"unexpected bytes {start} to {start + len(data)} of a frame of {size}")
-        self._data += data
-        if len(self._data) < size:
-            return None
-        whole, self._data = self._data, bytearray()
-        return cbor.decode(whole)
+def paired(stream: bytes) -> bytes:
+    """Return the stream or session of a run's will, or the reverse."""
+    return stream[:-1] + bytes([stream[-1] ^ 1])
+
+
+def session_of(member: Entry | None) -> bytes | None:
+    """Return the session in a member's section, or None unless it lives and has topics of this version."""
+    match member.sections.get(SECTION) if member and member.is_living else None:
+        case [int(version), bytes(session), *_] if version == VERSION:
+            return session
+    return None

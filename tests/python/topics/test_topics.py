@@ -10,9 +10,10 @@ import pytest
 from topic_nodes import collect, member, member_process
 from waiting import until
 
-from peercore import Identity, Node
+from peercore import Identity, Node, cbor
+from peercore.members import Members
 from peercore.node.errors import MessageTooLarge, NodeClosed
-from peercore.topics import RetainedFull, Topics, backlog, broadcast, membership, retained, wire
+from peercore.topics import RetainedFull, Topics, backlog, broadcast, retained, wire
 
 
 def payloads(messages):
@@ -83,6 +84,38 @@ async def test_a_peer_that_is_dialled_later_or_starts_topics_later_is_joined():
         await until(lambda: payloads(got) == [1, 2])
 
 
+async def test_a_peer_that_is_added_to_running_topics_confirms_the_next_message():
+    async with member() as seed, member() as topics:
+        await topics.publish("t", 0)
+        topics.node.add_peer(seed.node.peer_id, seed.node.addresses[0])
+        assert await topics.publish("t", 1, qos=1)
+
+
+async def test_what_is_published_just_before_the_node_stops_arrives():
+    async with member() as subscriber, member(subscriber) as publisher:
+        got = await collect(subscriber)
+        await publisher.publish("t", 1, qos=1)
+        await publisher.publish("t", 2)
+        await publisher.node.stop()
+        await until(lambda: payloads(got) == [1, 2])
+
+
+async def test_two_nodes_with_topics_meet_among_members_without(caplog):
+    async with contextlib.AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(Node(Identity.create())) for _ in range(10)]
+        for node in nodes[1:]:
+            node.add_peer(nodes[0].peer_id, nodes[0].addresses[0])
+        for node in nodes:
+            Members.of(node).set_section("other", True)
+        await until(lambda: all(len(Members.of(node).all()) == 9 for node in nodes))
+        far = min(nodes[:-1], key=lambda node: node.peer_id in Members.of(nodes[-1]).neighbours)
+        async with Topics(far) as subscriber, Topics(nodes[-1]) as publisher:
+            got = await collect(subscriber)
+            await publisher.publish("t", 1)
+            await until(lambda: got)
+        assert caplog.text == ""
+
+
 async def test_messages_of_all_sizes_and_concurrent_calls_keep_their_order():
     sizes = [10, 5 << 20, 10, 70_000, 0, 16 << 20, 59_990, 10]
     async with member() as subscriber, member(subscriber) as publisher:
@@ -144,7 +177,7 @@ async def test_a_burst_survives_when_one_neighbour_of_its_publisher_freezes_and_
         async with member(listen=None) as publisher:
             await until(lambda: len(subscriber.neighbours) == 2)
             for _, peer_id in (one, other):
-                publisher.node.add_peer(peer_id, subscriber._overlay.membership.neighbours[peer_id].addresses)
+                publisher.node.add_peer(peer_id, Members.of(subscriber.node).get(peer_id).addresses)
             await until(lambda: len(publisher.neighbours) >= 2)
             one[0].send_signal(signal.SIGSTOP)
             for number in range(count):
@@ -198,8 +231,7 @@ async def test_a_full_store_refuses_new_topics_until_one_is_deleted(monkeypatch)
         await until(lambda: [each.topic for each in got] == ["b", "c"])
 
 
-async def test_a_will_is_published_for_a_killed_node_and_not_for_one_that_stops(monkeypatch):
-    monkeypatch.setattr(membership, "_WILL_GRACE_S", 0.0)
+async def test_a_will_is_published_for_a_killed_node_and_not_for_one_that_stops():
     async with member() as watcher:
         got = await collect(watcher, "gone")
         async with member(watcher, will=("gone", "wrongly")):
@@ -287,10 +319,14 @@ async def test_the_later_retained_message_wins_whatever_its_publishers_clock_say
 async def test_invalid_pieces_are_counted_and_change_nothing():
     async with member() as topics, Node(Identity.create()) as stranger:
         await stranger.dial(topics.node.addresses[0])
-        pieces = [None, [0, 1 << 40, b"x"], [5, 9, b"x"], [0, 1, b"\xff"], *wire.split(["hello", 1])]
+        reported = []
+        Members.of(topics.node).on_invalid = reported.append
+        forged = wire.Batch.sign(stranger.identity, wire.paired(bytes(8)), 0, [])._replace(signature=bytes(64))
+        frames = [7, ["hello", 1], ["hello", bytes(8), 0.0, list(forged)]]
+        pieces = [None, [bytes(8), 0, 1 << 40, b"x"], b"\xff", *map(cbor.encode, frames)]
         await stranger.send_many(topics.node.peer_id, wire.MESSAGE_TYPE, pieces)
         await until(lambda: topics.get_stats()["invalid"] == len(pieces))
-        assert topics.neighbours == []
+        assert (topics.neighbours, reported) == ([], [stranger.peer_id] * len(pieces))
 
 
 async def test_bad_arguments_are_refused_by_the_call():

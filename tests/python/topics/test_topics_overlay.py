@@ -9,18 +9,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from benchmarks.topics.simulation import Network, survivors_of_a_failure
-from peercore import cbor
+from peercore import Identity, cbor
 from peercore.topics import broadcast, channel, wire
-from peercore.topics.membership import MAX_NEIGHBOURS
 
-SAMPLE = Path(__file__).parents[2] / "data/topics/frames_v1.cbor"
-GONE_SAMPLE = SAMPLE.with_name("gone_v1.cbor")
+SAMPLE = Path(__file__).parents[2] / "data/topics/frames_v2.cbor"
+GONE_SAMPLE = SAMPLE.with_name("gone_v2.cbor")
+SAMPLE_PEER = Identity.from_seed(bytes(32))
 
 
 def overlay_of(size, seed=0, **options):
     network = Network(seed)
     members = [network.add()]
-    members += [network.add(members[0], **options) for _ in range(size - 1)]
+    members += [network.add(**options) for _ in range(size - 1)]
     network.run(5)
     return network, members
 
@@ -34,12 +34,12 @@ def test_survivors_get_every_message_once_and_in_order_while_a_fifth_die(nodes, 
     survivors, published = survivors_of_a_failure(nodes, 30, seed)
     for member in survivors:
         assert sorted(member.received, key=lambda each: each[0]) == sorted(published)
-        assert max(member.copies.values(), default=0) <= MAX_NEIGHBOURS
+        assert max(member.copies.values(), default=0) <= 12
 
 
-def test_a_subscriber_whose_neighbours_all_fall_silent_finds_others_before_they_count_as_lost():
+def test_a_subscriber_whose_neighbours_all_fall_silent_catches_up_with_others():
     network, members = overlay_of(20)
-    subscriber = network.add(members[0], listens=False)
+    subscriber = network.add(listens=False)
     network.run(10)
     for peer_id in subscriber.overlay.channels:
         network.kill(network.members[peer_id], silently=True)
@@ -63,43 +63,48 @@ def test_a_single_listener_serves_more_than_its_degree_rather_than_leave_nodes_o
     assert all(payloads(each) == [1] for each in members)
 
 
-def test_two_overlays_become_one_through_a_single_peer():
-    network, left = overlay_of(20)
-    right = [network.add()]
-    right += [network.add(right[0]) for _ in range(19)]
-    network.run(5)
-    right[3].overlay.membership.add_seeds([left[0].id], network.now)
-    network.run(3)
-    network.publish(left[9], "t", 1)
+@pytest.mark.parametrize("count", [2, 3, 12])
+def test_the_few_with_topics_meet_among_many_without(count):
+    network = Network(count)
+    members = [network.add(listens=number > 0) for number in range(60)]
+    for member in members[count:]:
+        member.sections = {}
     network.run(2)
-    assert all(payloads(each) == [1] for each in left + right)
-
-
-def test_seeds_that_are_overrun_before_they_have_met_still_form_one_overlay():
-    network = Network(1)
-    seeds = [network.add(), network.add()]
-    members = [network.add(seeds[number % 2]) for number in range(80)]
-    network.run(0.1)
-    seeds[1].overlay.membership.add_seeds([seeds[0].id], network.now)
     network.publish(members[0], "t", 1)
-    network.run(5)
-    assert all(payloads(each) == [1] for each in members)
+    network.run(2)
+    assert all(payloads(each) == [1] for each in members[:count])
+
+
+def test_when_all_have_topics_they_use_the_neighbours_of_the_membership_and_are_silent_when_idle():
+    network, members = overlay_of(20, will=("gone", 1))
+    for _ in range(10):
+        members.append(network.add())
+        network.publish(members[0], "t", 1)
+        network.run(2)
+    network.tamper = lambda _, frame: pytest.fail(f"{frame} was sent")
+    network.run(200)
+    assert all(each.overlay.channels.keys() == each.view.neighbours for each in members)
+
+
+def test_a_publisher_whose_neighbours_acknowledge_nothing_finds_others():
+    network, members = overlay_of(20)
+    for peer_id in members[0].overlay.channels:
+        network.members[peer_id].alive = False  # and the membership does not notice
+    network.publish(members[0], "t", 1)
+    network.run(6)
+    assert members[0].overlay.broadcast.confirmed == 1
 
 
 def test_a_partition_heals_and_both_sides_catch_up():
     network, members = overlay_of(24)
-    for member in members[12:]:
-        member.side = 1
-        for other in set(member.links) & set(members[:12]):
-            network.cut(member, other)
+    network.partition(members[12:])
     network.run(10)
     network.publish(members[1], "t", "left")
     network.publish(members[-1], "t", "right")
     members[1].retained.create(members[1].identity, "state", cbor.encode(1), network.now)
     network.run(20)
     assert payloads(members[2]) == ["left"]
-    for member in members:
-        member.side = 0
+    network.partition([])
     network.run(60)
     assert all(sorted(payloads(each)) == ["left", "right"] and len(each.retained) == 1 for each in members)
 
@@ -108,26 +113,17 @@ def test_what_no_log_has_any_more_is_counted_as_lost():
     network, (publisher, subscriber) = overlay_of(2)
     network.publish(publisher, "t", 0)
     network.run(1)
-    subscriber.side = 1
-    network.cut(publisher, subscriber)
+    network.partition([subscriber])
     network.publish(publisher, "t", 1)
     network.run(broadcast.LOG_S + 5)
-    subscriber.side = 0
+    network.partition([])
     network.publish(publisher, "t", 2)
     network.run(90)
     assert (payloads(subscriber), subscriber.counts["lost"]) == ([0, 2], 1)
 
 
-def partition(network, members):
-    for member in members:
-        member.side = 1
-        for other in set(member.links) - set(members):
-            network.cut(member, other)
-
-
 def heal(network):
-    for member in network.members.values():
-        member.side = 0
+    network.partition([])
     network.run(90)
 
 
@@ -138,12 +134,12 @@ def test_the_end_of_a_stream_is_counted_as_lost_by_all_that_missed_it(before, ou
     for number in range(before):
         network.publish(members[0], "t", number)
     network.run(1)
-    partition(network, members[4:])
+    network.partition(members[4:])
     for _ in range(3):
         network.publish(members[0], "t", "missed")
         network.run(outage_s / 3)
     network.run(broadcast.LOG_S)
-    newcomer = network.add(members[0])
+    newcomer = network.add()
     heal(network)
     sums = [(len(each.received), each.counts["lost"]) for each in [*members, newcomer]]
     assert sums == [(before + 3, 0)] * 4 + [(before, 3)] * 4 + [(0, 0)]
@@ -151,11 +147,11 @@ def test_the_end_of_a_stream_is_counted_as_lost_by_all_that_missed_it(before, ou
 
 def test_streams_that_all_have_forgotten_and_wills_not_needed_are_no_loss():
     network, members = overlay_of(6)
-    leaver = network.add(members[0], will=("gone", 1))
+    leaver = network.add(will=("gone", 1))
     network.run(5)
     network.publish(members[0], "t", 0)
     network.run(1)
-    partition(network, members[3:])
+    network.partition(members[3:])
     network._at(0, leaver, leaver.overlay.leave)
     network.run(0.1)
     network.kill(leaver)
@@ -174,7 +170,7 @@ def test_what_a_full_queue_drops_is_counted_by_the_neighbour(monkeypatch):
     hub.links[subscriber] = 3.0
     for _ in range(2):
         network.publish(hub, "video", bytes(1 << 20))
-    publisher = network.add(hub, listens=False)
+    publisher = network.add(listens=False)
     subscriber.listens = False
     network.run(0.5)
     for number in range(10):
@@ -207,7 +203,7 @@ def test_the_later_retained_message_wins_after_a_partition_whatever_the_clocks_s
     network, members = overlay_of(6)
     members[0].retained._wall_clock = lambda: 1e9 + network.now + offset_s
     members[5].retained._wall_clock = lambda: 1e9 + network.now
-    partition(network, members[3:])
+    network.partition(members[3:])
     for member, value in ((members[0], "earlier"), (members[5], "later")):
         member.retained.create(member.identity, "t", cbor.encode(value), network.now)
         network.run(apart_s)
@@ -215,22 +211,56 @@ def test_the_later_retained_message_wins_after_a_partition_whatever_the_clocks_s
     assert [cbor.decode(each.retained.records["t"].payload) for each in members] == ["later"] * 6
 
 
-@pytest.mark.parametrize("silently", [False, True])
-def test_a_will_reaches_everybody_once_within_45_seconds(silently):
+@pytest.mark.parametrize(
+    ("listens", "silently", "earliest_s", "latest_s"),
+    [(True, False, 0, 1), (False, False, 10, 12), (True, True, 30, 40)],
+)
+def test_a_will_reaches_everybody_once_and_in_time(listens, silently, earliest_s, latest_s):
     network, members = overlay_of(15)
-    mortal = network.add(members[0], will=("gone", 1))
+    mortal = network.add(will=("gone", 1), listens=listens)
     network.run(5)
     network.kill(mortal, silently=silently)
-    network.run(45)
-    assert all(each.received == [(mortal.id, "gone", 1)] for each in members)
-    network.run(30)
-    assert all(len(each.received) == 1 for each in members)
+    network.run(earliest_s)
+    assert not any(each.received for each in members)
+    for seconds in (latest_s - earliest_s, 60):
+        network.run(seconds)
+        assert all(each.received == [(mortal.id, "gone", 1)] for each in members)
+
+
+def test_a_member_that_was_called_dead_and_returns_in_time_has_no_will_published():
+    network, members = overlay_of(6, will=("gone", 1))
+    network.declare(members[1], "dead")
+    network.run(20)
+    network.declare(members[1], "alive")
+    network.run(60)
+    assert not any(each.received for each in members)
+
+
+@pytest.mark.parametrize(("age", "expected"), [(5.0, ["other run"]), (50.0, ["other run", "will"])])
+def test_a_will_is_void_after_a_message_of_a_later_run_but_not_of_an_earlier_one(age, expected):
+    network, (forwarder, subscriber) = overlay_of(2)
+    for session, payload, its_age in ((b"\2" * 8, "other run", age), (b"\1" * 8, "will", 0.0)):
+        batch = wire.Batch.sign(SAMPLE_PEER, session, 0, [wire.encode_message("status", payload)])
+        subscriber.overlay.on_frame(forwarder.id, ["batch", 1, its_age, list(batch), 20.0], network.now)
+    network.run(2)
+    assert payloads(subscriber) == expected
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_will_comes_after_the_last_message_of_its_run(seed):
+    network, (*members, mortal) = overlay_of(20, seed, will=("gone", "will"))
+    for number, seconds in enumerate((2, 0.03)):
+        network.publish(mortal, "t", number)
+        network.run(seconds)
+    network.kill(mortal)
+    network.run(5)
+    assert all(payloads(each) == [0, 1, "will"] for each in members)
 
 
 @pytest.mark.parametrize("listens", [False, True])
 def test_lost_links_and_changing_neighbours_publish_no_will(listens):
     network, members = overlay_of(15, will=("gone", 1))
-    mortal = network.add(members[0], will=("gone", 1), listens=listens)
+    mortal = network.add(will=("gone", 1), listens=listens)
     for _ in range(5):
         network.run(20)
         for other in list(mortal.links):
@@ -246,7 +276,7 @@ def test_a_forwarder_can_change_neither_a_batch_nor_a_retained_message():
 
     network = Network(0)
     forwarder, network.tamper = network.add(), tamper
-    publisher, subscriber = (network.add(forwarder, listens=False) for _ in range(2))
+    publisher, subscriber = (network.add(listens=False) for _ in range(2))
     publisher.retained.create(publisher.identity, "t", cbor.encode("honest"), 0.0)
     network.run(1)
     network.publish(publisher, "t", "honest")
@@ -263,16 +293,17 @@ def replay(frames):
     network.now = 2e9  # its wall clock
     for frame in frames:
         try:
-            member.overlay.on_frame("ab" * 32, frame, 0.0)
+            member.overlay.on_frame(SAMPLE_PEER.peer_id, frame, 0.0)
         except ValueError:
             invalid += 1
         member.overlay.flush(0.0)
-    member.overlay.tick(30.0)
+    member.overlay.neighbours.on_link(SAMPLE_PEER.peer_id, False, 0.0)
+    member.overlay.flush(30.0)
     member.overlay.tick(60.0)
     return member, invalid
 
 
-def test_the_kept_frames_of_version_1_are_understood():
+def test_the_kept_frames_of_version_2_are_understood():
     member, invalid = replay(cbor.decode(SAMPLE.read_bytes()))
     delivered = Counter((*message, each.retained) for each in member.overlay.deliveries for message in each.messages)
     assert invalid == 0
@@ -307,15 +338,12 @@ def test_a_damaged_frame_is_refused_or_harmless(data):
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(st.data())
 def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
-    pieces = [[*piece[:2], bytes(piece[2])] for each in cbor.decode(SAMPLE.read_bytes()) for piece in wire.split(each)]
-    piece = data.draw(st.sampled_from(pieces))
-    at, length = data.draw(st.integers(0, len(piece[2]))), data.draw(st.integers(0, 4))
-    piece[2] = piece[2][:at] + data.draw(st.binary(max_size=4)) + piece[2][at + length :]
-    piece[1] = data.draw(st.sampled_from([piece[1], len(piece[2])]))
-    reassembler, frames = wire.Reassembler(), []
-    for each in pieces:
-        with contextlib.suppress(ValueError):
-            frames.append(reassembler.add(each, from_neighbour=True))
+    frames = cbor.decode(SAMPLE.read_bytes())
+    index = data.draw(st.integers(0, len(frames) - 1))
+    encoded = cbor.encode(frames[index])
+    at, length = data.draw(st.integers(0, len(encoded))), data.draw(st.integers(0, 4))
+    with contextlib.suppress(ValueError):
+        frames[index] = cbor.decode(encoded[:at] + data.draw(st.binary(max_size=4)) + encoded[at + length :])
     member, _ = replay(frames)
     assert {message[1] for each in member.overlay.deliveries for message in each.messages} <= {"live", "kept", "will"}
 
@@ -325,5 +353,5 @@ def test_damaged_bytes_on_a_link_are_refused_or_harmless(data):
 def test_whatever_a_publisher_signs_is_delivered_or_counted(message):
     publisher = Network(1).add().identity
     batch = wire.Batch.sign(publisher, bytes(8), 0, [cbor.encode(message)])
-    member, invalid = replay([cbor.decode(SAMPLE.read_bytes())[0], ["batch", 1, 0.0, list(batch)]])
+    member, invalid = replay([cbor.decode(SAMPLE.read_bytes())[0], ["batch", 1, 0.0, list(batch), 0.0]])
     assert (invalid, len(member.overlay.deliveries) + member.counts["invalid"]) == (0, 2)  # with the will

@@ -1,0 +1,176 @@
+"""Chooses the overlay's neighbours among the members, and greets them. Two are neighbours while either wants it."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.backoff import backoff_delay
+from peercore.topics.wire import SECTION, Batch, check_fields, check_session, session_of
+
+if TYPE_CHECKING:
+    from peercore.members import Entry, Members
+    from peercore.topics.overlay import Overlay
+
+HELLO_TIMEOUT_S = 3.0
+_SUCCESSORS, _MAX_CANDIDATES = 2, 8
+_MAX_NEIGHBOURS = 500
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 60.0
+_STUCK_MEMORY_S = 10.0  # so that a slow link does not have its substitute come and go
+
+
+@dataclass(slots=True)
+class _Wanted:
+    """One run of a member that this node wants as a neighbour."""
+
+    session: bytes
+    greeted: float | None = None  # when, while there is no response
+    failures: int = 0
+    due: float = -math.inf  # of the next greeting; never, once the run has stopped
+    stuck_until: float = -math.inf
+
+    def is_promising(self, now: float) -> bool:
+        is_overdue = self.greeted is not None and now >= self.greeted + HELLO_TIMEOUT_S
+        return not (self.failures or is_overdue or now < self.stuck_until)
+
+
+class Neighbours:
+    """Opens and closes the channels of an overlay. It only reads `members`."""
+
+    def __init__(self, overlay: Overlay, members: Members, will: Batch | None) -> None:
+        self.linked: set[str] = set()
+        self.is_stale = True  # `update` has something to do
+        self._overlay, self._members, self._will = overlay, members, will
+        self._wanted: dict[str, _Wanted] = {}
+        self._cut_off: set[str] = set()  # neighbours that went with their link, and may not have noticed
+        self._without_topics = {each.peer_id for each in members.all() if _lacks_topics(each)}
+
+    def expects_response(self, now: float) -> bool:
+        """Whether a greeting is likely to be answered."""
+        return any(each.greeted is not None and each.is_promising(now) for each in self._wanted.values())
+
+    def on_member(self, entry: Entry, now: float) -> None:
+        """A member's record or status has changed."""
+        self.is_stale = True
+        (self._without_topics.add if _lacks_topics(entry) else self._without_topics.discard)(entry.peer_id)
+        if entry.status == "dead" and entry.peer_id in self._overlay.channels:
+            self._dismiss(entry.peer_id, now)
+        if entry.is_forgotten:
+            self._cut_off.discard(entry.peer_id)
+
+    def on_link(self, peer_id: str, up: bool, now: float) -> None:
+        """A link has opened or closed."""
+        self.is_stale = True
+        (self.linked.add if up else self.linked.discard)(peer_id)
+        if not up:
+            if peer_id in self._overlay.channels and self._members.get(peer_id):
+                self._cut_off.add(peer_id)
+            self._overlay.neighbour_down(peer_id, now, link_lost=True)
+            self.on_failure(peer_id, now)
+        elif wanted := self._wanted.get(peer_id):
+            wanted.greeted, wanted.due = None, now
+        elif peer_id in self._cut_off and session_of(self._members.get(peer_id)):
+            self._cut_off.remove(peer_id)
+            self._dismiss(peer_id, now)
+
+    def on_failure(self, peer_id: str, now: float) -> None:
+        """The peer will not respond to a greeting, if it got one."""
+        self.is_stale = True
+        if (wanted := self._wanted.get(peer_id)) and wanted.greeted is not None:
+            wanted.greeted, wanted.due = None, now + backoff_delay(wanted.failures, _FIRST_RETRY_S, _MAX_RETRY_S)
+            wanted.failures += 1
+
+    def on_stuck(self, peer_id: str, now: float) -> None:
+        """A neighbour acknowledges nothing. Another is sought for it, long before it counts as dead."""
+        if wanted := self._wanted.get(peer_id):
+            self.is_stale |= wanted.stuck_until <= now
+            wanted.stuck_until = now + _STUCK_MEMORY_S
+
+    def on_greeting(self, peer_id: str, is_hello: bool, fields: list[Any], now: float) -> None:
+        """Act on "hello" or "welcome". Raises InvalidFrame."""
+        check_fields(fields, bytes, float, list)
+        check_session(session := fields[0])
+        will, channels = Batch.read(fields[2]) if fields[2] else None, self._overlay.channels
+        if not is_hello and peer_id in channels:  # two hellos have crossed
+            return
+        wanted = self._wanted.get(peer_id)
+        has_room = len(channels) < _MAX_NEIGHBOURS and not self._members.is_disconnected(peer_id)
+        if not ((wanted and wanted.greeted is not None) or (is_hello and has_room)):
+            self._dismiss(peer_id, now)
+            return
+        self._overlay.neighbour_down(peer_id, now)
+        self._overlay.wills.hold(peer_id, session, will, now - fields[1])
+        if is_hello:
+            self._greet(peer_id, "welcome", now)
+        if wanted:
+            wanted.greeted, wanted.failures = None, 0
+        self._cut_off.discard(peer_id)
+        self._overlay.neighbour_up(peer_id, now - fields[1], now)
+
+    def on_bye(self, peer_id: str, fields: list[Any], now: float) -> None:
+        """Act on "bye". Raises InvalidFrame."""
+        check_fields(fields, bytes, bool)
+        session, is_leaving = fields
+        self._overlay.neighbour_down(peer_id, now)
+        self.on_failure(peer_id, now)
+        if is_leaving:
+            self._overlay.wills.discard(peer_id)
+            self._dismiss(peer_id, now)  # it waits for this, after which nothing more comes
+            if (wanted := self._wanted.get(peer_id)) and wanted.session == session:
+                wanted.failures, wanted.due = 1, math.inf
+
+    def update(self, now: float) -> None:
+        """Greet those that are wanted, and dismiss those that no longer are."""
+        self.is_stale = False
+        before, self._wanted = self._wanted, self._choose(now)
+        for peer_id in sorted((before.keys() - self._wanted.keys()) & self._overlay.channels.keys()):
+            if session_of(self._members.get(peer_id)):  # one that stops says goodbye itself, after its last messages
+                self._dismiss(peer_id, now)
+        for peer_id, wanted in self._wanted.items():
+            if peer_id not in self._overlay.channels and wanted.greeted is None and wanted.due <= now:
+                wanted.greeted = now
+                if peer_id in self.linked:
+                    self._greet(peer_id, "hello", now)
+                else:  # a greeting in the node's queue would have a dead peer redialled, and reported
+                    self._overlay.dials.append(peer_id)
+
+    def leave(self) -> None:
+        """Tell all who may take this node for a neighbour."""
+        greeted = [peer_id for peer_id, each in self._wanted.items() if each.greeted is not None]
+        for peer_id in [*self._overlay.channels, *greeted]:
+            self._overlay.send(peer_id, ["bye", self._overlay.session, True])
+
+    def _choose(self, now: float) -> dict[str, _Wanted]:
+        members, chosen = self._members, {}
+
+        def take(peer_id: str) -> bool:
+            if (session := session_of(members.get(peer_id))) is None or members.is_disconnected(peer_id):
+                return False
+            known = self._wanted.get(peer_id)
+            chosen[peer_id] = wanted = known if known and known.session == session else _Wanted(session)
+            return wanted.is_promising(now)
+
+        for peer_id in sorted(members.neighbours):
+            take(peer_id)
+        failing = sum(not each.is_promising(now) and each.due < math.inf for each in chosen.values())
+        lacking, skipped = min(failing, _SUCCESSORS), set(chosen)
+        if self._without_topics:  # the membership's neighbours alone may not connect those with topics, but a ring does
+            lacking, skipped = _SUCCESSORS, set()
+        if lacking and members.neighbours:  # without any it is cut off, or stands by for a newer run
+            ring = [each.peer_id for each in members.successors(SECTION, _MAX_CANDIDATES)]
+            for peer_id in dict.fromkeys(ring + sorted(self.linked)):
+                if lacking and peer_id not in skipped:
+                    lacking -= take(peer_id)
+        return chosen
+
+    def _greet(self, peer_id: str, kind: str, now: float) -> None:
+        self._overlay.send(peer_id, [kind, self._overlay.session, now - self._overlay.started, list(self._will or ())])
+
+    def _dismiss(self, peer_id: str, now: float) -> None:
+        self._overlay.neighbour_down(peer_id, now)
+        self._overlay.send(peer_id, ["bye", self._overlay.session, False])
+
+
+def _lacks_topics(entry: Entry) -> bool:
+    return entry.is_living and bool(entry.addresses) and session_of(entry) is None

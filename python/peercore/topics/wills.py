@@ -1,0 +1,67 @@
+"""The wills of a node's neighbours, and when they are due."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from peercore.identity import PUBLIC_KEY_BYTES, peer_id_of
+from peercore.topics.wire import MAX_WILL_BYTES, Batch, InvalidFrame, paired, session_of
+
+if TYPE_CHECKING:
+    from peercore.members import Entry, Members
+
+_LOST_LINK_S, _SILENCE_S = 10.0, 30.0
+_NOTICE_S = 3.0  # a member that is still alive so long after its link has closed did not end with it
+_MAX_WILLS = 1000
+
+
+@dataclass(slots=True)
+class _Will:
+    batch: Batch
+    session: bytes
+    started: float  # its author's run
+    author: Entry | None  # kept, since the membership may forget it first
+    parted: float = math.inf
+    due: float = math.inf
+
+
+class Wills:
+    """Holds each will until its author has stopped, runs anew, or has lived on for a while with other neighbours."""
+
+    def __init__(self, members: Members) -> None:
+        self._members = members
+        self._wills: dict[str, _Will] = {}
+
+    def hold(self, peer_id: str, session: bytes, will: Batch | None, started: float) -> None:
+        """Take the will of a new neighbour in place of its last. Raises InvalidFrame."""
+        self.discard(peer_id)
+        if will is not None and len(self._wills) < _MAX_WILLS:
+            owner = peer_id_of(will.stream[:PUBLIC_KEY_BYTES]), will.stream[PUBLIC_KEY_BYTES:]
+            if owner != (peer_id, paired(session)) or len(will.body) > 2 * MAX_WILL_BYTES or not will.is_authentic():
+                raise InvalidFrame("a will is too large, or not signed by its sender for this run")
+            self._wills[peer_id] = _Will(will, session, started, self._members.get(peer_id))
+
+    def discard(self, peer_id: str) -> None:
+        """Forget a peer's will."""
+        self._wills.pop(peer_id, None)
+
+    def on_parted(self, peer_id: str, link_lost: bool, now: float) -> None:
+        """The peer is a neighbour no longer."""
+        if will := self._wills.get(peer_id):
+            will.parted, will.due = now, now + (_LOST_LINK_S if link_lost else _SILENCE_S)
+
+    def take_due(self, now: float) -> Iterator[tuple[Batch, float]]:
+        """Yield the wills to publish now, each with the time at which its author started."""
+        for peer_id, will in [each for each in self._wills.items() if each[1].parted <= now]:
+            author = will.author = self._members.get(peer_id) or will.author
+            if author is None or author.status == "dead":
+                if now >= will.due or (author and author.is_gone):
+                    self.discard(peer_id)
+                    yield will.batch, will.started
+            elif session_of(author) != will.session or (author.status == "alive" and now > will.parted + _SILENCE_S):
+                self.discard(peer_id)
+            elif author.status == "alive" and now > will.parted + _NOTICE_S:
+                will.due = now + _SILENCE_S
