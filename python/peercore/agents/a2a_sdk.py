@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import copy
 import dataclasses
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote, unquote
 
 from peercore.agents import rpc
@@ -15,7 +15,7 @@ from peercore.agents.access import caller
 from peercore.agents.agent import Agent
 from peercore.agents.rpc import RpcError
 from peercore.agents.session import Session
-from peercore.agents.stream import StreamClosed
+from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.extras import needs_extra
 from peercore.base.waiting import wait_for
 
@@ -34,8 +34,9 @@ with needs_extra("a2a", "A2A"):
     from a2a.utils.proto_utils import parse_lenient, to_stream_response
     from google.protobuf.json_format import MessageToDict, ParseDict, ParseError  # type: ignore[import-untyped]
 
-if TYPE_CHECKING:
-    from peercore.agents.node import P2PNode
+_Call = Callable[[str, str, Any], Awaitable[dict[str, Any]]]
+"""Returns the JSON-RPC response for a target, a method and params."""
+_Open = Callable[[str], Awaitable[Stream]]
 
 BINDING, SCHEME = "peercore", "peercore://"
 _GET_CARD = "GetAgentCard"
@@ -85,10 +86,9 @@ class _PeerUser(User):
 class A2aAgent(Agent):
     """A `DefaultRequestHandler`, with the methods of A2A's JSON-RPC binding. A session carries one streaming call."""
 
-    def __init__(self, name: str, handler: Any, node_id: str) -> None:
+    def __init__(self, name: str, handler: Any, node_name: Callable[[], str]) -> None:
         super().__init__(name)
-        self._handler = handler
-        self._url = f"{SCHEME}{node_id}/{quote(name)}"
+        self._handler, self._node_name = handler, node_name  # a member gets its name only when it joins
 
     async def call(self, method: str, params: Any) -> Any:
         """Run a method that has one result."""
@@ -146,12 +146,10 @@ class A2aAgent(Agent):
         return getattr(self._handler, handler_name)(request, context)
 
     def _card_json(self, original: types.AgentCard) -> Any:
-        card = copy.deepcopy(original)
+        card, url = copy.deepcopy(original), f"{SCHEME}{quote(self._node_name())}/{quote(self.name)}"
         del card.supported_interfaces[:]
-        card.supported_interfaces.add(
-            url=self._url, protocol_binding=BINDING, protocol_version=PROTOCOL_VERSION_CURRENT
-        )
-        card.supported_interfaces.extend(each for each in original.supported_interfaces if each.url != self._url)
+        card.supported_interfaces.add(url=url, protocol_binding=BINDING, protocol_version=PROTOCOL_VERSION_CURRENT)
+        card.supported_interfaces.extend(each for each in original.supported_interfaces if each.url != url)
         del card.signatures[:]  # they do not cover the new interface; the link proves where the card is from
         return MessageToDict(card)
 
@@ -159,23 +157,23 @@ class A2aAgent(Agent):
 class _Transport(JsonRpcTransport):
     """The SDK's JSON-RPC transport with the mesh in place of HTTP."""
 
-    def __init__(self, node: P2PNode, card: types.AgentCard, url: str) -> None:
+    def __init__(self, call: _Call, open_session: _Open, card: types.AgentCard, url: str) -> None:
         node_id, _, name = url.removeprefix(SCHEME).partition("/")
         self.url, self.agent_card = url, card
-        self._node, self._target = node, f"{node_id}:{unquote(name)}"
+        self._call, self._open_session, self._target = call, open_session, f"{unquote(node_id)}:{unquote(name)}"
 
     async def close(self) -> None:
         """The link belongs to the node."""
 
     async def _send_request(self, payload: dict[str, Any], context: ClientCallContext | None = None) -> dict[str, Any]:
-        call = self._node.call_agent(self._target, payload["method"], _params(payload, context))
+        call = self._call(self._target, payload["method"], _params(payload, context))
         return self._checked(await _in_time(call, context))
 
     async def _send_stream_request(
         self, rpc_request_payload: dict[str, Any], context: ClientCallContext | None = None
     ) -> AsyncGenerator[types.StreamResponse, None]:
         try:
-            stream = await _in_time(self._node._open_session(self._target), context)
+            stream = await _in_time(self._open_session(self._target), context)
         except RpcError as error:
             raise A2AClientError(error.message) from None
         try:
@@ -208,9 +206,9 @@ async def _in_time(work: Awaitable[Any], context: ClientCallContext | None) -> A
         raise A2AClientTimeoutError(f"no response within {context.timeout:g} s") from None
 
 
-async def card_of(node: P2PNode, target: str) -> types.AgentCard:
+async def card_of(call: _Call, target: str) -> types.AgentCard:
     """Return an agent's card. Raises A2AClientError."""
-    response = await node.call_agent(target, _GET_CARD)
+    response = await call(target, _GET_CARD, None)
     try:
         card: types.AgentCard = ParseDict(response["result"], types.AgentCard(), ignore_unknown_fields=True)
     except (KeyError, TypeError, ParseError):
@@ -219,10 +217,10 @@ async def card_of(node: P2PNode, target: str) -> types.AgentCard:
     return card
 
 
-def factory(node: P2PNode, config: ClientConfig | None) -> ClientFactory:
+def factory(call: _Call, open_session: _Open, config: ClientConfig | None) -> ClientFactory:
     """Return a factory that prefers the mesh to the bindings of `config`."""
     config = config or ClientConfig()
     bindings = [BINDING, *(config.supported_protocol_bindings or ["JSONRPC"])]
     made = ClientFactory(dataclasses.replace(config, supported_protocol_bindings=bindings))
-    made.register(BINDING, lambda card, url, _: _Transport(node, card, url))
+    made.register(BINDING, lambda card, url, _: _Transport(call, open_session, card, url))
     return made

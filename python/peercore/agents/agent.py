@@ -36,8 +36,8 @@ class Agent:
 
     def set_tools(self, tools: list[str]) -> None:
         """Note the names of the agent's tools, and that it has started."""
-        self.started.set()
-        if tools != self.tools:
+        if tools != self.tools or not self.started.is_set():
+            self.started.set()
             self.tools = tools
             self.on_change()
 

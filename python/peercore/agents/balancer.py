@@ -5,18 +5,20 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable
 from time import monotonic
-from typing import Any
+from typing import TypeVar
 
 from peercore.agents.rpc import Refused
 
+_Result = TypeVar("_Result")
+
 _PROBE_S = 1.0
 _SUSPECT_S = 15.0
-"""A node that did not respond within `_PROBE_S` is the last choice for so long, or until it links again."""
+"""A node that did not respond within `_PROBE_S` is the last choice for so long, or until there is news of it."""
 _MAX_CAPABILITIES = 10_000
 
 
 class Balancer:
-    """Round robin, with failover while the call cannot have run.
+    """Round robin among equals, with failover while the call cannot have run.
 
     `responds(node_id, timeout)` is asked first, since a call that was sent to a dead node may not be sent again.
     """
@@ -25,33 +27,54 @@ class Balancer:
         self._responds = responds
         self._turns: dict[str, int] = {}
         self._suspects: dict[str, float] = {}  # until when
+        self._loads: dict[str, int] = {}
 
-    def on_link(self, node_id: str, up: bool) -> None:
-        """For `Node.on_link`."""
-        if up:
-            self._suspects.pop(node_id, None)
+    def trust(self, node_id: str) -> None:
+        """Stop treating a node as the last choice."""
+        self._suspects.pop(node_id, None)
+
+    def add_load(self, node_id: str, calls: int) -> None:
+        """Count calls to a node that begin, or with a negative number end."""
+        if load := self._loads.pop(node_id, 0) + calls:
+            self._loads[node_id] = load
 
     async def call(
-        self, capability: str, providers: list[tuple[str, str]], call: Callable[[str, str], Awaitable[Any]]
-    ) -> Any:
-        """Return the outcome of ``call(node_id, name)`` for the first provider that does not refuse it."""
-        now = monotonic()
+        self,
+        capability: str,
+        providers: list[tuple[str, str]],
+        call: Callable[[str, str], Awaitable[_Result]],
+        rank: Callable[[str], tuple[bool, ...]] | None = None,
+    ) -> _Result:
+        """Return the outcome of ``call(node_id, name)`` for the first provider that does not refuse it.
+
+        With `rank`, the nodes of the lowest rank go first, and of those the ones with the least load.
+        """
+        now, turn = monotonic(), self._next_turn(capability)
         self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
-        first = [provider for provider in providers if provider[0] not in self._suspects]
-        last = [provider for provider in providers if provider[0] in self._suspects]
-        turn = self._next_turn(capability) % (len(first) or 1)
+        left, last = list(providers), set(self._suspects)
         refusals: list[Refused] = []
-        for choices in (first[turn:] + first[:turn], last):
-            for node_id, name in choices:
-                if choices is not last and len(providers) > 1 and not await self._responds(node_id, _PROBE_S):
-                    self._suspects[node_id] = monotonic() + _SUSPECT_S
-                    last.append((node_id, name))
-                    continue
-                try:
-                    return await call(node_id, name)
-                except Refused as refusal:
-                    refusals.append(refusal)
+        while left:
+            keys = [(each in last, (rank(each), self._loads.get(each, 0)) if rank else ()) for each, _ in left]
+            lowest = min(keys)
+            best = [provider for provider, key in zip(left, keys, strict=True) if key == lowest]
+            node_id, name = best[turn % len(best)]
+            if len(providers) > 1 and node_id not in last and not await self._probe(node_id):
+                self._suspects[node_id] = monotonic() + _SUSPECT_S
+                last.add(node_id)
+                continue
+            try:
+                return await call(node_id, name)
+            except Refused as refusal:
+                refusals.append(refusal)
+                left.remove((node_id, name))
         raise Refused(refusals[0].code, f"no agent with the capability {capability!r} took the call: {refusals[0]}")
+
+    async def _probe(self, node_id: str) -> bool:
+        self.add_load(node_id, 1)  # or calls that begin together would all choose the same node
+        try:
+            return await self._responds(node_id, _PROBE_S)
+        finally:
+            self.add_load(node_id, -1)
 
     def _next_turn(self, capability: str) -> int:
         if len(self._turns) > _MAX_CAPABILITIES:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
@@ -12,14 +14,20 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import proving_user
+from peercore.agents.directory import wait_until
+from peercore.agents.interruption import Interruption
 from peercore.agents.rpc import Interrupted, Refused, RpcError, Unreachable
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
 from peercore.identity import check_peer_id
-from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed, SendQueueFull, UnknownPeer
+from peercore.members import Entry, Members
+from peercore.node.errors import LinkLost, MessageTooLarge, NodeError, RequestFailed, SendQueueFull, UnknownPeer
 from peercore.node.message import Message
 from peercore.node.node import Node
+from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
+_STALE = [rpc.STALE, b"null"]
+_JOIN_WAIT_S = 10.0
 _FRESH_S = 0.2
 """A node that was silent for longer gets a hello first: a call sent to a dead node cannot be told from one that ran."""
 
@@ -27,23 +35,37 @@ _FRESH_S = 0.2
 @dataclass(eq=False)
 class _Callee:
     sender: FrameSender
+    name: str
+    run: bytes | None
     nonce: bytes = field(default_factory=lambda: os.urandom(8))
     token: str = ""
     fresh_until: float = 0.0
-    hello: asyncio.Task[Refused | None] | None = None
-    calls: int = 0
+    is_stopping: bool = False
+    hello: asyncio.Task[None] | None = None
+    greeted: asyncio.Future[Refused | None] | None = None
+    """What new calls wait for. Unlike the hello, on which running calls depend, it ends when the node is dead."""
+    calls: set[Interruption] = field(default_factory=set)
     streams: dict[int, Stream] = field(default_factory=dict)
+
+    def wake(self, refusal: Refused | None) -> None:
+        if self.greeted and not self.greeted.get_loop().is_closed():
+            self.greeted.set_result(refusal)
+        self.greeted = None
 
 
 class Client(Protocol):
     """Sends each call at most once, and knows of a failed one whether it may have run."""
 
-    def __init__(self, node: Node) -> None:
+    frames: OrderedStream
+    """Carries frames to the called nodes."""
+
+    def __init__(self, node: Node, name_of: Callable[[str], str], on_fault: Callable[[str], object]) -> None:
         super().__init__(node)
         self.delegation: list[bytes] | None = None
+        self.proves_user = node.network_key is None
+        self._members, self._name_of, self._on_fault = Members.of(node), name_of, on_fault
         self._callees: dict[str, _Callee] = {}
         self._numbers = itertools.count(int.from_bytes(os.urandom(6), "big"))  # not those of a predecessor
-        self.claim(rpc.DOWN, self._on_frame)
         self.claim(rpc.CHECK, self._on_check)
 
     async def call(self, node_id: str, name: str, method: str, body: bytes) -> Any:
@@ -74,14 +96,20 @@ class Client(Protocol):
         """Return whether the node accepts a hello in time."""
         if node_id == self.node.peer_id:
             return True
-        hello = self._hello(node_id)[1]
-        await asyncio.wait([hello], timeout=timeout)
-        return hello.done() and not hello.cancelled() and hello.result() is None
+        if self._absence(node_id):
+            return False
+        greeted = self._hello(node_id)[1]
+        await asyncio.wait([greeted], timeout=timeout)
+        return greeted.done() and greeted.result() is None
+
+    def is_stopping(self, node_id: str) -> bool:
+        """Return whether the link to a node leads to a process that has said that it stops."""
+        return node_id in self._callees and self._callees[node_id].is_stopping
 
     def leave(self, node_id: str) -> None:
         """End the calls and sessions with a node."""
         if callee := self._callees.get(node_id):
-            self._forget(node_id, callee, f"this node has left the node {node_id}")
+            self._forget(node_id, callee, f"this node has left the node {callee.name}")
             if node_id in self.node.links:
                 callee.sender.post([0, 0, LEAVE, callee.nonce])
 
@@ -93,7 +121,7 @@ class Client(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """Link again to a node that has work of this one, and learn whether it is still the same process."""
         if not up and (callee := self._callees.get(peer_id)):
-            callee.fresh_until = 0.0
+            callee.fresh_until, callee.is_stopping = 0.0, False
             for stream in callee.streams.values():
                 stream.pause(True)
             if callee.calls or callee.streams or callee.hello:
@@ -101,79 +129,140 @@ class Client(Protocol):
             else:
                 del self._callees[peer_id]
 
-    async def _request(self, node_id: str, callee: _Callee, message_type: str, payload: list[Any]) -> Any:
-        callee.calls += 1
-        try:
-            response = await self.node.request(node_id, message_type, payload, timeout=None)
-        except SendQueueFull as error:
-            raise Refused(rpc.INTERNAL_ERROR, f"the node {node_id} is busy: {error}") from None
-        except MessageTooLarge as error:
-            raise Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {error}") from None
-        except RequestFailed as error:
-            raise Interrupted(f"the node {node_id} has ended the call: {error}") from None
-        except NodeError as error:
-            raise Interrupted(f"the node {node_id} was lost during the call: {error}") from None
-        finally:
-            callee.calls -= 1
-        if response == [rpc.STALE, b"null"]:
+    def on_member(self, entry: Entry) -> None:
+        """Begin no call to a dead node, nor to a process that a newer one replaces."""
+        if (callee := self._callees.get(entry.peer_id)) is None:
+            return
+        if not entry.is_living:
             callee.fresh_until = 0.0
-            raise Interrupted(f"the node {node_id} was restarted or lost during the call")
-        if callee.fresh_until:
-            callee.fresh_until = monotonic() + _FRESH_S
-        return rpc.unpack(response, node_id)
+            callee.wake(self._absence(entry.peer_id) or _lost(callee))
+        elif callee.run != entry.run:
+            if callee.run and not callee.streams and self.address_in_use(entry.peer_id) not in (None, *entry.addresses):
+                self.release_link(entry.peer_id)
+            callee.run, callee.fresh_until = entry.run, 0.0
+
+    def on_gone(self, node_id: str) -> None:
+        """End the calls and sessions with a node whose process has ended, or which was removed."""
+        if callee := self._callees.get(node_id):
+            self._forget(node_id, callee, _lost(callee).message)
+            for call in callee.calls:
+                call.end_with(LinkLost("it is gone"))
+
+    async def _request(self, node_id: str, callee: _Callee, message_type: str, payload: list[Any]) -> Any:
+        callee.calls.add(call := Interruption())
+        try:
+            try:
+                response = await self.node.request(node_id, message_type, payload, timeout=None)
+            except asyncio.CancelledError:
+                call.check()
+                raise
+            if response == _STALE:
+                callee.fresh_until = 0.0
+                raise Interrupted(f"the node {callee.name} was restarted or lost during the call")
+            if callee.fresh_until:
+                callee.fresh_until = monotonic() + _FRESH_S
+            return rpc.unpack(response, callee.name)
+        except NodeError as error:
+            raise self._failure(node_id, callee.name, error) from None
+        except Interrupted:
+            self._on_fault(node_id)
+            raise
+        except rpc.Stopping:
+            callee.fresh_until, callee.is_stopping = 0.0, True
+            raise
+        finally:
+            callee.calls.remove(call)
+
+    def _failure(self, node_id: str, name: str, error: NodeError) -> RpcError:
+        cause = str(error).replace(node_id, name)
+        if isinstance(error, SendQueueFull):
+            return Refused(rpc.INTERNAL_ERROR, f"the node {name} is busy: {cause}")
+        if isinstance(error, MessageTooLarge):
+            return Refused(rpc.INVALID_PARAMS, f"the params cannot be sent: {cause}")
+        if isinstance(error, RequestFailed):
+            return Interrupted(f"the node {name} has ended the call: {cause}")
+        self._on_fault(node_id)
+        return Interrupted(f"the node {name} was lost during the call: {cause}")
+
+    def _absence(self, node_id: str) -> Refused | None:
+        """Return why a node gets no new calls, if the membership knows a reason."""
+        if (entry := self._members.get(node_id)) is None or entry.is_living:
+            return None
+        why = "it has left" if entry.status == "left" else "it is dead"
+        return Unreachable(rpc.INTERNAL_ERROR, f"the node {self._name_of(node_id)} cannot be reached: {why}")
 
     async def _greeted(self, node_id: str) -> _Callee:
-        callee, hello = self._hello(node_id)
-        await asyncio.wait([hello])  # which others share, so it is not cancelled with this call
-        if refusal := _stopped() if hello.cancelled() else hello.result():
+        if self._absence(node_id):  # it may just have restarted, or this node has
+            await self._members.joined(_JOIN_WAIT_S)
+            await wait_until(lambda: not self._absence(node_id))
+            if absence := self._absence(node_id):
+                raise absence
+        callee, greeted = self._hello(node_id)
+        if refusal := await asyncio.shield(greeted):  # which other calls share
             raise type(refusal)(refusal.code, refusal.message)
+        if callee.is_stopping:  # a call that crossed the end of its link could not be told from one that ran
+            raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {callee.name} is not running")
         return callee
 
-    def _hello(self, node_id: str) -> tuple[_Callee, asyncio.Task[Refused | None]]:
+    def _hello(self, node_id: str) -> tuple[_Callee, asyncio.Future[Refused | None]]:
         if not self.running:
             raise _stopped()
         callee = self._callees.get(node_id)
         if callee is None:
-            callee = self._callees[node_id] = _Callee(FrameSender(self, node_id, rpc.UP))
+            run = entry.run if (entry := self._members.get(node_id)) else None
+            callee = self._callees[node_id] = _Callee(FrameSender(self.frames, node_id), self._name_of(node_id), run)
+        greeted = callee.greeted = callee.greeted or asyncio.get_running_loop().create_future()
         if callee.hello is None:
             callee.hello = self.spawn(self._say_hello(node_id, callee))
-        return callee, callee.hello
+            callee.hello.add_done_callback(lambda hello: callee.wake(_stopped()) if hello.cancelled() else None)
+        return callee, greeted
 
-    async def _say_hello(self, node_id: str, callee: _Callee) -> Refused | None:
+    async def _say_hello(self, node_id: str, callee: _Callee) -> None:
         try:
-            with proving_user(self.node.peer_id, callee.nonce):
+            with proving_user(self.node.peer_id, callee.nonce) if self.proves_user else nullcontext():
                 hello = [rpc.VERSION, callee.nonce, self.delegation]
-                token = rpc.unpack(await self.node.request(node_id, rpc.HELLO, hello, timeout=None), node_id)
+                token = rpc.unpack(await self.node.request(node_id, rpc.HELLO, hello, timeout=None), callee.name)
         except (UnknownPeer, ValueError):
             refusal = _unknown(node_id)
         except (NodeError, OSError) as error:
             refusal = Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {error}")
         except RpcError as error:
-            refusal = Refused(error.code, error.message)
+            is_old = f"speaks version {rpc.OLD_VERSION} " in error.message
+            refusal = rpc.too_old(node_id) if is_old else Refused(error.code, error.message)
         else:
             if token != callee.token:
-                _close_streams(callee, f"the node {node_id} was restarted or lost")
+                callee.is_stopping = False
+                _close_streams(callee, f"the node {callee.name} was restarted or lost")
             for stream in callee.streams.values():
                 stream.pause(False)
-            callee.token, callee.fresh_until = str(token), monotonic() + _FRESH_S
-            return None
+            callee.token, callee.fresh_until = str(token), 0.0 if callee.is_stopping else monotonic() + _FRESH_S
+            return callee.wake(None)
         finally:
             callee.hello = None
-        self._forget(node_id, callee, refusal.message)
-        return refusal
+        reason = refusal.message.replace(node_id, callee.name)
+        callee.wake(type(refusal)(refusal.code, reason))
+        self._forget(node_id, callee, reason)
 
     def _forget(self, node_id: str, callee: _Callee, reason: str) -> None:
         if self._callees.get(node_id) is callee:
             del self._callees[node_id]
+        callee.wake(Unreachable(rpc.INTERNAL_ERROR, reason))
+        if callee.hello and not callee.hello.get_loop().is_closed():
+            callee.hello.cancel()
         _close_streams(callee, reason)
 
     def _on_check(self, message: Message) -> bool:
         callee = self._callees.get(message.sender)
         return callee is not None and callee.nonce == message.payload
 
-    def _on_frame(self, message: Message) -> None:
-        match message.payload:
-            case [int(number), int(sequence), int(kind), value] if callee := self._callees.get(message.sender):
+    def has_session(self, node_id: str) -> bool:
+        """Return whether this node has a session with an agent of another."""
+        return node_id in self._callees and bool(self._callees[node_id].streams)
+
+    def on_frame(self, node_id: str, frame: object) -> None:
+        """Take a called node's frame, which is untrusted."""
+        match frame:
+            case [int(number), int(sequence), int(kind), value] if callee := self._callees.get(node_id):
                 if stream := callee.streams.get(number):
                     stream.on_frame(sequence, kind, value)
 
@@ -181,6 +270,10 @@ class Client(Protocol):
 def _close_streams(callee: _Callee, reason: str) -> None:
     for stream in list(callee.streams.values()):
         stream.close(reason, tell=False)
+
+
+def _lost(callee: _Callee) -> Refused:
+    return Unreachable(rpc.INTERNAL_ERROR, f"the node {callee.name} cannot be reached: it is gone")
 
 
 def _unknown(node_id: str) -> Refused:

@@ -110,7 +110,7 @@ class McpAgent(Agent):
             while not lifespan.task.done():
                 with suppress(Exception):  # a subclass's; `tools/list` reports it
                     self.set_tools([] if lifespan.failure else [tool.name for tool in await self._server.list_tools()])
-                self.started.set()
+                self.set_tools(self.tools)
                 await asyncio.sleep(_TOOLS_POLL_S)
         finally:
             self.set_tools([])

@@ -5,35 +5,29 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import itertools
-import os
-import sys
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from peercore.agents import rpc
 from peercore.agents.access import caller, logger, permits
 from peercore.agents.addresses import is_local, public_address, with_host
-from peercore.agents.agent import Agent, FunctionAgent
-from peercore.agents.balancer import Balancer
-from peercore.agents.client import Client
-from peercore.agents.directory import Directory, wait_until
-from peercore.agents.records import Peer, is_agent_name
-from peercore.agents.roots import Roots
+from peercore.agents.agent import FunctionAgent
+from peercore.agents.core import Agents
+from peercore.agents.host import NODE
+from peercore.agents.records import Peer
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.seeds import list_seeds, read_seeds
-from peercore.agents.server import Server
-from peercore.agents.stdio import StdioAgent
 from peercore.agents.stream import Stream
 from peercore.base import life_cycle
 from peercore.base.monitored import monitored
-from peercore.base.task_group import TaskGroup
 from peercore.identity import Identity
+from peercore.members import Members
 from peercore.node.arguments import read_addresses, read_flag, read_interval
 from peercore.node.node import Node
-from peercore.node.ways import Allow, _read_allow
+from peercore.node.protocol import Protocol
+from peercore.node.ways import Allow, read_allow
 from peercore.transports.addresses import advertised, public_form
 
 if TYPE_CHECKING:
@@ -41,13 +35,8 @@ if TYPE_CHECKING:
     from a2a.types import AgentCard
 
 
-_NODE = "node"
-"""The name under which a node responds itself."""
 _NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are limited for each peer instead
 _JOIN_WAIT_S = 3.0
-_AGENT_START_WAIT_S = 5.0
-_DRAIN_S = 2.0
-"""For running calls, when their agent is withdrawn."""
 
 
 @monitored
@@ -67,7 +56,7 @@ class P2PNode:
         Only True.
     allow
         Who may call: peer ids, or a function of the peer id that is asked for each call. By default all who have the
-        `network_key`; without one, this user's processes on this host. It does not limit links or the directory.
+        `network_key`; without one, this user's processes on this host. It guards no other handler or protocol.
     **options
         Those of `Node`. `give_up_after`, here 10 s, is how long a call outlasts the loss of its link.
 
@@ -100,20 +89,14 @@ class P2PNode:
         self._joins: list[asyncio.Future[bool]] = []  # the first attempt at each seed
         self._is_guarded = allow is not None or self.node.network_key is not None
         self._ways_in = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
-        self._server = Server(self.node, _read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
-        self._client = Client(self.node)
-        self.peer_registry = Directory(self.node, self._advertised, self._offered)
-        for protocol in (self._server, self._client, self.peer_registry):
-            protocol.attach()
-        self._agents = self._server.agents
-        self._agents[_NODE] = FunctionAgent(_NODE, self._describe)
-        self._runs: dict[Agent, asyncio.Task[None]] = {}
-        self._ending = TaskGroup()
-        self._calls_made = self._calls_made_failed = 0
-        self._starts_until = 0.0
+        self._core = Agents(self.node, read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
+        self._members, self.peer_registry = self._core.members, self._core.directory
+        self._members.own_addresses = self._advertised
+        self._agents = self._core.server.agents
+        self._agents[NODE] = FunctionAgent(NODE, self._describe)
         self._ids = itertools.count(1)
-        self._balancer = Balancer(self._client.responds)
-        self.node.on_link(self._balancer.on_link)
+        if allow is not None and self.node.network_key is None:
+            _UnguardedWarning(self.node).attach()
 
     # -- lifecycle
 
@@ -132,7 +115,7 @@ class P2PNode:
         OSError, ImportError
             As `Node.start`.
         """
-        if self._server.running and not self.node._has_outlived_its_loop():
+        if self._core.running and not self._core.has_outlived_its_loop:
             raise RuntimeError("this node has been started already")
         listen = list(self._addresses)
         if host is not None or port is not None:
@@ -144,21 +127,20 @@ class P2PNode:
                 "say who may call with allow= or network_key="
             )
         seeds = read_seeds(self._seeds)
-        self.node._listen, self._public = listen, None
+        self._core.set_listen(listen)
+        self._public = None
         await self.node.start()
         try:
             if self._addresses and listen[0] != self._addresses[0]:
                 self._public = public_address(self._addresses[0], listen[0], self.node.addresses[0])
-            self._server.is_open = True
-            for agent in self._agents.values():
-                self._run(agent)
+                self._members.announce()
             await self._join([seed for seed in seeds if seed.address not in self._advertised()])  # one list for all
         except BaseException:
             await self.stop()
             raise
 
     async def _join(self, seeds: list[Peer]) -> None:
-        self._joins = [self.peer_registry.add_seed(seed.address, seed.node_id or None) for seed in seeds]
+        self._joins = [self._members.add_seed(seed.address, seed.node_id or None) for seed in seeds]
         if seeds:
             await asyncio.wait(self._joins, timeout=_JOIN_WAIT_S)
         for seed, join in zip(seeds, self._joins, strict=True):
@@ -170,13 +152,7 @@ class P2PNode:
     async def stop(self) -> None:
         """Withdraw the agents, give running calls two seconds, and end all processes. Safe to call at any time."""
         try:
-            if self._server.is_open and not self.node._has_outlived_its_loop():
-                self._server.is_open = False
-                self.peer_registry.announce()
-                for agent in list(self._runs):
-                    self._withdraw(agent)
-            if self._ending:
-                await asyncio.wait(self._ending)
+            await self._core.host.close()
         finally:
             await self.node.stop()
 
@@ -189,7 +165,7 @@ class P2PNode:
         return next(iter(self._advertised() or map(public_form, self._addresses)), None)
 
     def _advertised(self) -> list[str]:
-        public = [self._public] if self._public and self._server.running else []
+        public = [self._public] if self._public and self._core.running else []
         return list(dict.fromkeys(public + advertised(self.node.addresses)))
 
     def get_stats(self) -> dict[str, int]:
@@ -199,16 +175,7 @@ class P2PNode:
         `calls_made` are this node's own, and `calls_made_failed` those that gave an error. The requests within a
         session are not counted. `callers_denied` counts the greetings of peers that may not call.
         """
-        agents = list(self._agents.values())  # metrics read from another thread
-        return {
-            "agents": len(agents) - 1,  # without the node's own
-            "peers": len(self.peer_registry.list_peers()),
-            "calls_running": sum(len(agent.work) for agent in agents),
-            "sessions": sum(len(agent.sessions) for agent in agents),
-            "calls_made": self._calls_made,
-            "calls_made_failed": self._calls_made_failed,
-            **self._server.counts,
-        }
+        return self._core.get_stats() | {"peers": len(self.peer_registry.list_peers())}
 
     # -- this node's agents
 
@@ -243,56 +210,15 @@ class P2PNode:
         TypeError, ValueError
             The agent is none of these; the name is bad or taken.
         """
-        check_agent_name(name)
-        if name in self._agents:
-            raise ValueError(f"an agent {name!r} is registered already: call unregister_agent first")
-        offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
-        if not all(isinstance(each, str) and each.isprintable() for each in offered):
-            raise TypeError(f"capabilities must be printable strings, not {offered!r}")
-        made = _make_agent(name, agent, self.node_id, Roots(name, None if roots is None else read_flag("roots", roots)))
-        made.capabilities, made.allow = offered, _read_allow(allow)
-        made.on_change = self.peer_registry.announce_soon
-        self._agents[name] = made
-        if self._server.is_open:
-            self._run(made)
+        self._core.host.register(name, agent, capabilities, read_allow(allow), roots)
 
     def unregister_agent(self, name: str) -> bool:
         """Withdraw an agent, and return whether there was one. Its running calls get two seconds."""
-        if name == _NODE or (agent := self._agents.pop(name, None)) is None:
-            return False
-        if agent in self._runs:
-            self._withdraw(agent)
-            self.peer_registry.announce_soon()
-        return True
+        return self._core.host.unregister(name)
 
     def list_agents(self) -> list[str]:
         """Return the names of this node's agents, in the order of their registration."""
-        return [name for name in self._agents if name != _NODE]
-
-    def _run(self, agent: Agent) -> None:
-        agent.started = asyncio.Event()
-        self._runs[agent] = self._server.spawn(agent.run())
-        self._starts_until = monotonic() + _AGENT_START_WAIT_S
-        self.peer_registry.announce_soon()
-
-    def _withdraw(self, agent: Agent) -> None:
-        async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
-            if calls:
-                await asyncio.wait(calls, timeout=_DRAIN_S)
-            for tasks in (calls | agent.sessions.keys(), {run}):
-                for task in tasks:
-                    task.cancel()
-                if tasks:
-                    await asyncio.wait(tasks, timeout=_AGENT_START_WAIT_S)
-
-        # At once, so that a client keeps its next request for the agent's successor instead of having it refused.
-        for stream in list(agent.sessions.values()):
-            stream.close(self._server.why_withdrawn(agent.name))
-        self._ending.keep(self._server.spawn(end(self._runs.pop(agent), set(agent.work))))
-
-    def _offered(self) -> dict[str, list[str]]:
-        agents = [self._agents[name] for name in self.list_agents()] if self._server.is_open else []
-        return {agent.name: list(dict.fromkeys(agent.capabilities + agent.tools)) for agent in agents}
+        return self._core.host.names()
 
     async def _describe(self, method: str, params: Any) -> dict[str, Any]:
         peer_id = caller() or ""
@@ -314,26 +240,23 @@ class P2PNode:
         """Join through a node, as through a seed. Return False if it is not there. Raises ValueError."""
         joined = False
         try:
-            joined = await self.peer_registry.add_seed(peer.address, peer.node_id or None)
+            joined = await self._members.add_seed(peer.address, peer.node_id or None)
         finally:
             if not joined:
-                self.peer_registry.remove_seed(peer.node_id or peer.address)
+                self._members.remove_seed(peer.node_id or peer.address)
         return joined
 
     async def disconnect_from_peer(self, node_id: str) -> bool:
         """End this node's calls and sessions with another, and stop listing it. Return whether it was listed."""
-        self._client.leave(node_id)
-        return self.peer_registry.disconnect(node_id)
+        was_listed = self.peer_registry.get_peer(node_id) is not None
+        self._core.client.leave(node_id)
+        self._members.disconnect(node_id)
+        return was_listed
 
     async def find_agents(self, capability: str) -> list[str]:
         """Return the agents with a capability, this node's too, as sorted targets: ``"<node id>:<name>"``."""
-        return [f"{node_id}:{name}" for node_id, name in await self._providers(capability)]
-
-    async def _providers(self, capability: str) -> list[tuple[str, str]]:
-        # The tools of a new agent are not known at once.
-        await wait_until(lambda: all(agent.started.is_set() for agent in self._runs), self._starts_until - monotonic())
-        own = [(self.node_id, name) for name, offered in self._offered().items() if capability in offered]
-        return sorted(own + self.peer_registry.providers(capability))
+        await self._core.host.settled()
+        return [f"{node_id}:{name}" for node_id, name in self.peer_registry.providers(capability)]
 
     # -- calls
 
@@ -350,23 +273,24 @@ class P2PNode:
         dict
             With "result" or "error". The ``data`` of the mesh's own errors is ``{"may_have_run": bool}``.
         """
-        self._calls_made += 1
+        self._core.calls_made += 1
         try:
             node_id, name = self._split(target)
-            result = await self._call(node_id, name, method, rpc.encode_params(method, params))
+            self._check_connected(node_id)
+            result = await self._core.call(node_id, name, method, rpc.encode_params(method, params))
         except RpcError as error:
-            self._calls_made_failed += 1
+            self._core.calls_made_failed += 1
             return rpc.error_response(next(self._ids), error)
         return rpc.result_response(next(self._ids), result)
 
     async def call_capability(self, capability: str, method: str, params: Any = None) -> dict[str, Any]:
         """As `call_agent`, to the providers in turn. It tries the next one only if the call cannot have run."""
-        self._calls_made += 1
+        self._core.calls_made += 1
         try:
             result = await self._call_provider(capability, method, rpc.encode_params(method, params))
             return rpc.result_response(next(self._ids), result)
         except RpcError as error:
-            self._calls_made_failed += 1
+            self._core.calls_made_failed += 1
             return rpc.error_response(next(self._ids), error)
 
     async def handle_request(self, request: Mapping[str, Any] | str | bytes) -> dict[str, Any]:
@@ -387,7 +311,7 @@ class P2PNode:
             text = 'a request is an object with "jsonrpc": "2.0", a text as "method", and a text or number as "id"'
             return rpc.error_response(request_id if rpc.is_id(request_id) else None, Refused(rpc.INVALID_REQUEST, text))
         target, _, rest = method.partition("/")
-        if ":" in target or target == _NODE:
+        if ":" in target or target == NODE:
             method = rest
         elif (target := next(iter(self.list_agents()), "")) == "":
             return rpc.error_response(
@@ -402,29 +326,25 @@ class P2PNode:
                 return self.node_id if node_id in ("", "local") else node_id, name
         raise Refused(rpc.INVALID_REQUEST, f'a target is "<node id>:<agent>" or a local agent, not {target!r:.200}')
 
-    def _call(self, node_id: str, name: str, method: str, body: bytes) -> Any:
-        if node_id == self.node_id:
-            return self._server.call(name, method, body)
-        self._check_connected(node_id)
-        return self._client.call(node_id, name, method, body)
-
     async def _open_session(self, target: str) -> Stream:
         node_id, name = self._split(target)
-        if node_id == self.node_id:
-            return self._server.open(name)
         self._check_connected(node_id)
-        return await self._client.open(node_id, name)
+        return await self._core.open(node_id, name)
 
     def _check_connected(self, node_id: str) -> None:
-        if not self.peer_registry.may_link(node_id):
-            raise Refused(rpc.METHOD_NOT_FOUND, f"the node {node_id} was disconnected: call connect_to_peer")
+        """A call takes a disconnected node back, if this one still hears of it through others."""
+        if self._members.is_disconnected(node_id):
+            if not self._members.neighbours or node_id not in self.peer_registry.offers:
+                raise Refused(rpc.METHOD_NOT_FOUND, f"the node {node_id} was disconnected: call connect_to_peer")
+            self._members.reconnect(node_id)
 
     async def _call_provider(self, capability: str, method: str, body: bytes) -> Any:
-        if not (providers := await self._providers(capability)):
-            await wait_until(partial(self.peer_registry.providers, capability))
-            if not (providers := await self._providers(capability)):
+        await self._core.host.settled()
+        if not (providers := self.peer_registry.providers(capability)):
+            await self._core.wait_for_news(partial(self.peer_registry.providers, capability))
+            if not (providers := self.peer_registry.providers(capability)):
                 raise Refused(rpc.METHOD_NOT_FOUND, f"no agent has the capability {capability!r}")
-        return await self._balancer.call(capability, providers, partial(self._call, method=method, body=body))
+        return await self._core.balancer.call(capability, providers, partial(self._core.call, method=method, body=body))
 
     # -- the official clients
 
@@ -438,45 +358,28 @@ class P2PNode:
         """Return an A2A agent's card, with the interface ``peercore://<node id>/<agent>``. Raises A2AClientError."""
         from peercore.agents.a2a_sdk import card_of
 
-        return await card_of(self, target)
+        return await card_of(self.call_agent, target)
 
     def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
         """Return the SDK's factory of clients, which reaches ``peercore://`` interfaces through this node."""
         from peercore.agents.a2a_sdk import factory
 
-        return factory(self, config)
+        return factory(self.call_agent, self._open_session, config)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.node_id[:16]}… {self.address}>"
 
 
-def check_agent_name(name: str) -> None:
-    """Raise ValueError unless an agent may be registered under this name."""
-    if not is_agent_name(name) or name == _NODE:
-        raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
+class _UnguardedWarning(Protocol):
+    """Warns once when a handler is set that the `allow` of a P2PNode seems to guard, but does not."""
 
+    _has_warned = False
 
-def _make_agent(name: str, agent: Any, node_id: str, roots: Roots) -> Agent:
-    if isinstance(agent, list | tuple):
-        if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
-            raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
-        return StdioAgent(name, [os.fspath(word) for word in agent], roots)
-    if _is_instance(agent, "mcp.server", "MCPServer"):
-        from peercore.agents.mcp_sdk import McpAgent
-
-        return McpAgent(name, agent, roots)
-    if _is_instance(agent, "a2a.server.request_handlers", "RequestHandler"):
-        from peercore.agents.a2a_sdk import A2aAgent
-
-        return A2aAgent(name, agent, node_id)
-    if callable(agent) and not isinstance(agent, type):
-        return FunctionAgent(name, agent)
-    raise TypeError(
-        "an agent is an MCPServer, a command as a list, an A2A DefaultRequestHandler "
-        f"or an async function of (method, params), not {type(agent).__name__}"
-    )
-
-
-def _is_instance(value: object, module: str, class_name: str) -> bool:
-    """As `isinstance`, without an import: whoever has an object of an SDK has imported it."""
-    return isinstance(value, getattr(sys.modules.get(module), class_name, ()))
+    def on_claim(self, message_type: str, owner: Protocol | None) -> None:
+        if not self._has_warned and not isinstance(owner, Members):
+            self._has_warned = True
+            logger.warning(
+                "The allow= of a P2PNode guards only its agents, so any peer that reaches this node can use %s. "
+                "Set network_key=, or use peercore.Mesh, to keep strangers out",
+                f"its {type(owner).__name__}" if owner else f"its handler of {message_type!r}",
+            )

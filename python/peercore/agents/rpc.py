@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 from collections.abc import Collection
 from typing import Any
 
 from peercore import _core
+from peercore.node.errors import version_mismatch
 
-VERSION = 1
+OLD_VERSION, VERSION = 1, 2
 HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
-RESULT, ERROR, REFUSED, STALE = range(4)
+RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
 
 PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32601, -32602, -32603
@@ -51,11 +53,28 @@ class Unreachable(Refused):
     """The called node has not responded, so a later attempt may succeed."""
 
 
+class Stopping(Refused):
+    """The called node takes no more calls, but a successor with its key may."""
+
+
 class Interrupted(RpcError):
     """The call has no response, and may have run."""
 
     def __init__(self, message: str) -> None:
         super().__init__(INTERNAL_ERROR, message, {"may_have_run": True})
+
+
+# The two classes of timeouts are one from CPython 3.11 on.
+class TimedOut(Interrupted, *dict.fromkeys((TimeoutError, asyncio.TimeoutError))):  # type: ignore[misc]
+    """The caller's time has run out."""
+
+    def __init__(self, target: str, seconds: float) -> None:
+        super().__init__(f"the call to {target!r} has timed out after {seconds:g} s")
+
+
+def too_old(node_id: str) -> Refused:
+    """Return the error for a node that speaks the old version."""
+    return Refused(INVALID_REQUEST, str(version_mismatch("agents", node_id, OLD_VERSION, VERSION)))
 
 
 def after_running(error: RpcError) -> RpcError:
@@ -175,7 +194,7 @@ def pack_error(error: RpcError) -> list[Any]:
     """Return the response on a link for a failure."""
     try:
         if isinstance(error, Refused):
-            return [REFUSED, encode(error.as_json())]
+            return [STOPPING if isinstance(error, Stopping) else REFUSED, encode(error.as_json())]
         return [ERROR, encode(after_running(error).as_json())]
     except ValueError as problem:
         return pack_error(unsendable(problem))
@@ -187,15 +206,17 @@ def unsendable(problem: ValueError) -> Interrupted:
 
 
 def unpack(response: Any, node_id: str) -> Any:
-    """Return the result in a response on a link. Raises RpcError."""
+    """Return the result in a response on a link. Raises RpcError, and Interrupted only if it is malformed."""
     try:
         status, body = response
         value = decode(body)
     except (TypeError, ValueError):
-        raise Interrupted(f"the node {node_id} sent a malformed response") from None
+        status = value = None
     if status == RESULT:
         return value
+    if status not in (ERROR, REFUSED, STOPPING) or not isinstance(value, dict):
+        raise Interrupted(f"the node {node_id} sent a malformed response")
     error = RpcError.from_json(value)
-    if status == REFUSED:
-        raise Refused(error.code, error.message)
-    raise after_running(error)  # which a node of release 0.6.0 has not seen to
+    if status == ERROR:
+        raise after_running(error)
+    raise (Refused if status == REFUSED else Stopping)(error.code, error.message)

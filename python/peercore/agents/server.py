@@ -13,12 +13,14 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.access import current_caller, is_same_user, logger, permits, principal_of
 from peercore.agents.agent import Agent
+from peercore.agents.directory import wait_until
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import MAX_SESSIONS, Quota, Session
-from peercore.agents.stream import CANCEL, CLOSE, LAST, LEAVE, FrameSender, Stream, StreamClosed
+from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, Stream, StreamClosed
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
 from peercore.node.node import Node
+from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
 
 _REMEMBERED_CALLS = 4096
@@ -64,21 +66,34 @@ class Server(Protocol):
         Who may call; None for those who prove to be this user on this host, unless the node has a network key.
     give_up_after
         Seconds without a link after which a caller's work is cancelled.
+    name_of
+        Returns what errors call the node with a peer id.
     """
 
-    def __init__(self, node: Node, allow: Callable[[str], bool] | None, give_up_after: float) -> None:
+    frames: OrderedStream
+    """Carries frames to the callers."""
+
+    def __init__(
+        self, node: Node, allow: Callable[[str], bool] | None, give_up_after: float, name_of: Callable[[str], str]
+    ) -> None:
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
         self.is_open = False
+        self.waits_for_callers = False
+        """Whether `allow` depends on the caller's record, which its first call may overtake."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
-        self._allow, self._give_up_after = allow, give_up_after
+        self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
         self._own = Caller(node.peer_id, Quota(1 << 30))
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
         self.claim(rpc.OPEN, self._on_open)
-        self.claim(rpc.UP, self._on_frame)
+
+    @property
+    def name(self) -> str:
+        """What errors call this node."""
+        return self._name_of(self.node.peer_id)
 
     # -- this node's own calls
 
@@ -101,24 +116,28 @@ class Server(Protocol):
 
     # -- callers
 
-    def _on_hello(self, message: Message) -> list[Any]:
+    async def _on_hello(self, message: Message) -> list[Any]:
         match message.payload:
             case [rpc.VERSION, bytes(nonce), delegation] if len(nonce) == 8:
                 pass
+            case [rpc.OLD_VERSION, *_]:
+                return rpc.pack_error(rpc.too_old(message.sender))
             case _:
-                text = f"the node {self.node.peer_id} speaks version {rpc.VERSION} of the agents' protocol"
+                text = f"the node {self.name} speaks version {rpc.VERSION} of the agents' protocol"
                 return rpc.pack_error(Refused(rpc.INVALID_REQUEST, text))
         link = message.sender
+        if self.waits_for_callers:
+            await wait_until(partial(permits, self._allow, link))
         caller = self._callers.get(link)
         if caller is None or caller.nonce != nonce:
-            self._drop(link)
+            self.drop(link)
             peer_id = principal_of(link, delegation)
             needs_proof = self._allow is None and self.node.network_key is None
             if not (is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)):
                 self.counts["callers_denied"] += 1
-                return rpc.pack_error(self._denied(peer_id, f"the node {self.node.peer_id}"))
+                return rpc.pack_error(self._denied(peer_id, f"the node {self.name}"))
             quota = self._quotas.setdefault(peer_id, Quota())
-            caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self, link, rpc.DOWN))
+            caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self.frames, link))
         return [rpc.RESULT, rpc.encode(caller.token)]
 
     def on_link(self, peer_id: str, up: bool) -> None:
@@ -129,8 +148,10 @@ class Server(Protocol):
             if up:
                 caller.deadline = None
                 self.spawn(self._check(peer_id, caller))
+            elif permits(self._allow, caller.peer_id):
+                caller.deadline = self.call_later(self._give_up_after, partial(self.drop, peer_id))
             else:
-                caller.deadline = self.call_later(self._give_up_after, partial(self._drop, peer_id))
+                self.drop(peer_id)
 
     async def _check(self, link: str, caller: Caller) -> None:
         try:
@@ -138,39 +159,40 @@ class Server(Protocol):
         except NodeError:
             is_there = False
         if not is_there and self._callers.get(link) is caller:
-            self._drop(link)
+            self.drop(link)
 
-    def _drop(self, link: str) -> None:
+    def drop(self, link: str) -> None:
+        """End the calls and sessions of the caller with this node id."""
         if caller := self._callers.pop(link, None):
             if caller.deadline:
                 caller.deadline.cancel()
             for task in list(caller.calls.values()):
                 task.cancel()
             for stream in list(caller.streams.values()):
-                stream.close(f"the node {self.node.peer_id} has ended the session", tell=link in self.node.links)
+                stream.close(f"the node {self.name} has ended the session", tell=link in self.node.links)
 
     def on_stop(self) -> None:
         """Forget all callers."""
         for link in list(self._callers):
-            self._drop(link)
+            self.drop(link)
 
     def _find(self, caller: Caller, name: str) -> Agent:
         """Return an agent that the caller may call now. Raises Refused."""
         agent = self.agents.get(name)
         if caller is not self._own:
             if not permits(self._allow, caller.peer_id):
-                raise self._denied(caller.peer_id, f"the node {self.node.peer_id}")
-            if agent and not permits(agent.allow, caller.peer_id):
+                raise self._denied(caller.peer_id, f"the node {self.name}")
+            if agent and agent.allow and not permits(agent.allow, caller.peer_id):
                 raise self._denied(caller.peer_id, f"the agent {name!r}")
         if not self.is_open:
-            raise Refused(rpc.INTERNAL_ERROR, f"the node {self.node.peer_id} is not running")
+            raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
         if agent is None:
-            raise Refused(rpc.METHOD_NOT_FOUND, f"the node {self.node.peer_id} has no agent {name!r:.300}")
+            raise Refused(rpc.METHOD_NOT_FOUND, f"the node {self.name} has no agent {name!r:.300}")
         return agent
 
-    @staticmethod
-    def _denied(peer_id: str, what: str) -> Refused:
-        return Refused(rpc.INVALID_REQUEST, f"the peer {peer_id} is not allowed to call {what}: add it to allow= there")
+    def _denied(self, peer_id: str, what: str) -> Refused:
+        name = self._name_of(peer_id)
+        return Refused(rpc.INVALID_REQUEST, f"the peer {name} is not allowed to call {what}: add it to allow= there")
 
     def _admit(self, link: str, token: object, number: object) -> Caller | None:
         caller = self._callers.get(link)
@@ -232,7 +254,7 @@ class Server(Protocol):
     def why_withdrawn(self, name: str) -> str:
         """Return what the callers of an agent are told when it goes."""
         what = f"has withdrawn the agent {name!r}" if self.is_open else "was stopped"
-        return f"the node {self.node.peer_id} {what}"
+        return f"the node {self.name} {what}"
 
     # -- sessions
 
@@ -279,16 +301,21 @@ class Server(Protocol):
         caller.quota.free_sessions -= 1
         caller.streams[number] = stream
 
-    def _on_frame(self, message: Message) -> None:
-        caller = self._callers.get(message.sender)
-        match message.payload:
+    def has_session(self, link: str) -> bool:
+        """Return whether a node has a session with an agent of this one."""
+        return link in self._callers and bool(self._callers[link].streams)
+
+    def on_frame(self, link: str, frame: object) -> None:
+        """Take a caller's frame, which is untrusted."""
+        caller = self._callers.get(link)
+        match frame:
             case [int(number), int(sequence), int(kind), value]:
                 if caller and (stream := caller.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
-                elif kind == LAST:
-                    self.send_nowait(message.sender, rpc.DOWN, [number, 0, CLOSE, "the session has ended"])
+                elif kind == MESSAGE and not self.frames.is_congested(link):
+                    FrameSender(self.frames, link).post([number, 0, CLOSE, "the session has ended"])
                 elif caller and kind == LEAVE and value == caller.nonce:
-                    self._drop(message.sender)
+                    self.drop(link)
                 # A cancellation may overtake a large call, which then is no longer new.
                 elif caller and kind == CANCEL and not caller.is_new(number) and (task := caller.calls.get(number)):
                     task.cancel()

@@ -6,16 +6,17 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from peercore.agents.rpc import MAX_MESSAGE_BYTES, too_large
 from peercore.node.errors import NodeError
-from peercore.node.protocol import Protocol
+from peercore.node.ordered import OrderedStream
 
-PART, LAST, CREDIT, CLOSE, CANCEL, LEAVE = range(6)
+MESSAGE, CREDIT, CLOSE, CANCEL, LEAVE = range(1, 6)
 """Kinds of frames. The last two belong to no stream: they end a call, or all that a caller has."""
 
-_PART_BYTES = 60_000  # a link keeps the order only among messages of one size class
+MAX_FRAME_BYTES = MAX_MESSAGE_BYTES + 64
 _WINDOW = 1 << 20
 _OVERHEAD = 256  # what a message costs beyond its bytes, so that empty ones are bounded too
 
@@ -27,29 +28,14 @@ class StreamClosed(ConnectionError):
 class FrameSender:
     """Sends frames to one peer in order, without waiting."""
 
-    def __init__(self, protocol: Protocol, peer_id: str, message_type: str) -> None:
-        self._protocol, self._peer_id, self._type = protocol, peer_id, message_type
-        self._backlog: list[Any] = []
-        self.flushing: asyncio.Task[None] | None = None
-        """Exists while frames wait for room on the link."""
+    def __init__(self, frames: OrderedStream, peer_id: str) -> None:
+        self._post = partial(frames.post, peer_id)
+        self.is_congested, self.drain = partial(frames.is_congested, peer_id), partial(frames.drain, peer_id)
 
     def post(self, frame: list[Any]) -> None:
         """Send a frame. If the peer is lost, so is the frame: streams learn that from their link."""
         with suppress(NodeError):
-            if self.flushing is None:
-                if self._protocol.send_nowait(self._peer_id, self._type, frame):
-                    return
-                self.flushing = self._protocol.spawn(self._flush())
-            self._backlog.append(frame)
-
-    async def _flush(self) -> None:
-        try:
-            with suppress(NodeError):
-                while self._backlog:
-                    frames, self._backlog = self._backlog, []
-                    await self._protocol.node.send_many(self._peer_id, self._type, frames)
-        finally:
-            self._backlog, self.flushing = [], None
+            self._post(frame)
 
 
 class Stream:
@@ -66,7 +52,6 @@ class Stream:
         self._is_paused = False
         self._frames_sent = self._frames_received = 0
         self._credit = _WINDOW
-        self._parts: list[bytes] = []
         self._inbox: deque[bytes] = deque()
         self._uncredited = self._read = 0
         self._readable, self._writable = asyncio.Event(), asyncio.Event()
@@ -85,20 +70,18 @@ class Stream:
         while not self.can_send():
             await self.wait_for_change()
         self._credit -= len(message) + _OVERHEAD
-        for start in range(0, len(message) or 1, _PART_BYTES):
-            end = start + _PART_BYTES
-            self._send_frame(PART if end < len(message) else LAST, message[start:end])
+        self._send_frame(MESSAGE, message)
 
     def can_send(self) -> bool:
         """Return whether `send` would not wait. Raises StreamClosed."""
         if self._closed is not None:
             raise StreamClosed(self._closed)
-        return self._credit > 0 and not self._is_paused and not (self._sender and self._sender.flushing)
+        return self._credit > 0 and not self._is_paused and not (self._sender and self._sender.is_congested())
 
     async def wait_for_change(self) -> None:
         """After `can_send` has returned False, wait until it is worth asking again."""
-        if self._sender and self._sender.flushing:
-            await asyncio.wait([self._sender.flushing])
+        if self._sender and self._sender.is_congested():
+            await self._sender.drain()
         else:
             self._writable.clear()
             await self._writable.wait()
@@ -129,7 +112,6 @@ class Stream:
             self._closed = reason
             if tell:
                 self._send_frame(CLOSE, reason.encode(errors="replace").decode())
-            self._parts.clear()
             self._readable.set()
             self._writable.set()
             self.on_close()
@@ -146,20 +128,17 @@ class Stream:
         elif kind == CREDIT and isinstance(value, int) and 0 < value <= _WINDOW - self._credit:
             self._credit += value
             self._writable.set()
-        elif isinstance(value, bytes) and (kind == LAST or (kind == PART and len(value) == _PART_BYTES)):
-            self._on_part(value, kind == LAST)
+        elif kind == MESSAGE and isinstance(value, bytes):
+            self._on_message(value)
         else:
             self.close("the session got a malformed frame")
 
-    def _on_part(self, part: bytes, is_last: bool) -> None:
-        if self._uncredited >= _WINDOW or len(self._parts) * _PART_BYTES + len(part) > MAX_MESSAGE_BYTES:
+    def _on_message(self, message: bytes) -> None:
+        if self._uncredited >= _WINDOW or len(message) > MAX_MESSAGE_BYTES:
             return self.close("the session got more than its window, or a message above 16 MiB")
-        self._parts.append(part)
-        if is_last:
-            self._inbox.append(message := b"".join(self._parts))
-            self._parts.clear()
-            self._uncredited += len(message) + _OVERHEAD
-            self._readable.set()
+        self._inbox.append(message)
+        self._uncredited += len(message) + _OVERHEAD
+        self._readable.set()
 
     def _send_frame(self, kind: int, value: object) -> None:
         self._frames_sent += 1

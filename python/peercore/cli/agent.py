@@ -24,7 +24,7 @@ from peercore.agents import P2PNode, RpcError, rpc
 from peercore.agents.access import delegate
 from peercore.agents.addresses import is_local
 from peercore.agents.bridge import Bridge
-from peercore.agents.node import check_agent_name
+from peercore.agents.host import check_agent_name
 from peercore.agents.records import is_agent_name
 from peercore.agents.seeds import parse_seeds
 from peercore.base.logs import printable
@@ -192,7 +192,7 @@ def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None)
     node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=network_key_in(network_key))
     if path is not None:
         with reported():
-            node._client.delegation = delegate(identity_in(path), node.node_id)
+            node._core.client.delegation = delegate(identity_in(path), node.node_id)
     return node
 
 

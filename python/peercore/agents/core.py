@@ -1,0 +1,134 @@
+"""Hosting agents and calling them, by peer id: what `P2PNode` and `Mesh` share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.balancer import Balancer
+from peercore.agents.client import Client
+from peercore.agents.directory import Directory, wait_until
+from peercore.agents.host import START_WAIT_S, Host
+from peercore.agents.server import Server
+from peercore.agents.stream import MAX_FRAME_BYTES, Stream
+from peercore.members import Entry, Members
+from peercore.node.node import Node
+from peercore.node.ordered import OrderedStream
+from peercore.node.protocol import Protocol
+
+
+class Agents(Protocol):
+    """The parts that agents need on a node. Making it attaches them.
+
+    Parameters
+    ----------
+    allow, give_up_after
+        As in `Server`.
+    name_of
+        Returns what errors and URLs call the node with a peer id.
+    on_fault
+        Gets the id of a node that has lost a call or sent invalid data.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        allow: Callable[[str], bool] | None,
+        give_up_after: float,
+        name_of: Callable[[str], str] = str,
+        on_fault: Callable[[str], object] = lambda peer_id: None,
+    ) -> None:
+        super().__init__(node)
+        self.members = Members.of(node)
+        self.server = Server(node, allow, give_up_after, name_of)
+        self.client = Client(node, name_of, on_fault)
+        self.client.frames = self._frames(rpc.UP, self.server)
+        self.server.frames = self._frames(rpc.DOWN, self.client)
+        self.directory = Directory(node, on_fault)
+        self.host = Host(self.server, self.directory)
+        self.balancer = Balancer(self.client.responds)
+        self.calls_made = self.calls_made_failed = 0
+        self._own_id, self._give_up_after = node.peer_id, give_up_after
+        self.members.watch(self._on_member)
+        for protocol in (self.server, self.client, self.directory, self.host, self):
+            protocol.attach()
+
+    def _frames(self, message_type: str, end: Server | Client) -> OrderedStream:
+        return OrderedStream(self, message_type, end.on_frame, max_bytes=MAX_FRAME_BYTES, accepts_large=end.has_session)
+
+    async def call(self, node_id: str, name: str, method: str, body: bytes) -> Any:
+        """Return an agent's result. Raises RpcError."""
+        self.balancer.add_load(node_id, 1)
+        try:
+            if node_id == self._own_id:
+                return await self.server.call(name, method, body)
+            try:
+                return await self.client.call(node_id, name, method, body)
+            except rpc.Stopping:
+                if not await self._has_successor(node_id, name):
+                    raise
+            return await self.client.call(node_id, name, method, body)
+        finally:
+            self.balancer.add_load(node_id, -1)
+
+    async def open(self, node_id: str, name: str) -> Stream:
+        """Return a session with an agent. Raises RpcError."""
+        if node_id == self._own_id:
+            return self.server.open(name)
+        try:
+            return await self.client.open(node_id, name)
+        except rpc.Stopping:
+            if not await self._has_successor(node_id, name):
+                raise
+        return await self.client.open(node_id, name)
+
+    async def _has_successor(self, node_id: str, name: str) -> bool:
+        """Wait until a stopping node's link has ended. Its agent stays listed only if a newer process offers it."""
+
+        def is_offered() -> bool:
+            return name in self.directory.offers.get(node_id, ())
+
+        await wait_until(lambda: not is_offered() or not self.client.is_stopping(node_id), self._give_up_after)
+        return is_offered()
+
+    async def wait_for_news(self, condition: Callable[[], object]) -> None:
+        """Wait briefly for a condition, and for longer while this node joins or an agent of any node starts."""
+        await wait_until(lambda: condition() or not (self.members.is_joining or self.directory.starting), START_WAIT_S)
+        await wait_until(condition)
+
+    def get_stats(self) -> dict[str, int]:
+        """As `P2PNode.get_stats`, without `peers`."""
+        agents = list(self.server.agents.values())  # metrics read from another thread
+        return {
+            "agents": len(self.host.names()),
+            "calls_running": sum(len(agent.work) for agent in agents),
+            "sessions": sum(len(agent.sessions) for agent in agents),
+            "calls_made": self.calls_made,
+            "calls_made_failed": self.calls_made_failed,
+            **self.server.counts,
+        }
+
+    def on_start(self) -> None:
+        """Forget the frames of an earlier run."""
+        self.client.frames.clear()
+        self.server.frames.clear()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Give a node that is back its turn again, and end the work of one that is gone."""
+        if up:
+            self.balancer.trust(peer_id)
+        elif (entry := self.members.get(peer_id)) and entry.is_gone:
+            self._on_member(entry)
+
+    def _on_member(self, entry: Entry) -> None:
+        def end_work() -> None:
+            if entry.is_gone and entry.peer_id not in self.node.links:  # responses may follow a node's farewell
+                self.client.on_gone(entry.peer_id)
+                self.server.drop(entry.peer_id)
+
+        self.client.on_member(entry)
+        if entry.status == "alive":
+            self.balancer.trust(entry.peer_id)
+        elif entry.is_gone and self.running:
+            self.call_later(0, end_work)  # after the callers whose responses have just arrived

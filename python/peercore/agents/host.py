@@ -1,0 +1,192 @@
+"""A node's own agents: registering, running, announcing and withdrawing them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import Callable, Iterable
+from time import monotonic
+from typing import Any
+
+from peercore.agents.access import logger
+from peercore.agents.agent import Agent, FunctionAgent
+from peercore.agents.directory import Directory, wait_until
+from peercore.agents.records import SECTION, Offers, is_agent_name
+from peercore.agents.roots import Roots
+from peercore.agents.server import Server
+from peercore.agents.stdio import StdioAgent
+from peercore.base.task_group import TaskGroup
+from peercore.members import Members
+from peercore.node.arguments import read_flag
+from peercore.node.protocol import Protocol
+
+NODE = "node"
+"""The name under which a node responds itself."""
+START_WAIT_S = 5.0
+_DRAIN_S = 2.0
+"""For running calls, when their agent is withdrawn."""
+
+
+class Host(Protocol):
+    """Runs the registered agents from the node's start until `close`."""
+
+    def __init__(self, server: Server, directory: Directory) -> None:
+        super().__init__(server.node)
+        self._server, self._agents, self._directory = server, server.agents, directory
+        self._members = Members.of(self.node)
+        self._runs: dict[Agent, asyncio.Task[None]] = {}
+        self._ending = TaskGroup()
+        self._starts_until = 0.0
+        self._is_due = False
+
+    def on_start(self) -> None:
+        """Start the agents, and name them in the node's record before any other node sees it."""
+        if not self._server.is_open:
+            self._server.is_open = True
+            for agent in self._agents.values():
+                self._run(agent)
+            self._announce()
+
+    def on_stop(self) -> None:
+        """Forget the agents' tasks, which end with the node."""
+        self._server.is_open = False
+        self._runs.clear()
+
+    async def close(self) -> None:
+        """Withdraw the agents, give running calls two seconds, and end all processes."""
+        if self._server.is_open and not self.has_outlived_its_loop:
+            self._server.is_open = False
+            self._announce()
+            for agent in list(self._runs):
+                self._withdraw(agent)
+        if ending := self._ending.others():
+            await asyncio.wait(ending)
+
+    def register(
+        self,
+        name: str,
+        agent: Any,
+        capabilities: Iterable[str] | None,
+        allow: Callable[[str], bool] | None,
+        roots: bool | None,
+    ) -> None:
+        """As `P2PNode.register_agent`."""
+        check_agent_name(name)
+        if name in self._agents:
+            raise ValueError(f"an agent {name!r} is registered already: call unregister_agent first")
+        offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
+        if not all(isinstance(each, str) and each.isprintable() for each in offered):
+            raise TypeError(f"capabilities must be printable strings, not {offered!r}")
+        made = _make_agent(name, agent, self._server, Roots(name, None if roots is None else read_flag("roots", roots)))
+        made.capabilities, made.allow = offered, allow
+        made.on_change = self._announce_soon
+        self._agents[name] = made
+        if self._server.is_open:
+            self._run(made)
+
+    def unregister(self, name: str) -> bool:
+        """As `P2PNode.unregister_agent`."""
+        if name == NODE or (agent := self._agents.pop(name, None)) is None:
+            return False
+        if agent in self._runs:
+            self._withdraw(agent)
+            self._announce_soon()
+        return True
+
+    def names(self) -> list[str]:
+        """Return the agents' names, in the order of their registration."""
+        return [name for name in list(self._agents) if name != NODE]
+
+    async def settled(self) -> None:
+        """Wait until the directory has this node's agents with their tools, which are not known at once."""
+        await wait_until(lambda: not self._is_starting(), START_WAIT_S)
+        if self._is_due:
+            self._announce()
+
+    def _is_starting(self) -> bool:
+        with_tools = (agent for agent in self._runs if not isinstance(agent, FunctionAgent))
+        return monotonic() < self._starts_until and not all(agent.started.is_set() for agent in with_tools)
+
+    def _run(self, agent: Agent) -> None:
+        agent.started = asyncio.Event()
+        self._runs[agent] = self._server.spawn(agent.run())
+        self._starts_until = monotonic() + START_WAIT_S
+        self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # so that nobody goes on waiting for one that hangs
+        self._announce_soon()
+
+    def _withdraw(self, agent: Agent) -> None:
+        async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
+            if calls:
+                await asyncio.wait(calls, timeout=_DRAIN_S)
+            for tasks in (calls | agent.sessions.keys(), {run}):
+                for task in tasks:
+                    task.cancel()
+                if tasks:
+                    await asyncio.wait(tasks, timeout=START_WAIT_S)
+
+        # At once, so that a client keeps its next request for the agent's successor instead of having it refused.
+        for stream in list(agent.sessions.values()):
+            stream.close(self._server.why_withdrawn(agent.name))
+        self._ending.keep(self._server.spawn(end(self._runs.pop(agent), set(agent.work))))
+
+    def _announce_soon(self) -> None:
+        """Announce once for all changes in this turn of the loop, and ahead of any response of a new agent."""
+        if self._server.is_open and not self._is_due:
+            self._is_due = True
+            self.call_later(0, self._announce)
+
+    def _announce(self) -> None:
+        self._is_due = False
+        agents = [self._agents[name] for name in self.names()] if self._server.is_open else []
+        offers = {agent.name: list(dict.fromkeys(agent.capabilities + agent.tools)) for agent in agents}
+        own_id, is_starting = self.node.peer_id, self._is_starting()
+        if (offers, is_starting) != (self._directory.offers.get(own_id), own_id in self._directory.starting):
+            self._directory.put(own_id, offers, is_starting)
+            self._publish(dict(offers), is_starting)
+
+    def _publish(self, offers: Offers, is_starting: bool) -> None:
+        """Put the agents into the node's record, without the largest if they do not all fit."""
+        while True:
+            try:
+                self._members.set_section(SECTION, [offers, is_starting])
+                return self._members.announce()
+            except ValueError as error:
+                if not offers:
+                    raise
+                largest = max(offers, key=lambda name: len(name) + sum(map(len, offers[name])))
+                logger.error("Other nodes cannot find the agent %r by its capabilities: %s", largest, error)
+                if offers.pop(largest):
+                    offers[largest] = []
+
+
+def check_agent_name(name: str) -> None:
+    """Raise ValueError unless an agent may be registered under this name."""
+    if not is_agent_name(name) or name == NODE:
+        raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
+
+
+def _make_agent(name: str, agent: Any, server: Server, roots: Roots) -> Agent:
+    if isinstance(agent, list | tuple):
+        if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
+            raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
+        return StdioAgent(name, [os.fspath(word) for word in agent], roots)
+    if _is_instance(agent, "mcp.server", "MCPServer"):
+        from peercore.agents.mcp_sdk import McpAgent
+
+        return McpAgent(name, agent, roots)
+    if _is_instance(agent, "a2a.server.request_handlers", "RequestHandler"):
+        from peercore.agents.a2a_sdk import A2aAgent
+
+        return A2aAgent(name, agent, lambda: server.name)
+    if callable(agent) and not isinstance(agent, type):
+        return FunctionAgent(name, agent)
+    raise TypeError(
+        "an agent is an MCPServer, a command as a list, an A2A DefaultRequestHandler "
+        f"or an async function of (method, params), not {type(agent).__name__}"
+    )
+
+
+def _is_instance(value: object, module: str, class_name: str) -> bool:
+    """As `isinstance`, without an import: whoever has an object of an SDK has imported it."""
+    return isinstance(value, getattr(sys.modules.get(module), class_name, ()))

@@ -1,0 +1,211 @@
+"""The agents of a mesh, by the names of its members."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from peercore.agents import rpc
+from peercore.agents.core import Agents
+from peercore.agents.interruption import Interruption
+from peercore.agents.rpc import Refused, RpcError, Unreachable
+from peercore.agents.stream import Stream
+from peercore.base.options import check_seconds
+from peercore.node.node import Node
+from peercore.node.ways import Allow
+
+if TYPE_CHECKING:
+    from a2a.client import ClientConfig, ClientFactory
+    from a2a.types import AgentCard
+
+    from peercore.mesh.member_list import Member, MemberList
+
+    Where = Callable[[Member], object] | None
+
+
+class MeshAgents:
+    """Offers agents to the members of a mesh, and calls theirs. With a `delegation` it calls for another process."""
+
+    def __init__(
+        self, node: Node, member_list: MemberList, give_up_after: float, delegation: list[bytes] | None = None
+    ) -> None:
+        self._members = member_list
+        self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
+        self._core.client.delegation, self._core.client.proves_user = delegation, False
+        self._core.server.waits_for_callers = True
+
+    async def start(self) -> None:
+        """Start the agents, unless the node's start has done that."""
+        self._core.host.on_start()
+
+    async def stop(self) -> None:
+        """Withdraw the agents, give running calls two seconds, and end all processes."""
+        await self._core.host.close()
+
+    def get_stats(self) -> dict[str, int]:
+        """As `P2PNode.get_stats`, without `peers`."""
+        return self._core.get_stats()
+
+    def register_agent(
+        self,
+        name: str,
+        agent: Any,
+        capabilities: Iterable[str] | None = None,
+        *,
+        allow: Allow = None,
+        roots: bool | None = None,
+    ) -> None:
+        """As `P2PNode.register_agent`, but `allow` takes members' names, or a function of the name."""
+        self._core.host.register(name, agent, capabilities, None if allow is None else self._read_allow(allow), roots)
+
+    def unregister_agent(self, name: str) -> bool:
+        """Withdraw an agent, and return whether there was one. Its running calls get two seconds."""
+        return self._core.host.unregister(name)
+
+    def list_agents(self) -> list[str]:
+        """Return the names of this member's agents, in the order of their registration."""
+        return self._core.host.names()
+
+    def offers(self) -> dict[str, dict[str, list[str]]]:
+        """Return the agents of each living member that has any, with their capabilities."""
+        return {
+            member.name: {name: list(capabilities) for name, capabilities in offers.items()}
+            for peer_id, offers in self._core.directory.offers.items()
+            if offers and (member := self._members.get(peer_id))
+        }
+
+    async def find_agents(self, capability: str) -> list[str]:
+        """Return the agents with a capability or name, this member's too, as sorted targets: ``"member:agent"``."""
+        await self._core.host.settled()
+        if self._core.members.is_joining:
+            await self._core.wait_for_news(lambda: not self._core.members.is_joining)
+        return sorted(f"{self._name_of(peer_id)}:{name}" for peer_id, name in self._providers(capability, None))
+
+    async def call(
+        self, target: str, method: str, params: Any = None, *, timeout: float | None = None, where: Where = None
+    ) -> Any:
+        """Call an agent, at most once, and return its result. Cancelling it cancels the agent's work.
+
+        Parameters
+        ----------
+        target
+            ``"member:agent"``, or an agent's name or capability. Of several providers it prefers those without a low
+            score, then its own region, then the one with the fewest of its running calls. It tries another only if the
+            call cannot have run.
+        timeout
+            Seconds for the whole call. None: no limit.
+        where
+            A plain function of a member that says whether it may get the call.
+
+        Raises
+        ------
+        RpcError
+            The agent's, or the mesh's with ``{"may_have_run": bool}`` as `data`. A timeout is also a TimeoutError.
+        """
+        core, timer = self._core, None
+        if timeout is not None:
+            seconds = check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
+            wait, loop = Interruption(), asyncio.get_running_loop()
+            timer = loop.call_later(seconds, lambda: wait.end_with(rpc.TimedOut(target, seconds)))
+        core.calls_made += 1
+        try:
+            try:
+                body = rpc.encode_params(method, params)
+                choices = self._resolve(target, where) or await self._resolve_later(target, where)
+                if len(choices) == 1:
+                    return await core.call(*choices[0], method, body)
+                call = partial(core.call, method=method, body=body)
+                return await core.balancer.call(target, choices, call, self._rank)
+            except asyncio.CancelledError:
+                if timer:
+                    wait.check()
+                raise
+        except RpcError:
+            core.calls_made_failed += 1
+            raise
+        finally:
+            if timer:
+                timer.cancel()
+
+    async def open_session(self, target: str) -> Stream:
+        """Return a session with an agent, which is chosen as in `call`. Raises RpcError."""
+        choices = self._resolve(target, None) or await self._resolve_later(target, None)
+        if len(choices) == 1:
+            return await self._core.open(*choices[0])
+        return await self._core.balancer.call(target, choices, self._core.open, self._rank)
+
+    def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
+        """Return a transport for ``mcp.Client``: one session with an agent. Entering may raise MCPError."""
+        from peercore.agents.mcp_transport import transport
+
+        return transport(partial(self.open_session, target))
+
+    async def a2a_card(self, target: str) -> AgentCard:
+        """Return an A2A agent's card, with the interface ``peercore://<member>/<agent>``. Raises A2AClientError."""
+        from peercore.agents.a2a_sdk import card_of
+
+        return await card_of(self._response, target)
+
+    def a2a_factory(self, config: ClientConfig | None = None) -> ClientFactory:
+        """Return the SDK's factory of clients, which reaches ``peercore://`` interfaces through this mesh."""
+        from peercore.agents.a2a_sdk import factory
+
+        return factory(self._response, self.open_session, config)
+
+    async def _response(self, target: str, method: str, params: Any) -> dict[str, Any]:
+        try:
+            return rpc.result_response(0, await self.call(target, method, params))
+        except RpcError as error:
+            return rpc.error_response(0, error)
+
+    def _resolve(self, target: object, where: Where) -> list[tuple[str, str]]:
+        """Return peer id and name of the agents that a target may mean. Raises Refused."""
+        if not isinstance(target, str) or not target or not target.isprintable():
+            raise Refused(rpc.INVALID_REQUEST, f'a target is "member:agent", a name or a capability: {target!r:.200}')
+        if where is not None and (not callable(where) or inspect.iscoroutinefunction(where)):
+            raise TypeError(f"where must be a plain function of a member, not {where!r:.100}")
+        member_name, colon, name = target.rpartition(":")
+        if colon and (member := self._members.get(member_name)):
+            return [(member.peer_id, name)] if where is None or where(member) else []
+        return self._providers(target, where)  # a capability may have a colon too
+
+    async def _resolve_later(self, target: str, where: Where) -> list[tuple[str, str]]:
+        if not self._core.running:
+            raise Refused(rpc.INTERNAL_ERROR, "this mesh is not running: use `async with mesh`, or await mesh.start()")
+        await self._core.wait_for_news(partial(self._resolve, target, where))
+        if choices := self._resolve(target, where):
+            return choices
+        if self._resolve(target, None):
+            raise Refused(rpc.METHOD_NOT_FOUND, f"where= rejects each member that offers {target!r}")
+        if ":" in target:
+            raise Unreachable(rpc.METHOD_NOT_FOUND, f"the mesh has no member {target.rpartition(':')[0]!r}")
+        raise Unreachable(rpc.METHOD_NOT_FOUND, f"no living member has an agent with the name or capability {target!r}")
+
+    def _providers(self, key: str, where: Where) -> list[tuple[str, str]]:
+        found = self._core.directory.find(key)
+        return [each for each in found if (member := self._members.get(each[0])) and (where is None or where(member))]
+
+    def _rank(self, peer_id: str) -> tuple[bool, ...]:
+        member = self._members.get(peer_id)
+        return (member.has_low_score, member.region != self._members.own.region) if member else (True, True)
+
+    def _is_member(self, peer_id: str) -> bool:
+        return self._members.acting(peer_id) is not None
+
+    def _name_of(self, peer_id: str) -> str:
+        return member.name if (member := self._members.acting(peer_id)) else peer_id
+
+    def _read_allow(self, allow: Callable[[str], bool] | Iterable[str]) -> Callable[[str], bool]:
+        """Return a function of the peer id. A member may always call its own agents, also through its commands."""
+        if inspect.iscoroutinefunction(allow):
+            raise TypeError("allow must be a plain function, not an async one")
+        if callable(allow):
+            return lambda peer_id: peer_id == self._members.own.peer_id or allow(self._name_of(peer_id))
+        names = list(allow) if isinstance(allow, Iterable) and not isinstance(allow, str) else [allow]
+        if not all(isinstance(name, str) for name in names):
+            raise TypeError(f"allow must be members' names or a function of the name, not {allow!r:.100}")
+        return self._read_allow(frozenset(names).__contains__)
