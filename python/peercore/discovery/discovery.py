@@ -17,8 +17,10 @@ from peercore.base.waiting import wait_for
 from peercore.dht import Dht
 from peercore.discovery import records
 from peercore.discovery.lan import on_lan
+from peercore.discovery.membership import MEMBER, capabilities_of, suggest_members
 from peercore.discovery.records import Record
 from peercore.discovery.seeds import load_seeds
+from peercore.members import Members
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 
@@ -42,7 +44,8 @@ _PEER_ID = re.compile("[0-9a-f]{64}")
 class Discovery(Protocol):
     """Lets a node find others, and be found, by peer id or capability. ``async with`` joins and publishes.
 
-    While it runs, `Node.send` and `Node.request` need only a peer's id.
+    While it runs, `Node.send` and `Node.request` need only a peer's id, and the node's membership, if it has
+    one, joins the others in the DHT.
 
     Parameters
     ----------
@@ -51,7 +54,7 @@ class Discovery(Protocol):
     bootstrap
         Addresses of other DHT nodes. None: those of PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE.
     capabilities
-        The names under which `find` returns this node to others.
+        The names under which `find` returns this node to others, besides the capabilities of its agents.
     registry
         A `DistributedRegistry`, whose entries are found too.
     lan
@@ -80,6 +83,8 @@ class Discovery(Protocol):
         self.dht = Dht(listen, load_seeds() if bootstrap is None else bootstrap, network_key=node.network_key)
         """Its DHT node, which also takes the application's values."""
         self._capabilities = records.read_capabilities(capabilities)
+        self._members = Members.of(node)
+        self._has_capabilities = False  # in any publication
         self._registry = registry
         self._lan = lan
         self._publisher = records.Publisher(self.dht, node.identity)
@@ -154,9 +159,10 @@ class Discovery(Protocol):
         self._counters["searches"] += 1
         entries = self._registry.find_by_capability(capability) if self._registry is not None else []
         found = {entry.entity_id: Record(entry.entity_id, [], list(entry.capabilities)) for entry in entries}
-        for record in in_dht:
-            known = found.get(record.peer_id, record).capabilities
-            found[record.peer_id] = Record(record.peer_id, record.addresses, _unique(known + record.capabilities))
+        in_mesh = [Record(each.peer_id, each.addresses, capabilities_of(each)) for each in self._members.all()]
+        for record in in_dht + [each for each in in_mesh if capability in each.capabilities]:
+            names = _unique(found.get(record.peer_id, record).capabilities + record.capabilities)
+            found[record.peer_id] = Record(record.peer_id, record.addresses, [each for each in names if each != MEMBER])
         found.pop(self.node.peer_id, None)
         return [
             Record(peer_id, _unique(self._registered(peer_id) + record.addresses), record.capabilities)
@@ -205,11 +211,17 @@ class Discovery(Protocol):
         """Return the addresses and capabilities to publish, and what else calls for publishing when it changes."""
         if self.running:
             self._addresses = self.advertised_addresses()
-        return self._addresses, self._capabilities if self.running else [], self.dht.joins
+        names = self._capabilities if self.running else []
+        if self.running and self._members.running:
+            names = records.fitting([*names, MEMBER, *capabilities_of(self._members.own)])
+        return self._addresses, names, self.dht.joins
 
     async def _publish(self, addresses: list[str], capabilities: list[str]) -> None:
+        self._has_capabilities |= bool(capabilities)
         await self._publisher.publish(addresses, capabilities)
         self._counters["publications"] += 1
+        if self._members.running:
+            await suggest_members(self.dht, self._members)
 
     async def _keep_published(self, published: tuple[list[str], list[str], int]) -> None:
         repeats, last, offset = 0, time.monotonic(), _clock_offset()
@@ -229,7 +241,7 @@ class Discovery(Protocol):
     async def _withdraw(self, publishing: asyncio.Future[None]) -> None:
         publishing.cancel()
         await asyncio.wait([publishing])
-        if self._capabilities:
+        if self._has_capabilities:
             with suppress(asyncio.TimeoutError):
                 await wait_for(self._publisher.withdraw(self._addresses), _WITHDRAW_S)
 

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import accumulate
 
 from peercore import _core, cbor
 from peercore.base.clock_offset import warn_of_clock
@@ -36,6 +37,13 @@ def read_capabilities(capabilities: str | Iterable[str] | None) -> list[str]:
     return names
 
 
+def fitting(names: list[str]) -> list[str]:
+    """Return each capability once, as far as a record has room."""
+    names = list(dict.fromkeys(names))
+    sizes = accumulate(len(cbor.encode(name)) for name in names)
+    return [name for name, size in zip(names, sizes, strict=True) if size <= _MAX_CAPABILITY_BYTES]
+
+
 def check_capability(name: object) -> str:
     """Return `name`. Raises TypeError or ValueError unless it is a text that is not empty."""
     if not isinstance(name, str):
@@ -59,15 +67,16 @@ async def find_record(dht: Dht, peer_id: str) -> Record | None:
     return Record(peer_id, *lists) if len(lists) == 2 else None
 
 
+async def find_candidates(dht: Dht, capability: str) -> list[str]:
+    """Return the peer ids on a capability's pages. They only say whose record to read, so they may be out of date."""
+    pages = await asyncio.gather(*map(dht.get_signed, _core.dht_page_keys(capability)))
+    return [peer_id_of(owner) for page in pages for owner, _, _ in _core.dht_entries(page or b"")]
+
+
 async def find_providers(dht: Dht, capability: str) -> list[Record]:
-    """Return the records that have a capability. A page only says whose to read, so it may be out of date."""
-
-    async def on_page(key: bytes) -> list[Record | None]:
-        entries = _core.dht_entries(await dht.get_signed(key) or b"")
-        return await asyncio.gather(*(find_record(dht, peer_id_of(owner)) for owner, _, _ in entries))
-
-    pages = await asyncio.gather(*map(on_page, _core.dht_page_keys(capability)))
-    return [record for page in pages for record in page if record and capability in record.capabilities]
+    """Return the records that have a capability."""
+    found = await asyncio.gather(*(find_record(dht, peer_id) for peer_id in await find_candidates(dht, capability)))
+    return [record for record in found if record and capability in record.capabilities]
 
 
 class Publisher:
