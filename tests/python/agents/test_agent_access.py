@@ -7,6 +7,7 @@ from benchmarks.namespaces import FAR, pair
 from peercore import Identity, Node
 from peercore.agents import P2PNode, rpc
 from peercore.agents.access import delegate, principal_of
+from peercore.topics import Topics
 
 NOBODY = 65534
 
@@ -50,14 +51,14 @@ async def test_a_network_key_admits_its_holders_and_hides_the_directory(start_no
     assert (await start_node(far)).peer_registry.list_peers() == []
     async with Node(Identity.create(), None, network_key=bytes(32)) as member:  # which proves no user
         await member.dial(far.address)
-        assert (await member.request(far.node_id, rpc.HELLO, [1, bytes(8), None]))[0] == rpc.RESULT
+        assert (await member.request(far.node_id, rpc.HELLO, [rpc.VERSION, bytes(8), None]))[0] == rpc.RESULT
 
 
 async def test_loopback_alone_admits_nobody(start_node):
     far = await start_node(agents={"a": Probe()})
     async with Node(Identity.create(), None) as near:
         await near.dial(far.address)
-        assert (await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None]))[0] == rpc.REFUSED
+        assert (await near.request(far.node_id, rpc.HELLO, [rpc.VERSION, bytes(8), None]))[0] == rpc.REFUSED
         assert (await near.request(far.node_id, rpc.CALL, ["", 1, "a", "m", b"{}"]))[0] == rpc.STALE
 
 
@@ -119,3 +120,12 @@ def test_a_delegation_holds_only_for_its_node():
     assert principal_of(node_id, statement) == owner.peer_id
     assert principal_of("b" * 64, statement) == "b" * 64
     assert principal_of(node_id, [owner.public_key, bytes(64)]) == principal_of(node_id, 7) == node_id
+
+
+@pytest.mark.parametrize("network_key", [None, bytes(32)], ids=["open", "private"])
+async def test_the_owner_is_warned_of_what_allow_does_not_guard(start_node, caplog, network_key):
+    nodes = [await start_node(allow=[], network_key=network_key) for _ in range(2)]
+    assert caplog.text == ""
+    nodes[0].node.on("reset", print)
+    async with Topics(nodes[1].node):
+        assert caplog.text.count("guards only its agents") == (0 if network_key else 2)

@@ -144,12 +144,12 @@ async def test_a_repeated_call_does_not_run_again_even_after_a_restart(start_nod
     far = await start_node(agents={"a": probe}, allow=lambda _: True)
     async with Node(Identity.create(), None) as near:
         await near.dial(far.address)
-        token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None]), "")
+        token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [rpc.VERSION, bytes(8), None]), "")
         statuses = [(await near.request(far.node_id, rpc.CALL, [token, 1, "a", "m", b"{}"]))[0] for _ in range(2)]
         await far.stop()
         await far.start()
         await near.dial(far.address)
-        await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None])
+        await near.request(far.node_id, rpc.HELLO, [rpc.VERSION, bytes(8), None])
         statuses.append((await near.request(far.node_id, rpc.CALL, [token, 1, "a", "m", b"{}"]))[0])
     assert (statuses, probe.calls) == ([rpc.RESULT, rpc.STALE, rpc.STALE], ["m"])
 
@@ -165,7 +165,7 @@ async def test_a_call_ends_with_its_node_and_goes_to_no_other(start_node, probe)
         await providers(near, "any", 2)
     assert (await call)["error"]["data"] == {"may_have_run": True}
     assert probe.calls == []
-    assert all(["result" in await near.call_capability("any", "m") for _ in range(4)])  # it is still listed
+    assert all(["result" in await near.call_capability("any", "m") for _ in range(4)])
 
 
 async def test_the_work_of_a_killed_caller_is_cancelled(start_node, probe):
@@ -189,7 +189,7 @@ async def test_a_capability_is_spread_and_skips_only_who_refuses(start_node):
     assert Counter("result" in response for response in responses) == {True: 4}
 
 
-async def test_a_silent_provider_is_the_last_choice_until_it_links_again():
+async def test_a_silent_provider_is_the_last_choice_until_there_is_news_of_it():
     silent = {"b"}
 
     async def responds(node_id, timeout):
@@ -203,13 +203,13 @@ async def test_a_silent_provider_is_the_last_choice_until_it_links_again():
     assert await chosen() == {"a"}
     silent.clear()
     assert await chosen() == {"a"}
-    balancer.on_link("b", True)
+    balancer.trust("b")
     assert await chosen() == {"a", "b"}
 
 
 async def test_stop_lets_calls_finish_and_ends_those_that_do_not(pair, probe, monkeypatch):
     near, far, target = pair
-    monkeypatch.setattr("peercore.agents.node._DRAIN_S", 0.05)
+    monkeypatch.setattr("peercore.agents.host._DRAIN_S", 0.05)
     call = asyncio.create_task(near.call_agent(target, "wait"))
     await until(lambda: probe.running)
     await far.stop()

@@ -92,7 +92,7 @@ async def test_requests_in_a_long_outage_get_its_cause_and_never_run(start_node,
     monkeypatch.setattr("peercore.agents.host_session.MAX_WAIT_S", 0.05)
     far = await start_node(agents={"a": (probe := Probe())}, give_up_after=0.1, shared_memory=False)
     async with proxy_to(far.address) as proxy:
-        far.peer_registry._own_addresses = list  # so that the proxy is the only way to it
+        far._members.own_addresses = list  # so that the proxy is the only way to it
         near = await start_node(proxy.address, address=None, give_up_after=0.1)
         async with bridge_to(near, f"{far.node_id}:a") as (_, ask):
             assert "result" in await ask("before")

@@ -1,18 +1,21 @@
 """How nodes learn of each other and their agents."""
 
+import asyncio
 import socket
+from contextlib import suppress
 from pathlib import Path
 
-from agent_mesh import Probe, next_json, node_command, process, providers
+from agent_mesh import Probe, providers
 from hypothesis import given
 from hypothesis import strategies as st
 from waiting import until
 
-from peercore import Identity, Relay, cbor
-from peercore.agents import P2PNode, Peer, directory, records
-from peercore.agents.records import LIFETIME_S, Records, sign, verify
+from peercore import Identity, Node, Relay, cbor
+from peercore.agents import P2PNode, Peer
+from peercore.agents.records import read_section
+from peercore.discovery import Discovery, Record
 
-SAMPLE = Path(__file__).parents[2] / "data/agents/record_1.hex"
+SAMPLE = Path(__file__).parents[2] / "data/agents/section_2.hex"
 ONE = Identity.from_seed(bytes(32))
 
 
@@ -21,27 +24,8 @@ def free_port():
         return listener.getsockname()[1]
 
 
-def test_a_kept_record_opens():
-    record = verify(bytes.fromhex(SAMPLE.read_text()))
-    assert (record.node_id, record.version) == (ONE.peer_id, 7)
-    assert (record.addresses, record.agents) == (["tcp://192.0.2.1:7400"], {"calc": ["math", "add"]})
-
-
-def test_only_a_newer_signed_record_replaces_one_and_it_expires_by_its_age():
-    table, new = Records(), sign(ONE, 2, [], {"a": []})
-    assert table.add(new, 5.0, "x", 100.0)
-    for other in (new, sign(ONE, 1, [], {}), sign(ONE, 3, [], {})[:-1] + b"\xf6", sign(ONE, 3, [], {"a:b": []}), b""):
-        assert not table.add(other, 0.0, "x", 110.0)
-    assert not table.expire(94.0 + LIFETIME_S)
-    assert [record.signed for record in table.expire(95.0 + LIFETIME_S)] == [new]
-
-
-def test_a_neighbour_that_invents_nodes_displaces_only_its_own(monkeypatch):
-    monkeypatch.setattr(records, "MAX_TOTAL_BYTES", 10 * 4096)
-    table = Records()
-    for source in ["honest"] + ["inventor"] * 20 + ["honest"]:
-        table.add(sign(Identity.create(), 1, [], {}), 0.0, source, 0.0)
-    assert sorted(record.source for record in table.by_node.values()) == ["honest"] * 2 + ["inventor"] * 8
+def test_a_kept_section_opens():
+    assert read_section(cbor.decode(bytes.fromhex(SAMPLE.read_text()))) == ({"calc": ["math", "add"]}, False)
 
 
 @given(
@@ -49,10 +33,12 @@ def test_a_neighbour_that_invents_nodes_displaces_only_its_own(monkeypatch):
         st.none() | st.integers() | st.text(), lambda of: st.lists(of) | st.dictionaries(st.text(), of), max_leaves=6
     )
 )
-def test_any_signed_content_is_read_or_ignored(content):
-    for body in (cbor.encode(content), cbor.encode([1, content, {}]), cbor.encode([1, [], content]), b"\xff"):
-        record = verify(ONE.public_key + ONE.sign(records._CONTEXT + body) + body)
-        assert record is None or all(isinstance(each, str) for each in record.addresses + list(record.agents or ()))
+def test_any_section_is_read_or_refused(content):
+    for section in (content, [content, False], [{"a": content}, True]):
+        with suppress(ValueError):
+            assert all(
+                isinstance(each, str) for name, more in read_section(section)[0].items() for each in [name, *more]
+            )
 
 
 async def test_nodes_outlive_their_seed_and_follow_agents_and_addresses(start_node):
@@ -73,23 +59,34 @@ async def test_nodes_outlive_their_seed_and_follow_agents_and_addresses(start_no
     assert "result" in await near.call_agent((await providers(near, "any", 1))[0], "m")
 
 
-async def test_a_killed_node_is_forgotten(start_node):
-    near = await start_node()
-    async with process(*node_command(seeds=[near.address])) as child:
-        node_id, _ = await next_json(child)
-        await providers(near, "any", 1)
-    near.peer_registry._records.by_node[node_id].expires -= LIFETIME_S
+async def test_an_agent_too_large_for_the_record_hides_no_other(start_node, caplog):
+    far = await start_node(agents={"a": Probe()})
+    far.register_agent("large", Probe(), [f"{number:099}" for number in range(11_000)])
+    near = await start_node(far)
+    assert near.peer_registry.get_peer(far.node_id).agents == {"a": ["any"], "large": []}
+    assert "cannot find the agent 'large'" in caplog.text
+
+
+async def test_the_tools_of_a_starting_agent_are_those_that_it_had(start_node):
+    far = await start_node(agents={"a": Probe()})
+    near = await start_node(far)
+    far._members.set_section("agents", [{"a": []}, True])
+    await until(lambda: near.peer_registry.starting)
+    assert await near.find_agents("any") == [f"{far.node_id}:a"]
+    far._members.set_section("agents", [{"a": []}, False])
     await providers(near, "any", 0)
 
 
-async def test_records_are_renewed_and_outbid_a_predecessor_with_a_fast_clock(start_node, monkeypatch):
-    monkeypatch.setattr(directory, "_RENEW_S", 0.0)
-    seed = await start_node()
-    seed.peer_registry._merge("", [[sign(ONE, 1 << 70, [], {}), 0.0]])
-    await start_node(seed, identity=ONE, agents={"a": Probe()})
-    await providers(seed, "any", 1)
-    version = (known := seed.peer_registry._records.by_node)[ONE.peer_id].version
-    await until(lambda: known[ONE.peer_id].version > version)
+async def test_nodes_meet_through_the_dht_which_finds_their_agents_too(start_node):
+    far, near, listen = await start_node(agents={"a": Probe()}), await start_node(), "udp://127.0.0.1:0"
+    behind = await start_node(far, agents={"a": Probe()})
+    async with Discovery(far.node, listen, []) as seed, Discovery(near.node, listen, [seed.address]) as discovery:
+        await providers(near, "any", 2)
+        assert {record.peer_id for record in await discovery.find("any")} == {far.node_id, behind.node_id}
+        async with Node(Identity.create()) as bare, Discovery(bare, listen, [seed.address]) as outside:
+            while not (found := await outside.find("any")):
+                await asyncio.sleep(0.05)
+            assert found == [Record(far.node_id, [far.address], ["any"])]
 
 
 async def test_a_seed_may_come_late_and_a_node_binds_where_start_says(start_node):
@@ -111,7 +108,7 @@ async def test_a_record_has_the_public_address_and_follows_those_of_the_node(sta
         assert node.address == node.node.addresses[0].replace("127.0.0.1", "localhost")
         other = await start_node(node.node.addresses[0])
         node.node.transport_host.add_address("memory://later")
-        await until(lambda: "memory://later" in other.peer_registry._records.by_node[node.node_id].addresses)
+        await until(lambda: "memory://later" in other._members.get(node.node_id).addresses)
     finally:
         await node.stop()
 

@@ -6,9 +6,9 @@ import random
 import pytest
 from agent_mesh import Probe, damaged
 
-from peercore import Identity, Node
-from peercore.agents import directory, rpc
-from peercore.agents.stream import CREDIT, LAST, PART, Stream, StreamClosed
+from peercore import Identity, Node, cbor
+from peercore.agents import rpc
+from peercore.agents.stream import CREDIT, MESSAGE, Stream, StreamClosed
 
 
 async def test_a_sender_waits_for_its_reader_and_a_cancelled_send_sends_nothing():
@@ -28,8 +28,8 @@ async def test_a_sender_waits_for_its_reader_and_a_cancelled_send_sends_nothing(
 
 @pytest.mark.parametrize(
     "frames",
-    [[(LAST, b"")] * 5000, [(PART, bytes(60_000))] * 300, [(PART, b"")], [(CREDIT, 1)], [(LAST, "text")], [(99, None)]],
-    ids=["window", "size", "empty part", "credit", "type", "kind"],
+    [[(MESSAGE, b"")] * 5000, [(MESSAGE, bytes(17 << 20))], [(CREDIT, 1)], [(MESSAGE, "text")], [(99, None)]],
+    ids=["window", "size", "credit", "type", "kind"],
 )
 async def test_frames_beyond_the_rules_end_the_stream(frames):
     stream = Stream(1)
@@ -60,12 +60,13 @@ async def test_malformed_messages_fail_no_handler(start_node):
     far, choose = await start_node(agents={"a": Probe()}, allow=lambda _: True), random.Random(1)
     async with Node(Identity.create(), None) as near:
         await near.dial(far.address)
-        token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [1, bytes(8), None]), "")
+        token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [rpc.VERSION, bytes(8), None]), "")
         values = [token, token, 0, 1, 4, True, 0.0, None, "a", b"", bytes(8), b"{}", [], {}, [[b"x", 0.0]], [b"", b""]]
-        types = [rpc.HELLO, rpc.CHECK, rpc.CALL, rpc.OPEN, rpc.UP, rpc.DOWN, directory.JOIN, directory.RECORDS]
+        types = [rpc.HELLO, rpc.CHECK, rpc.CALL, rpc.OPEN, rpc.UP, rpc.DOWN]
         for _ in range(3000):
             payload = choose.choices(values, k=choose.randrange(6)) or choose.choice(values)
             await near.request(far.node_id, choose.choice(types), payload)
+            near.post(far.node_id, choose.choice([rpc.UP, rpc.DOWN]), cbor.encode(payload))
     assert far.node.get_stats()["handlers_failed"] == 0
 
 

@@ -213,7 +213,7 @@ async def test_a_client_learns_why_its_session_has_ended(pair, is_running):
             call = asyncio.create_task(call)
             await begun.wait()
         far.unregister_agent("a")
-        await until(lambda: not near._client._callees[far.node_id].streams)
+        await until(lambda: not near._core.client._callees[far.node_id].streams)
         with pytest.raises(mcp.ConnectionClosedError, match="has withdrawn the agent 'a'") as raised:
             await call
         assert (raised.value.code, raised.value.data) == (-32000, {"may_have_run": is_running})

@@ -132,7 +132,7 @@ async def test_a_refused_initialize_gives_its_reason_and_is_tried_again(node, tm
     assert "the login has expired" in caplog.text
     assert error["data"] == {"may_have_run": False}
     (tmp_path / "token").touch()
-    await until(lambda: "first" in node._offered()["b"])
+    await until(lambda: "first" in node.peer_registry.offers[node.node_id]["b"])
     assert "result" in await node.call_agent("b", "pid")
 
 
@@ -212,7 +212,7 @@ async def test_a_caller_that_is_away_keeps_its_session_but_no_lock(start_node, t
     command = [*UNRULY, f"lock={tmp_path}/database"] if locks else UNRULY
     far = await start_node(agents={"a": command}, give_up_after=600, shared_memory=False)
     async with proxy_to(far.address) as proxy:
-        far.peer_registry._own_addresses = list  # so that the proxy is the only way to it
+        far._members.own_addresses = list  # so that the proxy is the only way to it
         near = await start_node(proxy.address, address=None, give_up_after=600)
         session = await near._open_session(f"{far.node_id}:a")
         pid = (await ask(session, "pid"))["result"]["pid"]

@@ -1,0 +1,133 @@
+"""Calls between members: targets, the choice of a provider, access and scores."""
+
+import asyncio
+
+import mcp
+import pytest
+from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.tasks import InMemoryTaskStore
+from a2a.types import a2a_pb2 as types
+from a2a.utils.errors import TaskNotFoundError
+from agent_mesh import Probe
+from mcp.server import MCPServer
+from waiting import until
+
+from peercore.errors import RpcError
+
+
+@pytest.fixture
+async def pair(meshes):
+    """A caller, the called member, and its agent."""
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    server.register_agent("a", probe := Probe(), ["any", "text:any"])
+    return laptop, server, probe
+
+
+async def failure(call):
+    with pytest.raises(RpcError) as raised:
+        await call
+    return raised.value
+
+
+async def test_each_form_of_a_target_works_at_once(pair):
+    laptop, server, _ = pair
+    for mesh in (laptop, server):
+        for target in ("any", "a", "text:any", "server:a", f"{server.node.peer_id}:a"):
+            assert await mesh.call(target, "m", [1]) == {"caller": mesh.node.peer_id, "params": [1]}
+        assert await mesh.find_agents("any") == ["server:a"]
+        assert mesh.agents.offers() == {"server": {"a": ["any", "text:any"]}}
+
+
+async def test_errors_name_members_and_cost_no_score(pair):
+    laptop, server, _ = pair
+    cases = {
+        "server has no agent 'b'": laptop.call("server:b", "m"),
+        "no member 'sever'": laptop.call("sever:a", "m"),
+        "capability 'poetry'": laptop.call("poetry", "m"),
+        "where= rejects": laptop.call("server:a", "m", where=lambda _: False),
+        "None": laptop.call(None, "m"),
+        "KeyError": laptop.call("a", "raise"),
+        "cannot be sent": laptop.call("a", "set"),
+    }
+    for text, error in zip(cases, await asyncio.gather(*map(failure, cases.values())), strict=True):
+        assert text in error.message
+        assert server.node.peer_id not in error.message
+    assert (laptop.members["server"].score, laptop.get_stats()["agents_calls_made_failed"]) == (1, len(cases))
+
+
+async def test_a_timeout_cancels_the_agent_and_a_cancellation_stays_one(pair):
+    laptop, server, probe = pair
+    for mesh in (laptop, server):
+        error = await failure(mesh.call("server:a", "wait", timeout=0.05))
+        assert (isinstance(error, TimeoutError), error.data) == (True, {"may_have_run": True})
+    await until(lambda: not probe.running)
+    call = asyncio.create_task(laptop.call("a", "wait", timeout=60))
+    await until(lambda: probe.running)
+    call.cancel()
+    await asyncio.wait([call])
+    assert (call.cancelled(), laptop.members["server"].score) == (True, 1)
+
+
+async def test_providers_are_preferred_by_score_then_region_then_load(meshes):
+    near, probes = await meshes.found(region="eu"), {}
+    for name, region in (("one", "eu"), ("two", "eu"), ("far", "us")):
+        (await meshes.join(near, name, region=region)).register_agent("a", probes.setdefault(name, Probe()))
+    await until(lambda: len(near.agents.offers()) == 3)
+    calls = asyncio.gather(*(near.call(target, "wait") for target in ["one:a"] * 4 + ["a"] * 6))
+    await until(lambda: sum(probe.running for probe in probes.values()) == 10)
+    assert [probe.running for probe in probes.values()] == [5, 5, 0]
+    for probe in probes.values():
+        probe.release.set()
+    await calls
+    await near.call("a", "where", where=lambda member: member.region == "us")
+    for name in ["one", "two"] * 20:
+        near.members.lower_score(near.members[name].peer_id)
+    await near.call("a", "score")
+    assert probes["far"].calls == ["where", "score"]
+
+
+@pytest.mark.parametrize("allow", ["phone", ["phone"], lambda name: name == "phone"], ids=["one", "list", "function"])
+async def test_allow_takes_names_and_a_refused_call_goes_to_the_next(pair, meshes, allow):
+    laptop, server, probe = pair
+    server.register_agent("b", guarded := Probe(), ["any"], allow=allow)
+    assert "laptop is not allowed" in (await failure(laptop.call("b", "m"))).message
+    await asyncio.gather(*(laptop.call("any", "m") for _ in range(4)))
+    await (await meshes.join(server, "phone")).call("b", "allowed")
+    assert (guarded.calls, len(probe.calls)) == (["allowed"], 4)
+
+
+async def test_an_invalid_response_lowers_the_score(pair, monkeypatch):
+    laptop, _, probe = pair
+    monkeypatch.setattr("peercore.agents.agent.Agent.encode", lambda *_: b"{")
+    assert "server sent a malformed" in (await failure(laptop.call("a", "m"))).message
+    assert laptop.members["server"].score < 1
+    assert probe.calls == ["m"]
+
+
+async def test_a_removal_ends_the_calls_in_both_directions(meshes):
+    server, probe = await meshes.found(give_up_after=600), Probe()
+    laptop = await meshes.join(server, "laptop", give_up_after=600)
+    for mesh in (server, laptop):
+        mesh.register_agent("a", probe)
+    calls = asyncio.gather(failure(server.call("laptop:a", "wait")), failure(laptop.call("server:a", "wait")))
+    await until(lambda: probe.running == 2)
+    await server.remove("laptop")
+    await until(lambda: calls.done() and not server.get_stats()["agents_calls_running"])
+    assert [error.data for error in await calls] == [{"may_have_run": True}] * 2
+    assert await server.find_agents("a") == ["server:a"]
+
+
+async def test_the_official_clients_take_names(pair):
+    laptop, server, _ = pair
+    tools, handler = MCPServer("tools"), DefaultRequestHandler(None, InMemoryTaskStore(), types.AgentCard(name="W"))
+    tools.add_tool(lambda: "pong", name="ping")
+    server.register_agent("tools", tools)
+    server.register_agent("writer", handler)
+    async with mcp.Client(laptop.mcp_transport("ping")) as client:
+        assert (await client.call_tool("ping", {})).content[0].text == "pong"
+    card = await laptop.a2a_card("writer")
+    assert card.supported_interfaces[0].url == "peercore://server/writer"
+    with pytest.raises(TaskNotFoundError):
+        await laptop.a2a_factory().create(card).get_task(types.GetTaskRequest(id="none"))
+    await handler.aclose()
