@@ -375,7 +375,7 @@ class _UnguardedWarning(Protocol):
 
     _has_warned = False
 
-    def on_claim(self, message_type: str, owner: Protocol | None) -> None:
+    def on_type_claimed(self, message_type: str, owner: Protocol | None) -> None:
         if not self._has_warned and not isinstance(owner, Members):
             self._has_warned = True
             logger.warning(

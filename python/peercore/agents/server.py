@@ -13,7 +13,6 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.access import current_caller, is_same_user, logger, permits, principal_of
 from peercore.agents.agent import Agent
-from peercore.agents.directory import wait_until
 from peercore.agents.rpc import Interrupted, Refused
 from peercore.agents.session import MAX_SESSIONS, Quota, Session
 from peercore.agents.stream import CANCEL, CLOSE, LEAVE, MESSAGE, FrameSender, Stream, StreamClosed
@@ -79,8 +78,6 @@ class Server(Protocol):
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
         self.is_open = False
-        self.waits_for_callers = False
-        """Whether `allow` depends on the caller's record, which its first call may overtake."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
@@ -116,7 +113,7 @@ class Server(Protocol):
 
     # -- callers
 
-    async def _on_hello(self, message: Message) -> list[Any]:
+    def _on_hello(self, message: Message) -> list[Any]:
         match message.payload:
             case [rpc.VERSION, bytes(nonce), delegation] if len(nonce) == 8:
                 pass
@@ -126,8 +123,6 @@ class Server(Protocol):
                 text = f"the node {self.name} speaks version {rpc.VERSION} of the agents' protocol"
                 return rpc.pack_error(Refused(rpc.INVALID_REQUEST, text))
         link = message.sender
-        if self.waits_for_callers:
-            await wait_until(partial(permits, self._allow, link))
         caller = self._callers.get(link)
         if caller is None or caller.nonce != nonce:
             self.drop(link)

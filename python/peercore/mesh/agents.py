@@ -36,7 +36,6 @@ class MeshAgents:
         self._members = member_list
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
-        self._core.server.waits_for_callers = True
 
     async def start(self) -> None:
         """Start the agents, unless the node's start has done that."""

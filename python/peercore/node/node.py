@@ -602,8 +602,13 @@ class Node(_core.NodeCalls):
             check_text(message_type=message_type)
             return lambda decorated: self.on(message_type, decorated, together=together)
         check_message_handler(message_type, handler, together)
-        self._handlers.assign(message_type, handler, together)
+        self._assign(message_type, handler, together)
         return handler
+
+    def _assign(self, message_type: str, handler: Handler, together: bool, owner: Protocol | None = None) -> None:
+        self._handlers.assign(message_type, handler, together, owner)
+        for protocol in self._protocols:
+            protocol.on_type_claimed(message_type, owner)
 
     def on_link(self, callback: _LinkCallback) -> _LinkCallback:
         """Add a plain or async ``callback(peer_id, up)`` for links, whichever side dialled. Works as a decorator.

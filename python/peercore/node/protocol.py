@@ -82,6 +82,9 @@ class Protocol:
         """
         return None
 
+    def on_type_claimed(self, message_type: str, owner: Protocol | None) -> None:
+        """Called while attached, when a message type gets a handler: a protocol's, or (None) the application's."""
+
     def node_stats(self) -> dict[str, int]:
         """Return counters to add to `Node.get_stats`."""
         return {}
@@ -237,7 +240,7 @@ class Protocol:
         try:
             self.node._protocols.append(self)
             for message_type, (handler, together) in self.__handlers.items():
-                self.node._handlers.assign(message_type, handler, together, owner=self)
+                self.node._assign(message_type, handler, together, owner=self)
             if self.node._core is not None and self.node._core.running and not self.node._has_outlived_its_loop():
                 self._node_started()
         except BaseException:
@@ -285,7 +288,7 @@ class Protocol:
         if message_type == DEFAULT_TYPE:
             raise ValueError('a protocol cannot claim "*": name each of its message types')
         if self in self.node._protocols:
-            self.node._handlers.assign(message_type, handler, together, owner=self)
+            self.node._assign(message_type, handler, together, owner=self)
         self.__handlers[message_type] = handler, together
 
     def claim_replaced(self, message_type: str, protocol: str, old: int, new: int) -> None:

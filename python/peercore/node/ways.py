@@ -42,7 +42,8 @@ def read_network_key(key: object) -> bytes | None:
     return raw
 
 
-def _read_allow(allow: Allow) -> Callable[[str], bool] | None:
+def read_allow(allow: Allow) -> Callable[[str], bool] | None:
+    """Return `allow` as a function of the peer id, or None. Raises TypeError or ValueError."""
     if inspect.iscoroutinefunction(allow):
         raise TypeError("allow must be a plain function, not an async one: the handshake waits for it")
     if allow is None or callable(allow):
@@ -65,7 +66,7 @@ class Ways:
         self.transports = Transports(host)
         self.allows_all = allow is None
         self.knock_responder: KnockResponder | None = None
-        self._allow = _read_allow(allow)
+        self._allow = read_allow(allow)
         self._protocols = protocols
         self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first
         self._searching: set[str] = set()
