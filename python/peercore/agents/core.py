@@ -19,7 +19,7 @@ from peercore.node.protocol import Protocol
 
 
 class Agents(Protocol):
-    """The parts that agents need on a node. Making it attaches them.
+    """The parts that agents need on a node. Making it attaches all but `host`, with which the agents start.
 
     Parameters
     ----------
@@ -51,7 +51,7 @@ class Agents(Protocol):
         self.calls_made = self.calls_made_failed = 0
         self._own_id, self._give_up_after = node.peer_id, give_up_after
         self.members.watch(self._on_member)
-        for protocol in (self.server, self.client, self.directory, self.host, self):
+        for protocol in (self.server, self.client, self.directory, self):
             protocol.attach()
 
     def _frames(self, message_type: str, end: Server | Client) -> OrderedStream:

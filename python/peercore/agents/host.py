@@ -29,7 +29,7 @@ _DRAIN_S = 2.0
 
 
 class Host(Protocol):
-    """Runs the registered agents from the node's start until `close`."""
+    """Runs the registered agents from its start until `close`."""
 
     def __init__(self, server: Server, directory: Directory) -> None:
         super().__init__(server.node)
@@ -42,11 +42,10 @@ class Host(Protocol):
 
     def on_start(self) -> None:
         """Start the agents, and name them in the node's record before any other node sees it."""
-        if not self._server.is_open:
-            self._server.is_open = True
-            for agent in self._agents.values():
-                self._run(agent)
-            self._announce()
+        self._server.is_open = self._server.was_open = True
+        for agent in self._agents.values():
+            self._run(agent)
+        self._announce()
 
     def on_stop(self) -> None:
         """Forget the agents' tasks, which end with the node."""

@@ -94,6 +94,7 @@ class P2PNode:
         self._members.own_addresses = self._advertised
         self._agents = self._core.server.agents
         self._agents[NODE] = FunctionAgent(NODE, self._describe)
+        self._core.host.attach()
         self._ids = itertools.count(1)
         if allow is not None and self.node.network_key is None:
             _UnguardedWarning(self.node).attach()

@@ -77,7 +77,7 @@ class Server(Protocol):
     ) -> None:
         super().__init__(node)
         self.agents: dict[str, Agent] = {}
-        self.is_open = False
+        self.is_open = self.was_open = False
         self.counts = dict.fromkeys(_COUNTERS, 0)
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
@@ -166,6 +166,10 @@ class Server(Protocol):
             for stream in list(caller.streams.values()):
                 stream.close(f"the node {self.name} has ended the session", tell=link in self.node.links)
 
+    def on_start(self) -> None:
+        """The agents may start later than the node."""
+        self.was_open = False
+
     def on_stop(self) -> None:
         """Forget all callers."""
         for link in list(self._callers):
@@ -180,7 +184,8 @@ class Server(Protocol):
             if agent and agent.allow and not permits(agent.allow, caller.peer_id):
                 raise self._denied(caller.peer_id, f"the agent {name!r}")
         if not self.is_open:
-            raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
+            refusal = rpc.Stopping if self.was_open else Refused
+            raise refusal(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
         if agent is None:
             raise Refused(rpc.METHOD_NOT_FOUND, f"the node {self.name} has no agent {name!r:.300}")
         return agent

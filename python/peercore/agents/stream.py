@@ -51,7 +51,7 @@ class Stream:
         self._closed: str | None = None
         self._is_paused = False
         self._frames_sent = self._frames_received = 0
-        self._credit = _WINDOW
+        self._credit, self._sending = _WINDOW, asyncio.Lock()
         self._inbox: deque[bytes] = deque()
         self._uncredited = self._read = 0
         self._readable, self._writable = asyncio.Event(), asyncio.Event()
@@ -67,8 +67,9 @@ class Stream:
         """Queue a message once there is room. Raises StreamClosed, or ValueError above 16 MiB."""
         if len(message) > MAX_MESSAGE_BYTES:
             raise ValueError(too_large(len(message)))
-        while not self.can_send():
-            await self.wait_for_change()
+        async with self._sending:  # so that no sender overtakes one that waits
+            while not self.can_send():
+                await self.wait_for_change()
         self._credit -= len(message) + _OVERHEAD
         self._send_frame(MESSAGE, message)
 

@@ -38,12 +38,15 @@ class MeshAgents:
         self._core.client.delegation, self._core.client.proves_user = delegation, False
 
     async def start(self) -> None:
-        """Start the agents, unless the node's start has done that."""
-        self._core.host.on_start()
+        """Start the agents."""
+        self._core.host.attach()
 
     async def stop(self) -> None:
         """Withdraw the agents, give running calls two seconds, and end all processes."""
-        await self._core.host.close()
+        try:
+            await self._core.host.close()
+        finally:
+            self._core.host.detach()
 
     def get_stats(self) -> dict[str, int]:
         """As `P2PNode.get_stats`, without `peers`."""
