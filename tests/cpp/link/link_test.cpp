@@ -255,10 +255,10 @@ TEST(LinkTest, AnIdleLinkNeedsLittle) {
 TEST(LinkTest, EveryReasonHasAName) {
   std::set<std::string_view> names;
   for (const Reason reason : {Reason::leaving, Reason::replaced, Reason::refused, Reason::silent,
-                              Reason::protocol_error, Reason::internal_error, Reason::lost}) {
+                              Reason::protocol_error, Reason::internal_error, Reason::released, Reason::lost}) {
     names.insert(name_of(reason));
   }
-  EXPECT_EQ(names.size(), 7U);
+  EXPECT_EQ(names.size(), 8U);
 }
 
 }  // namespace

@@ -1,0 +1,136 @@
+"""Members that are reached through hubs."""
+
+import math
+import socket
+from contextlib import ExitStack
+
+import pytest
+from waiting import until
+
+from benchmarks.node.nat import MIDDLE, ORDINARY, SYMMETRIC, Machine, internet
+from peercore import Mesh, Relay
+from peercore.mesh import hubs
+
+
+def relays_of(mesh):
+    return {address for address in mesh.addresses if address.startswith("relay://")}
+
+
+def at(*chosen):
+    return {hubs.relay_addresses(hub.addresses)[0] for hub in chosen}
+
+
+def echoing(mesh):
+    mesh.node.on("echo", lambda message: message.payload)
+    return mesh
+
+
+async def reaches(caller, called):
+    await until(lambda: called.name in caller.members and caller.members[called.name].is_living)
+    return await caller.node.request(called.node.peer_id, "echo", 7) == 7
+
+
+async def test_a_member_that_only_dials_invites_and_is_reached(meshes):
+    hub = await meshes.found(hub=True)
+    hidden = echoing(await meshes.join(hub, "hidden", admin=True, listen=None))
+    await until(lambda: relays_of(hidden) == at(hub))
+    guest = await meshes.join(hidden, "guest", listen=None)
+    assert await reaches(guest, hidden)
+    assert guest.node.transports[hidden.node.peer_id] == "relay"
+    assert (hidden.hubs.nearest(), hub.hubs.nearest()) == ([hub.node.peer_id], [])
+
+    await until(lambda: hub.node.get_stats()["relay_reservations"] == 2 and "guest" in hub.members)
+    await hub.remove("guest")
+    await until(lambda: hub.node.get_stats()["relay_reservations"] == 1)
+
+
+async def test_members_return_to_a_hub_that_restarts(meshes):
+    hub = await meshes.found(hub=True)
+    one, other = [echoing(await meshes.join(hub, name, listen=None)) for name in ("one", "other")]
+    assert await reaches(one, other)
+    await hub.stop()
+    await until(lambda: not relays_of(one) and not one.hubs.nearest() and not one.node.links)
+    hub = await meshes.start("server", hub=True)
+    assert await reaches(one, other)
+    assert await reaches(hub, one)
+    await until(lambda: one.hubs.nearest() == [hub.node.peer_id])
+
+
+async def test_a_hub_relays_though_its_outside_address_does_not_work_from_inside(meshes):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        outside = f"127.0.0.1:{closed.getsockname()[1]}"
+        hub = await meshes.found(hub=True, advertise=f"tcp://{outside}")
+        hidden = await meshes.join(hub, "hidden", listen=None)
+        inside = hubs.relay_addresses(hub.node.addresses)
+        await until(lambda: relays_of(hidden) == {f"relay://{outside}", *inside})
+        assert await reaches(await meshes.join(hub, "guest", listen=None), echoing(hidden))
+
+
+async def test_the_two_nearest_living_hubs_are_chosen_and_jitter_changes_nothing(meshes, monkeypatch):
+    async def measure(addresses):
+        measured.append(addresses)
+        return addresses[0], round_trips.get(addresses[0], 1.0)
+
+    def set_round_trips(*seconds):
+        round_trips.update({at(hub).pop(): each for hub, each in zip((a, b, c), seconds, strict=True)})
+        measured.clear()
+
+    round_trips, measured = {}, []
+    monkeypatch.setattr(hubs, "first_to_respond", measure)
+    monkeypatch.setattr(hubs, "MEASURE_INTERVAL_S", 0.01)
+    a = await meshes.found(hub=True)
+    b, c = [await meshes.join(a, name, hub=True) for name in "bc"]
+    set_round_trips(0.2, 0.05, 0.05)
+    member = await meshes.join(a, "member", listen=None)
+    await until(lambda: relays_of(member) == at(b, c))
+
+    replaced = member.get_stats()["hubs_replaced"]
+    set_round_trips(0.04, 0.05, 0.06)
+    await until(lambda: len(measured) > 12)
+    assert member.get_stats()["hubs_replaced"] == replaced
+    set_round_trips(0.04, 0.05, math.inf)
+    await until(lambda: relays_of(member) == at(a, b))
+    await b.stop()
+    await until(lambda: relays_of(member) == at(a, c))
+    await a.remove("c")
+    await until(lambda: relays_of(member) == at(a))
+    assert member.hubs.nearest() == [a.node.peer_id]
+
+
+async def test_a_silent_address_of_a_hub_does_not_hide_the_next(monkeypatch):
+    with Relay() as relay, socket.create_server(("127.0.0.1", 0)) as listener:
+        silent = f"relay://127.0.0.1:{listener.getsockname()[1]}"
+        assert (await hubs.first_to_respond([silent, *relay.addresses]))[0] == relay.addresses[0]
+        monkeypatch.setattr(hubs, "_RESPONSE_TIMEOUT_S", 0.01)
+        assert await hubs.first_to_respond([silent]) == await hubs.first_to_respond([]) == ("", math.inf)
+
+
+def test_only_sound_tcp_addresses_are_relays():
+    bad = ["", "tcp://", "tcp:///path", "unix:///path", "ws://hub:1", "tcp://a:b@hub:1", "tcp://a..b:1", "tcp://hub:x"]
+    assert hubs.relay_addresses([*bad, "tcp://hub:1", "tcp://[::1]:2"]) == ["relay://hub:1", "relay://[::1]:2"]
+
+
+@pytest.mark.parametrize(("nat", "scheme"), [(ORDINARY, "tcp"), (SYMMETRIC, "relay")], ids=["ordinary", "symmetric"])
+def test_members_behind_two_nats_meet_through_a_hub(namespaces, tmp_path, nat, scheme):
+    async def make(name, **options):
+        return echoing(Mesh(tmp_path / name, **options))
+
+    def start(machine, name, **options):
+        return stack.enter_context(machine.running(machine.run(make(name, **options))))
+
+    with internet() as net, ExitStack() as stack:
+        net.set_nats(nat, nat)
+        middle, left, right = (stack.enter_context(Machine(host)) for host in (net.middle, *net.hosts))
+        hub = start(middle, "hub", create=True, hub=True, listen="tcp://0.0.0.0:7400")
+        alice = start(left, "alice", join=middle.run(hub.invite("alice", admin=True)))
+        left.run(until(lambda: f"relay://{MIDDLE}:7400" in alice.addresses))
+        bob = start(right, "bob", join=left.run(alice.invite("bob")))
+        assert left.run(reaches(alice, bob))
+        left.run(until(lambda: alice.node.transports.get(bob.node.peer_id) == scheme))
+        assert right.run(reaches(bob, alice))
+
+        middle.run(hub.stop())
+        hub = start(middle, "hub", hub=True, listen="tcp://0.0.0.0:7400")
+        assert middle.run(reaches(hub, bob))
+        assert right.run(reaches(bob, alice))
