@@ -1,8 +1,8 @@
 """Groups of nodes with roles and end-to-end encryption: `Groups` is the protocol, `Group` one group.
 
 `changes`, `checkpoint` and `history` (the member list), `sending`, `receiving`, `copies` and `replica` (one member's
-state of a group) know no socket, clock or file. `saving` and `store` keep replicas, `channel` and `delivery` reach
-members, `session` and `handling` drive one group, and `protocol` runs them all on a node.
+state of a group) know no socket, clock or file. `saving` and `store` keep replicas, `presence` knows where members
+are, `channel` and `delivery` reach them, `session` and `handling` drive one group, and `protocol` runs them all.
 """
 
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted

@@ -22,6 +22,8 @@ _OLD_TYPES = [f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwa
 _OLD_ANSWER = "expected an array of 9 fields"  # of version 1, to an empty `sync`
 _TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
 _DIAL_TIMEOUT_S = 15.0
+_CALL_AFTER_S = 2.0  # a dial to a peer behind a NAT gets no response at all
+_CALL_TIMEOUT_S = 0.7
 _FORWARD_TIMEOUT_S = 5.0
 _FORWARDERS_TRIED = 3
 
@@ -30,6 +32,7 @@ class Channel:
     """Carries requests, and proves their sender to `respond(sender, payload)`.
 
     may_forward(group, sender, target): whether this node passes on requests between the two.
+    call(peer): as `Presence.call`.
     """
 
     def __init__(
@@ -37,10 +40,11 @@ class Channel:
         protocol: Protocol,
         respond: Callable[[str, Any], Awaitable[Any]],
         may_forward: Callable[[bytes, str, str], bool],
+        call: Callable[[str], bool],
     ) -> None:
         self.linked: set[str] = set()
         self._protocol, self._node = protocol, protocol.node
-        self._respond, self._may_forward = respond, may_forward
+        self._respond, self._may_forward, self._call = respond, may_forward, call
         self._dials: dict[str, list[asyncio.Event]] = {}
         self._forwarders: dict[tuple[bytes, str], str] = {}  # the one that worked last
         protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
@@ -88,15 +92,21 @@ class Channel:
                 raise version_mismatch("groups", peer, 1, 2)
 
     async def _dial(self, peer: str) -> bool:
-        """Make one attempt: a request would wait, while the node redials, until it gives up."""
+        """Make one attempt, then ask the peer to dial. A request would wait while the node redials."""
         ended = asyncio.Event()
+        timer = self._protocol.every(_CALL_AFTER_S, lambda: self._call(peer))
         self._dials.setdefault(peer, []).append(ended)
         try:
-            self._protocol.if_unreachable(peer, ended.set)
-            await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
-        except (UnknownPeer, asyncio.TimeoutError):
+            with contextlib.suppress(UnknownPeer):
+                self._protocol.if_unreachable(peer, ended.set)
+                await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
+            if peer not in self.linked and self._call(peer):
+                ended.clear()
+                await wait_for(ended.wait(), _CALL_TIMEOUT_S)
+        except asyncio.TimeoutError:
             pass
         finally:
+            timer.cancel()
             self._dials[peer].remove(ended)
             if not self._dials[peer]:
                 del self._dials[peer]

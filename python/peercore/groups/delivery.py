@@ -34,7 +34,7 @@ class Contact(Entry):
         self.peer, self.exchange, self.owner = peer, exchange, owner
         self.again = False  # there is news since the last request was made
         self.retry = False  # a failed attempt is repeated; gossip's is not
-        self.informed = False  # it has the member list and the cards
+        self.informed = False  # it has the member list
         self.absent = False  # the last attempt has failed, and nobody needs to wait for the next
         self.failures = 0
 

@@ -13,6 +13,7 @@ from peercore.groups.invitation import read_token, write_token
 from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
 from peercore.groups.session import Session
 from peercore.identity import check_peer_id
+from peercore.members import Members
 from peercore.node import Protocol
 from peercore.node.errors import MessageTooLarge
 from peercore.roles import MEMBER, ROLES
@@ -36,7 +37,7 @@ class Group:
     """
 
     def __init__(self, protocol: Protocol, session: Session) -> None:
-        self._protocol, self._session, self._replica = protocol, session, session.replica
+        self._members, self._session, self._replica = Members.of(protocol.node), session, session.replica
 
     @property
     def id(self) -> str:
@@ -98,7 +99,7 @@ class Group:
         self._session.check_member()
         history = self._replica.history
         history.view.check(self._replica.me, "that joins", role)
-        return write_token(self._replica.identity, history, role, expires, self._protocol.advertised_addresses())
+        return write_token(self._replica.identity, history, role, expires, self._members.own_addresses())
 
     async def revoke(self, token: str) -> None:
         """End an invitation, whoever has made it. Those who have joined with it stay.

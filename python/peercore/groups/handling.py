@@ -55,7 +55,7 @@ class Handling:
         is_wanted = source == peer or time.monotonic() - at > _SOURCE_TIMEOUT_S
         is_wanted &= replica.may_speak(author, id_of(offer.newest)) and self._host._has_handler.is_set()
         if is_wanted and offer.pieces and self._is_ready_for(author):
-            messages, refusal = replica.receive_copies(offer, newest)
+            messages, refusal = replica.receive_copies(peer, offer, newest)
             self._start(peer, author, newest.stream, messages)
             is_wanted = not refusal
         if is_wanted:

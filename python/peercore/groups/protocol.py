@@ -23,7 +23,8 @@ from peercore.groups.errors import GroupError, InvalidToken, NotPermitted
 from peercore.groups.group import Group, GroupMessage
 from peercore.groups.history import MAX_MEMBERS, History
 from peercore.groups.invitation import Invitation, read_token
-from peercore.groups.records import Offer, Request
+from peercore.groups.presence import Presence
+from peercore.groups.records import Forged, Offer, Request
 from peercore.groups.replica import Replica, history_for, unknown_group
 from peercore.groups.sending import BATCH_OVERHEAD, SendLog
 from peercore.groups.session import SETTLE_S, Session
@@ -88,7 +89,9 @@ class Groups(Protocol):
         self.max_groups = check_int("max_groups", max_groups)
         self._groups: dict[bytes, Group] = {}  # also those that this node is no longer in
         self._store: Store | None = None
-        self._channel = Channel(self, self._respond, self._may_forward)
+        self._presence = Presence(self, self._on_living)
+        self._channel = Channel(self, self._respond, self._may_forward, self._presence.call)
+        self._is_ticking = False
         self._delivery: Delivery
         self._handler: Callable[[GroupMessage], object] | None = None
         self._has_handler = asyncio.Event()
@@ -143,7 +146,7 @@ class Groups(Protocol):
             raise
         group = self._adopt(session)
         session.announce()
-        await session.settle()
+        await session.settle(peers)
         return group
 
     async def join(self, token: str, *, timeout: float = 30.0) -> Group:
@@ -186,6 +189,7 @@ class Groups(Protocol):
         await self._delivery.until(lambda: self.get(invitation.group.hex()) is not None, end - time.monotonic())
         if (group := self.get(invitation.group.hex())) is None:
             raise asyncio.TimeoutError(f"the inviter has not sent the group within {timeout:g} s")
+        await group._session.settle([invitation.inviter])
         return group
 
     def get(self, group_id: str) -> Group | None:
@@ -227,6 +231,7 @@ class Groups(Protocol):
             self._store = Store(self.directory, self.node.peer_id)
             try:
                 self._groups = {saved.id: self._restore(self._store, saved) for saved in self._store.load()}
+                self._presence.last_seen = self._store.load_last_seen()
             except (ValueError, TypeError, NotPermitted) as error:
                 self.detach()
                 text = f"a group in {self.directory} is damaged ({error}): restore it from a copy"
@@ -260,9 +265,11 @@ class Groups(Protocol):
         self._is_open = self._is_accepting = True
         if self._handler is None:
             self._has_handler = asyncio.Event()  # the loop may be another
+        self._is_ticking = False
+        self._presence.start(self._store, self._peers())
         for session in self._sessions():
             session.start()
-        self.every(_TICK_S, self._tick)
+            self._start_ticking()
 
     def on_stop(self) -> None:
         self._is_open = self._is_accepting = False
@@ -270,17 +277,20 @@ class Groups(Protocol):
         self._delivery.notify()
         for session in self._sessions():
             session.stop()
+        self._presence.stop()
 
     def on_link(self, peer_id: str, up: bool) -> None:
         self._channel.on_link(peer_id, up)
         for session in self._sessions() if up else ():
-            if (contact := session.contacts.get(peer_id)) is not None:
-                self._delivery.hurry(contact)
-            session.offer(peer_id)
+            session.on_reachable(peer_id)
+
+    def _on_living(self, peer_id: str) -> None:
+        for session in self._sessions():
+            session.on_reachable(peer_id)
+        self._delivery.notify()
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        cards = [card for each in self._sessions() if (card := each.replica.cards.by_peer.get(peer_id))]
-        return max(cards).addresses if cards else []
+        return seen.addresses if (seen := self._presence.last_seen.get(peer_id)) else []
 
     async def _drain(self) -> None:
         """Give the last messages, in both directions, a moment."""
@@ -307,8 +317,15 @@ class Groups(Protocol):
             with contextlib.suppress(GroupError, NodeClosed):  # only cursors and copies, which others have too
                 await session.saver.save()
                 await session.saver.save_copies()
+        await self._presence.save()
+
+    def _start_ticking(self) -> None:
+        if not self._is_ticking:
+            self._is_ticking = True
+            self.every(_TICK_S, self._tick)
 
     def _tick(self) -> None:
+        self._presence.keep_only(self._peers())
         for session in self._sessions():
             session.tick()
         self._limit_copies()
@@ -324,6 +341,10 @@ class Groups(Protocol):
     def _sessions(self) -> list[Session]:
         return [group._session for group in list(self._groups.values())]
 
+    def _peers(self) -> set[str]:
+        """Return the members of the groups that this node is in, or still owes something."""
+        return {peer for each in self._sessions() if each.is_member or each.log.cursors for peer in each.replica.roles}
+
     def _session_of(self, group_id: bytes) -> Session | None:
         return self._groups[group_id]._session if group_id in self._groups else None
 
@@ -333,7 +354,6 @@ class Groups(Protocol):
         log = SendLog(identity, saved.id, max([saved.last, *cursors.values(), *(each.last for each in saved.batches)]))
         log.restore(saved.batches, cursors)
         replica = Replica(identity, history, log)
-        replica.cards.merge(saved.cards or (), replica.roles)
         for sender, stream, number in store.positions[saved.id]:
             replica.inbox_of(sender).handled(stream, number)
         copies = replica.copies
@@ -354,7 +374,8 @@ class Groups(Protocol):
 
     def _adopt(self, session: Session) -> Group:
         group = self._groups[session.replica.history.id] = Group(self, session)
-        session.update_card()
+        self._presence.add(session.replica.roles)
+        self._start_ticking()
         self._delivery.notify()
         return group
 
@@ -430,6 +451,11 @@ class Groups(Protocol):
                 if (session := self._session_of(offer.group)) is None:
                     raise GroupError("it does not know the group")
                 return await session.handling.take_offer(peer, offer)
+            if kind == "records":
+                group_id, wanted = fields(content, bytes, [str])
+                if (session := self._session_of(group_id)) is None or peer not in session.replica.roles:
+                    raise GroupError("only members are told addresses")
+                return self._presence.records_of(session.replica.roles.keys() & wanted)
             request = Request.read(content)
             inviters = [each.inviter for each in self._joining if each.group == request.group]
             if (session := self._session_of(request.group)) is None:
@@ -440,8 +466,11 @@ class Groups(Protocol):
                 if not inviters:
                     self._check_room(peer)
                 self._adopt(session := self._new_session(history, "" if inviters else peer))
+                session.on_adopted(peer)
             return await session.respond(peer, request, is_trusted=peer in inviters and not session.is_member)
         except (ValueError, GroupError, NodeClosed) as error:
+            if isinstance(error, Forged):
+                self._on_forged(peer)
             self._counts["refused"] += 1
             return str(error)
 
@@ -467,6 +496,9 @@ class Groups(Protocol):
             self._counts["refused"] += 1
             return str(error)
         return ""
+
+    def _on_forged(self, peer: str) -> None:
+        self._presence.members.on_invalid(peer)
 
     def _may_forward(self, group_id: bytes, sender: str, target: str) -> bool:
         if (group := self.get(group_id.hex())) is None:

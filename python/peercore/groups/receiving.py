@@ -79,7 +79,7 @@ class Inbox:
         if piece.sealed_key != self._sealed_key:
             self._key, self._sealed_key = unseal(self._identity, piece.sealed_key), piece.sealed_key
         if records.digest(self._key) != header.key_digest or records.digest(data) != header.data_digest:
-            raise ValueError("the key or the data of a batch is not what was signed")
+            raise records.Forged("the key or the data of a batch is not what was signed")
         data = _core.aead_decrypt(self._key, cbor.encode(header[:7]), data)
         (messages,) = fields([cbor.decode(data)], [bytes])
         if len(messages) != last - first + 1:

@@ -14,6 +14,10 @@ VERSION = 2
 _SIGNATURE_BYTES = 64
 
 
+class Forged(ValueError):
+    """Data that does not match its signature. Other invalid input can be an honest member's that is out of date."""
+
+
 def digest(data: bytes) -> bytes:
     """Return the SHA-256 of `data`."""
     return hashlib.sha256(data).digest()
@@ -32,7 +36,7 @@ def verify(record: bytes, kind: str, *shapes: Any, added: Sequence[Any] = ()) ->
     """
     author, content = _parse(record, kind, shapes, added)
     if not is_of_kind(record, kind):
-        raise ValueError(f"the signature of the {kind} is wrong")
+        raise Forged(f"the signature of the {kind} is wrong")
     return author, content
 
 
@@ -121,8 +125,6 @@ class Request(NamedTuple):
     generation: bytes
     heads: list[bytes]
     changes: list[bytes]
-    cards_digest: bytes
-    cards: list[bytes]
     run: bytes  # the receiver's, from its last response: a forwarder cannot replay this request after a restart
     stream: bytes
     progress: bytes  # a signed record, if there is a new one
@@ -132,7 +134,7 @@ class Request(NamedTuple):
     @classmethod
     def read(cls, value: Any) -> Request:
         """Return the request in a message's payload."""
-        member_list = bytes, bytes, [bytes], [bytes], bytes, [bytes]
+        member_list = bytes, bytes, [bytes], [bytes]
         *start, pieces = fields(value, *member_list, bytes, bytes, bytes, bool, list)
         return cls._make([*start, _read_pieces(pieces)])
 
@@ -147,8 +149,6 @@ class Response(NamedTuple):
     heads: list[bytes]
     changes: list[bytes]
     back_dated: bytes  # the id of a change that it has refused
-    cards_digest: bytes
-    cards: list[bytes]
     position: int  # of the last message of the request's stream that was handled
     next_piece: int
     busy: bool  # messages wait for its handler
@@ -158,7 +158,7 @@ class Response(NamedTuple):
     @classmethod
     def read(cls, value: Any) -> Response:
         """Return the response in a message's payload."""
-        member_list = bool, bytes, [bytes], [bytes], bytes, bytes, [bytes]
+        member_list = bool, bytes, [bytes], [bytes], bytes
         return cls(*fields(value, bytes, bytes, *member_list, int, int, bool, bool, str))
 
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from peercore.groups import records
-from peercore.groups.cards import Cards
 from peercore.groups.copies import Copies, Stream
 from peercore.groups.errors import GroupError, NotAMember
 from peercore.groups.history import MAX_PARTING_BATCHES, BackDated, History
@@ -31,7 +30,6 @@ class _Peer:
     generation: bytes = b""
     heads: list[bytes] | None = None
     progress: bytes = b""  # the last that it was told
-    wants_cards: bool = False
     next_piece: int = 0
     busy: bool = False
     key: bytes = field(default=b"", repr=False)  # the last one that was sealed for it
@@ -50,7 +48,7 @@ class Replica:
     def __init__(self, identity: Identity, history: History, log: SendLog) -> None:
         self.identity, self.history, self.log = identity, history, log
         self.me = identity.peer_id
-        self.cards = Cards()
+        self.on_forged: Callable[[str], object] = lambda peer: None  # it has sent a forged piece
         self.copies = Copies()
         self.progress = b""  # of the log, as the members are to be told
         self.roles: dict[str, str] = {}
@@ -91,7 +89,7 @@ class Replica:
 
     def _merge(self, peer: str, news: Request | Response, *, is_trusted: bool = False) -> bytes:
         """Take in what a peer has sent, and return the id of a change that is refused as back-dated."""
-        back_dated, cards = b"", news.cards
+        back_dated = b""
         changes: Sequence[bytes] = news.changes
         # Changes without their root are of no use to a history that has moved on to another.
         if changes and (news.generation == self.history.generation or id_of(changes[0]) == self.history.id):
@@ -102,8 +100,6 @@ class Replica:
                 back_dated = error.change
             finally:
                 self.commit(self.history.compacted(self.identity))
-        if cards and peer in self.roles:
-            self.cards.merge(cards, self.roles)
         return back_dated
 
     def _update(self) -> None:
@@ -119,7 +115,6 @@ class Replica:
         else:
             recipients = []
         self.log.begin_epoch(records.digest(self._generation + b"".join(self._heads)), self.history.depth, recipients)
-        self.cards.keep_only(self.roles)
         self.copies.members = {peer: view.latest[peer].since for peer in recipients if self.me in self.roles}
 
     # -- asking
@@ -140,8 +135,6 @@ class Replica:
             generation=self.history.generation,
             heads=self._heads,
             changes=[] if state.heads is None else self.history.missing(peer, state.generation, state.heads),
-            cards_digest=self.cards.digest,
-            cards=self.cards.records() if state.wants_cards and peer in self.roles else [],
             run=state.run,
             stream=pieces[0][0].stream if sent else stream,
             progress=self.progress if state.progress != self.progress and peer in self.roles else b"",
@@ -165,8 +158,6 @@ class Replica:
         state.heads = [*request.heads, *response.heads] if response.in_sync else response.heads
         state.progress = request.progress or state.progress
         state.public_key, state.run, state.busy = response.public_key, response.run, response.busy
-        differ = response.cards_digest != self.cards.digest and self.me in self.roles and peer in self.roles
-        state.wants_cards = differ and not request.cards
         before = log.cursor_of(peer), state.next_piece
         state.next_piece = response.next_piece
         log.confirm(peer, request.stream, response.position)
@@ -178,11 +169,7 @@ class Replica:
         if self.me not in self.roles and response.in_sync and request.heads == self._heads:  # it will tell the others
             for other in [other for other in log.cursors if not any(log.between(log.cursors[other], log.last))]:
                 log.drop(other)
-        return not response.in_sync or state.wants_cards or any(log.due(peer))
-
-    def wants_cards(self, peer: str) -> bool:
-        """Whether a peer lacks some of the cards here."""
-        return self._peers[peer].wants_cards
+        return not response.in_sync or any(log.due(peer))
 
     def on_failure(self, peer: str) -> None:
         """Ask a peer where it stands before sending it anything large again."""
@@ -211,7 +198,7 @@ class Replica:
         """Return the new messages in a request, or if there are none, why the next one is refused."""
         if request.run != self._run or not self.is_in_sync(request):
             return [], ""
-        return self._unpack(peer, request.stream, request.pieces, None)
+        return self._unpack(peer, peer, request.stream, request.pieces, None)
 
     def response(
         self, peer: str, request: Request, back_dated: bytes, refusal: str, *, busy: bool, has_handler: bool
@@ -229,8 +216,6 @@ class Replica:
             heads=self._heads,
             changes=history.missing(peer, request.generation, request.heads) if tells else [],
             back_dated=back_dated,
-            cards_digest=self.cards.digest,
-            cards=self.cards.records() if is_member and request.cards_digest != self.cards.digest else [],
             position=inbox.positions.get(request.stream, 0),
             next_piece=len(inbox.parts),
             busy=busy,
@@ -243,7 +228,7 @@ class Replica:
         return request.generation == self.history.generation and self.history.knows(request.heads)
 
     def _unpack(
-        self, author: str, stream: bytes, pieces: list[Piece], oldest: int | None
+        self, peer: str, author: str, stream: bytes, pieces: list[Piece], oldest: int | None
     ) -> tuple[list[Incoming], str]:
         messages: list[Incoming] = []
         inbox = self.inbox_of(author)
@@ -254,6 +239,8 @@ class Replica:
             try:
                 messages += inbox.receive(stream, piece, after, oldest)
             except ValueError as error:
+                if isinstance(error, records.Forged):
+                    self.on_forged(peer)
                 if oldest is None:  # a third member must not spoil what the author is sending
                     inbox.forget_parts()
                 return messages, "" if messages else str(error)
@@ -291,7 +278,7 @@ class Replica:
             raise ValueError("the offer is of another group, of version 1, or of this node's own messages")
         return newest
 
-    def receive_copies(self, offer: Offer, newest: Header) -> tuple[list[Incoming], str]:
+    def receive_copies(self, peer: str, offer: Offer, newest: Header) -> tuple[list[Incoming], str]:
         """As `receive`, for an offer."""
         if offer.run != self._run:
             return [], ""
@@ -304,7 +291,7 @@ class Replica:
             newest.stream,
         ):
             oldest = max(oldest, report.cursor_of(self.me) + 1)
-        return self._unpack(newest.author, newest.stream, offer.pieces, oldest)
+        return self._unpack(peer, newest.author, newest.stream, offer.pieces, oldest)
 
     def offer_response(self, newest: Header, *, busy: bool, is_wanted: bool) -> OfferResponse:
         """Return the response to an offer."""
@@ -323,4 +310,4 @@ def history_for(identity: Identity, group: bytes, changes: Sequence[bytes]) -> H
 
 def unknown_group(identity: Identity) -> Response:
     """Return the response that asks for a group's whole history."""
-    return Response(identity.public_key, b"", False, b"", [], [], b"", b"", [], 0, 0, False, True, "")
+    return Response(identity.public_key, b"", False, b"", [], [], b"", 0, 0, False, True, "")

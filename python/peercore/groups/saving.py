@@ -30,7 +30,6 @@ class Saver:
         self._lineage: object = None  # these describe what is on disk
         self._record_count = 0
         self._heads: list[bytes] = []
-        self._cards_digest: bytes | None = None
         self._cursors: dict[str, int] | None = None
         self._next_save: asyncio.Future[GroupError | None] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -52,7 +51,6 @@ class Saver:
         """Note that the replica was read from the store."""
         history = self._replica.history
         self._lineage, self._record_count, self._heads = history.lineage, len(history.records()), history.heads
-        self._cards_digest = self._replica.cards.digest
 
     async def save(self) -> None:
         """Return when all that has happened so far, but for copies, is on disk. Raises GroupError."""
@@ -70,17 +68,16 @@ class Saver:
 
     async def write(self, history: History, batches: list[Batch]) -> None:
         """Write the replica with this history in one transaction. The caller holds `lock`. Raises GroupError."""
-        replica, log, store = self._replica, self._replica.log, self._host._store
+        log, store = self._replica.log, self._host._store
         if store is None or self.is_forgotten:
             return
         start = self._record_count if history.lineage is self._lineage else 0
         changes = [] if start and history.heads == self._heads else list(enumerate(history.records()))[start:]
-        cards_digest, cursors = replica.cards.digest, dict(log.cursors)
-        cards = None if cards_digest == self._cards_digest else replica.cards.records()
+        cursors = dict(log.cursors)
         new_cursors = None if cursors == self._cursors else cursors
-        await store.write(Saved(history.id, self._added_by, log.last, new_cursors, cards, changes, batches))
+        await store.write(Saved(history.id, self._added_by, log.last, new_cursors, changes, batches))
         self._lineage, self._record_count, self._heads = history.lineage, start + len(changes), history.heads
-        self._cards_digest, self._cursors = cards_digest, cursors
+        self._cursors = cursors
 
     async def save_copies(self) -> None:
         """Write the copies that are new, and delete those that were dropped. Raises GroupError."""

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -17,13 +17,15 @@ from peercore.groups.copies import Stream
 from peercore.groups.cross_check import CrossCheck
 from peercore.groups.delivery import Contact
 from peercore.groups.errors import BacklogFull, GroupError, NotAMember, NotPermitted
+from peercore.groups.gossip import FANOUT, Gossip
 from peercore.groups.handling import Handling
-from peercore.groups.records import OfferResponse, Request, Response
+from peercore.groups.records import Forged, OfferResponse, Request, Response
 from peercore.groups.replica import Replica
 from peercore.groups.saving import Saver
 from peercore.groups.sending import Batch, Receipt
 from peercore.node.errors import LinkLost, NodeClosed
 from peercore.roles import VIEWER
+from peercore.signed import fields
 
 if TYPE_CHECKING:
     from peercore.groups.protocol import Groups
@@ -36,9 +38,9 @@ _ROOM_TIMEOUT_S = 10.0
 _AWAY_AFTER_FAILURES = 8  # their back-offs take about as long as that timeout
 _LINGER_S = 0.001  # for each recipient, between two rounds of requests: more messages share one
 _MAX_LINGER_S = 0.05
-_GOSSIP_FANOUT = 3
 _QUIET_TICKS = 2  # after which the copies of a linked author's messages are offered too
 _OFFER_ATTEMPTS = 4
+_BLIND_ATTEMPTS = 3  # to reach a peer through others although it is not known to be living
 
 
 class Session:
@@ -50,7 +52,10 @@ class Session:
         self.was_asked_for = False  # by the program, in this run
         self.saver = Saver(host, replica, added_by, self._release_soon)
         self.handling = Handling(host, replica, self._catch_up_after_start)
+        self._presence = host._presence
         self._host = host
+        self._gossip = Gossip(host, self)
+        self._unlocated: set[str] = set()  # members for whose records the next one to respond is asked
         self._cross_check = CrossCheck(host, self)
         self._id = replica.history.id
         self._is_stale = False  # the member list may have changed while this node was not running
@@ -61,6 +66,7 @@ class Session:
         self._released_at = float("-inf")
         self._room = WaitQueue()
         self.log.on_wait = self._on_wait
+        replica.on_forged = host._on_forged
 
     @property
     def is_member(self) -> bool:
@@ -93,8 +99,7 @@ class Session:
         self._offers.clear()
         self._is_stale = True
         self.saver.lock = asyncio.Lock()  # the loop may be another
-        self._learn_addresses(self.replica.cards.by_peer)
-        self.update_card()
+        self._unlocated = set(self.log.recipients)
         self.announce()
         self.release()
 
@@ -107,17 +112,16 @@ class Session:
 
     def tick(self) -> None:
         """Repair what gossip has missed, and free what is no longer needed."""
-        if self.update_card():
-            self.announce()
-        self._gossip(1)
+        self._gossip.tick()
         self.handling.tick()
         self.report_progress()
         for stream in self.replica.copies.streams.values():
             stream.quiet_ticks += 1
         self.replica.prune_copies()
         if self.replica.copies.streams:
-            peers = random.sample(self.log.recipients, len(self.log.recipients))
-            for peer in itertools.islice(filter(self._streams_for, peers), _GOSSIP_FANOUT):
+            peers = [peer for peer in self.log.recipients if self._gossip.is_present(peer)]
+            random.shuffle(peers)
+            for peer in itertools.islice(filter(self._streams_for, peers), FANOUT):
                 self.offer(peer)
         if self.saver.is_dirty:
             self.saver.save_soon()
@@ -133,17 +137,22 @@ class Session:
         if self._host._store is not None and self.saver.has_new_copies:
             self._host.spawn(save())
 
-    def update_card(self) -> bool:
-        """Put the node's present addresses on its card. Returns whether they have changed."""
-        addresses = self._host.advertised_addresses()
-        changed = self.is_member and self.replica.cards.set_own(self.replica.identity, addresses)
-        self.saver.is_dirty |= changed
-        return changed
-
     # -- whom to contact
 
+    def on_adopted(self, source: str) -> None:
+        """Ask the peer that has brought the group where the others are."""
+        self._unlocated = set(self.log.recipients)
+        self.contact(source)
+
+    def on_reachable(self, peer: str) -> None:
+        """Go on with a peer that has a new link or a new record."""
+        if (contact := self.contacts.get(peer)) is not None:
+            self._host._delivery.hurry(contact)
+        self.offer(peer)
+        self._gossip.on_reachable(peer)
+
     def announce(self) -> None:
-        """Bring every member up to date, however long it takes."""
+        """Bring every member up to date."""
         for peer in list(self.log.cursors):
             self.contact(peer, retry=True, news=True)
 
@@ -163,10 +172,20 @@ class Session:
             for peer in self.log.cursors:
                 self.contact(peer)
 
-    async def settle(self) -> None:
-        """Wait until the members that can be reached know what this node does."""
-        contacts = self.contacts.values()
-        await self._host._delivery.until(lambda: all(each.informed or each.absent for each in contacts), SETTLE_S)
+    async def settle(self, newcomers: Collection[str] = ()) -> None:
+        """Wait until the members that can be reached know what this node does, and it knows where the new ones are."""
+
+        def is_located(peer: str) -> bool:
+            is_absent = peer not in self._host._channel.linked or self._failures_of(peer)
+            return bool(is_absent) or self._presence.runs_groups(peer)
+
+        def is_settled() -> bool:
+            are_informed = all(each.informed or each.absent for each in self.contacts.values())
+            return are_informed and all(map(is_located, newcomers))
+
+        await self._host._delivery.until(is_settled, SETTLE_S)
+        if self._host._is_open:
+            await self._presence.save()
 
     async def catch_up(self) -> None:
         """Hear from other members that can be reached. They may know that a right was taken away."""
@@ -187,42 +206,24 @@ class Session:
             async with self.saver.lock:  # the changes that were heard may be waiting for it
                 self._is_stale = False
 
-    def _gossip(self, count: int) -> None:
-        if not self.is_member:
-            return
-        peers, cards = self.log.recipients, self.replica.cards.by_peer
-        chosen = random.sample(peers, min(count, len(peers)))
-        if not self._host.advertised_addresses():  # the others can send to this node only over links that it opens
-            unlinked = [peer for peer in peers if peer not in self._host._channel.linked]
-            chosen += [peer for peer in unlinked if peer in cards and cards[peer].addresses]
-        for peer in chosen:
-            self.contact(peer)
-
-    def _learn_addresses(self, peers: Iterable[str]) -> None:
-        for peer in peers:
-            if peer != self.replica.me and (addresses := self.replica.cards.by_peer[peer].addresses):
-                self._host.learn_addresses(peer, addresses)
-
     @contextmanager
     def _acting_on_news(self, source: str) -> Iterator[None]:
         """Pass on what the replica learns within the block."""
         replica = self.replica
-        roles, cards, cards_digest = replica.roles, replica.cards.by_peer, replica.cards.digest
+        roles = replica.roles
         try:
             yield
         finally:
-            if self._host._is_open and (replica.roles is not roles or replica.cards.digest != cards_digest):
-                self.saver.is_dirty, has_new_card = True, self.update_card()
-                now = replica.cards.by_peer
-                self._learn_addresses(peer for peer, card in now.items() if card is not cards.get(peer))
+            if self._host._is_open and replica.roles is not roles:
+                self.saver.is_dirty = True
+                self._presence.add(replica.roles)
+                self._unlocated |= replica.roles.keys() - roles.keys() - {replica.me}
                 for peer in roles.keys() - replica.roles.keys() - {replica.me}:
                     self.contact(peer, news=True)
-                is_first_card = source in now and source not in cards
-                is_own_recruit = is_first_card and replica.history.view.latest[source].author == replica.me
-                if source == replica.me or has_new_card or is_own_recruit:
+                if source == replica.me:
                     self.announce()
                 else:
-                    self._gossip(_GOSSIP_FANOUT if replica.roles is not roles else 0)
+                    self._gossip.spread()
                 self._host._delivery.notify()
 
     async def change(
@@ -254,7 +255,7 @@ class Session:
         if (error := committing.result()) is not None:
             raise error
         self.release()
-        await self.settle()
+        await self.settle([target] if role else [])
 
     async def _exchange(self, contact: Contact) -> bool:
         replica, peer, unheard = self.replica, contact.peer, self._cross_check.unheard
@@ -274,15 +275,30 @@ class Session:
             self._note_position(peer, response)
             if self.saver.has_new_history:
                 self.saver.save_soon()
+            if self._unlocated and response.in_sync and self.is_member and peer in replica.roles:
+                await self._locate(peer)
             if response.busy and not response.has_handler and any(self.log.due(peer)):
                 raise GroupError("it has no handler: its program has to call on_message()")
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, Forged):
+                self._host._on_forged(peer)
             replica.on_failure(peer)
-            contact.retry &= peer in self.log.cursors
+            contact.retry &= peer in self.log.cursors and self._gossip.is_worth_retrying(peer)
             raise
         self.saver.is_dirty |= request.waiting or not self.is_member
-        contact.informed = response.in_sync and not contact.again and not replica.wants_cards(peer)
+        contact.informed = response.in_sync and not contact.again
         return more
+
+    async def _locate(self, peer: str) -> None:
+        """Ask for the records of absent members, since the membership passes on only those of the living."""
+        wanted, self._unlocated = [each for each in self._unlocated if not self._presence.is_living(each)], set()
+        try:
+            (found,) = fields([await self._ask(peer, "records", [self._id, wanted]) if wanted else []], [bytes])
+        except BaseException:
+            self._unlocated.update(wanted)
+            raise
+        for record in found[: len(wanted)]:
+            self._presence.remember(record)
 
     async def respond(self, peer: str, request: Request, *, is_trusted: bool) -> Response:
         """Take in a request. Raises ValueError or GroupError."""
@@ -300,7 +316,9 @@ class Session:
         return replica.response(peer, request, back_dated, refusal, busy=busy, has_handler=has_handler)
 
     async def _ask(self, peer: str, kind: str, payload: Any) -> Any:
-        response = await self._host._channel.request(self._id, peer, [kind, payload], self.replica.roles)
+        is_hopeless = self._failures_of(peer) >= _BLIND_ATTEMPTS and not self._presence.is_living(peer)
+        forwarders = () if is_hopeless else self.replica.roles
+        response = await self._host._channel.request(self._id, peer, [kind, payload], forwarders)
         if type(response) is str:
             raise GroupError(response)
         return response
@@ -452,6 +470,8 @@ class Session:
             self._given_up[peer] = last
         return True
 
+    def _failures_of(self, peer: str) -> int:
+        return self.contacts[peer].failures if peer in self.contacts else 0
+
     def _is_away(self, peer: str) -> bool:
-        failures = self.contacts[peer].failures if peer in self.contacts else 0
-        return failures >= _AWAY_AFTER_FAILURES or self._given_up.get(peer) == self.log.cursor_of(peer)
+        return self._failures_of(peer) >= _AWAY_AFTER_FAILURES or self._given_up.get(peer) == self.log.cursor_of(peer)

@@ -16,13 +16,13 @@ from typing import Any, NamedTuple
 from peercore import cbor
 from peercore.groups.errors import GroupError
 from peercore.groups.receiving import MAX_STREAMS
-from peercore.groups.records import Header
+from peercore.groups.records import Header, verify
 from peercore.groups.sending import Batch
 from peercore.signed import fields
 
-_VERSION = 2
+_VERSION = 3
 _FILES = ("groups.db", "groups.db-wal", "positions")
-_TABLES = (
+_TABLES = (  # of version 1
     "node (peer_id TEXT NOT NULL, stream BLOB NOT NULL)",
     "groups (id BLOB PRIMARY KEY, last INTEGER NOT NULL, cursors BLOB NOT NULL)",
     "cards (id BLOB PRIMARY KEY, records BLOB NOT NULL)",
@@ -30,10 +30,6 @@ _TABLES = (
     "batches (id BLOB, last INTEGER, first INTEGER, key BLOB, size INTEGER, header BLOB, pieces INTEGER,"
     " PRIMARY KEY (id, last))",
     "pieces (id BLOB, last INTEGER, number INTEGER, data BLOB NOT NULL, PRIMARY KEY (id, last, number))",
-)
-_UPGRADE = (  # from version 1
-    "ALTER TABLE groups ADD COLUMN added_by TEXT",
-    "CREATE TABLE copies (stream BLOB PRIMARY KEY, id BLOB NOT NULL)",  # `stream` is the id of its batches and pieces
 )
 _POSITION = struct.Struct(">32s32s16sQ40x")  # group, sender, stream, number; no record crosses a disk sector
 
@@ -44,10 +40,17 @@ class Saved(NamedTuple):
     id: bytes
     added_by: str | None  # "" if this node has created or joined it; None in version 1
     last: int
-    cursors: dict[str, int] | None  # None, here and for the cards: unchanged
-    cards: list[bytes] | None
+    cursors: dict[str, int] | None  # None: unchanged
     changes: list[tuple[int, bytes]]  # with number 0 they replace all
     batches: list[Batch]
+
+
+class LastSeen(NamedTuple):
+    """Where a member was, whether it has a directory, and the membership's record that says so, which may be empty."""
+
+    addresses: list[str]
+    is_lasting: bool
+    record: bytes
 
 
 class Store:
@@ -82,12 +85,16 @@ class Store:
 
     def load(self) -> Iterator[Saved]:
         """Yield every group. The pieces of its batches stay on disk. Raises ValueError too."""
-        groups = self._read("SELECT id, added_by, last, cursors, records FROM groups NATURAL JOIN cards")
-        for group, added_by, last, *encoded in groups:
+        for group, added_by, last, encoded in self._read("SELECT id, added_by, last, cursors FROM groups"):
             changes = self._read("SELECT number, record FROM changes WHERE id = ? ORDER BY 1", group)
-            cursors, cards = fields([cbor.decode(each) for each in encoded], dict, [bytes])
+            (cursors,) = fields([cbor.decode(encoded)], dict)
             batches = [batch for _, batch in self.load_batches(group)]
-            yield Saved(group, added_by, last, cursors, cards, changes, batches)
+            yield Saved(group, added_by, last, cursors, changes, batches)
+
+    def load_last_seen(self) -> dict[str, LastSeen]:
+        """Return what is known of the members of all groups. Raises ValueError too."""
+        rows = self._read("SELECT peer_id, last_seen FROM peers")
+        return {peer: LastSeen(*fields(cbor.decode(encoded), [str], bool, bytes)) for peer, encoded in rows}
 
     def load_copy_ids(self, group: bytes) -> list[bytes]:
         """Return the ids of the streams of which a group has copies, oldest first."""
@@ -112,14 +119,16 @@ class Store:
                 row = saved.id, saved.last, cbor.encode(saved.cursors), saved.added_by
                 db.execute("REPLACE INTO groups VALUES (?, ?, ?, ?)", row)
                 _delete_batches(db, saved.id, min(saved.cursors.values(), default=saved.last))
-            if saved.cards is not None:
-                db.execute("REPLACE INTO cards VALUES (?, ?)", (saved.id, cbor.encode(saved.cards)))
             if saved.changes:
                 db.execute("DELETE FROM changes WHERE id = ? AND number >= ?", (saved.id, saved.changes[0][0]))
                 db.executemany("INSERT INTO changes VALUES (?, ?, ?)", [(saved.id, *each) for each in saved.changes])
             insert_batches(db)
 
         await self._transact(write)
+
+    async def write_last_seen(self, peers: dict[str, LastSeen | None]) -> None:
+        """Replace what is known of these members. None forgets one."""
+        await self._transact(lambda db: _write_last_seen(db, peers))
 
     async def write_copies(self, group: bytes, streams: dict[bytes, list[Batch]]) -> None:
         """Add batches to streams of copies."""
@@ -156,7 +165,7 @@ class Store:
         def delete(db: sqlite3.Connection) -> None:
             for name in [group, *self.load_copy_ids(group)]:
                 _delete_batches(db, name)
-            for table in ("groups", "cards", "changes", "copies"):
+            for table in ("groups", "changes", "copies"):
                 db.execute(f"DELETE FROM {table} WHERE id = ?", (group,))
 
         await self._transact(delete)
@@ -237,8 +246,7 @@ class Store:
                     f"{self._path} belongs to the node {owner}, not {peer_id}: use that identity, or another directory"
                 )
             if version < _VERSION:
-                for statement in (*_UPGRADE, f"PRAGMA user_version = {_VERSION}"):
-                    db.execute(statement)
+                _upgrade(db, version)
 
     def _read_positions(self) -> None:
         self._slot_count = os.fstat(self._positions).st_size // _POSITION.size
@@ -254,6 +262,30 @@ class Store:
         if "full" in str(error) or "No space" in str(error):
             return GroupError(f"{self._path} cannot be opened ({error}): make room on its disk")
         return GroupError(f"{self._path} cannot be used ({error}): restore it from a copy, or choose another directory")
+
+
+def _upgrade(db: sqlite3.Connection, version: int) -> None:
+    if version < 2:
+        db.execute("ALTER TABLE groups ADD COLUMN added_by TEXT")
+        db.execute("CREATE TABLE copies (stream BLOB PRIMARY KEY, id BLOB NOT NULL)")  # `stream` names its batches
+    addresses: dict[str, dict[str, None]] = defaultdict(dict)
+    for (encoded,) in db.execute("SELECT records FROM cards").fetchall():
+        with suppress(ValueError, TypeError):  # the groups work without them
+            for card in cbor.decode(encoded):
+                peer, (_, on_card) = verify(card, "card", int, [str])
+                addresses[peer] |= dict.fromkeys(on_card)
+    db.execute("DROP TABLE cards")
+    db.execute("CREATE TABLE peers (peer_id TEXT PRIMARY KEY, last_seen BLOB NOT NULL)")
+    _write_last_seen(db, {peer: LastSeen(list(each), False, b"") for peer, each in addresses.items()})
+    db.execute(f"PRAGMA user_version = {_VERSION}")
+
+
+def _write_last_seen(db: sqlite3.Connection, peers: dict[str, LastSeen | None]) -> None:
+    for peer, seen in peers.items():
+        if seen is None:
+            db.execute("DELETE FROM peers WHERE peer_id = ?", (peer,))
+        else:
+            db.execute("REPLACE INTO peers VALUES (?, ?)", (peer, cbor.encode(seen)))
 
 
 def _make_private(directory: Path) -> None:

@@ -28,6 +28,10 @@ class Member:
     def team(self):
         return self.groups.all()[0]
 
+    @property
+    def has_located_all(self):
+        return all(map(self.groups._presence.runs_groups, self.team.members.keys() - {self.id}))
+
     async def create(self, *others):
         for other in others:
             self.node.add_peer(other.id, other.node.addresses[0])

@@ -187,7 +187,7 @@ async def test_the_first_messages_after_a_start_go_to_the_present_members(start,
 async def test_a_member_that_starts_refuses_one_that_was_removed_meanwhile(start, tmp_path, distant):
     ann, ben, cat = await start(1), await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
     team, address = await ann.create(ben, cat), cat.node.addresses[0]
-    await until(lambda: len(ben.team._replica.cards.by_peer) == 3)
+    await until(lambda: ben.has_located_all)
     await asyncio.gather(ben.stop(), cat.stop())
     await team.remove(cat.id)
     distant.add(ann.id)
@@ -326,7 +326,7 @@ async def test_a_removed_founder_finds_no_witness_in_a_member_that_was_away(star
     team, eve = await ann.create(ben, cat, dan), identity(5)
     if attack != "before the promotion":
         await team.add(ben.id, "owner")
-    await until(lambda: cat.team.members == team.members and len(cat.team._replica.cards.by_peer) == 4)
+    await until(lambda: cat.team.members == team.members and cat.has_located_all)
     old = team._replica.history.copy()
     request, is_cut_off = Channel.request, True
 
@@ -354,7 +354,7 @@ async def test_a_removed_founder_finds_no_witness_in_a_member_that_was_away(star
     if away == "stopped":
         cat = await start(3, tmp_path)
     is_cut_off = False
-    news = [old.id, old.generation, old.heads, old.records(), b"", [], b"", b"", b"", False, []]
+    news = [old.id, old.generation, old.heads, old.records(), b"", b"", b"", False, []]
     await cat.groups._respond(ann.id, ["sync", news])
     assert cat.team.members == expected
     assert await delivered(await cat.team.send("x")) == {ben.id, dan.id}
@@ -469,7 +469,7 @@ async def test_a_new_group_takes_the_place_of_a_strangers_unused_one(start, tmp_
     assert {each.id for each in (await start(1, tmp_path)).groups.all()} == {*ids} - {unused.id}
 
 
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 2, 3])
 async def test_a_kept_directory_becomes_private_and_delivers(start, tmp_path, monkeypatch, version):
     folder = shutil.copytree(ROOT / "tests" / "data" / "groups" / f"version_{version}", tmp_path / "ann")
     for path in (folder, *folder.iterdir()):
@@ -539,7 +539,7 @@ async def test_a_member_that_joins_again_keeps_its_list_whatever_the_inviter_sen
     old = old._with_checkpoint(ben.node.identity, old.depth + 9)
 
     async def send_old_copy(message):
-        news = [old.id, old.generation, old.heads, old.records(), b"", [], b"", b"", b"", False, []]
+        news = [old.id, old.generation, old.heads, old.records(), b"", b"", b"", False, []]
         await ben.node.request(ann.id, "peercore.groups.2.sync", ["sync", news])
         return ""
 
@@ -564,7 +564,7 @@ async def test_an_owner_without_a_directory_takes_no_checkpoint_that_a_member_ha
     forged.id, forged.first = team._replica.history.id, team._replica.history.first
     forged = forged._with_checkpoint(ben.node.identity, 99)
     ann = await start(1)
-    news = [forged.id, forged.generation, forged.heads, forged.records(), b"", [], b"", b"", b"", False, []]
+    news = [forged.id, forged.generation, forged.heads, forged.records(), b"", b"", b"", False, []]
     assert "cannot verify" in await ann.groups._respond(ben.id, ["sync", news])
     assert ann.groups.all() == []
 

@@ -68,7 +68,7 @@ class Member:
     def take_offer(self, peer, offer):
         offer = Offer.read(cbor.decode(cbor.encode(offer)))
         newest = self.replica.check_offer(peer, offer)
-        messages, refusal = self.replica.receive_copies(offer, newest)
+        messages, refusal = self.replica.receive_copies(peer, offer, newest)
         self.handle(newest.author, newest.stream, messages)
         response = self.replica.offer_response(newest, busy=False, is_wanted=not refusal)
         return OfferResponse.read(cbor.decode(cbor.encode(response)))
@@ -284,9 +284,6 @@ def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
         lambda: cat.respond(ann.id, mutated(request, chance)),
         lambda: cat.respond(ann.id, request._replace(changes=[resigned(change, "change")])),
         lambda: cat.respond(ann.id, request._replace(changes=[own.first, resigned(checkpoint, "checkpoint")])),
-        lambda: cat.respond(
-            ann.id, request._replace(cards=[records.sign(ann.identity, "card", mutated(1, chance), [])])
-        ),
         lambda: cat.take_offer(ben.id, mutated(offer, chance)),
         lambda: cat.take_offer(ben.id, offer._replace(newest=resigned(offer.newest, "batch"))),
         lambda: cat.take_offer(ben.id, offer._replace(pieces=[[resigned(piece[0], "batch"), *piece[1:]]])),
@@ -305,16 +302,15 @@ def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
             except (ValueError, GroupError):
                 refused += 1
             assert History.of(cat.replica.history.records()).view.roles == cat.replica.roles
-        assert refused or attempt is attempts[6]  # a bad piece is refused in the response
+        assert refused or attempt is attempts[5]  # a bad piece is refused in the response
     assert cat.got == [(ann.id, "whole")]
 
 
 def test_damaged_requests_and_responses_are_refused_and_deliver_nothing_else():
     chance, (ann, ben) = random.Random(1), group_of(2)
-    ann.replica.cards.set_own(ann.identity, ["tcp://127.0.0.1:1"])
     ann.change(identity(9).peer_id, "member")
     ann.send("whole")
-    request = ann.request(ben)._replace(cards=ann.replica.cards.records())
+    request = ann.request(ben)
 
     def damaged(value):
         data = bytearray(cbor.encode(value))
@@ -335,9 +331,9 @@ def test_damaged_requests_and_responses_are_refused_and_deliver_nothing_else():
 def test_a_record_of_a_later_version_is_named(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(records, "VERSION", 3)
-        record = records.sign(identity(1), "card")
+        record = records.sign(identity(1), "change")
     with pytest.raises(ValueError, match="version 3, and this release reads 2"):
-        records.verify(record, "card")
+        records.verify(record, "change")
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 150))])

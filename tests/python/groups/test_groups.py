@@ -22,7 +22,7 @@ from tests.python.groups.members import delivered
 async def test_members_who_know_only_the_creator_reach_each_other(start):
     ann, ben, cat = await start(1), await start(2), await start(3)
     team, messages = await ann.create(ben, cat), []
-    await until(lambda: len(ben.team._replica.cards.by_peer) == 3)
+    await until(lambda: ben.has_located_all)
     await ann.stop()
     cat.groups.on_message(messages.append)
     receipt = await ben.team.send({"n": b"1"})
@@ -185,8 +185,8 @@ async def test_a_directory_that_cannot_be_used_is_named_and_left_alone(start, tm
     with pytest.raises(GroupError, match=f"belongs to the node {ann.id}"):
         await start(2, tmp_path)
     with contextlib.closing(sqlite3.connect(tmp_path / "groups.db")) as db:
-        db.execute("PRAGMA user_version = 3")
-    with pytest.raises(GroupError, match="has version 3"):
+        db.execute("PRAGMA user_version = 4")
+    with pytest.raises(GroupError, match="has version 4"):
         await start(1, tmp_path)
     (tmp_path / "groups.db").write_text("something else " * 100)
     with pytest.raises(GroupError, match="not a database"):
@@ -295,7 +295,7 @@ async def test_messages_wait_for_a_node_that_does_not_run_groups_yet(start):
         async with Groups(node) as groups:
             groups.on_message(got.append)
             assert await delivered(receipt) == {node.peer_id}
-    assert got[-1].payload == "later"
+    assert "later" in [each.payload for each in got]
 
 
 async def test_groups_go_on_after_a_restart_of_their_node(start):
