@@ -1,6 +1,7 @@
 """Writes the README's table and docs/measurements.md from one recorded run, benchmarks/figures.json.
 
 python -m benchmarks.figures record       measure the main rows, record them, write the documents
+python -m benchmarks.figures record NAME  the same for one component; the others keep their figures
 python -m benchmarks.figures REPORT.json  record a whole run of `make bench`, write the documents
 python -m benchmarks.figures              write the documents
 """
@@ -27,7 +28,7 @@ from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Spread
 from peercore.bench.scale import FULL
-from peercore.bench.table import conditions
+from peercore.bench.table import circumstances, conditions
 
 ROOT = Path(__file__).parents[1]
 FIGURES = Path("benchmarks/figures.json")
@@ -89,7 +90,7 @@ RECORDED = {
     _HOPS: ("send_message, 200 B, queued",),
     "node": ("over TCP", "requests", "one way", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),
-    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents"), ()),
+    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh"), ()),
 }
 """What `record` measures: component -> its parts, or none for all."""
 _INTRODUCTION = """# Measurements
@@ -109,16 +110,37 @@ _NOTES = {
     "dht": "The simulation runs the real node's logic in virtual time. Its costs grow with the logarithm of the size,\n"
     "which gives the rows for a million.",
     "bandwidth": "The slow line is three network namespaces with a token bucket filter on the router, and CUBIC.",
+    "mesh": """Each member is a process, and each cluster has a network namespace. Ours link over TCP, without shared
+memory. serf runs with encryption and its LAN profile, at the same time as ours.
+
+- A death is timed from SIGKILL or SIGSTOP until the last of the others has reported it. Each of five rounds has new
+  clusters and another victim. A kill closes the victim's connections; a host that loses power is like a frozen member.
+- Idle bytes are all packets in the namespace, with their IP, TCP and UDP headers, divided by the number of members.
+  They are counted once, for a minute that begins 15 s after the last join. A ratio below 1 means that we send more.
+- Calls go one at a time over a veth pair. Both ends of the other side run release 0.6.0.
+
+`python -m benchmarks.mesh [killed] [frozen] [paused] [idle] [call]` measures these rows. It needs root.""",
 }
 
 
-def record() -> Report:
-    """Measure `RECORDED`. Raises ValueError when something that they need is missing."""
-    if epoll_server.find() is None:
+def record(names: Sequence[str] = ()) -> Report:
+    """Measure `RECORDED`, or only the named of them. Raises ValueError when something that they need is missing."""
+    if unknown := set(names) - set(RECORDED):
+        raise ValueError(f"expected some of {', '.join(RECORDED)}, not {', '.join(sorted(unknown))}")
+    wanted = {name: RECORDED[name] for name in names or RECORDED}
+    if _POOL in wanted and epoll_server.find() is None:
         raise ValueError("build/bench/epoll_server is missing: `make bench` builds it")
-    if installed("zenoh") is None:
+    if "node" in wanted and installed("zenoh") is None:
         raise ValueError("zenoh is missing: pip install eclipse-zenoh")
-    return components.run(RECORDED, None, None, FULL, lambda part: print(part, file=sys.stderr))
+    report = components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
+    return with_later_run(load(ROOT / FIGURES), report) if names else report
+
+
+def with_later_run(report: Report, later: Report) -> Report:
+    """Return a report in which a later run replaces its components. They keep that run's conditions."""
+    sections = {each.component: each for each in [*report.sections, *later.sections]}
+    runs = report.environment.get("later_runs", {}) | {each.component: circumstances(later) for each in later.sections}
+    return Report(report.quick or later.quick, report.environment | {"later_runs": runs}, list(sections.values()))
 
 
 def load(path: Path) -> Report:
@@ -153,6 +175,8 @@ def page(report: Report) -> str:
     blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
     for section in report.sections:
         blocks += [f"## {section.component}", _NOTES.get(section.component, ""), rows_table(section.rows)]
+        if later := report.environment.get("later_runs", {}).get(section.component):
+            blocks.append(f"These rows are from a run of their own. {later}.")
     return "\n\n".join(filter(None, blocks)) + "\n"
 
 
@@ -174,8 +198,8 @@ def update(root: Path, source: Path | None = None) -> None:
 def main(arguments: Sequence[str]) -> None:
     """Run the command."""
     source = Path(arguments[0]) if arguments else None
-    if arguments == ["record"]:
-        text = record().as_json()
+    if arguments[:1] == ["record"]:
+        text = record(arguments[1:]).as_json()
         source = ROOT / "build/bench/headlines.json"  # kept, so that a failing update does not cost the run
         source.parent.mkdir(parents=True, exist_ok=True)
         source.write_text(text, encoding="utf-8")
