@@ -14,6 +14,7 @@ from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
+from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
 from peercore.node.node import Node
 from peercore.node.ways import Allow
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     Where = Callable[[Member], object] | None
 
 
+@monitored
 class MeshAgents:
     """Offers agents to the members of a mesh, and calls theirs. With a `delegation` it calls for another process."""
 

@@ -37,6 +37,7 @@ class Component(NamedTuple):
 
     classes: names of the classes of this kind. part: the attribute to read instead of the object; it may be None.
     read: returns its figures. probe: returns costlier figures that only the health check needs.
+    inner: the kinds of component that it holds, each in the attribute of that name. They are watched with it.
     """
 
     title: str
@@ -47,6 +48,7 @@ class Component(NamedTuple):
     by_peer: bool = False
     part: str = ""
     probe: Callable[[Any], dict[str, Any]] | None = None
+    inner: tuple[str, ...] = ()
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -540,7 +542,7 @@ COMPONENTS = {
     "agents": Component(
         "Agents",
         "node",
-        ("P2PNode",),
+        ("P2PNode", "MeshAgents"),
         reading.agents,
         (
             Metric("registered", "Agents of this node.", "agents"),
@@ -557,6 +559,58 @@ COMPONENTS = {
             Metric("calls_made_total", "Calls that this node has made, outside sessions.", "calls_made"),
             Metric("calls_made_failed_total", "Calls of this node that gave an error.", "calls_made_failed"),
         ),
+    ),
+    "mesh": Component(
+        "Mesh",
+        "mesh",
+        ("Mesh",),
+        reading.mesh,
+        (
+            Metric(
+                "members",
+                "Members, including this one.",
+                {f"members_{each}": each for each in ("alive", "suspect", "dead", "left")},
+                "status",
+                summed=False,
+            ),
+            Metric("removed", "1 once this member has learned of its removal.", "removed"),
+            Metric("neighbours", "Neighbours in the membership.", "members_neighbours"),
+            Metric("probes_total", "Probes of other members.", "members_probes"),
+            Metric("refutations_total", "Times this member denied being suspect or dead.", "members_refutations"),
+            Metric("repairs_total", "Member lists compared because their digests differed.", "members_repairs"),
+            Metric(
+                "invalid_total",
+                "Malformed or forged messages.",
+                {"members_invalid": "members", "mail_invalid": "mail"},
+                "protocol",
+            ),
+            Metric("admitted_total", "Joiners that this member has admitted.", "door_admitted"),
+            Metric("refused_total", "Requests to join and proofs of membership that were refused.", "door_refused"),
+            Metric("hubs", "Other members that are hubs.", "hubs_known", summed=False),
+            Metric("living_hubs", "Other hubs that are alive or suspect.", "hubs_living", summed=False),
+            Metric("hub_reservations", "Hubs that relay for this member.", "hubs_reservations"),
+            Metric("hubs_replaced_total", "Times a chosen hub was replaced.", "hubs_replaced"),
+            Metric(
+                "mail_total",
+                "Messages between members.",
+                {"mail_sent": "sent", "mail_received": "received"},
+                "direction",
+            ),
+            Metric("mail_waiting_messages", "Messages held here, as their sender or as a hub.", "mail_waiting"),
+            Metric("mail_stored_total", "Messages stored for later delivery.", "mail_stored"),
+            Metric("mail_found_total", "Stored messages that were there at the start.", "mail_found"),
+            Metric("mail_delivered_total", "Stored messages that were handled.", "mail_delivered"),
+            Metric(
+                "mail_lost_total",
+                "Messages that were given up.",
+                {f"mail_{each}": each for each in ("dropped", "expired", "dead", "purged")},
+                "reason",
+            ),
+            Metric("mail_duplicates_total", "Copies of handled messages that were ignored.", "mail_repeats"),
+            Metric("mail_unhandled_total", "Deliveries that found no handler.", "mail_unhandled"),
+            Metric("mail_handlers_failed_total", "Exceptions raised by handlers.", "mail_handlers_failed"),
+        ),
+        inner=("node", "agents", "topics", "groups"),
     ),
     "relay": Component(
         "Relay",

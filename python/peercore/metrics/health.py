@@ -294,6 +294,43 @@ def _calls_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
         yield f"{failed} of {failed + succeeded} calls to its agents failed {growth.span}"
 
 
+@_rule(UNHEALTHY, "mesh")
+def _removed(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """this member was removed"""
+    if figures["removed"]:
+        yield "this member was removed from the mesh"
+
+
+@_rule(DEGRADED, "mesh")
+def _cut_off(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """no other member is alive or suspect, and some are dead"""
+    if figures["members_dead"] and figures["members_alive"] + figures["members_suspect"] <= 1:
+        yield f"it reaches no other member, and {figures['members_dead']} are dead"
+
+
+@_rule(DEGRADED, "mesh")
+def _no_hub(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """other members are hubs, and all of those are away"""
+    if figures["hubs_known"] and not figures["hubs_living"]:
+        yield f"all {figures['hubs_known']} hubs among the other members are away"
+
+
+@_rule(DEGRADED, "mesh")
+def _invalid_data(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """members recently sent malformed or forged data"""
+    if invalid := growth.of("members_invalid", figures) + growth.of("mail_invalid", figures):
+        yield f"{invalid} messages were malformed or forged {growth.span}"
+
+
+@_rule(DEGRADED, "mesh")
+def _member_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """messages were recently given up, or their handler failed or was missing"""
+    if lost := sum(growth.of(f"mail_{end}", figures) for end in ("dropped", "expired", "dead", "purged")):
+        yield f"{lost} messages were given up {growth.span}"
+    if unhandled := growth.of("mail_unhandled", figures) + growth.of("mail_handlers_failed", figures):
+        yield f"{unhandled} deliveries found no working handler {growth.span}"
+
+
 def worst(states: Iterable[str]) -> str:
     """Return the worst of some states; healthy for none."""
     return max(states, key=STATES.index, default=HEALTHY)

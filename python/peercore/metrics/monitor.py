@@ -20,13 +20,19 @@ logger = get_logger("peercore.metrics")
 
 
 class Watched:
-    """One component under its name. may_be_unused: it is no fault if it is closed, not started or inherited."""
+    """One component under its name. may_be_unused: it is no fault if it is closed, not started or inherited.
 
-    def __init__(self, kind: str, name: str, thing: Any, *, may_be_unused: bool = False) -> None:
+    is_inner: the component is the attribute of `thing` that is named like its kind.
+    """
+
+    def __init__(
+        self, kind: str, name: str, thing: Any, *, may_be_unused: bool = False, is_inner: bool = False
+    ) -> None:
         self._harmless = (RuntimeError,) if may_be_unused else ()
         self.kind = kind
         self.name = name
         self.component: Component = COMPONENTS[kind]
+        self._part = kind if is_inner else self.component.part
         self.growth = Growth()
         self._owner = weakref.ref(thing)
         self._failed = False
@@ -34,7 +40,7 @@ class Watched:
     @property
     def title(self) -> str:
         """For people: the name, with the part that is meant."""
-        return f"{self.name}.{self.component.part.lstrip('_')}" if self.component.part else self.name
+        return f"{self.name}.{self._part.lstrip('_')}" if self._part else self.name
 
     @property
     def is_gone(self) -> bool:
@@ -45,7 +51,7 @@ class Watched:
     def thing(self) -> Any:
         """The object that is read; None while there is none."""
         owner = self._owner()
-        return getattr(owner, self.component.part) if self.component.part and owner is not None else owner
+        return getattr(owner, self._part) if self._part and owner is not None else owner
 
     def figures(self, thing: Any, *, probe: bool = False) -> dict[str, Any]:
         """Return what the component tells now. Raises what it raises; that is logged when it begins."""
@@ -106,6 +112,7 @@ class Monitor:
         """Watch these as well, in the place of those that had their names. Errors as in the constructor."""
         others = [watched for watched in self._watched.values() if watched.name not in components]
         new = [Watched(kind, name, thing) for name, thing in components.items() for kind in kinds_of(thing)]
+        new += [Watched(kind, each.name, each.thing, is_inner=True) for each in new for kind in each.component.inner]
         self._watched = {watched.title: watched for watched in [*others, *new]}
 
     def health(self) -> dict[str, Any]:

@@ -184,11 +184,17 @@ def protocol(protocol: Any) -> Figures:
     return dict(protocol.get_stats())
 
 
-def agents(node: Any) -> Figures:
-    """Of a P2PNode."""
-    if not node.peer_registry.running:
-        raise Closed("this P2PNode is not running")
-    return dict(node.get_stats())
+def agents(owner: Any) -> Figures:
+    """Of a P2PNode, or of a Mesh's agents."""
+    if not owner._core.running:
+        raise Closed(f"this {type(owner).__name__} is not running")
+    return dict(owner.get_stats())
+
+
+def mesh(mesh: Any) -> Figures:
+    """Of a Mesh, without the parts that are components of their own."""
+    own = {name: n for name, n in protocol(mesh).items() if not name.startswith(("agents_", "topics_", "groups_"))}
+    return {**own, "removed": mesh.is_removed}
 
 
 def mailbox(mailbox: Any) -> Figures:

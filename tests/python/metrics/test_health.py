@@ -31,7 +31,8 @@ async def test_all_is_well(tmp_path: Path) -> None:
         monitor = metrics.Monitor(**components)
         health = monitor.health()
         assert (health["status"], health["reasons"]) == ("healthy", [])
-        assert set(health["components"]) == {*components, "node.onion", "discovery.counters"}
+        inner = {f"mesh.{kind}" for kind in ("node", "agents", "topics", "groups")}
+        assert set(health["components"]) == {*components, *inner, "node.onion", "discovery.counters"}
     assert monitor.health()["status"] == "unhealthy"
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from node_pairs import identity
 
-from peercore import Node, Relay
+from peercore import Mesh, Node, Relay
 from peercore.agents import P2PNode
 from peercore.discovery import Discovery
 from peercore.groups import Groups
@@ -32,6 +32,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
     queue, cluster = PersistentOfflineQueue(str(folder / "queue.db")), DistributedRegistry("here")
     cluster.on_gossip("there", {"type": "gossip_entries", "entries": [{}]})
     hops = MultiHopRouter("here", learn_routes=True)
+    mesh = Mesh(folder / "mesh", create=True, listen="tcp://127.0.0.1:0")
     pool, websockets = PooledConnectionManager(), WebSocketConnectionPool()
     pool.register_peer("b", "http://127.0.0.1:1", max_retries=1)
     websockets.register_peer("b", "ws://127.0.0.1:1")
@@ -46,7 +47,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}
         for protocol in post.values():
             protocol.attach()
-        async with Relay() as relay, P2PNode(identity(2)) as tools:
+        async with Relay() as relay, P2PNode(identity(2)) as tools, mesh:
             yield {
                 "limiter": EndpointRateLimiter(),
                 "orders": queue,
@@ -64,6 +65,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 **post,
                 "relay": relay,
                 "tools": tools,
+                "mesh": mesh,
                 "discovery": discovery,
             }
         await discovery.__aexit__()
