@@ -1,4 +1,4 @@
-"""Command line of peercore: ``python -m peercore doctor | bench | demo | queue | registry | node | status | run``.
+"""Command line of peercore: ``python -m peercore mesh | doctor | queue | node | status | run``, and others.
 
 Exit codes: 0 all went well, 1 a check failed, 2 wrong usage or a missing package. ``run`` passes on the exit code of
 the program it runs. Only ``run`` works without the ``cli`` extra (typer and rich): it is what a production stack uses.

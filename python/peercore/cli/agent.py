@@ -10,9 +10,9 @@ import os
 import select
 import shutil
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from concurrent.futures import CancelledError
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Optional
@@ -103,6 +103,8 @@ PassRoots = Annotated[
     ),
 ]
 Target = Annotated[str, _checked("The agent, as `ls` shows it.", _check_target, "NODE:NAME")]
+Method = Annotated[str, typer.Argument(help="Such as tools/list or tools/call.", show_default=False)]
+Params = Annotated[str, typer.Argument(metavar="JSON", help="The params.")]
 
 
 @app.command()
@@ -121,12 +123,7 @@ def serve(
 
     The first line has the node's id and addresses. Ctrl-C or SIGTERM ends it.
     """
-    try:
-        program = user_path("the program", command[0])
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="COMMAND") from None
-    if shutil.which(program) is None:
-        raise typer.BadParameter(f"no such program: {command[0]!r}", param_hint="COMMAND")
+    program = program_in(command[0], "COMMAND")
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
         complain("agent serve", "other hosts could reach this node: say who may call with --allow PEER_ID (allow=)")
         raise typer.Exit(2)
@@ -152,7 +149,8 @@ def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, n
     It connects again after each loss of the agent, and ends once its input has ended and all requests have a response.
     """
     logging.basicConfig(format=f"{PROGRAM} agent connect: %(message)s")
-    run_async(_connect(_guest(identity, bootstrap, network_key), target))
+    node = _guest(identity, bootstrap, network_key)
+    run_async(bridge_stdio(node, Bridge(partial(node._open_session, target))))
 
 
 @app.command()
@@ -164,17 +162,14 @@ def ls(identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKe
 @app.command()
 def call(
     target: Target,
-    method: Annotated[str, typer.Argument(help="Such as tools/list or tools/call.", show_default=False)],
-    params: Annotated[str, typer.Argument(metavar="JSON", help="The params.")] = "{}",
+    method: Method,
+    params: Params = "{}",
     identity: KeyFile = None,
     bootstrap: Seeds = None,
     network_key: NetworkKey = None,
 ) -> None:
     """Call an agent and print the result as JSON; or the error, with exit code 1. A tool that fails also gives 1."""
-    try:
-        rpc.encode_params(method, value := payload_in(params))
-    except RpcError as error:
-        raise typer.BadParameter(error.message) from None
+    value = params_in(method, params)
     run_async(_call(_guest(identity, bootstrap, network_key), target, method, value))
 
 
@@ -183,6 +178,26 @@ def show_id(identity: Annotated[Path, typer.Option(help="File of the key, made i
     """Print a key's peer id, for --allow."""
     with reported("agent id"):
         typer.echo(identity_in(identity).peer_id)
+
+
+def program_in(word: str, param_hint: str) -> str:
+    """Return the program that the first word of a server's command means. Raises typer.BadParameter."""
+    try:
+        program = user_path("the program", word)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint=param_hint) from None
+    if shutil.which(program) is None:
+        raise typer.BadParameter(f"no such program: {word!r}", param_hint=param_hint)
+    return program
+
+
+def params_in(method: str, text: str) -> Any:
+    """Return the params that a call was given as JSON. Raises typer.BadParameter."""
+    try:
+        rpc.encode_params(method, params := payload_in(text))
+    except RpcError as error:
+        raise typer.BadParameter(error.message) from None
+    return params
 
 
 def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> P2PNode:
@@ -211,13 +226,23 @@ async def _joined(node: P2PNode) -> AsyncIterator[None]:
 async def _list(node: P2PNode) -> None:
     async with _joined(node):
         for peer in sorted(node.peer_registry.list_peers(), key=lambda peer: peer.node_id):
-            for name, capabilities in sorted(peer.agents.items()):
-                typer.echo(printable(f"{peer.node_id}:{name}  {' '.join(capabilities)}".rstrip()))
+            print_agents(peer.node_id, peer.agents)
+
+
+def print_agents(owner: str, agents: Mapping[str, Iterable[str]]) -> None:
+    """Print a line for each agent of a node or member: its target and its capabilities."""
+    for name, capabilities in sorted(agents.items()):
+        typer.echo(printable(f"{owner}:{name}  {' '.join(capabilities)}".rstrip()))
 
 
 async def _call(node: P2PNode, target: str, method: str, params: Any) -> None:
     async with _joined(node):
         response = await node.call_agent(target, method, params)
+    print_response(method, response)
+
+
+def print_response(method: str, response: Mapping[str, Any]) -> None:
+    """Print the result of a JSON-RPC response, or its error on stderr. Raises typer.Exit if the call has failed."""
     if "error" in response:
         typer.echo(json.dumps(response["error"]), err=True)
         raise typer.Exit(1)
@@ -227,8 +252,9 @@ async def _call(node: P2PNode, target: str, method: str, params: Any) -> None:
             raise typer.Exit(1)
 
 
-async def _connect(node: P2PNode, target: str) -> None:
-    end, bridge, unwritten = termination(), Bridge(partial(node._open_session, target)), bytearray()
+async def bridge_stdio(node: AbstractAsyncContextManager[object], bridge: Bridge) -> None:
+    """Run a node or mesh, and its bridge on stdin and stdout, until the bridge ends or SIGTERM comes."""
+    end, unwritten = termination(), bytearray()
     async with node:
         threading.Thread(target=_read_input, args=(bridge, asyncio.get_running_loop()), daemon=True).start()
         running = asyncio.create_task(bridge.run())

@@ -20,6 +20,7 @@ run passes on the exit code of the program it runs.
 
 \b
 Examples:
+  {PROGRAM} mesh up --create --serve time=mcp-server-time
   {PROGRAM} doctor
   {PROGRAM} run -m uvicorn services.api_server:app --workers 2
   {PROGRAM} bench rate_limiter --json report.json
@@ -113,6 +114,7 @@ def doctor(
 
 
 _PARTS = {
+    "mesh": "Found or join a mesh, manage its members, and call their agents.",
     "bench": "Measure native services beside plain Python ones.",
     "demo": "Show the services at work, abuse and kill -9 included.",
     "queue": "Look into an offline queue's file and repair it.",

@@ -30,6 +30,8 @@ from peercore.bench import environment
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.rounds import Spread
 
+NO_MESH = ["--home", "missing"]
+FOUND = ["--create", "--listen", "tcp://127.0.0.1:0", *NO_MESH]
 NOWHERE = "tcp://127.0.0.1:1"
 PEER = "0" * 64
 DEEP = "[" * 100_000
@@ -181,6 +183,36 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["rubbish", "--allow", "0" * 64], 1, "not a database"),
         (["--allow", "0" * 64, "--listen", "nonsense"], 2, "nonsense"),
     ],
+    "mesh": [([], 2, ""), (["nonsense"], 2, "nonsense")],
+    "mesh call": [
+        (["a", "m", "{", *NO_MESH], 2, "not JSON"),
+        (["a", "m", "7", *NO_MESH], 2, "params"),
+        (["a", "m", "--timeout", "nan", *NO_MESH], 2, "--timeout"),
+        (["a", "m", *NO_MESH], 1, "missing belongs to no mesh"),
+    ],
+    "mesh connect": [([], 2, "TARGET"), (["a", *NO_MESH], 1, "no mesh")],
+    "mesh invite": [
+        (["a:b", *NO_MESH], 2, "a:b"),
+        (["--uses", "0", *NO_MESH], 2, "unlimited"),
+        (["--ttl", "0", *NO_MESH], 2, "--ttl"),
+        (["--work", "33", *NO_MESH], 2, "--work"),
+    ],
+    "mesh ls": [(["--join", "nonsense", *NO_MESH], 1, "no ticket"), (["--home", ""], 2, "empty")],
+    "mesh members": [(["--home", "folder"], 1, "no mesh"), (["--network-key", "empty", *NO_MESH], 2, "hex")],
+    "mesh remove": [([], 2, "NAME"), (["a", *NO_MESH], 1, "no mesh")],
+    "mesh revoke": [([], 2, "TICKET"), (["nonsense", *NO_MESH], 1, "no ticket")],
+    "mesh up": [
+        (FOUND[1:], 1, "no mesh"),
+        ([*FOUND, "--home", "file/below"], 1, "below"),
+        ([*FOUND, "--name", "a b"], 2, "a b"),
+        ([*FOUND, "--listen", "7400"], 2, "7400"),
+        ([*FOUND, "--advertise", "nonsense"], 2, "nonsense"),
+        ([*FOUND, "--serve", "cat"], 2, "NAME=COMMAND"),
+        ([*FOUND, "--serve", "a:b=cat"], 2, "a:b"),
+        ([*FOUND, "--serve", "a=cat 'open"], 2, "quotation"),
+        ([*FOUND, "--serve", "a=/no/such/program"], 2, "/no/such/program"),
+        ([*FOUND, "--serve", "a=cat", "--serve", "a=cat"], 2, "twice"),
+    ],
     "queue": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "queue export": each(NO_QUEUE, "FILE"),
     "queue import": [
@@ -242,6 +274,7 @@ PRINTING = {
     "topic sub": ["#"],
     "mailbox": ["--help"],
     "mailbox serve": ["--help"],
+    **{name: ["--help"] for name in REFUSED if name.startswith("mesh")},
     "queue": ["--help"],
     "queue export": ["queue.db"],
     "queue import": ["queue.db", "lines"],

@@ -1,0 +1,350 @@
+"""``python -m peercore mesh``: run a member, and act for it from any number of other processes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+import shlex
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any, Optional, TypeVar
+
+import typer
+from typer.core import TyperGroup
+
+from peercore.agents import RpcError, rpc
+from peercore.agents.bridge import Bridge
+from peercore.agents.host import check_agent_name
+from peercore.base.logs import printable
+from peercore.base.paths import user_path
+from peercore.base.variables import unquoted
+from peercore.base.waiting import end_task
+from peercore.cli import PROGRAM, agent
+from peercore.cli.commands import new_app
+from peercore.cli.failures import reported
+from peercore.cli.node import print_json, run_async, termination
+from peercore.cli.node_options import ADDRESSES, NetworkKey, checked_by, network_key_in
+from peercore.mesh.delegated import DelegatedMesh
+from peercore.mesh.member_list import Member, logger
+from peercore.mesh.mesh import Mesh
+from peercore.mesh.names import check_name
+from peercore.mesh.ticket import Ticket
+
+_Kind = TypeVar("_Kind", Mesh, DelegatedMesh)
+
+_TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
+_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "rtt", "score", "is_admin", "is_hub")
+_EPILOG = f"""\b
+Any number of commands work at once on one folder, whether or not `up` runs on it.
+Exit codes: 0 done, 1 refused, failed or not reached, 2 wrong usage, 130 interrupted.
+
+\b
+Examples:
+  {PROGRAM} mesh up --create --name server --serve time=mcp-server-time
+  {PROGRAM} mesh invite laptop
+  {PROGRAM} mesh call server:time tools/list --join TICKET
+  {PROGRAM} mesh remove laptop
+"""
+
+
+class _Commands(TyperGroup):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Refuse a ticket in the wrong place before an error can quote it."""
+        for before, word in zip(["", *args], args, strict=False):
+            option, _, value = word.partition("=") if word.startswith("--") else (before, "", word)
+            is_argument = not re.fullmatch(r"--[\w-]+", option)
+            if _TICKET.match(value) and option != "--join" and not (is_argument and args[0] == "revoke"):
+                ctx.fail("a ticket belongs after --join, as in `mesh up --join TICKET`")
+        return super().parse_args(ctx, args)
+
+
+app = new_app("Found or join a mesh, manage its members, and call their agents.", _EPILOG)
+
+
+@app.callback(cls=_Commands)
+def _log_to_stderr(context: typer.Context) -> None:
+    logging.basicConfig(format=f"{PROGRAM} mesh {context.invoked_subcommand}: %(message)s")
+
+
+def _option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
+    return typer.Option(metavar=metavar, help=text, show_default=False, callback=callback)
+
+
+def _argument(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
+    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=callback)
+
+
+def _positive(seconds: float | None) -> float | None:
+    if seconds is not None and not seconds > 0:
+        raise typer.BadParameter(f"expected more than 0 seconds, not {seconds}")
+    return seconds
+
+
+def _check_uses(text: str) -> None:
+    if text != "unlimited" and not (text.isdecimal() and int(text) > 0):
+        raise ValueError(f'expected a number from 1, or "unlimited", not {text!r}')
+
+
+# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
+Text = Optional[str]  # noqa: UP045
+Texts = Optional[list[str]]  # noqa: UP045
+Home = Annotated[
+    Optional[Path],  # noqa: UP045
+    _option("FOLDER", "The member's key and state. Default: PEERCORE_HOME, else ~/.local/state/peercore/mesh."),
+]
+Join = Annotated[Text, _option("TICKET", "Join first, if the folder is new. Default: PEERCORE_TICKET.")]
+Name = Annotated[Text, _option("TEXT", "A new member's name, unless its ticket has one.", checked_by(check_name))]
+Target = Annotated[str, _argument("TARGET", "MEMBER:AGENT as `ls` shows it, or an agent's name or capability.")]
+
+
+@app.command()
+def up(
+    create: Annotated[bool, typer.Option("--create", help="Found a mesh, if the folder is new.")] = False,
+    join: Join = None,
+    name: Name = None,
+    serve: Annotated[Texts, _option("NAME=COMMAND", "A stdio MCP server to offer to the members.")] = None,
+    listen: Annotated[Texts, _option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
+    advertise: Annotated[Texts, _option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
+    hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
+    region: Annotated[Text, _option("TEXT", "Callers prefer the providers of their own region.")] = None,
+    roots: agent.PassRoots = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Run this member until Ctrl-C or SIGTERM.
+
+    Once it is ready, it prints a line of JSON with its name, its addresses and, if it has founded the mesh, a ticket
+    for one joiner. --serve, --listen and --advertise may be given several times.
+    """
+    servers = _servers_in(serve or [])
+    options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
+    mesh = _open(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
+
+    async def run() -> None:
+        for agent_name, command in servers.items():
+            mesh.register_agent(agent_name, command, roots=roots)
+        await _run_until(termination(), _stay_up(mesh))
+
+    run_async(run())
+
+
+@app.command()
+def invite(
+    name: Annotated[
+        Text, _argument("[NAME]", "The joiner's name. Default: its choice.", checked_by(check_name))
+    ] = None,
+    admin: Annotated[bool, typer.Option("--admin", help="The joiner may invite and remove members.")] = False,
+    uses: Annotated[str, _option("N|unlimited", "How many may join. Default: 1.", checked_by(_check_uses))] = "1",
+    ttl: Annotated[float, _option("SECONDS", "Until the ticket expires, or inf. Default: a day.", _positive)] = 86400,
+    work: Annotated[int, typer.Option(min=0, max=32, metavar="BITS", help="Proof of work for each joiner.")] = 0,
+    join: Join = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Print a ticket with which others join. It is a secret."""
+    count = None if uses == "unlimited" else int(uses)
+
+    async def act(mesh: DelegatedMesh) -> None:
+        typer.echo(await mesh.invite(name, admin=admin, uses=count, ttl=ttl, work=work))
+        if count is not None and not mesh.members.own.is_living:
+            logger.warning("The ticket works only while this member runs: start `mesh up`.")
+
+    _run(_open(DelegatedMesh, home, join, network_key), act)
+
+
+@app.command()
+def revoke(
+    tickets: Annotated[list[str], _argument("TICKET...", "The word - reads one from stdin.")],
+    join: Join = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """End tickets. Those who have joined with them stay."""
+    with reported("", ValueError):
+        texts = [Ticket.read(sys.stdin.read() if each == "-" else each).text() for each in tickets]
+
+    async def act(mesh: DelegatedMesh) -> None:
+        for text in texts:
+            await mesh.revoke(text)
+
+    _run(_open(DelegatedMesh, home, join, network_key), act)
+
+
+@app.command()
+def members(
+    as_json: Annotated[bool, typer.Option("--json", help="Print a list of objects.")] = False,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """List the members, with their status."""
+
+    async def act(mesh: DelegatedMesh) -> None:
+        _warn_if_alone(mesh)
+        if as_json:
+            print_json([{field: getattr(each, field) for field in _MEMBER_FIELDS} for each in mesh.members.values()])
+        else:
+            _print_table(list(mesh.members.values()))
+
+    _run(_open(DelegatedMesh, home, join, network_key, name=name), act)
+
+
+@app.command()
+def remove(
+    name: Annotated[str, _argument("NAME", "The member's name or peer id.")],
+    join: Join = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Remove a member for good, and revoke its ticket."""
+    _run(_open(DelegatedMesh, home, join, network_key), lambda mesh: mesh.remove(name))
+
+
+@app.command()
+def ls(join: Join = None, name: Name = None, home: Home = None, network_key: NetworkKey = None) -> None:
+    """List the living members' agents, with their capabilities."""
+
+    async def act(mesh: DelegatedMesh) -> None:
+        _warn_if_alone(mesh)
+        for member, agents in sorted(mesh.agents.offers().items()):
+            agent.print_agents(member, agents)
+
+    _run(_open(DelegatedMesh, home, join, network_key, name=name), act)
+
+
+@app.command()
+def call(
+    target: Target,
+    method: agent.Method,
+    params: agent.Params = "{}",
+    timeout: Annotated[Optional[float], _option("SECONDS", "Default: no limit.", _positive)] = None,  # noqa: UP045
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Call an agent and print the result as JSON.
+
+    An error goes to stderr, with exit code 1. A tool that fails also gives 1.
+    """
+    value = agent.params_in(method, params)
+
+    async def act(mesh: DelegatedMesh) -> None:
+        try:
+            response = rpc.result_response(0, await mesh.call(target, method, value, timeout=timeout))
+        except RpcError as error:
+            response = rpc.error_response(0, error)
+        agent.print_response(method, response)
+
+    _run(_open(DelegatedMesh, home, join, network_key, name=name), act)
+
+
+@app.command()
+def connect(
+    target: Target, join: Join = None, name: Name = None, home: Home = None, network_key: NetworkKey = None
+) -> None:
+    """Be an agent's MCP server on stdin and stdout.
+
+    This is the command for an MCP host's configuration file. It connects again after each loss of the agent, and ends
+    once its input has ended and all requests have a response.
+    """
+    mesh = _open(DelegatedMesh, home, join, network_key, name=name)
+    run_async(agent.bridge_stdio(mesh, Bridge(partial(mesh.agents.open_session, target))))
+
+
+def _open(kind: type[_Kind], home: Path | None, join: str | None, network_key: Path | None, **options: Any) -> _Kind:
+    """Return the folder's member or a delegate of it, not yet started."""
+    ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None  # taken out, so that no server inherits it
+    with reported("", ValueError):
+        key = network_key_in(network_key)
+        return kind(home or _default_home(), join=ticket if join is None else join, network_key=key, **options)
+
+
+def _default_home() -> str:
+    if home := unquoted(os.environ.get("PEERCORE_HOME", "")):
+        return user_path("PEERCORE_HOME", home)
+    state = os.environ.get("XDG_STATE_HOME", "")  # its specification says to ignore a relative path
+    return os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
+
+
+def _servers_in(given: list[str]) -> dict[str, list[str]]:
+    """Return the command of each agent. Raises typer.BadParameter."""
+    servers = {}
+    for text in given:
+        name, _, command = text.partition("=")
+        try:
+            if not (words := shlex.split(command)):
+                raise ValueError("expected NAME=COMMAND, such as time=mcp-server-time")
+            check_agent_name(name)
+            if name in servers:
+                raise ValueError(f"the name {name!r} is given twice")
+        except ValueError as error:
+            raise typer.BadParameter(str(error), param_hint="--serve") from None
+        servers[name] = [agent.program_in(words[0], "--serve"), *words[1:]]
+    return servers
+
+
+async def _stay_up(mesh: Mesh) -> None:
+    """Run the member until this is cancelled, or the member is removed."""
+    changed = asyncio.Event()
+    mesh.members.watch(lambda _: changed.set())
+    async with mesh:
+        for name in mesh.list_agents():
+            await mesh.find_agents(name)  # which waits for the server's tools
+        if not mesh.is_removed:
+            ticket = {"ticket": await mesh.invite()} if mesh.has_founded else {}
+            print_json({"name": mesh.name, "addresses": mesh.addresses, **ticket})
+        while not mesh.is_removed:
+            await changed.wait()
+            changed.clear()
+    raise typer.Exit(1)  # the mesh has logged the removal
+
+
+def _run(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[None]]) -> None:
+    """Start a delegate, let it act, and take leave, also on SIGTERM."""
+
+    async def visit() -> None:
+        async with mesh:
+            await act(mesh)
+
+    async def run() -> None:
+        terminated = asyncio.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
+        if not await _run_until(terminated, visit()):
+            raise typer.Exit(128 + signal.SIGTERM)
+
+    run_async(run())
+
+
+async def _run_until(end: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
+    """Return whether the work has finished. It is cancelled when `end` is set."""
+    working, ended = asyncio.create_task(work), asyncio.create_task(end.wait())
+    try:
+        await asyncio.wait([working, ended], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        ended.cancel()
+        await end_task(working)
+    if not working.cancelled():
+        working.result()
+    return not working.cancelled()
+
+
+def _warn_if_alone(mesh: DelegatedMesh) -> None:
+    if not any(member.is_living for member in mesh.members.values()):
+        logger.warning("No running member was reached, so this is only what the folder knows.")
+
+
+def _print_table(listed: list[Member]) -> None:
+    rows = [("NAME", "STATUS", "ROLES", "REGION", "PEER ID")]
+    for each in listed:
+        roles = ",".join(role for role, has_it in (("admin", each.is_admin), ("hub", each.is_hub)) if has_it)
+        rows.append((each.name, each.status, roles or "-", printable(each.region or "-")[:40], each.peer_id))
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        typer.echo("  ".join(map(str.ljust, row, widths)).rstrip())
