@@ -10,8 +10,8 @@ from peercore.groups import Groups
 
 
 class Member:
-    def __init__(self, number, directory=None, listen="tcp://127.0.0.1:0", **options):
-        self.node = Node(identity(number), listen)
+    def __init__(self, number, directory=None, listen="tcp://127.0.0.1:0", allow=None, **options):
+        self.node = Node(identity(number), listen, allow=allow)
         self.id, self.got, self._stack = self.node.peer_id, [], contextlib.AsyncExitStack()
         self.groups = Groups(self.node, directory, **options)
         self.groups.on_message(lambda message: self.got.append(message.payload))

@@ -163,3 +163,21 @@ async def test_forged_data_is_reported_to_the_membership(start, forged):
         pieces[0] = bytes(len(pieces[0]))
         assert not await delivered(receipt)
     assert blamed == [ann.id]
+
+
+@pytest.mark.slow
+async def test_changes_on_both_sides_of_a_partition_meet_when_it_heals(start, tmp_path, quick_ticks):
+    barred = {number: set() for number in range(1, 5)}
+    everybody = [await start(n, tmp_path / str(n), allow=lambda peer, n=n: peer not in barred[n]) for n in barred]
+    ann, ben, cat, dan = everybody
+    await (await ann.create(ben, cat, dan)).add(cat.id, "owner")
+    await until(lambda: all(each.has_located_all and each.team.members == ann.team.members for each in everybody))
+    for number, one in enumerate(everybody, 1):
+        for other in (cat, dan) if one in (ann, ben) else (ann, ben):
+            barred[number].add(other.id)
+            one.node.remove_peer(other.id)
+    await asyncio.gather(ann.team.add(ben.id, "viewer"), cat.team.add(dan.id, "viewer"))
+    await until(lambda: not any(each.team._session.contacts for each in everybody))
+    assert ann.team.members != cat.team.members
+    barred = dict.fromkeys(barred, ())
+    await until(lambda: all(each.team.members == ann.team.members for each in everybody))
