@@ -16,9 +16,9 @@ from peercore.agents.records import SECTION, Offers, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
+from peercore.base.options import read_flag
 from peercore.base.task_group import TaskGroup
 from peercore.members import Members
-from peercore.node.arguments import read_flag
 from peercore.node.protocol import Protocol
 
 NODE = "node"

@@ -22,9 +22,10 @@ from peercore.agents.seeds import list_seeds, read_seeds
 from peercore.agents.stream import Stream
 from peercore.base import life_cycle
 from peercore.base.monitored import monitored
+from peercore.base.options import read_flag, read_interval
 from peercore.identity import Identity
 from peercore.members import Members
-from peercore.node.arguments import read_addresses, read_flag, read_interval
+from peercore.node.arguments import read_addresses
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.node.ways import Allow, read_allow

@@ -16,7 +16,7 @@ from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
-from peercore.base.options import check_seconds
+from peercore.base.options import check_seconds, check_text
 from peercore.base.paths import user_path
 from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
@@ -33,7 +33,6 @@ from peercore.mailbox.envelope import (
 )
 from peercore.mailbox.errors import REFUSALS, MailboxError
 from peercore.mailbox.replays import ReplayGuard
-from peercore.node.arguments import check_text
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, RequestFailed, UnknownPeer
 from peercore.node.protocol import Protocol
 

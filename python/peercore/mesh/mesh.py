@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from peercore import cbor
 from peercore.base.monitored import monitored
+from peercore.base.options import read_flag
 from peercore.base.url import parse_url
 from peercore.groups import Groups
 from peercore.mesh.door import Door
@@ -23,7 +24,7 @@ from peercore.mesh.member_list import Member, logger
 from peercore.mesh.participant import Participant
 from peercore.mesh.statements import Admission
 from peercore.mesh.ticket import Ticket
-from peercore.node.arguments import check_handler, read_addresses, read_flag
+from peercore.node.arguments import check_handler, read_addresses
 from peercore.topics import Topics
 from peercore.transports.addresses import is_wildcard, public_form
 

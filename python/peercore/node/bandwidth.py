@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.node.arguments import read_rate
+from peercore.base.options import read_rate
 from peercore.node.handlers import Handlers
 from peercore.node.send_queues import wait_until
 

@@ -15,6 +15,7 @@ from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of, sweep
 from peercore.base.monitored import monitored
 from peercore.base.native import native
+from peercore.base.options import check_text, read_count, read_flag, read_interval, read_number, read_timeout
 from peercore.base.paths import user_path
 from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
@@ -26,14 +27,8 @@ from peercore.node.arguments import (
     check_handler,
     check_message_handler,
     check_options,
-    check_text,
     read_addresses,
-    read_count,
-    read_flag,
-    read_interval,
-    read_number,
     read_send_options,
-    read_timeout,
 )
 from peercore.node.asgi import NodeApplication
 from peercore.node.bandwidth import Bandwidth, Limits

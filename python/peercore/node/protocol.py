@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from peercore import _core
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.base.options import check_seconds
+from peercore.base.options import check_seconds, check_text
 from peercore.base.task_group import TaskGroup
-from peercore.node.arguments import check_message_handler, check_text, read_addresses
+from peercore.node.arguments import check_message_handler, read_addresses
 from peercore.node.errors import NodeClosed, version_mismatch
 from peercore.node.handlers import DEFAULT_TYPE, Handler
 from peercore.node.knocks import KnockHandler, KnockResponder, knock

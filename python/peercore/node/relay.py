@@ -9,7 +9,8 @@ from typing import Any, TypeVar
 from peercore import _core
 from peercore.base import life_cycle
 from peercore.base.monitored import monitored
-from peercore.node.arguments import read_addresses, read_count, read_number
+from peercore.base.options import read_count, read_number
+from peercore.node.arguments import read_addresses
 
 _Self = TypeVar("_Self", bound="Relay")
 

@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 from peercore import _core
 from peercore.base.backoff import backoff_delay
 from peercore.base.loop_io import io_of
+from peercore.base.options import read_timeout
 from peercore.base.wait_queue import Waiter, WaitQueue
 from peercore.base.waiting import wait_for
 from peercore.cbor import encode
-from peercore.node.arguments import read_timeout
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, Unconfirmed
 from peercore.onion.contents import MAX_MESSAGE_BYTES
 from peercore.onion.inbox import ANSWER, RECEIPT, read_response

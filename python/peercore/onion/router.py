@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.base.backoff import backoff_delay
+from peercore.base.options import read_timeout
 from peercore.base.url import HTTP_SCHEMES, scheme_of
 from peercore.base.waiting import wait_for
 from peercore.cbor import encode
-from peercore.node.arguments import read_timeout
 from peercore.node.errors import NodeClosed, NodeError, SendQueueFull, TooFewRelays, Unconfirmed, UnknownPeer
 from peercore.node.protocol import Protocol
 from peercore.onion.cards import CARD_LIFETIME_S, PREFIX, RELAY, Card, write_card

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from peercore import cbor
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.monitored import monitored
+from peercore.base.options import read_flag
 from peercore.members import Entry, Members
-from peercore.node.arguments import check_handler, read_flag
+from peercore.node.arguments import check_handler
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer

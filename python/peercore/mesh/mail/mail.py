@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
 
 from peercore import cbor
+from peercore.base.options import check_text
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.box import Box
@@ -22,7 +23,7 @@ from peercore.mesh.mail.inbox import Inbox
 from peercore.mesh.mail.letter import REQUEST_TYPE, Letter, Serial, check_size, seal_letter
 from peercore.mesh.mail.memory_box import MemoryBox
 from peercore.mesh.mail.route import MAX_CHECKED, Route
-from peercore.node.arguments import check_handler, check_text
+from peercore.node.arguments import check_handler
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.protocol import Protocol
 
