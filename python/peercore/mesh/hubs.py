@@ -31,7 +31,7 @@ _MAX_TRIED = 8
 """Addresses of one hub."""
 _HEAD_START_S = 0.25
 _RESPONSE_TIMEOUT_S = 5.0
-_START_TIMEOUT_S = 1.0
+_FIRST_ATTEMPT_S = 3.0
 
 
 class Hubs(Protocol):
@@ -61,10 +61,10 @@ class Hubs(Protocol):
             "replaced": self._replaced,
         }
 
-    async def start(self) -> None:
-        """Start, and wait briefly for the reservations, so that the member's first tickets name them."""
-        await super().start()
-        await asyncio.gather(*(is_set_within(each.tried, _START_TIMEOUT_S) for each in self._reservations.values()))
+    async def first_attempts(self) -> None:
+        """Wait briefly for new reservations at living hubs, so that the member's first tickets name them."""
+        tried = [each.tried for peer_id, each in self._reservations.items() if peer_id in self.nearest()]
+        await asyncio.gather(*(is_set_within(each, _FIRST_ATTEMPT_S) for each in tried))
 
     def on_start(self) -> None:
         """Follow the list of members."""
