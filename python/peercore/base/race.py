@@ -1,0 +1,37 @@
+"""Trying several ways to one goal, as Happy Eyeballs (RFC 8305) does."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, TypeVar
+
+from peercore.base.task_group import TaskGroup
+
+_Way = TypeVar("_Way")
+_Result = TypeVar("_Result")
+
+
+async def first_success(
+    ways: Iterable[_Way], attempt: Callable[[_Way], Coroutine[Any, Any, _Result | None]], head_start_s: float
+) -> _Result | None:
+    """Return the first result of ``attempt(way)`` that is not None, and cancel the others. An exception ends all.
+
+    The next attempt begins when one has failed, or after `head_start_s`.
+    """
+    waiting, tasks = deque(ways), TaskGroup()
+    pending: set[asyncio.Task[_Result | None]] = set()
+    try:
+        while waiting or pending:
+            if waiting:
+                pending.add(task := tasks.spawn(attempt(waiting.popleft())))
+                task.add_done_callback(lambda each: each.cancelled() or each.exception())  # or the loop would log it
+            timeout = head_start_s if waiting else None
+            done, pending = await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                if (result := task.result()) is not None:
+                    return result
+        return None
+    finally:
+        await tasks.stop()
