@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import random
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Any
 
 from peercore import cbor
@@ -45,7 +45,7 @@ class Channel:
         self.linked: set[str] = set()
         self._protocol, self._node = protocol, protocol.node
         self._respond, self._may_forward, self._call = respond, may_forward, call
-        self._dials: dict[str, list[asyncio.Event]] = {}
+        self._waits: dict[str, list[asyncio.Event]] = {}
         self._forwarders: dict[tuple[bytes, str], str] = {}  # the one that worked last
         protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
         protocol.claim(_FORWARD, self._on_forward)
@@ -56,14 +56,14 @@ class Channel:
     def on_link(self, peer: str, up: bool) -> None:
         """Note that a link has opened or closed."""
         (self.linked.add if up else self.linked.discard)(peer)
-        for ended in self._dials.get(peer, ()):
+        for ended in self._waits.get(peer, ()):
             ended.set()
 
     async def request(self, group: bytes, peer: str, payload: Any, members: Collection[str]) -> Any:
         """Return the peer's response. Raises NodeError, TimeoutError or ValueError."""
         known = self._forwarders.pop((group, peer), "")
         if peer in self.linked or (known not in self.linked and await self._dial(peer)):
-            return await self.request_directly(peer, _SYNC, payload, _TIMEOUT_S)
+            return await self._request_while_reachable(peer, payload)
         others = [member for member in members if member in self.linked]
         for forwarder in [known] if known in others else random.sample(others, min(len(others), _FORWARDERS_TRIED)):
             try:
@@ -91,26 +91,46 @@ class Channel:
             if await self._node.request(peer, _OLD_TYPES[0], None, timeout=timeout) == _OLD_ANSWER:
                 raise version_mismatch("groups", peer, 1, 2)
 
-    async def _dial(self, peer: str) -> bool:
-        """Make one attempt, then ask the peer to dial. A request would wait while the node redials."""
-        ended = asyncio.Event()
-        timer = self._protocol.every(_CALL_AFTER_S, lambda: self._call(peer))
-        self._dials.setdefault(peer, []).append(ended)
+    async def _request_while_reachable(self, peer: str, payload: Any) -> Any:
+        """The node would redial for `give_up_after`, and no other way would be tried meanwhile."""
+        request = asyncio.create_task(self.request_directly(peer, _SYNC, payload, _TIMEOUT_S))
         try:
-            with contextlib.suppress(UnknownPeer):
-                self._protocol.if_unreachable(peer, ended.set)
-                await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
-            if peer not in self.linked and self._call(peer):
-                ended.clear()
-                await wait_for(ended.wait(), _CALL_TIMEOUT_S)
-        except asyncio.TimeoutError:
-            pass
+            with self._link_event(peer) as changed:
+                request.add_done_callback(lambda _: changed.set())
+                while not request.done():
+                    await changed.wait()
+                    changed.clear()
+                    if not (request.done() or peer in self.linked or await self._dial(peer)):
+                        raise LinkLost(f"the member {peer} has lost its link")
+            return request.result()
+        finally:
+            request.cancel()
+
+    async def _dial(self, peer: str) -> bool:
+        """Make one attempt, then ask the peer to dial."""
+        timer = self._protocol.every(_CALL_AFTER_S, lambda: self._call(peer))
+        try:
+            with self._link_event(peer) as ended, contextlib.suppress(asyncio.TimeoutError):
+                with contextlib.suppress(UnknownPeer):
+                    self._protocol.if_unreachable(peer, ended.set)
+                    await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
+                if peer not in self.linked and self._call(peer):
+                    ended.clear()
+                    await wait_for(ended.wait(), _CALL_TIMEOUT_S)
         finally:
             timer.cancel()
-            self._dials[peer].remove(ended)
-            if not self._dials[peer]:
-                del self._dials[peer]
         return peer in self.linked
+
+    @contextlib.contextmanager
+    def _link_event(self, peer: str) -> Iterator[asyncio.Event]:
+        """Give an event that is set when the peer's link opens or closes."""
+        self._waits.setdefault(peer, []).append(event := asyncio.Event())
+        try:
+            yield event
+        finally:
+            self._waits[peer].remove(event)
+            if not self._waits[peer]:
+                del self._waits[peer]
 
     async def _request_through(self, forwarder: str, group: bytes, peer: str, payload: Any) -> Any:
         data = cbor.encode(payload)

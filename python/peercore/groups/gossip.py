@@ -61,10 +61,11 @@ class Gossip:
         """Bring the next members up to date, as far as the first that will do the same."""
         replica, told, self._told = self._session.replica, self._told, {}
         for peer in filter(self.is_present, sorted(self._peers(), key=lambda peer: (peer < replica.me, peer))):
-            self._told[peer] = replica.history.generation, replica.history.heads
+            runs_groups = self._presence.runs_groups(peer)
+            self._told[peer] = replica.history.generation, replica.history.heads, runs_groups
             if told.get(peer) != self._told[peer]:
                 self._session.contact(peer, retry=True)
-            if self._presence.runs_groups(peer):
+            if runs_groups:
                 break
 
     def _answer_call(self, caller: str) -> None:

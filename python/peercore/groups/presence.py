@@ -23,7 +23,7 @@ _MAX_CALLS = 1000
 class Presence:
     """The peers of all groups of a node. The node has a section in its record only while there are some.
 
-    on_living(peer): a peer is back, or its record has changed.
+    on_living(peer): a peer that runs groups is back, or its record has changed.
     """
 
     def __init__(self, protocol: Protocol, on_living: Callable[[str], None]) -> None:
@@ -138,7 +138,8 @@ class Presence:
     def _on_entry(self, entry: Entry) -> None:
         if entry.peer_id in self._peers and entry.is_living:
             self._note(entry)
-            self._on_living(entry.peer_id)
+            if _SECTION in entry.sections:
+                self._on_living(entry.peer_id)
 
     def _note(self, entry: Entry) -> None:
         peer, record = entry.peer_id, entry.signed if len(entry.signed) <= _MAX_RECORD_BYTES else b""

@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
-from peercore.members import Members
 from waiting import until
 
 from peercore import cbor
 from peercore.groups import gossip, protocol, records
 from peercore.groups.channel import Channel
+from peercore.members import Members
+from peercore.node.errors import LinkLost
 from tests.python.groups.members import Member, delivered
 
 DATA = Path(__file__).parents[2] / "data"
@@ -181,3 +182,22 @@ async def test_changes_on_both_sides_of_a_partition_meet_when_it_heals(start, tm
     assert ann.team.members != cat.team.members
     barred = dict.fromkeys(barred, ())
     await until(lambda: all(each.team.members == ann.team.members for each in everybody))
+
+
+async def test_a_request_ends_when_its_link_cannot_be_restored(start):
+    barred, asked = set(), asyncio.Event()
+    ann, ben = await start(1), await start(2, listen=None, allow=lambda peer: peer not in barred)
+    await ben.groups.join((await ann.create()).invite())
+
+    async def never_respond(message):
+        asked.set()
+        await asyncio.Event().wait()
+
+    ben.groups.claim("peercore.groups.2.sync", never_respond)
+    request = asyncio.create_task(ann.groups._channel.request(b"", ben.id, None, ()))
+    await asked.wait()
+    barred.add(ann.id)
+    ben.node.remove_peer(ann.id)
+    with pytest.raises(LinkLost, match="has lost its link"):
+        await request
+    await ben.node.stop(0)
