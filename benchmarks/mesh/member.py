@@ -7,8 +7,13 @@ import sys
 from pathlib import Path
 
 from peercore import Mesh
+from peercore.mesh.member_list import Member
 
 _MAX_JOINERS = 1000
+
+
+def _show(member: Member) -> None:
+    print(member.status, member.name, flush=True)
 
 
 async def _run(folder: str, ticket: str | None = None) -> None:
@@ -16,9 +21,9 @@ async def _run(folder: str, ticket: str | None = None) -> None:
     async with Mesh(folder, create=ticket is None, join=ticket, name=Path(folder).name, shared_memory=False) as mesh:
         if ticket is None:
             print(await mesh.invite(uses=_MAX_JOINERS), flush=True)
-        show = mesh.on_member(lambda member: print(member.status, member.name, flush=True))
+        mesh.on_member(_show)
         for member in mesh.members.values():
-            show(member)
+            _show(member)
         await asyncio.to_thread(sys.stdin.read)
 
 

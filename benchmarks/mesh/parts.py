@@ -86,7 +86,7 @@ def _pause_rows(bench: MeshBench) -> list[Row]:
 def _idle_rows(bench: MeshBench) -> list[Row]:
     """A minute has two of serf's exchanges of the whole state."""
     name, small, large = "bytes that an idle member sends among {}", f"ours among {bench.size}", bench.scale.pick(50, 4)
-    sides = {**bench.sides, "large": (MeshCluster, large)}
+    sides: Clusters = {**bench.sides, "large": (MeshCluster, large)}
     samples = bench.sample(sides, 15, partial(Cluster.idle_rate, seconds=bench.scale.pick(60, 3)))
     return [
         compared(name.format(bench.size), _SERF, samples, unit="B/s"),
