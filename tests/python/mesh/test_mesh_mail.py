@@ -62,7 +62,7 @@ def impatient(monkeypatch):
     monkeypatch.setattr(route, "_HUB_TIMEOUT_S", 0.1)
 
 
-async def test_send_returns_after_the_handler_and_only_then_are_there_files(pair, patient, tmp_path):
+async def test_send_returns_after_the_handler_and_makes_only_the_files_it_needs(pair, patient, tmp_path):
     (ann, ben), got = pair, []
 
     @ben.on("note")
@@ -74,6 +74,8 @@ async def test_send_returns_after_the_handler_and_only_then_are_there_files(pair
     await ann.send("ben", "note", {"n": 1})
     await ben.send(ben.node.peer_id, "note")
     assert got == [("ann", {"n": 1}), ("ben", None)]
+    assert not list(tmp_path.glob("*/mail/letters.db"))
+    await ann.send("ben", "without a handler")
     await asyncio.gather(ann.stop(), ben.stop())
     assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*/mail/*")} == {0o600}
 
@@ -147,6 +149,16 @@ async def test_a_slow_handler_holds_up_no_send_and_a_stop_waits_for_it(pair, imp
     await ben.start()
     await until(lambda: not count(ann))
     assert got == [0, 1, 2]
+
+
+async def test_a_handler_stops_its_mesh_and_does_not_run_again(pair):
+    ann, ben = pair
+    ben.on("quit", lambda _: ben.stop())
+    await ann.send("ben", "quit")
+    await until(lambda: count(ben, "received"))
+    await ben.start()
+    await until(lambda: not count(ann))
+    assert count(ben, "received") == 1
 
 
 async def test_a_cancelled_send_keeps_its_place(pair, patient):

@@ -15,7 +15,6 @@ from weakref import WeakValueDictionary
 from peercore import cbor
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.base.task_group import TaskGroup
 from peercore.mailbox.envelope import MailMessage
 from peercore.mailbox.replays import ReplayGuard
 from peercore.mesh.mail.letter import Serial, open_letter
@@ -46,22 +45,26 @@ class Inbox:
         self._handlers: dict[str, Handler] = {}
         self._epoch = os.urandom(EPOCH_BYTES)
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._tasks = TaskGroup()
+        self._responses: dict[asyncio.Task[Any], asyncio.Future[list[Any]]] = {}  # by the task that makes each
         self._guard = ReplayGuard(None)
         self._is_open, self._is_saved = False, True
         self._saving = asyncio.Lock()
         self._throttle = LogThrottle(10, 60.0)
 
-    def open(self) -> None:
+    async def open(self) -> None:
         """Take letters. Raises ValueError and OSError if the file cannot be read."""
-        if self._path is not None:
+        await self.save()  # a handler that has stopped the mesh is noted after that
+        if self._path is not None and self._is_saved:
             self._guard = ReplayGuard(self._path)
         self._is_open, self._saving = True, asyncio.Lock()
 
     async def close(self, timeout: float) -> None:
         """Take no more letters, and give the running handlers `timeout` seconds."""
         self._is_open = False
-        if tasks := self._tasks.others():
+        caller = asyncio.current_task()
+        if caller in self._responses:  # a handler stops the mesh, whose node would wait for this response
+            self._responses[caller].cancel()
+        if tasks := [task for task in self._responses if task is not caller]:
             await asyncio.wait(tasks, timeout=timeout)
 
     def assign(self, message_type: str, handler: Handler) -> None:
@@ -107,7 +110,9 @@ class Inbox:
             return ["refused", "its sender is no member"]
         message = MailMessage(name, letter.type, payload, letter.serial.message_id(sender))
         work = self._protocol.spawn(self._take(sender, letter.serial, message, skipped_in))
-        return await asyncio.shield(self._tasks.keep(work))
+        response = self._responses[work] = asyncio.shield(work)
+        work.add_done_callback(self._responses.pop)
+        return await response
 
     async def _take(self, sender: str, serial: Serial, message: MailMessage, skipped_in: bytes | None) -> list[Any]:
         async with self._senders.setdefault(sender, asyncio.Lock()):

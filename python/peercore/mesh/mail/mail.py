@@ -94,7 +94,7 @@ class Mail(Protocol):
         return {**self._counts, "waiting": sum(len(route.box.backlog.mails) for route in list(self._routes.values()))}
 
     async def __aenter__(self: _Self) -> _Self:
-        self.inbox.open()
+        await self.inbox.open()
         try:
             # A full disk may have left an empty file, and opening that would need room.
             if self._path is not None and self._path.exists() and self._path.stat().st_size:

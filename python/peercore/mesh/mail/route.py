@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 import sqlite3
@@ -33,6 +34,7 @@ logger = get_logger("peercore.mesh")
 MAX_CHECKED = 1000  # serials in one request
 _RECEIVER_TIMEOUT_S = 3.0  # then the letter goes to the hubs
 _HUB_TIMEOUT_S = 5.0  # then it is only on the sender's disk
+_MAX_UNSTORED_BYTES = 256 << 10  # on a slow link a larger letter would become overdue, and travel twice
 _DRAIN_TIMEOUT_S = 1.0
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.1, 3.0
 _LASTING_TTL_S, _PASSING_TTL_S = 100 * 365 * 86_400.0, 3600.0  # for receivers with and without a folder
@@ -47,6 +49,7 @@ class _Send:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     is_settled: bool = False  # the letter is handled, on a hub's disk, or dropped with `error`
     error: Exception | None = None
+    overdue_at: float = 0.0  # when it stops waiting for the receiver alone
 
     async def wait(self, timeout: float, has_hope: Callable[[], bool]) -> None:
         end = time.monotonic() + timeout
@@ -64,24 +67,28 @@ class Route:
         self._mail, self._members, self._receiver, self._own_id = mail, mail.members, receiver, mail.node.peer_id
         self._order = Order(box.backlog, self._own_id)
         self._sends: dict[str, _Send] = {}
-        self._storing, self._wake = asyncio.Lock(), asyncio.Event()
+        self._turn, self._wake = asyncio.Lock(), asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the peer that each talks to
         self._refusals: dict[str, Exception] = {}  # of the hubs for which no send waits
         self._is_stalled = False  # the receiver has not responded to the latest offer
+        self._hurried_through = -1  # up to this number, letters are stored without a first offer
         self._progress = 0
         self._throttle = LogThrottle(3, 60.0)
 
     async def send(self, serial: Serial, sealed: bytes) -> None:
-        """Store an own letter, and wait until it has got as far as it can. Calls keep their order."""
+        """Send an own letter, and wait until it has got as far as it can. Calls keep their order."""
         message_id = serial.message_id(self._own_id)
         # The handler of an earlier letter may be waiting for the handler that sends this one.
-        may_deadlock = is_in_handler() and (self._storing.locked() or self._order.next() is not None)
+        may_deadlock = is_in_handler() and (self._turn.locked() or self._order.next() is not None)
         call = self._sends[message_id] = _Send()
+        if may_deadlock:
+            self._hurried_through = serial.number
+            self._notify()
         try:
-            held = await self._mail.finish(self._store_own(serial, sealed))
-            if may_deadlock and self._is_reachable():
+            held = await self._mail.finish(self._take_turn(call, serial, sealed))
+            if held is None or (may_deadlock and self._is_reachable()):
                 return
-            await call.wait(_RECEIVER_TIMEOUT_S, lambda: self._is_reachable() and not held.is_stuck)
+            await call.wait(call.overdue_at - time.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
             if not call.is_settled:
                 self._release()
                 await call.wait(_HUB_TIMEOUT_S, self._has_willing_hub)
@@ -201,8 +208,12 @@ class Route:
 
     # -- own letters
 
-    async def _store_own(self, serial: Serial, sealed: bytes) -> Held:
-        async with self._storing:
+    async def _take_turn(self, call: _Send, serial: Serial, sealed: bytes) -> Held | None:
+        """Store a letter, unless the receiver handles it at once."""
+        async with self._turn:
+            call.overdue_at = time.monotonic() + _RECEIVER_TIMEOUT_S
+            if await self._offer_unstored(call, serial, sealed):
+                return None
             try:
                 return await self.store(self._own_id, serial, sealed)
             except MailboxFull:  # perhaps of copies that the hubs have delivered since
@@ -213,6 +224,26 @@ class Route:
                 if checks := [self._tasks[hub] for hub in hubs if hub in self._tasks]:
                     await asyncio.wait(checks, timeout=_HUB_TIMEOUT_S)
                 return await self.store(self._own_id, serial, sealed)
+
+    async def _offer_unstored(self, call: _Send, serial: Serial, sealed: bytes) -> bool:
+        """Offer a letter that has none ahead of it, and return whether it was handled. That saves two synced writes."""
+
+        def may_wait() -> bool:
+            return self._is_reachable() and serial.number > self._hurried_through
+
+        async def offer() -> None:
+            with contextlib.suppress(*_FAILURES):
+                match await self._request(self._receiver, "offer", None, sealed):
+                    case ["handled", _]:
+                        call.is_settled = True
+            call.changed.set()
+
+        if self.box.backlog.mails or len(sealed) > _MAX_UNSTORED_BYTES or not may_wait():
+            return False
+        task = self._mail.spawn(offer())
+        await call.wait(_RECEIVER_TIMEOUT_S, lambda: may_wait() and not task.done())
+        task.cancel()
+        return call.is_settled
 
     async def _wait_or_withdraw(self, call: _Send, held: Held) -> None:
         """Wait for as long as the letters ahead move on, since this one has no disk to stay on."""
