@@ -219,9 +219,7 @@ class Client(Protocol):
 
     async def _say_hello(self, node_id: str, callee: _Callee) -> None:
         try:
-            with proving_user(self.node.peer_id, callee.nonce) if self.proves_user else nullcontext():
-                hello = [rpc.VERSION, callee.nonce, self.delegation]
-                token = rpc.unpack(await self.node.request(node_id, rpc.HELLO, hello, timeout=None), callee.name)
+            token = rpc.unpack(await self._send_hello(node_id, callee.nonce), callee.name)
         except (UnknownPeer, ValueError):
             refusal = _unknown(node_id)
         except (NodeError, OSError) as error:
@@ -242,6 +240,16 @@ class Client(Protocol):
         reason = refusal.message.replace(node_id, callee.name)
         callee.wake(type(refusal)(refusal.code, reason))
         self._forget(node_id, callee, reason)
+
+    async def _send_hello(self, node_id: str, nonce: bytes) -> Any:
+        send = partial(self.node.request, node_id, rpc.HELLO, [rpc.VERSION, nonce, self.delegation], timeout=None)
+        with proving_user(self.node.peer_id, nonce) if self.proves_user else nullcontext():
+            try:
+                return await send()
+            except LinkLost:
+                if node_id not in self.node.links:
+                    raise
+            return await send()  # to the process that has taken over the link
 
     def _forget(self, node_id: str, callee: _Callee, reason: str) -> None:
         if self._callees.get(node_id) is callee:

@@ -93,6 +93,7 @@ async def test_requests_in_a_long_outage_get_its_cause_and_never_run(start_node,
     far = await start_node(agents={"a": (probe := Probe())}, give_up_after=0.1, shared_memory=False)
     async with proxy_to(far.address) as proxy:
         far._members.own_addresses = list  # so that the proxy is the only way to it
+        far._members.announce()
         near = await start_node(proxy.address, address=None, give_up_after=0.1)
         async with bridge_to(near, f"{far.node_id}:a") as (_, ask):
             assert "result" in await ask("before")

@@ -213,6 +213,7 @@ async def test_a_caller_that_is_away_keeps_its_session_but_no_lock(start_node, t
     far = await start_node(agents={"a": command}, give_up_after=600, shared_memory=False)
     async with proxy_to(far.address) as proxy:
         far._members.own_addresses = list  # so that the proxy is the only way to it
+        far._members.announce()
         near = await start_node(proxy.address, address=None, give_up_after=600)
         session = await near._open_session(f"{far.node_id}:a")
         pid = (await ask(session, "pid"))["result"]["pid"]
