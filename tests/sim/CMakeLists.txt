@@ -30,3 +30,9 @@ add_executable(bandwidth_sim bandwidth_sim_test.cpp)
 target_include_directories(bandwidth_sim PRIVATE "${PROJECT_SOURCE_DIR}/tests/cpp")
 target_link_libraries(bandwidth_sim PRIVATE peercore_link peercore_flags peercore_test_flags GTest::gtest_main)
 gtest_discover_tests(bandwidth_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)
+
+# The membership's deciders; 2 rings and 200 members, with PEERCORE_SOAK 30 and 2,000.
+add_executable(members_sim members_sim_test.cpp)
+target_include_directories(members_sim PRIVATE "${PROJECT_SOURCE_DIR}/tests" "${PROJECT_SOURCE_DIR}/tests/cpp")
+target_link_libraries(members_sim PRIVATE peercore_members peercore_flags GTest::gtest_main)
+gtest_discover_tests(members_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)

@@ -125,6 +125,7 @@ void register_membership(py::module_& module) {
       .def("is_disconnected", &Membership::is_disconnected, peer)
       .def("is_in_contact", &Membership::is_in_contact, peer)
       .def("rival", [](const Membership& self) { return object_of(self.rival()); })
+      .def("predecessor", [](const Membership& self) { return object_of(self.predecessor()); })
       .def("has_twin", [](const Membership& self) { return self.own().state.has_twin; })
       .def("resume", &Membership::resume)
       .def("find", &find, peer)

@@ -159,6 +159,9 @@ void Membership::write(const Id& to, const Outbox& outbox) {
       add({Kind::news, 0, id, state, with_record ? member->record->bytes : std::string_view()});
     }
   }
+  if (const RecordPtr& record = outbox.predecessor) {
+    add({Kind::news, 0, to, {record->rank, record->version}, record->bytes});
+  }
   for (Item item : outbox.items) {
     std::array<char, sizeof(Digests)> bytes{};
     if (item.kind == Kind::digests) {

@@ -75,7 +75,9 @@ bool Membership::on_news(const Id& from, const Item& news) {
   if (record->id != news.id || std::tuple(record->rank, record->version) != news.state.stamp()) {
     return false;
   }
-  if (news.id == id_) {
+  if (news.id == id_ && record->rank < own().state.rank) {
+    predecessor_ = record;
+  } else if (news.id == id_) {
     on_rival(from, record, news.state);
   } else {
     take_record(from, record, news.state);
@@ -102,7 +104,7 @@ bool Membership::needs_record(const Id& from, const Item& news) {
   }
   if (news.id == id_) {
     on_own_news(from, state);
-    return false;
+    return state.rank < own().state.rank && !news.bytes.empty();
   }
   if (state.order() < known->state.order()) {
     correct(from, *known, state);
@@ -118,6 +120,9 @@ void Membership::take_record(const Id& from, const RecordPtr& record, State stat
   const Member* const known = table_.find(id);
   const bool is_new_run = known != nullptr && known->state.rank != state.rank;
   state.status = state.status == Status::dead ? Status::doubted : state.status;
+  if (is_new_run && from == id && is_living(known->state.status)) {
+    outboxes_[id].predecessor = known->record;  // so that it can look whether that still runs
+  }
   suspects_.erase(id);
   store({record, state, now_, from[0]});
   spread(id, from, true);
@@ -191,6 +196,7 @@ void Membership::on_own_news(const Id& from, const State& state) {
 void Membership::on_rival(const Id& from, const RecordPtr& record, State state) {
   if (!has_joined_ || !is_living(state.status)) {
     has_joined_ |= is_living(state.status);  // two new runs must not outbid each other for ever
+    predecessor_ = record;
     resume();
     set_record(host_.sign(record->rank));
     tell(from, id_, true);
@@ -222,7 +228,10 @@ void Membership::store(const Member& member) {
   suspects_.erase(id);
   if (was_living && !is_living(status)) {
     plan_roll_call(status != Status::left && member.record->listens);
-    if (is_neighbour(id)) {
+    if (status == Status::left) {
+      drop(id);
+      outboxes_.erase(id);  // or the node would redial it to deliver them
+    } else if (is_neighbour(id)) {
       tell(id, id, false);  // so that it can refute
       part(id);
     }

@@ -26,16 +26,28 @@ class Twins:
         self._driver, self._members, self._peer_id = driver, driver.members, driver.members.own.peer_id
         self._standing_by: asyncio.Task[None] | None = None
         self._blind_attempts = Attempts(10.0, 60.0)
-        self._has_warned = False
+        self._has_warned = self._has_looked = False
 
     def check(self) -> None:
         """Act on what the decider knows of other runs."""
-        if self._driver.core.has_twin() and not self._has_warned:
-            self._has_warned = True
-            logger.warning("An older node runs with the same key (%s), and gives way. %s", self._peer_id, _ADVICE)
+        if self._driver.core.has_twin():
+            self._warn_of_older()
+        elif not self._has_looked and (predecessor := self._driver.core.predecessor()):
+            self._has_looked = True
+            self._members.spawn(self._look_for(predecessor))
         if self._driver.core.rival() and (self._standing_by is None or self._standing_by.done()):
             logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
             self._standing_by = self._members.spawn(self._stand_by())
+
+    def _warn_of_older(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            logger.warning("An older node runs with the same key (%s), and gives way. %s", self._peer_id, _ADVICE)
+
+    async def _look_for(self, predecessor: Record) -> None:
+        """Its own notice is lost if this run has taken all its links first."""
+        if await self._is_listening(predecessor):
+            self._warn_of_older()
 
     async def _stand_by(self) -> None:
         """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
@@ -50,8 +62,8 @@ class Twins:
                 return
             await asyncio.sleep(_CHECK_S)
 
-    async def _is_listening(self, rival: Record) -> bool:
-        for address in rival.addresses:
+    async def _is_listening(self, twin: Record) -> bool:
+        for address in twin.addresses:
             if scheme_of(address) in DIRECT_SCHEMES and address not in self._members.own.addresses:
                 try:
                     await self._members.node.dial(address)

@@ -80,6 +80,8 @@ class Membership {
 
   /// The record of a newer run with this key, or null. While there is one, this run stands by without neighbours.
   [[nodiscard]] const RecordPtr& rival() const noexcept { return rival_; }
+  /// The record of the run that this one has displaced, or null.
+  [[nodiscard]] const RecordPtr& predecessor() const noexcept { return predecessor_; }
   /// Ends standing by. If the rival still lives, the first neighbour will say so.
   void resume();
 
@@ -109,6 +111,7 @@ class Membership {
   struct Outbox {
     std::map<Id, bool> news;  ///< true: with the record
     std::vector<Item> items;
+    RecordPtr predecessor;  ///< of the receiver
     bool is_urgent = false;
     bool has_summary = false;
   };
@@ -172,6 +175,7 @@ class Membership {
   std::map<Id, bool> suspects_;  ///< true: its address refuses connections
   std::set<Id> disconnected_;
   RecordPtr rival_;
+  RecordPtr predecessor_;
   Effects effects_;
   Counters counters_;
 
