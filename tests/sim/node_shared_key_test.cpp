@@ -60,12 +60,23 @@ struct Twins {
 TEST(NodeSharedKeyTest, AHelloThatCannotResumeLeavesTheWorkingLinkAlone) {
   Twins twins(true);
   twins.link_in_turn();
-  twins.first.send(twins.third.id, "stale");
-  twins.network.run_for(Seconds{1});
+  EXPECT_EQ(twins.first.node->counters().dialled, 2U);  // it has redialled, and stopped at the refusal
   twins.third.ask(twins.second.id, "work", kNoTimeout);
   ASSERT_TRUE(twins.settles());
   EXPECT_EQ(twins.third.answered.size(), 1U);
-  EXPECT_EQ(twins.first.failed.size(), 1U);
+  EXPECT_EQ(twins.second.node->counters().opened, 1U);
+}
+
+TEST(NodeSharedKeyTest, ADisplacedNodeCanLinkAgain) {
+  for (const bool twins_lead : {false, true}) {
+    Twins twins(twins_lead);
+    twins.link_in_turn();
+    for (int attempt = 0; attempt < 2; ++attempt) {
+      twins.first.ask(twins.third.id, "again");
+      twins.network.run_for(Seconds{1});
+    }
+    EXPECT_GE(twins.first.answered.size(), 2U) << "twins lead: " << twins_lead;
+  }
 }
 
 TEST(NodeSharedKeyTest, OverlappingHandshakesThatFailDoNotPostponeGivingUp) {

@@ -581,6 +581,10 @@ void Link::tell_moved() {
 }
 
 void Link::on_end(Reason reason) {
+  if (reason == Reason::protocol_error && state_ == State::hello && session_ != nullptr) {
+    // The peer would refuse the same positions for ever. Under an id that is not its own, it counts as restarted.
+    session_->peer_ = session_->id();
+  }
   end(reason);
   due_.end = false;
   if (!drains(reason) && reason != Reason::replaced) {

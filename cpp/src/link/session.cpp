@@ -259,8 +259,12 @@ bool Session::has_missed_messages(const Hello& hello) const noexcept {
 }
 
 Violation Session::resume(const Hello& hello, bool& restarted) noexcept {
-  const bool same = hello.session == peer_;
   const bool known = hello.known == id_;
+  bool same = hello.session == peer_;
+  // If the peer has gone on with another node that has this one's key, what that node took cannot be resumed here.
+  for (std::size_t lane = 0; !known && lane < kLanes; ++lane) {
+    same = same && hello.lanes[lane].first <= incoming_[lane].received();
+  }
   restarted = !same && peer_ != SessionId{};
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     const Hello::LaneState& theirs = hello.lanes[lane];

@@ -19,7 +19,7 @@ constexpr int kMaxIllHealth = 3;
 constexpr Seconds kMaxRoundTrip{3.0};
 
 /// The time to refute a confirmed suspicion. Without confirmations it is half as long again.
-constexpr Seconds kSuspicionTimeout{4.0};
+constexpr Seconds kSuspicionTimeout{3.5};
 /// The time to refute after a broken link, and after the address has refused a connection too.
 constexpr Seconds kLostTimeout{2.5};
 constexpr Seconds kRefusedTimeout{0.1};
@@ -72,7 +72,7 @@ void Membership::on_ack(const Id& from, Contact& contact) {
     return;
   }
   // The estimate rises slowly, because a late ack more often means a pause than a longer path.
-  const Seconds limit = contact.round_trip ? 2 * *contact.round_trip + Seconds{0.05} : kMaxRoundTrip;
+  const Seconds limit = contact.round_trip ? 2 * *contact.round_trip + Seconds{0.02} : kMaxRoundTrip;
   contact.round_trip = std::min({now_ - *contact.pinged_at, limit, kMaxRoundTrip});
   contact.pinged_at.reset();
   ill_health_ = std::clamp(ill_health_ - 1, 0, kMaxIllHealth);
@@ -148,8 +148,8 @@ void Membership::expire_suspicions() {
   for (const auto& [id, has_refused] : std::map(suspects_)) {
     const Member& member = table_.all().at(id);
     const bool is_gone = has_refused && !is_neighbour(id);
-    const Seconds due =
-        member.since + (is_gone ? kRefusedTimeout + 2 * slowest_round_trip_ : suspicion_timeout(member));
+    const Seconds due = member.since + (is_gone ? kRefusedTimeout + std::min(2 * slowest_round_trip_, kRefusedTimeout)
+                                                : suspicion_timeout(member));
     if (now_ >= due) {
       accuse(id, is_gone ? Status::gone : Status::dead);
     } else if (is_gone) {

@@ -94,9 +94,14 @@ void Membership::on_greeting(const Id& from, const Item& item) {
   Contact& contact = contacts_[from] = {.phase = Phase::exchanging, .heard_at = now_};
   if (is_hello) {
     introduce(from, {Kind::welcome});
-  } else {
-    probe(from, contact);
+    return;
   }
+  for (const auto& [id, member] : table_.all()) {
+    if (!has_joined_ && member.state.status == Status::remembered) {
+      send(from, {Kind::want, 0, id});  // the peer may know that it has left, which digests do not cover
+    }
+  }
+  probe(from, contact);
 }
 
 void Membership::on_exchanged(const Id& peer, Contact& contact) {

@@ -100,7 +100,7 @@ bool Membership::needs_record(const Id& from, const Item& news) {
     return !is_stale && state.status == Status::alive;
   }
   if (state.stamp() > known->state.stamp()) {
-    return state.status == Status::alive || is_living(known->state.status);
+    return state.status == Status::alive || state.status == Status::left || is_living(known->state.status);
   }
   if (news.id == id_) {
     on_own_news(from, state);

@@ -641,6 +641,10 @@ void Node::on_closed(Connection& connection) {
       on_displaced(*peer);
     }
   }
+  if (peer != nullptr && peer->connections == 0 && reason == link::Reason::protocol_error &&
+      attempts_.contains(number)) {
+    give_up(*peer, error);  // the session cannot be resumed, and a redial would take the link of a node with this key
+  }
   const auto attempt = attempts_.find(number);
   const bool other_link = peer != nullptr && (reason == link::Reason::replaced ||
                                               (reason == link::Reason::refused && peer->connections > 0));

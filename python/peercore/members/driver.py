@@ -238,7 +238,7 @@ class Driver:
             if (entry.signed, entry.status, entry.is_gone) == (record.signed, _STATUSES[code], code >= _GONE):
                 return
             if entry.signed and entry.addresses != record.addresses:
-                self.links.on_moved(record, is_new_run=entry.run != record.run)
+                self.links.on_moved(record, entry)
             entry.show(record)
             entry.status, entry.is_gone = _STATUSES[code], code >= _GONE
         elif entry:

@@ -26,6 +26,7 @@ _FIRST_RETRY_S, _MAX_RETRY_ALONE_S, _MAX_RETRY_S = 0.25, 1.5, 15.0
 _RETRY_SPACING_S = 1.0
 """Between any two retries of a node that has neighbours, however many members are absent."""
 _MAX_FIRST_GREETINGS = 8
+_TAKEOVER_ATTEMPTS = 3
 _MAX_HINTS = 16
 _SUGGESTION_ATTEMPTS = 4
 
@@ -81,6 +82,9 @@ class Joiner:
                 attempt.succeeded()
                 has_failed = False
             except LINK_FAILURES as error:
+                core = self._driver.core
+                if (core.predecessor() or core.rival()) and attempt.failures < _TAKEOVER_ATTEMPTS:
+                    continue  # two runs with one key take the link from each other until the older knows
                 if not has_failed:
                     logger.warning("Cannot join through %s: %s", public_form(address), str(error) or "timeout")
                 has_failed = True

@@ -81,11 +81,18 @@ class Links:
         if entry.status == "left" and entry.peer_id not in self.linked:
             self._members.release_link(entry.peer_id)
 
-    def on_moved(self, record: Record, is_new_run: bool) -> None:
+    def on_moved(self, record: Record, before: Entry) -> None:
         """Give the node a member's new addresses. It would prefer the old ones while an older run listens there."""
-        if is_new_run and record.peer_id in self.linked and record.peer_id not in self._members.added_peers():
-            self._node.remove_peer(record.peer_id)
+        self._unrefused.pop(record.peer_id, set()).clear()
+        may_still_run = before.status == "alive" or (before.is_living and record.peer_id in self.linked)
+        if before.run != record.run and may_still_run:
+            self.forget_addresses(record.peer_id)
         self._members.learn_addresses(record.peer_id, record.addresses)
+
+    def forget_addresses(self, peer_id: str) -> None:
+        """Make the node forget where a peer is, unless the application has said so. A link is not disturbed."""
+        if peer_id not in self._members.added_peers():
+            self._node.remove_peer(peer_id)
 
     def tick(self) -> None:
         """Release the links of former neighbours. That of a silent one stays, since it may wake up."""

@@ -25,7 +25,10 @@ _POLL_S = 0.01
 
 
 class _Holder(Protocol):
-    """Stays attached to a node, so that its `Members` is found even while that is detached."""
+    """Stays attached to a node, so that its `Members` is found even while that is detached.
+
+    It also owns the message types, because peers greet a node before its first section and after its last.
+    """
 
     members: Members
 
@@ -49,7 +52,8 @@ class Members(Protocol):
         Gets the id of a peer that has sent malformed or forged data.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, holder: Protocol) -> None:
+        node = holder.node
         super().__init__(node)
         self.own = Entry(node.peer_id, node.identity.public_key)
         self.neighbours: set[str] = set()
@@ -60,9 +64,9 @@ class Members(Protocol):
         self._subscribers = Subscribers()
         self._driver: Driver | None = None
         self._stream = OrderedStream(
-            self, FRAMES, self._on_frame, max_bytes=_MAX_FRAME_BYTES, on_invalid=self._on_malformed
+            holder, FRAMES, self._on_frame, max_bytes=_MAX_FRAME_BYTES, on_invalid=self._on_malformed
         )
-        self.claim(PROBE, self._on_probe)
+        holder.claim(PROBE, self._on_probe)
 
     @classmethod
     def of(cls, node: Node) -> Members:
@@ -70,7 +74,7 @@ class Members(Protocol):
         holder = _Holder(node)
         if existing := holder.attached(_Holder):
             return existing[0].members
-        holder.members = cls(node)
+        holder.members = cls(holder)
         holder.attach()
         return holder.members
 

@@ -35,7 +35,12 @@ class Twins:
         elif not self._has_looked and (predecessor := self._driver.core.predecessor()):
             self._has_looked = True
             self._members.spawn(self._look_for(predecessor))
-        if self._driver.core.rival() and (self._standing_by is None or self._standing_by.done()):
+        if not self._driver.core.rival():
+            return
+        for peer_id in list(self._driver.entries):
+            if not self._members.release_link(peer_id) or peer_id not in self._driver.links.linked:
+                self._driver.links.forget_addresses(peer_id)  # or the node would redial for what is queued
+        if self._standing_by is None or self._standing_by.done():
             logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
             self._standing_by = self._members.spawn(self._stand_by())
 
@@ -53,8 +58,6 @@ class Twins:
         """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
         resume_at = monotonic() + self._blind_attempts.next_delay()
         while rival := self._driver.core.rival():
-            for peer_id in self._driver.entries:
-                self._members.release_link(peer_id)
             if await self._is_listening(rival):
                 resume_at = monotonic()
             elif monotonic() >= resume_at:

@@ -157,6 +157,16 @@ async def test_a_remembered_member_is_a_way_in_and_a_kept_one_is_tried_after_it_
     await agree(server, laptop)
 
 
+async def test_a_neighbour_says_that_a_remembered_member_has_left(start):
+    seed, late = await start(), await start()
+    other = await start(seed)
+    await other.node.stop()
+    await until(lambda: shows(seed, other, "left"))
+    entry = late.remember(other.own.signed)
+    await late.add_seed(seed.node.addresses[0])
+    assert entry.status == "left"
+
+
 async def test_a_member_that_has_left_is_not_dialled(start):
     seed, other = await start(), await start()
     other.suggest(seed.own.peer_id, seed.node.addresses)
