@@ -30,7 +30,7 @@ _REFRESH_S = 1.0
 _PROBE_DEADLINE_S = 5.0
 _STATUSES = ("dead", "alive", "alive", "suspect", "suspect", "dead", "dead", "left")
 """What protocols see of the decider's: remembered, alive, doubted, suspect, lost, dead, gone, left."""
-_GONE = 6
+_REMEMBERED, _GONE = 0, 6
 
 
 class Callbacks:
@@ -115,14 +115,14 @@ class Driver:
         self.decider()
         self.flush()
 
-    def remember(self, record: Record) -> Entry:
+    def remember(self, record: Record, has_left: bool) -> Entry:
         """See `Members.remember`."""
         peer_id = record.peer_id
         if peer_id == self.members.own.peer_id:
             return self.members.own
         if self.members.accepts(peer_id, record.sections):
             self.decider().remember(record)
-            self._update(peer_id)
+            self._update(peer_id, has_left)
         if peer_id not in self.entries:
             raise ValueError(f"the record of {peer_id} is not accepted")
         return self.entries[peer_id]
@@ -227,20 +227,22 @@ class Driver:
             if await self.members.node.send(peer_id, PROBE, priority="critical", deadline=_PROBE_DEADLINE_S):
                 self.decider().on_heard(peer_id)
 
-    def _update(self, peer_id: str) -> None:
+    def _update(self, peer_id: str, has_left: bool = False) -> None:
         """Bring an entry up to date, and tell the watchers if they can see a change."""
         if self._has_left or peer_id == self.members.own.peer_id:
             return
         entry = self.entries.get(peer_id)
         if found := self.core.find(peer_id):
             record, code = found
+            has_left |= entry is not None and (entry.status, entry.run) == ("left", record.run)
+            status = "left" if code == _REMEMBERED and has_left else _STATUSES[code]
             entry = self.entries[peer_id] = entry or Entry(peer_id, record.public_key)
-            if (entry.signed, entry.status, entry.is_gone) == (record.signed, _STATUSES[code], code >= _GONE):
+            if (entry.signed, entry.status, entry.is_gone) == (record.signed, status, code >= _GONE):
                 return
             if entry.signed and entry.addresses != record.addresses:
                 self.links.on_moved(record, entry)
             entry.show(record)
-            entry.status, entry.is_gone = _STATUSES[code], code >= _GONE
+            entry.status, entry.is_gone = status, code >= _GONE
         elif entry:
             del self.entries[peer_id]
             entry.status, entry.is_forgotten = "left" if entry.is_living else entry.status, True

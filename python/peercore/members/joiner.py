@@ -50,7 +50,7 @@ class Joiner:
         self._outcomes: dict[str, asyncio.Future[bool]] = {}
         self._peers: dict[str, _Candidate] = {}  # added or linked
         self._absent: dict[str, _Candidate] = {}  # listed, but not living
-        self._lost: dict[str, _Candidate] = {}  # the last that were forgotten as dead
+        self._lost: dict[str, _Candidate] = {}  # the last that were forgotten after falling silent
         self._suggested: dict[str, _Candidate] = {}
         self._linked = set(self._members.node.links)  # without those that have dialled since: they greet by themselves
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
@@ -140,7 +140,7 @@ class Joiner:
             candidate.attempts, candidate.tried_at = candidate.attempts + 1, monotonic()
         if not entry.is_forgotten:
             self._absent[entry.peer_id] = candidate
-        elif entry.status == "dead":
+        elif entry.status == "dead" and not entry.is_gone:
             candidate.addresses = entry.addresses
             _put(self._lost, entry.peer_id, candidate)
 

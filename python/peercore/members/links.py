@@ -110,7 +110,7 @@ class Links:
         if address := self._members.address_in_use(entry.peer_id):
             return {address}
         # It had dialled. On another host, its loopback addresses would refuse while it runs.
-        if _are_local(entry.addresses) and not _are_local(self._node.addresses):
+        if _are_local(entry.addresses) and not _are_local(self._members.advertised_addresses()):
             return set()
         can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, "relay") for each in entry.addresses)
         return set(entry.addresses) if can_tell and len(entry.addresses) <= _MAX_CHECKED_ADDRESSES else set()

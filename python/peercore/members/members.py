@@ -131,15 +131,17 @@ class Members(Protocol):
         """Go on listing and trying the dead or left members whose id `predicate` accepts. Return what ends this."""
         return self._subscribers.keepers.add(predicate)
 
-    def remember(self, signed: bytes) -> Entry:
+    def remember(self, signed: bytes, has_left: bool = False) -> Entry:
         """Take a record from a file or a third party. If its node is unknown, it is "dead" until it is heard of.
+
+        With `has_left` it is "left" instead, but not gone, since it may have started again.
 
         Raises
         ------
         ValueError
             The record is forged or malformed, `accepts` refuses it, or the table is full.
         """
-        return self._require_driver().remember(records.verify(signed))
+        return self._require_driver().remember(records.verify(signed), has_left)
 
     def expel(self, peer_id: str) -> None:
         """Forget a member now, as "left". Only `accepts` keeps it from coming back."""

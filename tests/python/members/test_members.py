@@ -150,6 +150,7 @@ async def test_a_remembered_member_is_a_way_in_and_a_kept_one_is_tried_after_it_
     server, laptop = await start(listen=f"unix://{tmp_path}/s"), await start(listen=None)
     laptop.keep(lambda peer_id: True)
     assert laptop.remember(server.own.signed).status == "dead"
+    assert laptop.remember(server.own.signed, has_left=True).status == "left"
     await agree(server, laptop)
     await server.node.stop()
     await until(lambda: shows(laptop, server, "left"))
