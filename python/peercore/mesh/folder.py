@@ -29,7 +29,7 @@ _TABLES = (
     "statements (number INTEGER PRIMARY KEY, id BLOB UNIQUE NOT NULL, record BLOB NOT NULL)",
     "uses (ticket BLOB, peer_id TEXT, PRIMARY KEY (ticket, peer_id))",
     "promised_names (ticket BLOB PRIMARY KEY, name TEXT NOT NULL, expires_ms INTEGER NOT NULL)",
-    "records (peer_id TEXT PRIMARY KEY, record BLOB NOT NULL)",
+    "records (peer_id TEXT PRIMARY KEY, record BLOB NOT NULL, has_left INTEGER NOT NULL)",
 )
 _ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
 
@@ -145,16 +145,16 @@ class Folder:
         """Return the names on this member's tickets that are neither used nor expired."""
         return [name for (name,) in await self._read("SELECT name FROM promised_names WHERE expires_ms > ?", now_ms)]
 
-    async def records(self) -> list[tuple[str, bytes]]:
-        """Return the peer id and the last known record of each member, the newest first."""
-        return await self._read("SELECT peer_id, record FROM records ORDER BY rowid DESC")
+    async def records(self) -> list[tuple[str, bytes, bool]]:
+        """Return the peer id and last record of each member, and whether it has left; the newest first."""
+        return await self._read("SELECT peer_id, record, has_left FROM records ORDER BY rowid DESC")
 
-    async def set_records(self, records: Mapping[str, bytes | None]) -> None:
+    async def set_records(self, records: Mapping[str, tuple[bytes, bool] | None]) -> None:
         """Replace the records of members, by peer id. None deletes one."""
 
         def write(db: sqlite3.Connection) -> None:
             db.executemany("DELETE FROM records WHERE peer_id = ?", [(peer_id,) for peer_id in records])
-            db.executemany("INSERT INTO records VALUES (?, ?)", [row for row in records.items() if row[1]])
+            db.executemany("INSERT INTO records VALUES (?, ?, ?)", [(key, *row) for key, row in records.items() if row])
 
         await self._transact(write)
 

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from peercore import cbor
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
-from peercore.base.task_group import TaskGroup
+from peercore.base.race import first_success
 from peercore.members import Members
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.member_list import logger
@@ -127,28 +127,17 @@ async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[
     waiting = [way for ways in rounds for way in ways if way][:_MAX_ATTEMPTS]
     causes: list[str] = []
 
-    async def outcome_of(peer_id: str, address: str) -> list[_Result] | InvalidTicket:
+    async def outcome_of(way: tuple[str, str]) -> list[_Result] | None:
         try:
-            return [await attempt(peer_id, address)]
-        except InvalidTicket as error:
-            return error
+            return [await attempt(*way)]
+        except InvalidTicket:
+            raise
         except (OSError, ValueError, ImportError) as error:
-            causes.append(_printable(error if address in str(error) else f"{address}: {error}"))
-            return []
+            causes.append(_printable(error if way[1] in str(error) else f"{way[1]}: {error}"))
+            return None
 
-    tasks, pending = TaskGroup(), set()
-    try:
-        while waiting or pending:
-            if waiting:
-                pending.add(tasks.spawn(outcome_of(*waiting.pop(0))))
-            done, pending = await asyncio.wait(pending, timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
-            for outcome in (task.result() for task in done):
-                if isinstance(outcome, InvalidTicket):
-                    raise outcome
-                if outcome:
-                    return outcome[0]
-    finally:
-        await tasks.stop()
+    if outcome := await first_success(waiting, outcome_of, _HEAD_START_S):
+        return outcome[0]
     raise ConnectionError("; ".join(causes[:_MAX_CAUSES_SHOWN]) or "no address is known")
 
 

@@ -23,7 +23,7 @@ from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.participant import Participant
 from peercore.mesh.statements import Admission
-from peercore.mesh.ticket import Ticket
+from peercore.mesh.ticket import Contacts, Ticket
 from peercore.node.arguments import check_handler, read_addresses
 from peercore.topics import Topics
 from peercore.transports.addresses import is_wildcard, public_form
@@ -160,6 +160,10 @@ class Mesh(Participant):
             raise ValueError("a new member either founds a mesh or joins one: give create= or a ticket, not both")
         await self._folder.settle([Admission.found(self.node.identity, self._wanted_name)])
         self.has_founded = True
+
+    async def _meet(self, hints: Contacts, timeout: float) -> None:
+        await super()._meet(hints, timeout)
+        await self.hubs.first_attempts()
 
     def __repr__(self) -> str:
         return f"<Mesh {self.name}, one of {len(self.members)}>" if self.running else "<Mesh, not running>"

@@ -64,7 +64,7 @@ class Participant:
         self._knocker = Knocker(self.node, self._roster)
         self._sync = RosterSync(self.node, self._roster, folder, self.members)
         self._address_book = AddressBook(self.node, self._roster, folder)
-        self._parts: list[Any] = [self._guard, self._sync, self._address_book, self.agents]
+        self._parts: list[Any] = [self.agents]
         self._section: dict[str, Any] = {}
         self._exit: AsyncExitStack | None = None
         self._changing = asyncio.Lock()
@@ -94,11 +94,7 @@ class Participant:
                 await self._settle()
                 settings = await self._folder.settings()
             await self._take_place(settings["proof"])
-            for part in self._parts:
-                await part.start()
-                stack.push_async_callback(part.stop)
-            self._membership.announce()
-            self.members.refresh(self._own_id)
+            await self._start_parts(stack)
             hints = settings.get("contacts", {}) | (self._ticket.contacts if self._ticket else {})
             await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
             await self._address_book.save()
@@ -146,12 +142,23 @@ class Participant:
         self._membership.announce()
         self.members.set_own(proof)
 
+    async def _start_parts(self, stack: AsyncExitStack) -> None:
+        for protocol in (self._guard, self._sync, self._address_book):
+            await stack.enter_async_context(protocol)
+        stack.push_async_callback(self.node.stop)  # those three serve until the last link has closed
+        for part in self._parts:
+            await part.start()
+            stack.push_async_callback(part.stop)
+        self._membership.announce()
+        self.members.refresh(self._own_id)
+
     async def _meet(self, hints: Contacts, timeout: float) -> None:
         """Wait for the lists of a first member, so that the start ends with current ones if anybody is up."""
         reached = self._knocker.keep_entering(lambda: self._address_book.contacts(self._own_id, hints))
         await asyncio.wait([reached], timeout=timeout)
         if reached.done() and reached.result() and await is_set_within(self._sync.has_compared, _FIRST_EXCHANGE_S):
             await self._membership.joined(_FIRST_EXCHANGE_S)
+            await self._address_book.ask_for_absent()
 
     def _check_running(self) -> None:
         if not self.running:
