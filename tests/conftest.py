@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
+import importlib
 import signal
 import tempfile
 from collections.abc import Generator, Iterator
@@ -23,6 +25,19 @@ def pytest_configure() -> None:
     """Let Ctrl-C reach the programs that tests start: those of a shell's background job would ignore it."""
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart() -> None:
+    """Under LeakSanitizer, load the modules made with cffi unwatched.
+
+    The import of each leaks its FFI object. The interpreter allocates that, so no suppression can name it.
+    """
+    process = ctypes.CDLL(None)
+    if hasattr(process, "__lsan_disable"):
+        process["__lsan_disable"]()
+        for name in ("cryptography.hazmat.bindings._rust", "nacl._sodium"):
+            importlib.import_module(name)
+        process["__lsan_enable"]()
 
 
 @pytest.hookimpl(wrapper=True)
