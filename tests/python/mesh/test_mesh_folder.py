@@ -88,7 +88,7 @@ async def test_a_kept_folder_and_its_tickets_open(meshes):
     server = await meshes.start("server", listen="memory://kept")
     assert {name: each.is_admin for name, each in server.members.items()} == {"laptop": False, "server": True}
     assert server.members["laptop"].labels == {"gpu": 2}
-    used, revoked, unused = (SAMPLES / "tickets_1.txt").read_text().split()
+    used, revoked, unused = (SAMPLES / "tickets_1.lines").read_text().split()
     for ticket, cause in ((used, "used up"), (revoked, "revoked")):
         with pytest.raises(InvalidTicket, match=cause):
             await meshes.start(None, join=ticket)
