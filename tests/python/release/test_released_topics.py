@@ -30,6 +30,7 @@ asyncio.run(main())
 @pytest.mark.slow
 @pytest.mark.parametrize("meeting", ["we dial", "it dials", "linked long before"])
 async def test_both_versions_are_named(meeting, caplog):
+    assert (RELEASE / "peercore").is_dir()
     command, environ = [sys.executable, "-c", OLD], {**os.environ, "PYTHONPATH": str(RELEASE)}
     pipes = dict.fromkeys(("stdin", "stdout"), subprocess.PIPE)
     with subprocess.Popen(command, env=environ, text=True, **pipes) as old:  # noqa: ASYNC220

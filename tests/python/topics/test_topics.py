@@ -116,6 +116,22 @@ async def test_two_nodes_with_topics_meet_among_members_without(caplog):
         assert caplog.text == ""
 
 
+async def test_nothing_is_missed_while_two_overlays_merge_and_members_come_and_go():
+    async with contextlib.AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(member()) for _ in range(2)]
+        for number in range(10):
+            options = {"listen": None} if number > 7 else {}
+            nodes.append(await stack.enter_async_context(member(nodes[number % 2], ("t", "will"), **options)))
+        inboxes = [await collect(each) for each in nodes]
+        nodes[2].node.add_peer(nodes[3].node.peer_id, nodes[3].node.addresses[0])
+        for number in range(8):
+            async with member(nodes[number], ("t", "will")) as visitor:
+                assert await visitor.publish("t", number, qos=1)
+        await until(lambda: all(len(each) >= 8 for each in inboxes))
+        await until(lambda: all(set(each.neighbours) == Members.of(each.node).neighbours for each in nodes))
+        assert all(sorted(payloads(each)) == list(range(8)) for each in inboxes)
+
+
 async def test_messages_of_all_sizes_and_concurrent_calls_keep_their_order():
     sizes = [10, 5 << 20, 10, 70_000, 0, 16 << 20, 59_990, 10]
     async with member() as subscriber, member(subscriber) as publisher:
@@ -242,6 +258,16 @@ async def test_a_will_is_published_for_a_killed_node_and_not_for_one_that_stops(
             pass
         await until(lambda: got)
         assert [(each.sender, each.payload) for each in got] == [(peer_id, "for good")]
+
+
+@pytest.mark.slow
+async def test_the_will_of_a_frozen_node_comes_long_after_it_is_called_dead():
+    async with member() as watcher, member_process(watcher) as (frozen, _):
+        got = await collect(watcher, "gone")
+        frozen.send_signal(signal.SIGSTOP)
+        start = time.monotonic()
+        await until(lambda: got)
+        assert time.monotonic() - start >= 30
 
 
 async def test_peers_without_topics_or_out_of_reach_delay_nothing():
