@@ -137,7 +137,7 @@ class RosterSync(Protocol):
     async def _reconcile(self, peer_id: str, digest: bytes) -> None:
         if (theirs := await self.node.request(peer_id, _COMPARE, digest, priority="critical")) is None:
             return
-        known, own = set(*fields([theirs], [bytes])), self._roster.shared
+        known, own = set(fields([theirs], [bytes])[0]), self._roster.shared
         offered = [each.record for each in own.values() if each.id not in known]
         wanted = [each for each in theirs if each not in own]
         for start in range(0, max(len(offered), len(wanted)), _BATCH):
