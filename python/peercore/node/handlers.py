@@ -98,6 +98,7 @@ class Handlers:
         """Remove a protocol's handlers."""
         for message_type in [each for each, holder in self._owners.items() if holder is owner]:
             self._remove(message_type)
+            self._warned_types.add(message_type)  # what was on its way when a protocol stopped is nobody's mistake
 
     def _remove(self, message_type: str) -> None:
         for table in (self._by_type, self._together, self._owners):
