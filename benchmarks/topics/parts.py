@@ -63,7 +63,8 @@ def simulation_rows(bench: Bench) -> list[Row]:
     if any(Counter(member.received) - Counter(published) for member in survivors):
         raise ResultsDiffer("a message was delivered twice")
     share = 100 * sum(len(member.received) for member in survivors) / len(survivors) / len(published)
-    note = f"nobody sent more than {max(max(each.copies.values(), default=0) for each in survivors)} copies"
+    copies = max(max(each.copies.values(), default=0) for each in survivors)
+    note = f"on a model of the membership; nobody sent more than {copies} copies"
     return [Row(f"simulation, {nodes:,} nodes, 20 % die: QoS 1 delivered", "%", ours=share, note=note)]
 
 

@@ -18,6 +18,7 @@ from peercore.node.errors import MessageTooLarge, NodeError, SendQueueFull
 from peercore.node.protocol import Protocol, Timer
 
 PIECE_BYTES = 64_000
+_LARGE_BYTES = 128 << 10
 _TAG_BYTES = 8
 _MAX_BACKLOG_BYTES = 64 << 20
 _OVERHEAD_BYTES = 100  # counted for each waiting piece, so that tiny ones are bounded too
@@ -59,7 +60,7 @@ class OrderedStream:
     on_invalid
         Gets the sender's id and the error, for a malformed piece or an invalid message.
     accepts_large
-        Whether a peer may send messages of several pieces. Those of other peers are dropped, and take no memory.
+        Whether a peer may send messages above 128 KiB. Those of other peers are dropped, and take no memory.
     """
 
     def __init__(
@@ -159,7 +160,7 @@ class OrderedStream:
     def _assemble(self, peer_id: str, tag: bytes, start: int, size: int, data: bytes) -> bytearray | None:
         """Return the message that a piece completes, if any."""
         message = self._drop_incomplete(peer_id)
-        if start == 0 and self._accepts_large(peer_id):
+        if start == 0 and (size <= _LARGE_BYTES or self._accepts_large(peer_id)):
             message = _Incomplete(tag, size)
         if message is None or (message.tag, len(message.data), message.size) != (tag, start, size):
             return None  # not the sender's fault: the beginning may have gone to this node's predecessor

@@ -83,6 +83,7 @@ class Topics(Protocol):
             self._on_frame,
             max_bytes=wire.MAX_MESSAGE_BYTES + BATCH_BYTES,
             on_invalid=self._on_invalid,
+            accepts_large=lambda peer_id: self._overlay is not None and peer_id in self._overlay.channels,
         )
         older.claim(self)
 

@@ -355,6 +355,16 @@ async def test_invalid_pieces_are_counted_and_change_nothing():
         assert (topics.neighbours, reported) == ([], [stranger.peer_id] * len(pieces))
 
 
+async def test_a_peer_that_is_no_neighbour_may_send_a_full_will_and_nothing_larger():
+    async with member() as topics, Node(Identity.create()) as stranger:
+        await stranger.dial(topics.node.addresses[0])
+        await stranger.send_many(topics.node.peer_id, wire.MESSAGE_TYPE, [[bytes(8), 0, 1 << 20, bytes(64_000)], None])
+        await until(lambda: topics.get_stats()["invalid"])
+        assert not topics._stream._incomplete
+        async with member(topics, will=("t", bytes(wire.MAX_WILL_BYTES - 10))) as mortal:
+            assert await mortal.publish("t", 1, qos=1)
+
+
 async def test_bad_arguments_are_refused_by_the_call():
     async with member() as topics:
         with pytest.raises(ValueError, match="qos must be 0 or 1, not 2"):
