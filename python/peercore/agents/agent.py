@@ -104,6 +104,6 @@ class FunctionAgent(Agent):
         """Return what the function returns."""
         try:
             result = self._function(method, params)
-            return await result if inspect.isawaitable(result) else result
+            return await result if type(result) is not dict and inspect.isawaitable(result) else result
         except Refused as refusal:  # of a call that the function has made
             raise rpc.after_running(refusal) from None

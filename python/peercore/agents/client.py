@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -68,17 +68,16 @@ class Client(Protocol):
         self._numbers = itertools.count(int.from_bytes(os.urandom(6), "big"))  # not those of a predecessor
         self.claim(rpc.CHECK, self._on_check)
 
-    async def call(self, node_id: str, name: str, method: str, body: bytes) -> Any:
+    def call(self, node_id: str, name: str, method: str, body: bytes) -> Awaitable[Any]:
         """Return an agent's result. Raises RpcError."""
         callee = self._callees.get(node_id)
         if callee is None or monotonic() > callee.fresh_until:
-            callee = await self._greeted(node_id)
-        number = next(self._numbers)
-        try:
-            return await self._request(node_id, callee, rpc.CALL, [callee.token, number, name, method, body])
-        except asyncio.CancelledError:
-            callee.sender.post([number, 0, CANCEL, None])
-            raise
+            return self._greet_and_call(node_id, name, method, body)
+        return self._request(node_id, callee, rpc.CALL, [callee.token, next(self._numbers), name, method, body])
+
+    async def _greet_and_call(self, node_id: str, *call: object) -> Any:
+        callee = await self._greeted(node_id)
+        return await self._request(node_id, callee, rpc.CALL, [callee.token, next(self._numbers), *call])
 
     async def open(self, node_id: str, name: str) -> Stream:
         """Return a session with an agent. Raises RpcError."""
@@ -155,6 +154,8 @@ class Client(Protocol):
                 response = await self.node.request(node_id, message_type, payload, timeout=None)
             except asyncio.CancelledError:
                 call.check()
+                if message_type == rpc.CALL:
+                    callee.sender.post([payload[1], 0, CANCEL, None])
                 raise
             if response == _STALE:
                 callee.fresh_until = 0.0

@@ -97,6 +97,11 @@ class Agents(Protocol):
         await wait_until(lambda: condition() or not (self.members.is_joining or self.directory.starting), START_WAIT_S)
         await wait_until(condition)
 
+    def end_work(self, node_id: str) -> None:
+        """End the calls and sessions with a node, in both directions."""
+        self.client.on_gone(node_id)
+        self.server.drop(node_id)
+
     def get_stats(self) -> dict[str, int]:
         """As `P2PNode.get_stats`, without `peers`."""
         agents = list(self.server.agents.values())  # metrics read from another thread
@@ -122,13 +127,12 @@ class Agents(Protocol):
             self._on_member(entry)
 
     def _on_member(self, entry: Entry) -> None:
-        def end_work() -> None:
+        def end_if_gone() -> None:
             if entry.is_gone and entry.peer_id not in self.node.links:  # responses may follow a node's farewell
-                self.client.on_gone(entry.peer_id)
-                self.server.drop(entry.peer_id)
+                self.end_work(entry.peer_id)
 
         self.client.on_member(entry)
         if entry.status == "alive":
             self.balancer.trust(entry.peer_id)
         elif entry.is_gone and self.running:
-            self.call_later(0, end_work)  # after the callers whose responses have just arrived
+            self.call_later(0, end_if_gone)  # after the callers whose responses have just arrived

@@ -49,11 +49,11 @@ class Directory(Protocol):
 
     def find(self, key: str) -> list[tuple[str, str]]:
         """Return node id and name of the agents with a name or capability, sorted, this node's too."""
-        return sorted([each for each in self._index.get(key, ()) if not self._members.is_disconnected(each[0])])
+        return sorted(self._index.get(key, ()))
 
     def providers(self, capability: str) -> list[tuple[str, str]]:
-        """As `find`, without the agents that only have this name."""
-        found = self.find(capability)
+        """As `find`, without the agents that only have this name, and those of disconnected nodes."""
+        found = [each for each in self.find(capability) if not self._members.is_disconnected(each[0])]
         return [(node_id, name) for node_id, name in found if name != capability or name in self.offers[node_id][name]]
 
     def put(self, node_id: str, offers: Offers | None, is_starting: bool = False) -> None:

@@ -202,7 +202,7 @@ class Server(Protocol):
 
     def _on_call(self, message: Message) -> Any:
         match message.payload:
-            case [token, number, name, method, body] if (type(name), type(method), type(body)) == (str, str, bytes):
+            case [token, number, name, method, body] if type(name) is type(method) is str and type(body) is bytes:
                 if caller := self._admit(message.sender, token, number):
                     return self._run_call(caller, number, name, method, body, message)
         return _STALE
@@ -219,7 +219,10 @@ class Server(Protocol):
                 raise Refused(
                     rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAMES}"
                 )
-            await (quota.wait_for_call(len(body)) if quota.calls.locked() else quota.calls.acquire())
+            if quota.free_calls:
+                quota.free_calls -= 1
+            else:
+                await quota.wait_for_call(len(body))
             try:
                 if request is not None:
                     await self.wait_for_earlier_responses(request)
@@ -243,7 +246,7 @@ class Server(Protocol):
                 finally:
                     agent.work.discard(task)
             finally:
-                quota.calls.release()
+                quota.end_call()
         except Refused as error:
             outcome = "calls_refused"
             return rpc.pack_error(error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
@@ -16,22 +17,35 @@ _WAITING_OVERHEAD = 8192  # a task and its frames
 
 
 class Quota:
-    """What one peer has running on this node."""
+    """What one peer has running on this node. `asyncio.Semaphore` is too slow to pass for each call."""
 
     def __init__(self, limit: int = MAX_CALLS) -> None:
-        self.calls = asyncio.Semaphore(limit)
-        self.free_sessions = limit
+        self.free_calls = self.free_sessions = limit
+        self._waiters: OrderedDict[asyncio.Future[None], None] = OrderedDict()
         self._waiting_bytes = 0
 
     async def wait_for_call(self, size: int) -> None:
-        """Acquire `calls` for a request of `size` bytes. Raises Refused if too much waits already."""
+        """Take the place of a call that ends, for `size` bytes. Raises Refused if too much waits already."""
         if self._waiting_bytes > _MAX_WAITING_BYTES:
             raise _busy()
         self._waiting_bytes += size + _WAITING_OVERHEAD
+        self._waiters[waiter := asyncio.get_running_loop().create_future()] = None
         try:
-            await self.calls.acquire()
+            await waiter
+        except asyncio.CancelledError:
+            if not waiter.cancelled():
+                self.end_call()
+            raise
         finally:
+            self._waiters.pop(waiter, None)
             self._waiting_bytes -= size + _WAITING_OVERHEAD
+
+    def end_call(self) -> None:
+        """Give a call's place to the first that waits, if any."""
+        while self._waiters:
+            if not (waiter := self._waiters.popitem(last=False)[0]).cancelled():
+                return waiter.set_result(None)
+        self.free_calls += 1
 
 
 def _busy() -> Refused:
@@ -58,7 +72,7 @@ class Session:
                 self._check()
                 match message:
                     case {"method": _, "id": request_id}:
-                        await self._admit(request_id)
+                        self._admit(request_id)
                     case {"method": "notifications/cancelled", "params": {"requestId": cancelled}}:
                         self._release(rpc.find_id(cancelled, self._running))
                 return message, data
@@ -96,15 +110,15 @@ class Session:
         for request_id in list(self._running):
             self._release(request_id)
 
-    async def _admit(self, request_id: Any) -> None:
+    def _admit(self, request_id: Any) -> None:
         if request_id in self._running:
             raise Refused(rpc.INVALID_REQUEST, f"a request with the id {request_id!r:.100} is running already")
-        if self._quota.calls.locked():  # waiting would hold up the cancellations and responses behind it
+        if not self._quota.free_calls:  # waiting would hold up the cancellations and responses behind it
             raise _busy()
-        await self._quota.calls.acquire()
+        self._quota.free_calls -= 1
         self._running.add(request_id)
 
     def _release(self, request_id: Any) -> None:
         if rpc.is_id(request_id) and request_id in self._running:
             self._running.remove(request_id)
-            self._quota.calls.release()
+            self._quota.end_call()

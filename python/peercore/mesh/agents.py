@@ -38,6 +38,7 @@ class MeshAgents:
         self._members = member_list
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
+        member_list.watch(self._on_member)
 
     async def start(self) -> None:
         """Start the agents."""
@@ -196,6 +197,11 @@ class MeshAgents:
     def _rank(self, peer_id: str) -> tuple[bool, ...]:
         member = self._members.get(peer_id)
         return (member.has_low_score, member.region != self._members.own.region) if member else (True, True)
+
+    def _on_member(self, member: Member) -> None:
+        if self._core.host.running and member is self._members.own and self._members.is_removed(member.peer_id):
+            for entry in self._core.members.all():
+                self._core.end_work(entry.peer_id)
 
     def _is_member(self, peer_id: str) -> bool:
         return self._members.acting(peer_id) is not None

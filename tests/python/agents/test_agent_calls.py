@@ -111,6 +111,18 @@ async def test_calls_beyond_a_hundred_wait_and_others_notice_nothing(pair, probe
     assert all("result" in response for response in await calls)
 
 
+async def test_a_cancelled_wait_for_a_place_passes_it_on():
+    quota = Quota(0)
+    waits = [asyncio.create_task(quota.wait_for_call(0)) for _ in range(3)]
+    await asyncio.sleep(0)
+    waits[0].cancel()
+    quota.end_call()
+    waits[1].cancel()
+    await waits[2]
+    quota.end_call()
+    assert quota.free_calls == 1
+
+
 async def test_a_peer_has_a_hundred_sessions_whose_requests_count_as_calls(pair, probe):
     near, _, target = pair
     sessions = [await near._open_session(target) for _ in range(100)]

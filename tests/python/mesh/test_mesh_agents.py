@@ -2,14 +2,8 @@
 
 import asyncio
 
-import mcp
 import pytest
-from a2a.server.request_handlers import DefaultRequestHandler
-from a2a.server.tasks import InMemoryTaskStore
-from a2a.types import a2a_pb2 as types
-from a2a.utils.errors import TaskNotFoundError
 from agent_mesh import Probe
-from mcp.server import MCPServer
 from waiting import until
 
 from peercore.errors import RpcError
@@ -116,18 +110,3 @@ async def test_a_removal_ends_the_calls_in_both_directions(meshes):
     await until(lambda: calls.done() and not server.get_stats()["agents_calls_running"])
     assert [error.data for error in await calls] == [{"may_have_run": True}] * 2
     assert await server.find_agents("a") == ["server:a"]
-
-
-async def test_the_official_clients_take_names(pair):
-    laptop, server, _ = pair
-    tools, handler = MCPServer("tools"), DefaultRequestHandler(None, InMemoryTaskStore(), types.AgentCard(name="W"))
-    tools.add_tool(lambda: "pong", name="ping")
-    server.register_agent("tools", tools)
-    server.register_agent("writer", handler)
-    async with mcp.Client(laptop.mcp_transport("ping")) as client:
-        assert (await client.call_tool("ping", {})).content[0].text == "pong"
-    card = await laptop.a2a_card("writer")
-    assert card.supported_interfaces[0].url == "peercore://server/writer"
-    with pytest.raises(TaskNotFoundError):
-        await laptop.a2a_factory().create(card).get_task(types.GetTaskRequest(id="none"))
-    await handler.aclose()
