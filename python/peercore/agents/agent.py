@@ -103,7 +103,7 @@ class FunctionAgent(Agent):
     async def call(self, method: str, params: Any) -> Any:
         """Return what the function returns."""
         try:
-            result = self._function(method, params)
+            result: Any = self._function(method, params)
             return await result if type(result) is not dict and inspect.isawaitable(result) else result
         except Refused as refusal:  # of a call that the function has made
             raise rpc.after_running(refusal) from None

@@ -37,6 +37,8 @@ class _Callee:
     sender: FrameSender
     name: str
     run: bytes | None
+    is_replaced: bool = False
+    """Whether the link still leads to a process that has a successor."""
     nonce: bytes = field(default_factory=lambda: os.urandom(8))
     token: str = ""
     fresh_until: float = 0.0
@@ -120,7 +122,7 @@ class Client(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """Link again to a node that has work of this one, and learn whether it is still the same process."""
         if not up and (callee := self._callees.get(peer_id)):
-            callee.fresh_until, callee.is_stopping = 0.0, False
+            callee.fresh_until, callee.is_stopping, callee.is_replaced = 0.0, False, False
             for stream in callee.streams.values():
                 stream.pause(True)
             if callee.calls or callee.streams or callee.hello:
@@ -136,8 +138,8 @@ class Client(Protocol):
             callee.fresh_until = 0.0
             callee.wake(self._absence(entry.peer_id) or _lost(callee))
         elif callee.run != entry.run:
-            if callee.run and not callee.streams and self.address_in_use(entry.peer_id) not in (None, *entry.addresses):
-                self.release_link(entry.peer_id)
+            is_elsewhere = self.address_in_use(entry.peer_id) not in (None, *entry.addresses)
+            callee.is_replaced = bool(callee.run) and is_elsewhere
             callee.run, callee.fresh_until = entry.run, 0.0
 
     def on_gone(self, node_id: str) -> None:
@@ -198,6 +200,8 @@ class Client(Protocol):
             await wait_until(lambda: not self._absence(node_id))
             if absence := self._absence(node_id):
                 raise absence
+        if (callee := self._callees.get(node_id)) and callee.is_replaced and not callee.streams:
+            self.release_link(node_id)  # between two calls, where the old process might close it across one
         callee, greeted = self._hello(node_id)
         if refusal := await asyncio.shield(greeted):  # which other calls share
             raise type(refusal)(refusal.code, refusal.message)
@@ -230,11 +234,13 @@ class Client(Protocol):
             refusal = rpc.too_old(node_id) if is_old else Refused(error.code, error.message)
         else:
             if token != callee.token:
-                callee.is_stopping = False
+                callee.is_stopping = callee.is_replaced = False
                 _close_streams(callee, f"the node {callee.name} was restarted or lost")
             for stream in callee.streams.values():
                 stream.pause(False)
-            callee.token, callee.fresh_until = str(token), 0.0 if callee.is_stopping else monotonic() + _FRESH_S
+            callee.token, callee.fresh_until = str(token), monotonic() + _FRESH_S
+            if callee.is_stopping or callee.is_replaced:
+                callee.fresh_until = 0.0
             return callee.wake(None)
         finally:
             callee.hello = None

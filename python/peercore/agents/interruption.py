@@ -14,7 +14,8 @@ class Interruption:
     __slots__ = ("_earlier", "_error", "_task")
 
     def __init__(self) -> None:
-        self._task: Any = asyncio.current_task()
+        task: Any = asyncio.current_task()
+        self._task = task
         self._error: Exception | None = None
         # A task that has survived a cancellation may go on to make calls.
         self._earlier = self._task.cancelling() if _COUNTS_CANCELLATIONS else 0

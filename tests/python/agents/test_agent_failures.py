@@ -49,8 +49,11 @@ async def test_a_frozen_node_gets_no_new_calls_but_keeps_its_running_ones(start_
 @pytest.mark.parametrize("is_busy", [False, True])
 async def test_a_rolling_restart_leaves_no_gap(start_node, is_busy):
     async def keep_calling():
+        errors = []
         while len(new.calls) < 20 or not stopped.is_set():
-            assert "result" in (response := await near.call_capability("any", "m")), response
+            if error := (await near.call_capability("any", "m")).get("error"):
+                errors.append(error["data"])
+                assert errors == [{"may_have_run": True}], error  # one call may cross the end of the old link
             await asyncio.sleep(0.002)
 
     seed, key, old, new, stopped = await start_node(), Identity.create(), Probe(), Probe(), asyncio.Event()
