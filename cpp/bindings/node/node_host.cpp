@@ -410,7 +410,10 @@ PyObject* NodeHost::dial_over(std::unique_ptr<net::ByteStream> stream, const std
 PyObject* NodeHost::await_link(node::Peer& peer) {
   Ref future = Ref::steal(driver_->new_future());
   if (future) {
-    node_->await_link(peer, outcome_for(future));
+    // Always LinkLost: the class of a connect error imports aiohttp, which blocks the loop for half a second.
+    node_->await_link(peer, [outcome = outcome_for(future)](const Result<node::Peer*>& linked) {
+      outcome(linked ? linked : Error{Errc::link_lost, linked.error().detail});
+    });
   }
   return future.release();
 }

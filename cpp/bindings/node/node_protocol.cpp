@@ -31,6 +31,11 @@ py::object address_in_use(NodeHost& host, const std::string& peer_id) {
   return peer != nullptr && peer->route.endpoint ? py::object(py::str(peer->route.endpoint->text())) : py::none();
 }
 
+void dial_nowait(NodeHost& host, const std::string& address, const std::string& peer_id) {
+  check(node::check_peer_id(peer_id));
+  running(host).node().dial(value_or_raise(node::Endpoint::parse_any(address)), peer_id, nullptr);
+}
+
 bool release_link(NodeHost& host, const std::string& peer_id) {
   node::Peer* const peer = running(host).node().find(peer_id);
   return peer == nullptr || host.node().release(*peer);
@@ -54,6 +59,7 @@ void register_node_protocol(py::module_& module) {
           "Start or stop relaying on the node's own listeners.")
       .def("address_in_use", &address_in_use, py::arg("peer_id"),
            "Return the address that was dialled for the peer's latest link, or None.")
+      .def("dial_nowait", &dial_nowait, py::arg("address"), py::arg("peer_id"), "As `dial`, without a future.")
       .def("release_link", &release_link, py::arg("peer_id"), "Close the peer's link; return False if it is in use.");
 }
 

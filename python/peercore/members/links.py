@@ -77,8 +77,10 @@ class Links:
                 self._driver.decider().on_refused(peer_id)
 
     def on_entry(self, entry: Entry) -> None:
-        """Keep the node from redialling a member that has left."""
-        if entry.status == "left" and entry.peer_id not in self.linked:
+        """Keep the node from redialling a member that is known to have ended."""
+        if not entry.is_living:
+            self._unrefused.pop(entry.peer_id, None)
+        if entry.is_gone and entry.peer_id not in self.linked:
             self._members.release_link(entry.peer_id)
 
     def on_moved(self, record: Record, before: Entry) -> None:
@@ -98,7 +100,8 @@ class Links:
         """Release the links of former neighbours. That of a silent one stays, since it may wake up."""
         for peer_id in self.opened - self._members.neighbours:
             entry = self._members.get(peer_id)
-            if self._driver.core.is_in_contact(peer_id) or (entry and entry.status in ("suspect", "dead")):
+            is_silent = entry and entry.status in ("suspect", "dead") and peer_id in self.linked
+            if is_silent or self._driver.core.is_in_contact(peer_id):
                 continue
             # The application may count on a link to a peer that it has named, if that cannot dial back.
             stays = not (entry and self._members.own.addresses) and peer_id in self._members.added_peers()
@@ -116,17 +119,12 @@ class Links:
         return set(entry.addresses) if can_tell and len(entry.addresses) <= _MAX_CHECKED_ADDRESSES else set()
 
     async def _redial(self, entry: Entry, addresses: set[str]) -> None:
-        async def dial(address: str) -> None:
-            with suppress(ValueError, *LINK_FAILURES):  # the cause comes through `on_nobody_at`
-                await self._node.dial(address, entry.peer_id)
-                self.opened.add(entry.peer_id)
-
         for delay in _REDIAL_DELAYS_S:
             await asyncio.sleep(delay)
             if entry.peer_id not in self.linked and entry.status == "suspect" and not self._driver.core.rival():
-                await asyncio.gather(*map(dial, list(addresses)))
-        if self._unrefused.get(entry.peer_id) is addresses:
-            del self._unrefused[entry.peer_id]
+                for address in list(addresses):
+                    with suppress(ValueError, NodeError):
+                        self._members.dial_nowait(address, entry.peer_id)
 
 
 def _are_local(addresses: Iterable[str]) -> bool:

@@ -191,9 +191,10 @@ class Members(Protocol):
 
     def is_disconnected(self, peer_id: str) -> bool:
         """Return whether `disconnect` holds for a node."""
-        with suppress(ValueError):  # it is no peer id
+        try:
             return (driver := self._driver) is not None and driver.core.is_disconnected(peer_id)
-        return False
+        except ValueError:  # it is no peer id
+            return False
 
     # -- called by the node
 

@@ -152,6 +152,10 @@ class Protocol:
         core = self.__live_core()
         return None if core is None else core.relay_of(peer_id)
 
+    def dial_nowait(self, address: str, peer_id: str) -> None:
+        """Begin what `Node.dial` does. `on_link` or `on_dial_failed` gets the outcome. Raises ValueError."""
+        self.__core().dial_nowait(self.node._ways.transports.check(address), peer_id)
+
     def release_link(self, peer_id: str) -> bool:
         """Close a link in good order. Neither side dials again until it has something to send.
 

@@ -4,13 +4,14 @@ import asyncio
 import gc
 import sys
 import weakref
+from itertools import pairwise
 
 import pytest
+from waiting import until
 
 from peercore import Identity, Node
 from peercore.members import Members
 from peercore.members.driver import FRAMES
-from waiting import until
 
 LOOPBACK = "tcp://127.0.0.1:0"
 CHILD = """
@@ -128,7 +129,7 @@ async def test_a_chain_of_added_peers_in_which_only_adjacent_nodes_link(start):
     keys = [Identity.create() for _ in range(5)]
     ids = [key.peer_id for key in keys]
     chain = [await start(identity=key, allow=ids[max(at - 1, 0) : at + 2]) for at, key in enumerate(keys)]
-    for left, right in zip(chain, chain[1:], strict=False):
+    for left, right in pairwise(chain):
         right.node.add_peer(left.own.peer_id, left.node.addresses)
         assert right.is_joining
     await agree(*chain)
