@@ -29,7 +29,8 @@ void take_step(Membership& member, const std::uint8_t* step) {
     case 17:
       return member.set_disconnected(peer, step[2] % 2 == 0);
     default:
-      append(frame, {static_cast<Kind>(kind), step[3], record->id, state, step[1] < 200 ? record->bytes : ""});
+      append(frame,
+             {static_cast<Kind>(kind), step[3], record->id, state, step[1] < 200 ? record->bytes : "", step[4] + 2U});
       static_cast<void>(member.on_frame(peer, frame));
   }
 }

@@ -15,6 +15,7 @@ constexpr Seconds kOverdue{6.0};
 /// For the direct probe, and again for the indirect ones. Two round trips are added.
 constexpr Seconds kProbeTimeout{0.45};
 constexpr int kIndirectProbes = 3;
+constexpr std::uint32_t kSerials = 16'381;
 constexpr int kMaxIllHealth = 3;
 constexpr Seconds kMaxRoundTrip{3.0};
 
@@ -61,14 +62,18 @@ void Membership::probe(const Id& peer, Contact& contact) {
     ++counters_.probes;
     contact.probe = Probe::direct;
     contact.probed_at = now_;
-    contact.pinged_at = contact.pinged_at.value_or(now_);
-    send(peer, {Kind::ping, table_.digest()});
+    if (!contact.pinged_at) {
+      contact.pinged_at = now_;
+      // The rank is in it because a link delivers the acks that were meant for this member's last run.
+      contact.serial = static_cast<std::uint32_t>((own().state.rank + counters_.probes) % kSerials);
+    }
+    send(peer, {.kind = Kind::ping, .number = table_.digest(), .serial = contact.serial});
     offer_to_part(peer, contact);
   }
 }
 
-void Membership::on_ack(const Id& from, Contact& contact) {
-  if (!contact.pinged_at) {
+void Membership::on_ack(const Id& from, Contact& contact, std::uint32_t serial) {
+  if (!contact.pinged_at || serial != contact.serial) {
     return;
   }
   // The estimate rises slowly, because a late ack more often means a pause than a longer path.

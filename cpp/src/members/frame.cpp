@@ -12,7 +12,8 @@ namespace {
 constexpr std::size_t kMaxItems = kFullFrameBytes / 2;
 constexpr std::uint8_t kTwinBit = 0x80;
 
-bool has_number(Kind kind) { return kind == Kind::hello || kind == Kind::ping || kind == Kind::ack; }
+bool has_serial(Kind kind) { return kind == Kind::ping || kind == Kind::ack; }
+bool has_number(Kind kind) { return kind == Kind::hello || has_serial(kind); }
 bool has_id(Kind kind) { return kind >= Kind::ask && kind <= Kind::want; }
 
 bool read_number(link::Reader& body, std::uint32_t& number) {
@@ -40,6 +41,7 @@ bool read_item(link::Reader body, Item& item) {
     item.id = {read_word(body), read_word(body), read_word(body), read_word(body)};
   }
   const bool is_valid = (!has_number(item.kind) || read_number(body, item.number)) &&
+                        (!has_serial(item.kind) || read_number(body, item.serial)) &&
                         (item.kind != Kind::news || read_state(body, item.state));
   item.bytes = item.kind == Kind::digests ? body.take(sizeof(Digests)) : body.rest();
   return is_valid && !body.failed() && item.bytes.size() <= kMaxRecordBytes;
@@ -57,6 +59,9 @@ void append(std::string& frame, const Item& item) {
   }
   if (has_number(item.kind)) {
     end = link::put_varint(end, item.number);
+  }
+  if (has_serial(item.kind)) {
+    end = link::put_varint(end, item.serial);
   }
   if (const State& state = item.state; item.kind == Kind::news) {
     end = put_number<8>(end, state.rank);

@@ -102,7 +102,7 @@ void Membership::on_item(const Id& from, const Item& item) {
       }
       break;
     case Kind::ping:
-      send(from, {Kind::ack, table_.digest()});
+      send(from, {.kind = Kind::ack, .number = table_.digest(), .serial = item.serial});
       offer_to_part(from, contact);
       if (contact.phase == Phase::exchanging && !contact.pinged_at) {
         probe(from, contact);
@@ -111,7 +111,7 @@ void Membership::on_item(const Id& from, const Item& item) {
       break;
     case Kind::ack:
       compare_digest(from, contact, item.number);
-      on_ack(from, contact);
+      on_ack(from, contact, item.serial);
       break;
     case Kind::ask:
       if (is_neighbour(item.id)) {

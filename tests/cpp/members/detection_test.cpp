@@ -3,6 +3,14 @@
 namespace peercore::members::testing {
 namespace {
 
+TEST_F(MembershipTest, OnlyTheAckOfThePendingPingIsTimed) {
+  hear(record_of(1));
+  ASSERT_TRUE(receive({Kind::welcome}) && receive({.kind = Kind::ack, .serial = 77}));
+  wait(1);
+  receive(kFirstAck);
+  EXPECT_EQ(member.round_trip(id_of(1)), Seconds{1});
+}
+
 TEST_F(MembershipTest, ANeighbourIsNotGoneWhileItsLinkIsOpen) {
   join();
   hear(record_of(1), Status::gone, 0, 2);

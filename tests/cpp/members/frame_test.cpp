@@ -22,7 +22,7 @@ TEST(MembersFrameTest, NewsHasItsDocumentedBytesAndNoPartOfThemParses) {
 }
 
 TEST(MembersFrameTest, UnknownKindsAndAppendedFieldsAreSkipped) {
-  EXPECT_EQ(parse("\x70\x01x\x05\x02\x07x").value_or(std::vector<Item>()).at(0).number, 7U);
+  EXPECT_EQ(parse("\x70\x01x\x01\x02\x07x").value_or(std::vector<Item>()).at(0).number, 7U);
 }
 
 TEST(MembersFrameTest, FieldsOutOfRangeAreRefused) {

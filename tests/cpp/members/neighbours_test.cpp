@@ -13,7 +13,7 @@ TEST_F(MembershipTest, OnlySuccessorsThatListenAreDialled) {
 }
 
 TEST_F(MembershipTest, APeerWithoutARecordBecomesNoNeighbour) {
-  ASSERT_TRUE(receive({Kind::welcome}) && receive({Kind::ack}));
+  ASSERT_TRUE(receive({Kind::welcome}) && receive(kFirstAck));
   EXPECT_FALSE(member.is_in_contact(id_of(1)));
 }
 

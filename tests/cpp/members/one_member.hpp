@@ -6,6 +6,8 @@
 
 namespace peercore::members::testing {
 
+inline constexpr Item kFirstAck{.kind = Kind::ack, .serial = 2};
+
 /// The decider of member 0, which hears from member 1 unless another is named.
 class MembershipTest : public ::testing::Test {
  protected:
@@ -21,7 +23,7 @@ class MembershipTest : public ::testing::Test {
   }
   void join() {
     hear(record_of(1));
-    ASSERT_TRUE(receive({Kind::welcome}) && receive({Kind::ack}));
+    ASSERT_TRUE(receive({Kind::welcome}) && receive(kFirstAck));
   }
   void wait(int seconds) {
     for (int step = 0; step < 4 * seconds; ++step) {

@@ -20,6 +20,7 @@ struct Item {
   Id id{};                   ///< ask, vouch, news, want
   State state{};             ///< news
   std::string_view bytes{};  ///< news: a record or nothing; digests
+  std::uint32_t serial = 0;  ///< ping, ack
 };
 
 void append(std::string& frame, const Item& item);

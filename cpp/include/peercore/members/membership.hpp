@@ -102,6 +102,7 @@ class Membership {
     bool insists = false;
     bool is_wanted = true;
     std::uint32_t mismatches = 0;  ///< of digests, in a row
+    std::uint32_t serial = 0;      ///< of the ping that awaits its ack
     Seconds heard_at{};
     Seconds probed_at{};
     std::optional<Seconds> pinged_at{};  ///< of the ping that awaits its ack
@@ -156,7 +157,7 @@ class Membership {
 
   // detection.cpp
   void probe(const Id& peer, Contact& contact);
-  void on_ack(const Id& from, Contact& contact);
+  void on_ack(const Id& from, Contact& contact, std::uint32_t serial);
   void start_probes();
   void follow_probe(const Id& peer, Contact& contact);
   void accuse(const Id& id, Status status);
