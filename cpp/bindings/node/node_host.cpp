@@ -429,7 +429,10 @@ PyObject* NodeHost::knock(const node::Endpoint& to, const std::string& peer_id, 
     if (response) {
       set_future_result(future_of(ticket).get(), pybind11::bytes(response.value()).ptr());
     } else {
-      on_failed(ticket | kPosted, response.error());
+      // The class of a failed dial is no ConnectionError, and its module imports aiohttp, which blocks the loop.
+      const Errc code = response.error().code;
+      const bool is_kept = code == Errc::link_handshake || code == Errc::link_wrong_peer || code == Errc::link_protocol;
+      on_failed(ticket | kPosted, {is_kept ? code : Errc::link_lost, response.error().message()});
     }
   });
   if (!begun) {

@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from peercore.base.logs import get_logger
-from peercore.base.task_group import TaskGroup
+from peercore.base.race import first_success
 from peercore.base.url import parse_url, scheme_of
-from peercore.base.waiting import is_set_within
+from peercore.base.waiting import is_set_within, wait_for
 from peercore.members import Entry, Members
 from peercore.node.nat.relay_client import RelayClient, check_address
 from peercore.node.nat.reservation import Reservation
@@ -195,22 +195,9 @@ async def first_to_respond(addresses: list[str]) -> tuple[str, float]:
     Each address has a head start on the next.
     """
 
-    async def ask(address: str) -> None:
-        with RelayClient() as relay, suppress(OSError):
-            responses.append((address, (await relay.observe(address)).round_trip))
+    async def ask(address: str) -> tuple[str, float] | None:
+        with RelayClient() as relay, suppress(OSError, asyncio.TimeoutError):
+            return address, (await wait_for(relay.observe(address), _RESPONSE_TIMEOUT_S)).round_trip
+        return None
 
-    responses: list[tuple[str, float]] = []
-    asking = TaskGroup()
-    try:
-        for address in addresses:
-            asking.spawn(ask(address))
-            await asyncio.wait(asking, timeout=_HEAD_START_S, return_when=asyncio.FIRST_COMPLETED)
-            if responses:
-                break
-        while asking and not responses:
-            done, _ = await asyncio.wait(asking, timeout=_RESPONSE_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
-            if not done:
-                break
-    finally:
-        await asking.stop()
-    return responses[0] if responses else ("", math.inf)
+    return await first_success(addresses, ask, _HEAD_START_S) or ("", math.inf)

@@ -28,10 +28,6 @@ async def knock(core: _core.Node, address: str, peer_id: str, request: bytes) ->
     future, number = core.knock(address, peer_id, request)
     try:
         response: bytes = await future
-    except (ConnectionError, ValueError):
-        raise
-    except Exception as error:  # a failed dial raises the HTTP pool's errors
-        raise ConnectionError(str(error)) from error
     finally:
         if core.running:
             core.end_knock(number)

@@ -10,8 +10,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 from peercore import Identity, Node, Relay
+from peercore.node import Protocol
 from tests.python.release import mesh_member
 
 pytestmark = pytest.mark.slow
@@ -64,6 +66,17 @@ async def test_released_nodes_and_ours_reach_and_relay_for_each_other(release):
             await asyncio.wait_for(converged(), 20)
 
 
+async def test_a_released_node_answers_no_knock_and_takes_a_released_link_as_left(release):
+    with released_member(release) as old:
+        async with Node(Identity.create()) as node, Protocol(node) as protocol:
+            with pytest.raises(ConnectionError, match="answers no knocks"):
+                await protocol.knock(old["address"], old["peer_id"], b"")
+            await node.dial(old["address"])
+            assert protocol.release_link(old["peer_id"])
+            await until(lambda: node.get_stats()["links_left"] == 1)
+            await node.request(old["peer_id"], "members")
+
+
 async def released_command(release, *words):
     command, environment = (
         [sys.executable, "-m", "peercore", "node", *words],
@@ -82,6 +95,18 @@ async def test_a_released_node_calls_a_reservation_and_gets_no_offer(release):
                 release, "send", relay.addresses[0], "ask", "--request", "--peer-id", key.peer_id
             )
             assert json.loads((await old.communicate())[0]) == ["relay", None]
+
+
+async def test_a_released_node_reaches_a_relaying_node_and_those_behind_it(release):
+    async with Node(Identity.create()) as hub, Protocol(hub) as protocol:
+        protocol.serve_as_relay()
+        async with Node(Identity.create(), None, relays=hub.addresses[0].replace("tcp", "relay")) as hidden:
+            await until(lambda: hidden.addresses)
+            for node in (hub, hidden):
+                node.on("ask", lambda message: 7)
+                words = "send", node.addresses[0], "ask", "--request", "--peer-id", node.peer_id
+                old = await released_command(release, *words)
+                assert json.loads((await old.communicate())[0]) == 7
 
 
 async def test_a_released_relay_carries_our_links_and_grants_no_reservation(release):
