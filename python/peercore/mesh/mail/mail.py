@@ -56,9 +56,7 @@ class Mail(Protocol):
         self._routes: dict[str, Route] = {}
         self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._writes = TaskGroup()
-        # It stays attached, so that the node does not log the requests that arrive while the other parts stop.
-        self._requests = Protocol(node)
-        self._requests.claim(REQUEST_TYPE, self._on_request)
+        self.claim(REQUEST_TYPE, self._on_request)
 
     async def send(self, name: str, message_type: str, payload: Any = None) -> None:
         """Return once the handler has run, or the message is on a hub's disk, or else on this member's.
@@ -106,8 +104,6 @@ class Mail(Protocol):
             await self._close_queue()
             raise MailboxError(f"{self._path} cannot be read ({error}): restore it, or delete it") from error
         self.attach()
-        if not self._requests.running:
-            self._requests.attach()
         return self
 
     async def __aexit__(self, *exception: object) -> None:

@@ -86,7 +86,7 @@ class Route:
             self._notify()
         try:
             held = await self._mail.finish(self._take_turn(call, serial, sealed))
-            if held is None or (may_deadlock and self._is_reachable()):
+            if held is None or (may_deadlock and self._mail.has_disk and self._is_reachable()):
                 return
             await call.wait(call.overdue_at - time.monotonic(), lambda: self._is_reachable() and not held.is_stuck)
             if not call.is_settled:
