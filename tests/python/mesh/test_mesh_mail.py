@@ -121,7 +121,7 @@ async def test_a_missing_or_failing_handler_holds_up_no_other_type(pair, patient
     assert late == [0, 3, 4]
 
 
-@pytest.mark.parametrize("folders", [("a", "b"), (None, None), ("a",)])
+@pytest.mark.parametrize("folders", [("a", "b"), ("a",)])
 async def test_handlers_send_back(meshes, patient, folders):
     server, got = await meshes.found(), []
     players = [await meshes.start(folder, join=await server.invite()) for folder in folders]
@@ -137,6 +137,18 @@ async def test_handlers_send_back(meshes, patient, folders):
 
     await asyncio.wait_for(players[0].send(players[-1].name, "ball", 0), 60)
     await until(lambda: got == list(range(10)))
+
+
+async def test_without_a_folder_a_handler_is_told_that_it_waits_for_itself(meshes, impatient, monkeypatch):
+    monkeypatch.setattr("peercore.mesh.mail.route._HUB_TIMEOUT_S", 0.05)
+    mesh, errors = await meshes.start(None, create=True), []
+
+    @mesh.on("ball")
+    async def ball(message):
+        errors.extend(await asyncio.gather(mesh.send(mesh.name, "note"), return_exceptions=True))
+
+    await asyncio.gather(mesh.send(mesh.name, "ball"), until(lambda: errors), return_exceptions=True)
+    assert "wait for each other" in str(errors[0])
 
 
 async def test_a_slow_handler_holds_up_no_send_and_a_stop_waits_for_it(pair, impatient):

@@ -260,6 +260,7 @@ class Route:
                     raise MailboxFull(str(refusal))
             raise ConnectionError(
                 f"neither {self._name()} nor a hub has taken the message, and a Mesh without a folder cannot keep it"
+                + ("; if two handlers wait for each other, send from a task of its own" if is_in_handler() else "")
             )
 
     # -- to the receiver
