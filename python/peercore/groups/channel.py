@@ -59,10 +59,10 @@ class Channel:
         for ended in self._waits.get(peer, ()):
             ended.set()
 
-    async def request(self, group: bytes, peer: str, payload: Any, members: Collection[str]) -> Any:
+    async def request(self, group: bytes, peer: str, payload: Any, members: Collection[str], is_urgent: bool) -> Any:
         """Return the peer's response. Raises NodeError, TimeoutError or ValueError."""
         known = self._forwarders.pop((group, peer), "")
-        if peer in self.linked or (known not in self.linked and await self._dial(peer)):
+        if peer in self.linked or (known not in self.linked and await self._dial(peer, is_urgent)):
             return await self._request_while_reachable(peer, payload)
         others = [member for member in members if member in self.linked]
         for forwarder in [known] if known in others else random.sample(others, min(len(others), _FORWARDERS_TRIED)):
@@ -106,9 +106,12 @@ class Channel:
         finally:
             request.cancel()
 
-    async def _dial(self, peer: str) -> bool:
-        """Make one attempt, then ask the peer to dial."""
-        timer = self._protocol.every(_CALL_AFTER_S, lambda: self._call(peer))
+    async def _dial(self, peer: str, is_urgent: bool = False) -> bool:
+        """Make one attempt, then ask the peer to dial.
+
+        is_urgent: messages wait, so ask during a slow attempt too. If gossip did, it would add to an overload.
+        """
+        timer = self._protocol.every(_CALL_AFTER_S, lambda: is_urgent and self._call(peer))
         try:
             with self._link_event(peer) as ended, contextlib.suppress(asyncio.TimeoutError):
                 with contextlib.suppress(UnknownPeer):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from contextlib import suppress
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from peercore.node.errors import NodeError
@@ -20,15 +20,16 @@ class Gossip:
 
     def __init__(self, host: Groups, session: Session) -> None:
         self._host, self._session, self._presence, self._linked = host, session, host._presence, host._channel.linked
-        self._told: dict[str, object] = {}  # successor -> the member list that it was last given
+        self._told: dict[str, object] = {}  # successor -> the member list that it was last given, and in which run
 
     def is_present(self, peer: str) -> bool:
         """Whether a peer has a link, or is known to be living."""
         return peer in self._linked or self._presence.is_living(peer)
 
-    def is_worth_retrying(self, peer: str) -> bool:
-        """Whether to repeat a failed exchange. The ring brings the member list to one that comes back."""
+    def on_failure(self, peer: str) -> bool:
+        """Return whether to repeat a failed exchange. The ring brings the member list to one that comes back."""
         session = self._session
+        self._told.pop(peer, None)
         can_wait = session.is_member and peer in self._presence.last_seen and not self.is_present(peer)
         return not can_wait or any(session.log.due(peer))
 
@@ -41,7 +42,7 @@ class Gossip:
     def on_reachable(self, peer: str) -> None:
         """Act on a peer's new link or record."""
         if self._session.is_member and peer in self._session.log.cursors:
-            if self._told.pop(peer, None) is not None or not self._presence.runs_groups(peer):
+            if not self._presence.runs_groups(peer):
                 self._session.contact(peer)  # it may have lost the group
             self._answer_call(peer)
 
@@ -61,8 +62,8 @@ class Gossip:
         """Bring the next members up to date, as far as the first that will do the same."""
         replica, told, self._told = self._session.replica, self._told, {}
         for peer in filter(self.is_present, sorted(self._peers(), key=lambda peer: (peer < replica.me, peer))):
-            runs_groups = self._presence.runs_groups(peer)
-            self._told[peer] = replica.history.generation, replica.history.heads, runs_groups
+            runs_groups, entry = self._presence.runs_groups(peer), self._presence.members.get(peer)
+            self._told[peer] = replica.history.generation, replica.history.heads, runs_groups, entry and entry.run
             if told.get(peer) != self._told[peer]:
                 self._session.contact(peer, retry=True)
             if runs_groups:
@@ -70,11 +71,16 @@ class Gossip:
 
     def _answer_call(self, caller: str) -> None:
         if caller not in self._linked and self._presence.is_called_by(caller):
-            # If this node cannot dial the caller either, any member may have to forward between the two.
-            for peer in self._peers():
-                if peer not in self._linked and self._presence.is_living(peer):
-                    self._dial(peer)
+            self._dial(caller, self._dial_forwarders)
 
-    def _dial(self, peer: str) -> None:
-        with suppress(NodeError):
-            self._host.if_unreachable(peer, lambda: None)
+    def _dial_forwarders(self) -> None:
+        """Neither this node nor its caller can dial the other, and the caller may pick any member to forward."""
+        for peer in self._peers():
+            if peer not in self._linked and self._presence.is_living(peer):
+                self._dial(peer)
+
+    def _dial(self, peer: str, on_failure: Callable[[], None] = lambda: None) -> None:
+        try:
+            self._host.if_unreachable(peer, on_failure)
+        except NodeError:
+            on_failure()

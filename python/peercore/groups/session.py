@@ -283,7 +283,7 @@ class Session:
             if isinstance(error, Forged):
                 self._host._on_forged(peer)
             replica.on_failure(peer)
-            contact.retry &= peer in self.log.cursors and self._gossip.is_worth_retrying(peer)
+            contact.retry &= peer in self.log.cursors and self._gossip.on_failure(peer)
             raise
         self.saver.is_dirty |= request.waiting or not self.is_member
         contact.informed = response.in_sync and not contact.again
@@ -317,8 +317,8 @@ class Session:
 
     async def _ask(self, peer: str, kind: str, payload: Any) -> Any:
         is_hopeless = self._failures_of(peer) >= _BLIND_ATTEMPTS and not self._presence.is_living(peer)
-        forwarders = () if is_hopeless else self.replica.roles
-        response = await self._host._channel.request(self._id, peer, [kind, payload], forwarders)
+        forwarders, is_urgent = () if is_hopeless else self.replica.roles, any(self.log.due(peer))
+        response = await self._host._channel.request(self._id, peer, [kind, payload], forwarders, is_urgent)
         if type(response) is str:
             raise GroupError(response)
         return response

@@ -194,7 +194,7 @@ async def test_a_request_ends_when_its_link_cannot_be_restored(start):
         await asyncio.Event().wait()
 
     ben.groups.claim("peercore.groups.2.sync", never_respond)
-    request = asyncio.create_task(ann.groups._channel.request(b"", ben.id, None, ()))
+    request = asyncio.create_task(ann.groups._channel.request(b"", ben.id, None, (), False))
     await asked.wait()
     barred.add(ann.id)
     ben.node.remove_peer(ann.id)
