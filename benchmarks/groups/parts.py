@@ -26,6 +26,7 @@ from peercore.groups import Group, Groups
 MEMBERS, MESSAGES, BYTES = 50, 100, 1024
 OPPONENT = "cryptography"
 ON_DISK = "peercore with a directory"
+_SETTLE_S = 7.0  # the new members choose their neighbours, which is no cost of the messages
 _NAME = f"sender's CPU, {MESSAGES} messages of 1 KB to a group of {MEMBERS}, with receipts"
 _NOTE = "the other side only encrypts and signs for each member; it sends nothing"
 
@@ -90,6 +91,7 @@ def _samples(far: Host, rounds: int) -> Samples:
             for name, directory in ((PEERCORE, None), (ON_DISK, folder)):
                 team = run(_open_group(stack, peers, directory))
                 sides.append(Side(name, partial(lambda team: run(_send(team, payloads)), team)))
+            run(asyncio.sleep(_SETTLE_S))
             return interleave(sides, rounds)
         finally:
             run(stack.aclose())
