@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -20,6 +21,7 @@ class Gossip:
 
     def __init__(self, host: Groups, session: Session) -> None:
         self._host, self._session, self._presence, self._linked = host, session, host._presence, host._channel.linked
+        self._turns = itertools.count()
         self._told: dict[str, object] = {}  # successor -> the member list that it was last given, and in which run
 
     def is_present(self, peer: str) -> bool:
@@ -53,7 +55,7 @@ class Gossip:
         for peer in peers:
             self._answer_call(peer)
         if lost := [peer for peer in peers if not (self.is_present(peer) or presence.is_lasting(peer))]:
-            self._dial(random.choice(lost))
+            self._dial(lost[next(self._turns) % len(lost)])
 
     def _peers(self) -> tuple[str, ...]:
         return self._session.log.recipients if self._session.is_member else ()
