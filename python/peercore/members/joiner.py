@@ -99,6 +99,8 @@ class Joiner:
         core, own = self._driver.core, self._members.own
         if core.rival() or not own.is_living or (found and core.is_disconnected(found)):
             return False
+        if (entry := self._members.get(found)) and entry.status == "suspect":
+            return False  # `Links` is redialling it
         # A node that does not listen stays linked, so that its seed can call it.
         return not found or core.is_worth_greeting(found) or not (own.addresses or found in self._driver.links.linked)
 

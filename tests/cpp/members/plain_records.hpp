@@ -13,8 +13,13 @@ namespace peercore::members::testing {
 
 /// The last word is the number itself.
 inline Id id_of(std::uint64_t number) {
-  std::mt19937_64 random(number);
-  return {random(), random(), random(), number};
+  static std::map<std::uint64_t, Id> known;  // seeding is slow
+  const auto [place, is_new] = known.try_emplace(number);
+  if (is_new) {
+    std::mt19937_64 random(number);
+    place->second = {random(), random(), random(), number};
+  }
+  return place->second;
 }
 
 /// A record without a signature. Its bytes begin with the number (2), the rank, the version and whether it listens.
