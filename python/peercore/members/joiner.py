@@ -149,9 +149,12 @@ class Joiner:
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
         self._unanswered.pop(peer_id, None)
+        entry = self._members.get(peer_id)
+        # Both sides redial a broken link, and then each may see the other's connection first.
+        is_back = entry is not None and entry.status in ("suspect", "dead")
         if not up:
             self._linked.discard(peer_id)
-        elif self._members.address_in_use(peer_id):
+        elif is_back or self._members.address_in_use(peer_id):
             self._linked.add(peer_id)
             if self._driver.core.is_in_contact(peer_id):
                 self._unanswered[peer_id] = monotonic()

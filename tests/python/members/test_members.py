@@ -227,6 +227,17 @@ async def test_of_two_runs_with_one_key_the_newer_counts_while_it_lives(start, c
     assert all(seen) or survivor == "old"
 
 
+@pytest.mark.parametrize("twins_lead", [True, False])
+async def test_the_newer_run_gets_its_only_link_back_from_the_older(start, caplog, twins_lead):
+    own, shared = sorted((Identity.create(), Identity.create()), key=lambda key: key.public_key, reverse=twins_lead)
+    seed, seen = await start(identity=own), []
+    old = await start(seed, identity=shared)
+    seed.watch(lambda entry: seen.append(entry.is_living))
+    new = await start(seed, identity=shared)
+    await until(lambda: "newer node" in caplog.text and not old.node.links and new.neighbours and shows(seed, new))
+    assert all(seen)
+
+
 @pytest.mark.slow
 async def test_a_sender_under_backpressure_stays_alive(start):
     receiver, release, changes = await start(), asyncio.Event(), []
