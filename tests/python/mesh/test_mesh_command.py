@@ -186,10 +186,11 @@ async def test_a_ticket_has_its_terms_until_it_is_revoked(meshes):
 
 async def test_members_are_listed(meshes):
     server = await meshes.found(hub=True, region="eu\x1b[2J", labels={"gpu": 2})
-    await meshes.join(server, "laptop")
+    await (await meshes.join(server, "laptop")).stop()
+    await until(lambda: server.members["laptop"].status == "left")
     table, listed = await asyncio.gather(output_of("members --home laptop"), output_of("members --json --home server"))
     rows = [line.split()[:3] for line in table.splitlines()[1:]]
-    assert (rows, "\x1b" in table) == ([["laptop", "alive", "-"], ["server", "alive", "admin,hub"]], False)
+    assert (rows, "\x1b" in table) == ([["laptop", "left", "-"], ["server", "alive", "admin,hub"]], False)
     assert {each["name"]: each["labels"] for each in json.loads(listed)} == {"laptop": {}, "server": {"gpu": 2}}
 
 
