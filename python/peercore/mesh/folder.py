@@ -6,6 +6,7 @@ import asyncio
 import errno
 import fcntl
 import os
+import re
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +23,8 @@ from peercore.mesh.statements import Admission, Invitation, Statement
 _Result = TypeVar("_Result")
 
 _VERSION = 1
-_KEY, _DATABASE = "identity.pem", "mesh.db"
+_KEY, _DATABASE, _SETTLED = "identity.pem", "mesh.db", "settled"
+_LIKE_A_TICKET = re.compile(r"peercore\d+_\w{60}", re.IGNORECASE)
 _BUSY_TIMEOUT_S = 30.0
 _TABLES = (
     "settings (name TEXT PRIMARY KEY, value BLOB NOT NULL)",
@@ -43,8 +45,10 @@ class Folder:
     def __init__(self, path: str | os.PathLike[str] | None, *, may_be_new: bool) -> None:
         if path == "":
             raise ValueError("the folder is an empty text: give a path, or None to keep nothing")
+        if _LIKE_A_TICKET.search(str(path)):
+            raise ValueError("the folder looks like a ticket: give that as join=")
         self.path = None if path is None else Path(user_path("folder", path)).absolute()
-        if not may_be_new and (self.path is None or not (self.path / _DATABASE).exists()):
+        if not may_be_new and (self.path is None or not any((self.path / each).exists() for each in (_KEY, _DATABASE))):
             raise self.without_mesh()
         self.identity = Identity.create() if self.path is None else _identity_in(self.path)
         self._exit = ExitStack()
@@ -97,7 +101,14 @@ class Folder:
     async def settings(self) -> dict[str, Any]:
         """Return all that `set` and `settle` have written."""
         rows = "SELECT name, value FROM settings"
-        return await self._transact(lambda db: {name: cbor.decode(value) for name, value in db.execute(rows)})
+        # Without this mark, a folder that has lost its database would pass for new, and found another mesh.
+        was_settled = self.path is not None and (self.path / _SETTLED).exists()
+        settings = await self._transact(lambda db: {name: cbor.decode(value) for name, value in db.execute(rows)})
+        if was_settled and "proof" not in settings:
+            raise self.unusable("it was emptied or deleted. Restore it, or begin again with a new folder")
+        if self.path is not None and "proof" in settings and not was_settled:
+            (self.path / _SETTLED).touch(0o600)
+        return settings
 
     async def set(self, **settings: object) -> None:
         """Write settings."""

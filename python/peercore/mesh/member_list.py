@@ -35,6 +35,8 @@ class Member:
         As the member states them.
     is_lasting
         Whether it has a folder, and so stays listed while it is away.
+    is_removed
+        Set when a removal takes it off the list.
     """
 
     name: str
@@ -46,6 +48,7 @@ class Member:
     is_admin: bool = False
     is_hub: bool = False
     is_lasting: bool = True
+    is_removed: bool = False
     _entry: Entry | None = field(default=None, repr=False, compare=False)
     _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)  # of the score, and when
 
@@ -140,7 +143,7 @@ class MemberList(Mapping[str, Member]):
             self.refresh(peer_id)
         self.own = self._by_id.get(proof[-1].peer_id) or self._describe(proof[-1], None)
 
-    def refresh(self, peer_id: str) -> None:
+    def refresh(self, peer_id: str, is_removal: bool = False) -> None:
         """Bring one member up to date, and tell the watchers if it has changed."""
         admission, entry, known = self._roster.members.get(peer_id), self._entry_of(peer_id), self._by_id.get(peer_id)
         if known and self._by_name.get(known.name) is known:
@@ -148,7 +151,7 @@ class MemberList(Mapping[str, Member]):
         if admission is None or not (admission.is_lasting or entry):
             if known:
                 del self._by_id[peer_id]
-                known.status = "left"
+                known.status, known.is_removed = "left", admission is None and is_removal
                 self._tell(known)
             return
         now = self._describe(admission, entry)
@@ -160,7 +163,7 @@ class MemberList(Mapping[str, Member]):
 
     def _on_roster(self, changed: set[str], is_removal: bool) -> None:
         for peer_id in changed:
-            self.refresh(peer_id)
+            self.refresh(peer_id, is_removal)
 
     def _entry_of(self, peer_id: str) -> Entry | None:
         if not self._members.running:

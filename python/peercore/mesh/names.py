@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 import socket
-from collections.abc import Container
+from collections.abc import Iterable
 
 _MAX_LENGTH = 63  # so no name is a peer id
 _NAME = re.compile(rf"\w[\w.-]{{0,{_MAX_LENGTH - 1}}}")
@@ -36,10 +36,11 @@ def with_peer_id(name: str, peer_id: str) -> str:
     return _with_suffix(name, peer_id[:_ID_DIGITS])
 
 
-def first_free(name: str, taken: Container[str]) -> str:
-    """Return `name`, or else the first of NAME-2, NAME-3 and so on that is not taken."""
+def first_free(name: str, taken: Iterable[str]) -> str:
+    """Return `name`, or else the first of NAME-2, NAME-3 and so on that is not taken, in any case of letters."""
+    folded = {each.casefold() for each in taken}
     numbered = (_with_suffix(name, str(number)) for number in itertools.count(2))
-    return next(each for each in itertools.chain([name], numbered) if each not in taken)
+    return next(each for each in itertools.chain([name], numbered) if each.casefold() not in folded)
 
 
 def _with_suffix(name: str, suffix: str) -> str:

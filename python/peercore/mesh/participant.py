@@ -10,8 +10,9 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import delegate
+from peercore.agents.interruption import Interruption
 from peercore.base import life_cycle
-from peercore.base.options import check_int, check_seconds
+from peercore.base.options import check_int, check_seconds, check_text
 from peercore.base.waiting import is_set_within
 from peercore.identity import Identity
 from peercore.members import Members
@@ -36,7 +37,7 @@ _FIRST_EXCHANGE_S = 15.0
 """For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
 _SPREAD_S = 5.0
 _HUBS_IN_TICKET, _ADDRESSES_IN_TICKET = 4, 8
-_NEVER_MS = 2**62
+_ENDLESS = 2**62
 
 
 class Participant:
@@ -67,6 +68,7 @@ class Participant:
         self._parts: list[Any] = [self.agents]
         self._section: dict[str, Any] = {}
         self._exit: AsyncExitStack | None = None
+        self._starting: Interruption | None = None
         self._changing = asyncio.Lock()
 
     # -- life cycle
@@ -84,30 +86,27 @@ class Participant:
         async with self._changing, AsyncExitStack() as stack:
             if self.running:
                 raise RuntimeError("this mesh has been started already")
-            stack.callback(self._folder.close)
-            await self._folder.open(is_exclusive=self._delegation is None)
-            settings = await self._folder.settings()
-            stack.push_async_callback(self.node.stop)
-            await self._start_node(settings)
-            await stack.enter_async_context(self._knocker)
-            if is_new := "proof" not in settings:
-                await self._settle()
-                settings = await self._folder.settings()
-            await self._take_place(settings["proof"])
-            await self._start_parts(stack)
-            hints = settings.get("contacts", {}) | (self._ticket.contacts if self._ticket else {})
-            await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
-            await self._address_book.save()
+            starting = self._starting = Interruption()
+            try:
+                await self._start(stack)
+            except asyncio.CancelledError:
+                starting.check()
+                raise
+            finally:
+                self._starting = None
             self._exit = stack.pop_all()
 
     async def stop(self) -> None:
         """Take leave of the others, and release the folder. Running calls get two seconds. Safe to call at any time."""
+        if self._starting is not None:
+            self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
         async with self._changing:
             if self._exit is not None:
                 try:
                     await self._exit.aclose()
                 finally:
                     self._exit = None
+                    self.members.own.status = "left"
 
     __aenter__ = life_cycle.enter
     __aexit__ = life_cycle.leave
@@ -116,6 +115,24 @@ class Participant:
     def running(self) -> bool:
         """Whether it has started, and has not finished stopping."""
         return self._exit is not None
+
+    async def _start(self, stack: AsyncExitStack) -> None:
+        stack.callback(self._folder.close)
+        await self._folder.open(is_exclusive=self._delegation is None)
+        settings = await self._folder.settings()
+        stack.push_async_callback(self.node.stop)
+        await self._start_node(settings)
+        await stack.enter_async_context(self._knocker)
+        if is_new := "proof" not in settings:
+            await self._settle()
+            settings = await self._folder.settings()
+        own = await self._take_place(settings["proof"])
+        await self._start_parts(stack)
+        hints = settings.get("contacts", {}) | (self._ticket.contacts if self._ticket else {})
+        await self._meet(hints, _FIRST_EXCHANGE_S if is_new else self._search_s)
+        await self._address_book.save()
+        if self.is_removed and self._ticket and self._ticket.invitation != own.invitation:
+            raise InvalidTicket(f"the member in {self._folder.path} was removed: use the ticket with a new folder")
 
     async def _start_node(self, settings: dict[str, Any]) -> None:
         await self.node.start()
@@ -127,8 +144,8 @@ class Participant:
         application = await ticket.apply(self._folder.identity, self._wanted_name, self._folder.path is not None)
         await self._folder.settle(await self._knocker.join(application, ticket.contacts), contacts=ticket.contacts)
 
-    async def _take_place(self, records: object) -> None:
-        """Load the roster, and put this node's credentials into its record."""
+    async def _take_place(self, records: object) -> Admission:
+        """Load the roster, put this node's credentials into its record, and return the member's admission."""
         try:
             proof: list[Admission] = self._roster.read_proof(self._own_id, records)
         except ValueError as error:
@@ -141,6 +158,7 @@ class Participant:
         self._membership.set_section(SECTION, self._section | {"credentials": self._knocker.credentials})
         self._membership.announce()
         self.members.set_own(proof)
+        return proof[-1]
 
     async def _start_parts(self, stack: AsyncExitStack) -> None:
         for protocol in (self._guard, self._sync, self._address_book):
@@ -239,8 +257,9 @@ class Participant:
         if not isinstance(admin, bool):
             raise TypeError(f"admin must be True or False, got {admin!r}")
         own = self._roster.check_admin(self._own_id, "invite an admin" if admin else "invite", concerns_admin=admin)
-        name, uses = None if name is None else check_name(name), None if uses is None else check_int("uses", uses)
-        expires_ms = int(min((time.time() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _NEVER_MS))
+        name = None if name is None else check_name(name)
+        uses = None if uses is None else min(check_int("uses", uses), _ENDLESS)
+        expires_ms = int(min((time.time() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _ENDLESS))
         secret, contacts = Identity.create(), self._contacts_for_ticket(is_for_fleet=uses is None)
         terms = secret.public_key, name, admin, uses, expires_ms, check_int("work", work, minimum=0)
         invitation = Invitation.sign(self._folder.identity, self._roster.mesh_id, own.id, *terms)
@@ -270,6 +289,7 @@ class Participant:
             The removal is in force, but not on this member's disk.
         """
         self._check_running()
+        check_text(name=name)
         self._roster.check_admin(self._own_id, "remove a member")
         await self._catch_up()
         if name not in self.members:

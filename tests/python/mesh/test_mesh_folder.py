@@ -1,5 +1,6 @@
 """A member's folder and options."""
 
+import asyncio
 import re
 import shutil
 import socket
@@ -54,7 +55,19 @@ async def test_what_a_command_does_without_a_running_member_holds(meshes):
         await command.remove("laptop")
     await meshes.start("server")
     assert list((await meshes.start("new", join=ticket)).members) == ["new", "server"]
+    with pytest.raises(InvalidTicket, match="new folder"):
+        await meshes.start("laptop", join=ticket)
     assert (await meshes.start("laptop")).is_removed
+
+
+async def test_a_stop_ends_a_start(meshes):
+    mesh = Mesh(None, join=await (await meshes.found()).invite(work=32), listen="tcp://127.0.0.1:0")
+    starting = asyncio.create_task(mesh.start())
+    await until(lambda: mesh.addresses)
+    await mesh.stop()
+    with pytest.raises(NodeClosed, match="while it started"):
+        await starting
+    assert not mesh.addresses
 
 
 async def test_an_inviter_that_cannot_write_uses_up_nothing(meshes):
@@ -71,6 +84,7 @@ async def test_an_inviter_that_cannot_write_uses_up_nothing(meshes):
     ("damage", "cause"),
     [
         ("PRAGMA user_version = 2", "version 2"),
+        ("DELETE FROM settings", "emptied"),
         ("UPDATE statements SET record = x'5200'", "damaged"),
         ("UPDATE settings SET value = x'80' WHERE name = 'proof'", "damaged"),
     ],

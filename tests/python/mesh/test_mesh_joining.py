@@ -80,9 +80,11 @@ async def test_a_refused_ticket_says_why_and_leaves_the_folder_usable(meshes):
 async def test_nobody_takes_a_name_that_is_in_use_promised_or_removed(meshes):
     server = await meshes.found()
     await meshes.join(server, "former")
+    former = server.members["former"]
     await server.remove("former")
+    assert former.is_removed
     await server.invite("promised")
-    for name in ("server", "promised", "former"):
+    for name in ("Server", "promised", "former"):
         assert (await meshes.start(None, join=await server.invite(), name=name)).name == f"{name}-2"
     assert (await meshes.start("anew", join=await server.invite("former"))).name == "former"
 
