@@ -22,6 +22,7 @@ from peercore.bench.child_environment import without_leak_check
 from peercore.bench.rounds import ResultsDiffer
 
 _TIMEOUT_S = 120.0
+_STARTS_AT_ONCE = 4
 _SERF_PORT, _SERF_RPC_PORT = 7946, 7373
 
 
@@ -39,14 +40,16 @@ class Cluster(ABC):
         self._living: list[set[int]] = []  # as each member sees it
         self._deaths = 0
         self._changed = asyncio.Event()
+        stack.push_async_callback(self._kill_all)
 
     async def start(self, size: int) -> None:
-        """Start the members one by one, and wait until each lists all."""
+        """Start the first member, then a few at a time, and wait until each lists all."""
         for number in range(size):
-            self._processes.append(await self._start_member(number))
+            await self._start_member(number)
             self._living.append(set())
             self._stack.callback(asyncio.create_task(self._follow(number)).cancel)
-            await self._until(lambda: 0 in self._living[-1], "a member has not joined")
+            if number % _STARTS_AT_ONCE == 0:
+                await self._until(lambda: 0 in self._living[-1], "a member has not joined")
         await self._until_whole()
 
     async def seconds_until_dead(self, victim: int, sent: signal.Signals) -> float:
@@ -82,13 +85,21 @@ class Cluster(ABC):
         return int(device["stats64"]["tx"]["bytes"])
 
     @abstractmethod
-    async def _start_member(self, number: int) -> Process: ...
+    async def _start_member(self, number: int) -> None: ...
 
     async def _spawn(self, *words: str) -> Process:
         command = self._host.command(*words)
         process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, env=without_leak_check())
-        self._stack.push_async_callback(_kill, process)
+        self._processes.append(process)
         return process
+
+    async def _kill_all(self) -> None:
+        """Kill them at once, so that the rest do not work through each death."""
+        for process in self._processes:
+            with suppress(ProcessLookupError):
+                process.kill()
+        for process in self._processes:
+            await process.wait()
 
     async def _follow(self, number: int) -> None:
         while line := await _next_line(self._processes[number]):
@@ -117,11 +128,10 @@ class MeshCluster(Cluster):
     _EVENT = re.compile(r"^(?:(?P<alive>alive)|dead) m(?P<number>\d+)")
     _ticket: tuple[str, ...] = ()
 
-    async def _start_member(self, number: int) -> Process:
+    async def _start_member(self, number: int) -> None:
         folder = f"{self._folder}/m{number}"
         process = await self._spawn(sys.executable, "-m", "benchmarks.mesh.member", folder, *self._ticket)
         self._ticket = self._ticket or (await _next_line(process),)
-        return process
 
 
 class SerfCluster(Cluster):
@@ -130,18 +140,12 @@ class SerfCluster(Cluster):
     _EVENT = re.compile(r"serf: EventMember(?:(?P<alive>Join)|Failed): m(?P<number>\d+)")
     _KEY = base64.b64encode(os.urandom(32)).decode()
 
-    async def _start_member(self, number: int) -> Process:
+    async def _start_member(self, number: int) -> None:
         options = [f"-node=m{number}", "-profile=lan", f"-encrypt={self._KEY}", f"-bind={NEAR}:{_SERF_PORT + number}"]
         join = [f"-join={NEAR}:{_SERF_PORT}"] if number else []
-        return await self._spawn("serf", "agent", *options, f"-rpc-addr=127.0.0.1:{_SERF_RPC_PORT + number}", *join)
+        await self._spawn("serf", "agent", *options, f"-rpc-addr=127.0.0.1:{_SERF_RPC_PORT + number}", *join)
 
 
 async def _next_line(process: Process) -> str:
     assert process.stdout is not None
     return (await process.stdout.readline()).decode()
-
-
-async def _kill(process: Process) -> None:
-    with suppress(ProcessLookupError):
-        process.kill()
-    await process.wait()

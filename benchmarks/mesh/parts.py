@@ -60,7 +60,7 @@ class MeshBench(Bench):
                 values = await asyncio.gather(*map(measure, clusters))
             return {side: [value] for side, value in zip(sides, values, strict=True)}
 
-        return self.loop.run_until_complete(run())
+        return asyncio.run(run())  # which also ends the clusters after Ctrl-C
 
 
 def _death_rows(what: str, sent: signal.Signals, bench: MeshBench) -> list[Row]:
