@@ -6,6 +6,7 @@
 #include "base/bindings.hpp"
 #include "base/errors.hpp"
 #include "node/node_host.hpp"
+#include "peercore/node/peer_id.hpp"
 
 namespace peercore::bindings {
 namespace {
