@@ -69,7 +69,6 @@ void register_node(pybind11::module_& module);
 void register_dht(pybind11::module_& module);
 void register_route_learning(pybind11::module_& module);
 void register_onion(pybind11::module_& module);
-void register_link_handshake(pybind11::module_& module);
 void register_relay(pybind11::module_& module);
 
 }  // namespace peercore::bindings
