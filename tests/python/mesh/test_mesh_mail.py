@@ -151,6 +151,17 @@ async def test_without_a_folder_a_handler_is_told_that_it_waits_for_itself(meshe
     assert "wait for each other" in str(errors[0])
 
 
+async def test_mail_between_members_that_only_dial_asks_for_a_hub_and_arrives_with_one(meshes, impatient, caplog):
+    server = await meshes.found()
+    ann, ben = [await meshes.join(server, name, listen=None) for name in ("ann", "ben")]
+    got = collect(ben)
+    await sees(ann, "ben")
+    await ann.send("ben", "note", 1)
+    await until(lambda: "without a hub" in caplog.text)
+    await meshes.join(server, "hub", hub=True)
+    await until(lambda: got == [1])
+
+
 async def test_a_slow_handler_holds_up_no_send_and_a_stop_waits_for_it(pair, impatient):
     (ann, ben), got, may_end = pair, [], asyncio.Event()
     ben.on("note", lambda message: got.append(message.payload) or may_end.wait())

@@ -141,6 +141,11 @@ class Route:
     def _has_willing_hub(self) -> bool:
         return any(hub not in self._refusals for hub in self._hubs())
 
+    def _needs_hub(self) -> bool:
+        member = self._members.get(self._receiver)
+        is_unlinked = self._receiver not in (self._own_id, *self._mail.node.links)
+        return member is not None and member.status == "alive" and is_unlinked and not self._hubs()
+
     def _is_living(self) -> bool:
         return self._mail.running and (member := self._members.get(self._receiver)) is not None and member.is_living
 
@@ -279,7 +284,9 @@ class Route:
                     attempt.succeeded()
             except _FAILURES as error:
                 self._stall()
-                if attempt.failures == _QUIET_FAILURES:
+                if not attempt.failures and self._needs_hub():
+                    self._warn("waits, because that member is alive but cannot be reached without a hub", error)
+                elif attempt.failures == _QUIET_FAILURES:
                     self._warn("waits", error)
             if not self.box.backlog.mails:
                 return
