@@ -194,7 +194,7 @@ def program_in(word: str, param_hint: str) -> str:
 def params_in(method: str, text: str) -> Any:
     """Return the params that a call was given as JSON. Raises typer.BadParameter."""
     try:
-        rpc.encode_params(method, params := payload_in(text))
+        rpc.encode_params(method, params := payload_in(text, "JSON"))
     except RpcError as error:
         raise typer.BadParameter(error.message) from None
     return params

@@ -255,7 +255,14 @@ def connect(
     once its input has ended and all requests have a response.
     """
     mesh = _open(DelegatedMesh, home, join, network_key, name=name)
-    run_async(agent.bridge_stdio(mesh, Bridge(partial(mesh.agents.open_session, target))))
+    bridge, removed = Bridge(partial(mesh.agents.open_session, target)), asyncio.Event()
+    mesh.members.watch(lambda _: removed.set() if mesh.running and mesh.is_removed else None)
+
+    async def run() -> None:
+        if not await _run_until(removed, agent.bridge_stdio(mesh, bridge)):
+            raise typer.Exit(1)  # the mesh has logged the removal
+
+    run_async(run())
 
 
 def _open(kind: type[_Kind], home: Path | None, join: str | None, network_key: Path | None, **options: Any) -> _Kind:

@@ -207,15 +207,15 @@ def run_async(work: Coroutine[Any, Any, None]) -> None:
         asyncio.run(work)
 
 
-def payload_in(text: str) -> Any:
-    """Return the payload that a command was given as JSON."""
+def payload_in(text: str, name: str = "PAYLOAD") -> Any:
+    """Return the payload that a command was given as JSON. `name` is what its usage calls it."""
     try:
         _check_text(text)
         return json.loads(text)
     except ValueError as error:
-        raise typer.BadParameter(f"not JSON: {error}", param_hint="PAYLOAD") from None
+        raise typer.BadParameter(f"not JSON: {error}", param_hint=name) from None
     except RecursionError:
-        raise typer.BadParameter("nested too deeply", param_hint="PAYLOAD") from None
+        raise typer.BadParameter("nested too deeply", param_hint=name) from None
 
 
 def termination() -> asyncio.Event:

@@ -41,7 +41,8 @@ class Guard(Protocol):
         if not self.running or not (ended := changed - self._access.roster.members.keys()):
             return
         if self._own_id in ended:
-            logger.error("This member was removed from the mesh. To come back, join with a new ticket and folder.")
+            how = "" if self._access.roster.is_removed(self._own_id) else ", with the ticket or member that let it in"
+            logger.error("This member was removed from the mesh%s. It needs a new ticket and a new folder.", how)
         ended |= {peer_id for peer_id, member in self._access.delegates.items() if member in ended}
         for peer_id in ended - {self.node.peer_id}:
             self.node.remove_peer(peer_id)

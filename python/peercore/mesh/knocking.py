@@ -47,6 +47,7 @@ class Knocker(Protocol):
         self.credentials: list[Any] | None = None
         self._roster = roster
         self._knocking: set[str] = set()
+        self._reached: dict[str, list[str]] = {}  # the last member that has accepted the credentials, and where
         self._throttle = LogThrottle(3, 60.0)
 
     async def join(self, application: Application, contacts: Contacts) -> list[Admission]:
@@ -77,6 +78,10 @@ class Knocker(Protocol):
                 attempt.succeeded()
             if not first.done():
                 first.set_result(is_in)
+
+    async def find_addresses(self, peer_id: str) -> list[str]:
+        """Return where a knock has reached the peer. As a mere hint, a Unix socket would not be dialled."""
+        return self._reached.get(peer_id, [])
 
     def on_start(self) -> None:
         """Forget the knocks of an earlier run."""
@@ -109,6 +114,7 @@ class Knocker(Protocol):
     async def _prove(self, peer_id: str, address: str) -> None:
         verdict, content = await self._ask(peer_id, address, PROVE, self.credentials)
         if verdict == ADMITTED and peer_id in self._roster.members:
+            self._reached = {peer_id: [address]}
             return Members.of(self.node).suggest(peer_id, [address])
         if verdict == REMOVED:
             self._roster.add(self._roster.read(*fields([content], [bytes])))

@@ -148,10 +148,12 @@ class MemberList(Mapping[str, Member]):
         admission, entry, known = self._roster.members.get(peer_id), self._entry_of(peer_id), self._by_id.get(peer_id)
         if known and self._by_name.get(known.name) is known:
             del self._by_name[known.name]
-        if admission is None or not (admission.is_lasting or entry):
+        # An admin's tickets outlast it, so it stays listed, where the founder can see and remove it.
+        if admission is None or not (admission.is_lasting or admission.is_admin or entry):
             if known:
                 del self._by_id[peer_id]
-                known.status, known.is_removed = "left", admission is None and is_removal
+                known.is_removed = admission is None and is_removal
+                known.status = "left" if known.is_living or known.is_removed else known.status
                 self._tell(known)
             return
         now = self._describe(admission, entry)

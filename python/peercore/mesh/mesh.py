@@ -121,7 +121,7 @@ class Mesh(Participant):
         """Add a plain or async callback, which gets a copy of each member that has changed. Works as a decorator."""
 
         def call_soon(member: Member) -> None:
-            if self._guard.running:
+            if self._address_book.running:  # what it loads before that is no change
                 self._guard.call_later(0, partial(callback, copy.copy(member)))
 
         check_handler(callback)

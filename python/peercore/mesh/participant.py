@@ -292,9 +292,9 @@ class Participant:
         check_text(name=name)
         self._roster.check_admin(self._own_id, "remove a member")
         await self._catch_up()
-        if name not in self.members:
+        if (peer_id := next((key for key, each in self._roster.names.items() if name in (key, each)), None)) is None:
             raise UnknownPeer(f"the mesh has no member {name!r:.70}")
-        await self._enact(self._roster.sign_removal(self._folder.identity, self.members[name].peer_id))
+        await self._enact(self._roster.sign_removal(self._folder.identity, peer_id))
 
     async def _catch_up(self) -> None:
         """Learn of the latest admissions, since a removal voids those that it does not list."""
@@ -304,9 +304,16 @@ class Participant:
 
     async def _enact(self, removal: Removal) -> None:
         self._roster.add([removal])
-        await self._sync.save()
-        if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
-            logger.warning("No other member was reached. They learn of the change when they next meet this one.")
+        try:
+            await self._sync.save()
+        except OSError as error:
+            raise OSError(f"the change is in force while this member runs, but not yet saved: {error}") from error
+        finally:
+            if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
+                logger.warning(
+                    "No other member was reached. They learn of the change when they next meet this one. "
+                    "Whoever has joined meanwhile through that ticket or member will have to join again."
+                )
 
     def _contacts_for_ticket(self, is_for_fleet: bool) -> Contacts:
         self._membership.announce()

@@ -170,6 +170,17 @@ async def test_a_removal_ends_up_and_all_later_commands(meshes):
         assert (code, output, "Traceback" in errors, "was removed" in errors) == (1, "", False, True), errors
 
 
+async def test_a_removal_ends_a_running_connect(meshes):
+    server = await meshes.found()
+    server.register_agent("silent", ["cat"])
+    async with started(f"connect server:silent --join {await server.invite('laptop')}") as laptop:
+        await until(lambda: server.get_stats()["agents_sessions"])
+        await server.remove("laptop")
+        assert await asyncio.wait_for(laptop.wait(), SAFETY_S) == 1
+        errors = (await laptop.stderr.read()).decode()
+    assert ("was removed" in errors, "Traceback" in errors) == (True, False)
+
+
 async def test_a_ticket_has_its_terms_until_it_is_revoked(meshes):
     await meshes.found()
     fleet, admin = await asyncio.gather(

@@ -145,6 +145,24 @@ async def test_a_member_that_was_away_accepts_a_newcomer_with_nobody_else_up(mes
     assert await new.call("away:echo", "m", [1]) == [1]
 
 
+async def test_an_admin_without_a_folder_stays_listed_and_can_be_removed_with_its_tickets(meshes):
+    server = await meshes.found(hub=True)
+    async with Mesh(None, join=await server.invite("admin", admin=True), listen=None) as admin:
+        ticket = await admin.invite(uses=None)
+    await server.stop()
+    server = await meshes.start("server", hub=True)
+    assert server.members["admin"].is_admin
+    await server.remove("admin")
+    with pytest.raises(InvalidTicket, match="removed"):
+        await meshes.start(None, join=ticket)
+
+
+@pytest.mark.parametrize("listen", ["unix://{}/socket", "ws://127.0.0.1:0", "tls://127.0.0.1:0"])
+async def test_a_join_works_over_other_transports(meshes, tmp_path_factory, listen):
+    server = await meshes.found(listen=listen.format(tmp_path_factory.mktemp("u")))
+    assert (await meshes.join(server, "laptop", listen=None)).members["server"].status == "alive"
+
+
 @pytest.mark.slow
 async def test_a_member_without_a_folder_is_forgotten(meshes):
     server = await meshes.found()

@@ -19,7 +19,7 @@ from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.box import Box
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
-from peercore.mesh.mail.inbox import Inbox
+from peercore.mesh.mail.inbox import Inbox, logger
 from peercore.mesh.mail.letter import REQUEST_TYPE, Letter, Serial, check_size, seal_letter
 from peercore.mesh.mail.memory_box import MemoryBox
 from peercore.mesh.mail.route import MAX_CHECKED, Route
@@ -100,6 +100,8 @@ class Mail(Protocol):
             if self._path is not None and self._path.exists() and self._path.stat().st_size:
                 for receiver, count in (await self._open_queue().get_stats()).by_recipient.items():
                     await self._route(receiver).box.maintain(count)
+            elif self._path is not None and self._path.exists():
+                logger.warning("%s is empty. If mail was waiting here, restore the file from a backup.", self._path)
         except sqlite3.Error as error:
             await self._close_queue()
             raise MailboxError(f"{self._path} cannot be read ({error}): restore it, or delete it") from error
