@@ -20,6 +20,7 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError, Unreachable
 from peercore.agents.stream import CANCEL, LEAVE, FrameSender, Stream
 from peercore.identity import check_peer_id
 from peercore.members import Entry, Members
+from peercore.members.twins import HANDOVER_S
 from peercore.node.errors import LinkLost, MessageTooLarge, NodeError, RequestFailed, SendQueueFull, UnknownPeer
 from peercore.node.message import Message
 from peercore.node.node import Node
@@ -39,10 +40,12 @@ class _Callee:
     run: bytes | None
     is_replaced: bool = False
     """Whether the link still leads to a process that has a successor."""
+    handover_until: float = 0.0
     nonce: bytes = field(default_factory=lambda: os.urandom(8))
     token: str = ""
     fresh_until: float = 0.0
     is_stopping: bool = False
+    is_refusing: bool = False
     hello: asyncio.Task[None] | None = None
     greeted: asyncio.Future[Refused | None] | None = None
     """What new calls wait for. Unlike the hello, on which running calls depend, it ends when the node is dead."""
@@ -65,6 +68,8 @@ class Client(Protocol):
         super().__init__(node)
         self.delegation: list[bytes] | None = None
         self.proves_user = node.network_key is None
+        self.explain: Callable[[str], str | None] = lambda node_id: None
+        """Returns why a node is out of reach, if the owner knows better than the link."""
         self._members, self._name_of, self._on_fault = Members.of(node), name_of, on_fault
         self._callees: dict[str, _Callee] = {}
         self._numbers = itertools.count(int.from_bytes(os.urandom(6), "big"))  # not those of a predecessor
@@ -130,22 +135,27 @@ class Client(Protocol):
             else:
                 del self._callees[peer_id]
 
+    def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
+        """Note a node that turns this one away, which no relay would change."""
+        if cause == "refused" and (callee := self._callees.get(peer_id)):
+            callee.is_refusing = True
+
     def on_member(self, entry: Entry) -> None:
         """Begin no call to a dead node, nor to a process that a newer one replaces."""
         if (callee := self._callees.get(entry.peer_id)) is None:
             return
         if not entry.is_living:
             callee.fresh_until = 0.0
-            callee.wake(self._absence(entry.peer_id) or _lost(callee))
+            callee.wake(self._absence(entry.peer_id) or self._lost(entry.peer_id, callee))
         elif callee.run != entry.run:
-            is_elsewhere = self.address_in_use(entry.peer_id) not in (None, *entry.addresses)
-            callee.is_replaced = bool(callee.run) and is_elsewhere
+            is_elsewhere = bool(entry.addresses) and self.address_in_use(entry.peer_id) not in entry.addresses
+            callee.is_replaced, callee.handover_until = bool(callee.run) and is_elsewhere, monotonic() + HANDOVER_S
             callee.run, callee.fresh_until = entry.run, 0.0
 
     def on_gone(self, node_id: str) -> None:
         """End the calls and sessions with a node whose process has ended, or which was removed."""
         if callee := self._callees.get(node_id):
-            self._forget(node_id, callee, _lost(callee).message)
+            self._forget(node_id, callee, self._lost(node_id, callee).message)
             for call in callee.calls:
                 call.end_with(LinkLost("it is gone"))
 
@@ -177,7 +187,7 @@ class Client(Protocol):
             callee.calls.remove(call)
 
     def _failure(self, node_id: str, name: str, error: NodeError) -> RpcError:
-        cause = str(error).replace(node_id, name)
+        cause = self.explain(node_id) or str(error).replace(node_id, name)
         if isinstance(error, SendQueueFull):
             return Refused(rpc.INTERNAL_ERROR, f"the node {name} is busy: {cause}")
         if isinstance(error, MessageTooLarge):
@@ -187,11 +197,15 @@ class Client(Protocol):
         self._on_fault(node_id)
         return Interrupted(f"the node {name} was lost during the call: {cause}")
 
+    def _lost(self, node_id: str, callee: _Callee) -> Refused:
+        why = self.explain(node_id) or "it is gone"
+        return Unreachable(rpc.INTERNAL_ERROR, f"the node {callee.name} cannot be reached: {why}")
+
     def _absence(self, node_id: str) -> Refused | None:
         """Return why a node gets no new calls, if the membership knows a reason."""
         if (entry := self._members.get(node_id)) is None or entry.is_living:
             return None
-        why = "it has left" if entry.status == "left" else "it is dead"
+        why = self.explain(node_id) or ("it has left" if entry.status == "left" else "it is dead")
         return Unreachable(rpc.INTERNAL_ERROR, f"the node {self._name_of(node_id)} cannot be reached: {why}")
 
     async def _greeted(self, node_id: str) -> _Callee:
@@ -201,13 +215,42 @@ class Client(Protocol):
             if absence := self._absence(node_id):
                 raise absence
         if (callee := self._callees.get(node_id)) and callee.is_replaced and not callee.streams:
-            self.release_link(node_id)  # between two calls, where the old process might close it across one
+            await self._leave_older_run(node_id, callee)
         callee, greeted = self._hello(node_id)
+        run = callee.run
         if refusal := await asyncio.shield(greeted):  # which other calls share
             raise type(refusal)(refusal.code, refusal.message)
+        if callee.run != run:
+            return await self._greeted(node_id)
         if callee.is_stopping:  # a call that crossed the end of its link could not be told from one that ran
             raise rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {callee.name} is not running")
         return callee
+
+    async def _leave_older_run(self, node_id: str, callee: _Callee) -> None:
+        """Close its link between two calls, before either process closes it across one."""
+
+        def try_to_leave() -> bool:
+            is_newer = node_id in self._members.neighbours  # the older run has no neighbours
+            if callee.is_replaced and (is_newer or self.release_link(node_id)):
+                callee.is_replaced = False
+            return not callee.is_replaced
+
+        if not try_to_leave():
+            await wait_until(try_to_leave, callee.handover_until - monotonic())
+
+    def _obstacle(self, node_id: str, callee: _Callee, error: Exception) -> Refused | None:
+        """Return why there is no link to a node, if the dials' own error would mislead."""
+        entry = self._members.get(node_id)
+        if reason := self.explain(node_id):
+            why = reason
+        elif self._members.is_standing_by:
+            why = "this node stands by, because a newer one runs with the same key"
+        elif entry and entry.status == "alive" and node_id not in self.node.links and not callee.is_refusing:
+            why = "it is alive, but neither node can dial the other, so they need a hub or a relay"
+            why += f" ({error})" if entry.addresses else ""
+        else:
+            return None
+        return Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {why}")
 
     def _hello(self, node_id: str) -> tuple[_Callee, asyncio.Future[Refused | None]]:
         if not self.running:
@@ -225,10 +268,8 @@ class Client(Protocol):
     async def _say_hello(self, node_id: str, callee: _Callee) -> None:
         try:
             token = rpc.unpack(await self._send_hello(node_id, callee.nonce), callee.name)
-        except (UnknownPeer, ValueError):
-            refusal = _unknown(node_id)
-        except (NodeError, OSError) as error:
-            refusal = Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {error}")
+        except (NodeError, OSError, ValueError) as error:
+            refusal = self._obstacle(node_id, callee, error) or _unreached(node_id, error)
         except RpcError as error:
             is_old = f"speaks version {rpc.OLD_VERSION} " in error.message
             refusal = rpc.too_old(node_id) if is_old else Refused(error.code, error.message)
@@ -287,11 +328,9 @@ def _close_streams(callee: _Callee, reason: str) -> None:
         stream.close(reason, tell=False)
 
 
-def _lost(callee: _Callee) -> Refused:
-    return Unreachable(rpc.INTERNAL_ERROR, f"the node {callee.name} cannot be reached: it is gone")
-
-
-def _unknown(node_id: str) -> Refused:
+def _unreached(node_id: str, cause: Exception) -> Refused:
+    if not isinstance(cause, UnknownPeer | ValueError):
+        return Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {cause}")
     try:
         check_peer_id(node_id)
     except ValueError as error:

@@ -13,6 +13,8 @@ from peercore import cbor
 from peercore.base.waiting import wait_for
 from peercore.groups import records
 from peercore.groups.sending import PIECE_BYTES
+from peercore.members import Members
+from peercore.members.dial_back import ASK_AFTER_S
 from peercore.node import Protocol
 from peercore.node.errors import LinkLost, NodeError, RequestFailed, UnknownPeer, version_mismatch
 from peercore.signed import fields, id_of
@@ -22,8 +24,7 @@ _OLD_TYPES = [f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwa
 _OLD_ANSWER = "expected an array of 9 fields"  # of version 1, to an empty `sync`
 _TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
 _DIAL_TIMEOUT_S = 15.0
-_CALL_AFTER_S = 2.0  # a dial to a peer behind a NAT gets no response at all
-_CALL_TIMEOUT_S = 0.7
+_DIAL_BACK_S = 0.7
 _FORWARD_TIMEOUT_S = 5.0
 _FORWARDERS_TRIED = 3
 
@@ -32,7 +33,6 @@ class Channel:
     """Carries requests, and proves their sender to `respond(sender, payload)`.
 
     may_forward(group, sender, target): whether this node passes on requests between the two.
-    call(peer): as `Presence.call`.
     """
 
     def __init__(
@@ -40,11 +40,10 @@ class Channel:
         protocol: Protocol,
         respond: Callable[[str, Any], Awaitable[Any]],
         may_forward: Callable[[bytes, str, str], bool],
-        call: Callable[[str], bool],
     ) -> None:
         self.linked: set[str] = set()
         self._protocol, self._node = protocol, protocol.node
-        self._respond, self._may_forward, self._call = respond, may_forward, call
+        self._respond, self._may_forward, self._members = respond, may_forward, Members.of(self._node)
         self._waits: dict[str, list[asyncio.Event]] = {}
         self._forwarders: dict[tuple[bytes, str], str] = {}  # the one that worked last
         protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
@@ -111,15 +110,15 @@ class Channel:
 
         is_urgent: messages wait, so ask during a slow attempt too. If gossip did, it would add to an overload.
         """
-        timer = self._protocol.every(_CALL_AFTER_S, lambda: is_urgent and self._call(peer))
+        timer = self._protocol.every(ASK_AFTER_S, lambda: is_urgent and self._members.ask_to_dial(peer))
         try:
             with self._link_event(peer) as ended, contextlib.suppress(asyncio.TimeoutError):
                 with contextlib.suppress(UnknownPeer):
                     self._protocol.if_unreachable(peer, ended.set)
                     await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
-                if peer not in self.linked and self._call(peer):
+                if self._members.ask_to_dial(peer):
                     ended.clear()
-                    await wait_for(ended.wait(), _CALL_TIMEOUT_S)
+                    await wait_for(ended.wait(), _DIAL_BACK_S)
         finally:
             timer.cancel()
         return peer in self.linked

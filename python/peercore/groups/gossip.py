@@ -46,14 +46,14 @@ class Gossip:
         if self._session.is_member and peer in self._session.log.cursors:
             if not self._presence.runs_groups(peer):
                 self._session.contact(peer)  # it may have lost the group
-            self._answer_call(peer)
+            self._follow_dial_back(peer)
 
     def tick(self) -> None:
-        """Tell new successors, answer calls, and look for one member that would not come back by itself."""
+        """Tell new successors, serve those that ask for a link, and look for one member that would not come back by itself."""
         peers, presence = self._peers(), self._presence
         self._tell_successors()
         for peer in peers:
-            self._answer_call(peer)
+            self._follow_dial_back(peer)
         if lost := [peer for peer in peers if not (self.is_present(peer) or presence.is_lasting(peer))]:
             self._dial(lost[next(self._turns) % len(lost)])
 
@@ -71,12 +71,12 @@ class Gossip:
             if runs_groups:
                 break
 
-    def _answer_call(self, caller: str) -> None:
-        if caller not in self._linked and self._presence.is_called_by(caller):
-            self._dial(caller, self._dial_forwarders)
+    def _follow_dial_back(self, peer: str) -> None:
+        if self._presence.members.is_asked_to_dial(peer):
+            self._dial(peer, self._dial_forwarders)
 
     def _dial_forwarders(self) -> None:
-        """Neither this node nor its caller can dial the other, and the caller may pick any member to forward."""
+        """Neither this node nor the asking one can dial the other, and that may pick any member to forward."""
         for peer in self._peers():
             if peer not in self._linked and self._presence.is_living(peer):
                 self._dial(peer)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
@@ -15,9 +14,6 @@ from peercore.node.errors import NodeError
 
 _SECTION = "groups"
 _MAX_RECORD_BYTES = 16 << 10  # of a larger record only the addresses are kept
-_CALL_S = 10.0
-_CALL_DIGITS = 8  # of a peer id; a clash costs a needless link
-_MAX_CALLS = 1000
 
 
 class Presence:
@@ -31,7 +27,6 @@ class Presence:
         self.last_seen: dict[str, LastSeen] = {}
         self._protocol, self._on_living = protocol, on_living
         self._peers: set[str] = set()
-        self._calls: dict[str, float] = {}  # the peers that are asked to dial this node, and until when
         self._section: list[object] | None = None
         self._cancels: list[Callable[[], object]] = []
         self._store: Store | None = None
@@ -52,7 +47,7 @@ class Presence:
         """Take the section out of the node's record."""
         while self._cancels:
             self._cancels.pop()()
-        self._peers, self._calls = set(), {}
+        self._peers = set()
         self._publish()
 
     def add(self, peers: Iterable[str]) -> None:
@@ -65,12 +60,11 @@ class Presence:
                 self._note(entry)
 
     def keep_only(self, peers: set[str]) -> None:
-        """Forget all other peers, and the calls that have expired."""
+        """Forget all other peers."""
         self._peers &= peers
         for peer in self.last_seen.keys() - peers:
             del self.last_seen[peer]
             self._unsaved.add(peer)
-        self._calls = {peer: end for peer, end in self._calls.items() if end > time.monotonic()}
         self._publish()
         self._save_soon()
 
@@ -85,22 +79,6 @@ class Presence:
     def runs_groups(self, peer: str) -> bool:
         """Whether the peer is living, and is in some group."""
         return (entry := self.members.get(peer)) is not None and entry.is_living and _SECTION in entry.sections
-
-    def call(self, peer: str) -> bool:
-        """Ask a living peer, which this node cannot dial, to dial it. Returns whether to wait for that."""
-        is_new = peer not in self._calls
-        if not self.runs_groups(peer) or (is_new and len(self._calls) >= _MAX_CALLS):
-            return False
-        self._calls[peer] = time.monotonic() + _CALL_S
-        self._publish()
-        return is_new and bool(self.members.own.addresses)
-
-    def is_called_by(self, peer: str) -> bool:
-        """Whether a living peer asks this node to dial it."""
-        match (entry := self.members.get(peer)) and entry.is_living and entry.sections.get(_SECTION):
-            case [_, list(calls), *_]:
-                return self._protocol.node.peer_id[:_CALL_DIGITS] in calls[:_MAX_CALLS]
-        return False
 
     def records_of(self, peers: Iterable[str]) -> list[bytes]:
         """Return the records that are kept of these peers."""
@@ -126,7 +104,7 @@ class Presence:
             self._protocol.spawn(self.save())
 
     def _publish(self) -> None:
-        section = [self._store is not None, [peer[:_CALL_DIGITS] for peer in self._calls]] if self._peers else None
+        section = [self._store is not None] if self._peers else None
         if section != self._section:
             with suppress(ValueError):  # other sections fill the record; the next tick tries again
                 if section is None:

@@ -90,7 +90,7 @@ class Groups(Protocol):
         self._groups: dict[bytes, Group] = {}  # also those that this node is no longer in
         self._store: Store | None = None
         self._presence = Presence(self, self._on_living)
-        self._channel = Channel(self, self._respond, self._may_forward, self._presence.call)
+        self._channel = Channel(self, self._respond, self._may_forward)
         self._is_ticking = False
         self._delivery: Delivery
         self._handler: Callable[[GroupMessage], object] | None = None
@@ -290,7 +290,8 @@ class Groups(Protocol):
         self._delivery.notify()
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        return seen.addresses if (seen := self._presence.last_seen.get(peer_id)) else []
+        seen = self._presence.last_seen.get(peer_id)
+        return seen.addresses if seen and not self._presence.members.is_standing_by else []
 
     async def _drain(self) -> None:
         """Give the last messages, in both directions, a moment."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.members import records
+from peercore.members.dial_back import DialBack
 from peercore.members.joiner import Joiner
 from peercore.members.links import LINK_FAILURES, Links, logger
 from peercore.members.records import Entry, Record
@@ -80,6 +81,7 @@ class Driver:
         # The collector cannot see a cycle that goes through the decider.
         self.core = _core.Membership(self.sign(), time.monotonic(), weakref.proxy(self))
         self.links, self.joiner, self._twins = Links(self), Joiner(self), Twins(self)
+        self.dial_back = DialBack(self)
         self._is_busy = self._is_flush_due = self._has_left = False
         self._timer = members.call_later(0, self.flush)
         members.own.status = "alive"
@@ -173,6 +175,7 @@ class Driver:
     def _tick(self) -> None:
         self.joiner.tick()
         self.links.tick()
+        self.dial_back.tick()
 
     def _refresh(self) -> None:
         self.announce()
@@ -213,7 +216,7 @@ class Driver:
         for peer_id, up in neighbours:
             self._set_neighbour(peer_id, up)
         for peer_id in dials:
-            self.links.open(peer_id)
+            self._twins.open_link(peer_id)
 
     def _send(self, frames: list[tuple[str, bytes]]) -> None:
         for peer_id, frame in frames:
@@ -250,6 +253,7 @@ class Driver:
             return
         self.joiner.on_entry(entry)
         self.links.on_entry(entry)
+        self.dial_back.on_entry(entry)
         self.subscribers.entries(entry)
 
     def _set_neighbour(self, peer_id: str, up: bool) -> None:

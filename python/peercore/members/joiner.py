@@ -14,6 +14,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.waiting import wait_for
 from peercore.members.links import LINK_FAILURES, logger
 from peercore.members.records import Entry
+from peercore.pool.error_import import import_errors
 from peercore.transports.addresses import public_form
 
 if TYPE_CHECKING:
@@ -106,6 +107,8 @@ class Joiner:
 
     async def _join(self, address: str, peer_id: str | None, found: str) -> str:
         links, insists = self._driver.links, not found
+        if found and not ((entry := self._members.get(found)) and entry.is_living):
+            await import_errors()  # or the failing dial would import them on the loop
         if found not in (linked := set(links.linked)):
             found = await self._members.node.dial(address, peer_id)
             if self._members.own.addresses and found not in linked:

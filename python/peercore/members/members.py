@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from peercore.members import records
+from peercore.members import dial_back, records
 from peercore.members.driver import FRAMES, PROBE, Driver, Subscribers
 from peercore.members.records import Entry
 from peercore.node.errors import NodeClosed
@@ -21,6 +21,7 @@ from peercore.node.protocol import Protocol
 _MAX_FRAME_BYTES = records.MAX_RECORD_BYTES + (64 << 10)
 _PROPAGATION_S = 1.0
 """A search for addresses waits so long for a record that may be on its way."""
+_DIAL_BACK_S = 4.0
 _POLL_S = 0.01
 
 
@@ -95,7 +96,7 @@ class Members(Protocol):
     def remove_section(self, name: str) -> None:
         """Take a section out of the record, if it is there. Without any, this node leaves."""
         self._sections = {key: value for key, value in self._sections.items() if key != name}
-        if not self._sections:
+        if self._sections.keys() <= {dial_back.SECTION}:
             self.detach()
         self._announce_soon()
 
@@ -155,6 +156,24 @@ class Members(Protocol):
             stats.update(Counter(each.status for each in self.all()), invalid=driver.invalid, **driver.core.counters())
         return stats | {"neighbours": len(self.neighbours)}
 
+    # -- links
+
+    def ask_to_dial(self, peer_id: str) -> bool:
+        """Ask a living member without a link to dial this node, as happens by itself when a message waits for it.
+
+        Returns whether to wait for that: the request is new, and this node has an address.
+        """
+        return self._driver is not None and self._driver.dial_back.ask(peer_id)
+
+    def is_asked_to_dial(self, peer_id: str) -> bool:
+        """Return whether a living member asks this node to dial it, and still has no link."""
+        return self._driver is not None and self._driver.dial_back.is_asked_by(peer_id)
+
+    @property
+    def is_standing_by(self) -> bool:
+        """Whether a newer run has this node's key. Any dial would take a link from that."""
+        return self._driver is not None and self._driver.core.rival() is not None
+
     # -- joining
 
     def add_seed(self, address: str, peer_id: str | None = None) -> asyncio.Future[bool]:
@@ -208,12 +227,14 @@ class Members(Protocol):
         driver, self._driver = self._driver, None
         self.own.status = "left"
         self.neighbours.clear()
+        self._sections.pop(dial_back.SECTION, None)
         if driver:
             driver.leave()
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """A new link may lead to members, and a broken one is a reason for suspicion."""
         if self._driver:
+            self._driver.dial_back.on_link(peer_id)
             self._driver.links.on_link(peer_id, up)
 
     def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
@@ -222,9 +243,17 @@ class Members(Protocol):
             self._driver.links.on_nobody_at(peer_id, address)
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        """Return the addresses in the node's record."""
+        """Return the addresses in the node's record. If it has none, ask it to dial, and wait for that."""
         await _wait_while(lambda: not self.get(peer_id) and (self.neighbours or self.is_joining), _PROPAGATION_S)
-        return entry.addresses if (entry := self.get(peer_id)) else []
+        driver, entry = self._driver, self.get(peer_id)
+        if driver is None or entry is None or self.is_standing_by:
+            return []
+        driver.dial_back.on_search(peer_id)
+        if self.own.addresses and not entry.addresses:
+            self.ask_to_dial(peer_id)
+            timeout = min(_DIAL_BACK_S, self.node.transport_host.connection_timeout / 2)
+            await _wait_while(lambda: not entry.addresses and driver.dial_back.lacks_link(peer_id), timeout)
+        return entry.addresses
 
     def _on_frame(self, peer_id: str, frame: object) -> None:
         if self._driver:

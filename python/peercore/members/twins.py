@@ -15,7 +15,11 @@ from peercore.node.errors import WrongPeerError
 if TYPE_CHECKING:
     from peercore.members.driver import Driver
 
-_CHECK_S = 0.5
+HANDOVER_S = 1.0
+"""The newer run holds back its dials for so long, so that short requests to the older one can finish."""
+_GRACE_S = 0.5
+"""The older run keeps its links for so long. A peer that knows of the newer one closes them between two requests."""
+_CHECK_S = 0.2
 _ADVICE = "Unless this is a rolling restart, give each node an identity of its own"
 
 
@@ -27,22 +31,34 @@ class Twins:
         self._standing_by: asyncio.Task[None] | None = None
         self._blind_attempts = Attempts(10.0, 60.0)
         self._has_warned = self._has_looked = False
+        self._dial_at = self._release_at = 0.0
+
+    def open_link(self, peer_id: str) -> None:
+        """As `Links.open`, but after the handover if there is one."""
+        if monotonic() < self._dial_at:
+            self._members.call_later(_CHECK_S, lambda: self.open_link(peer_id))
+        elif self._driver.core.is_in_contact(peer_id):
+            self._driver.links.open(peer_id)
 
     def check(self) -> None:
         """Act on what the decider knows of other runs."""
         if self._driver.core.has_twin():
             self._warn_of_older()
-        elif not self._has_looked and (predecessor := self._driver.core.predecessor()):
+        if not self._has_looked and (predecessor := self._driver.core.predecessor()):
             self._has_looked = True
-            self._members.spawn(self._look_for(predecessor))
+            if predecessor.addresses != self._members.own.addresses:  # or no caller can change over by itself
+                self._dial_at = monotonic() + HANDOVER_S
+                self._members.spawn(self._look_for(predecessor))
         if not self._driver.core.rival():
             return
-        for peer_id in list(self._driver.entries):
-            if not self._members.release_link(peer_id) or peer_id not in self._driver.links.linked:
-                self._driver.links.forget_addresses(peer_id)  # or the node would redial for what is queued
         if self._standing_by is None or self._standing_by.done():
             logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
             self._standing_by = self._members.spawn(self._stand_by())
+            self._release_at = monotonic() + _GRACE_S
+        for peer_id in list(self._driver.entries):
+            self._driver.links.forget_addresses(peer_id)  # or the node would redial for what is queued
+            if monotonic() >= self._release_at or peer_id not in self._driver.links.linked:
+                self._members.release_link(peer_id)
 
     def _warn_of_older(self) -> None:
         if not self._has_warned:
@@ -64,13 +80,14 @@ class Twins:
                 self._driver.decider().resume()
                 return
             await asyncio.sleep(_CHECK_S)
+            self.check()
 
     async def _is_listening(self, twin: Record) -> bool:
         for address in twin.addresses:
             if scheme_of(address) in DIRECT_SCHEMES and address not in self._members.own.addresses:
                 try:
-                    await self._members.node.dial(address)
+                    await self._members.knock(address, self._peer_id, b"")  # a failing dial would import aiohttp
                 except (ValueError, *LINK_FAILURES) as error:
-                    if isinstance(error, WrongPeerError) and error.answered == self._peer_id:
+                    if isinstance(error, WrongPeerError) and f"{self._peer_id} responded" in str(error):
                         return True
         return False

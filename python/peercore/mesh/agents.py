@@ -38,6 +38,7 @@ class MeshAgents:
         self._members = member_list
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
+        self._core.client.explain = self._removal
         member_list.watch(self._on_member)
 
     async def start(self) -> None:
@@ -187,7 +188,9 @@ class MeshAgents:
         if self._resolve(target, None):
             raise Refused(rpc.METHOD_NOT_FOUND, f"where= rejects each member that offers {target!r}")
         if ":" in target:
-            raise Unreachable(rpc.METHOD_NOT_FOUND, f"the mesh has no member {target.rpartition(':')[0]!r}")
+            name = target.rpartition(":")[0]
+            why = ": it was removed" if self._members.had_member(name) else ""
+            raise Unreachable(rpc.METHOD_NOT_FOUND, f"the mesh has no member {name!r}{why}")
         raise Unreachable(rpc.METHOD_NOT_FOUND, f"no living member has an agent with the name or capability {target!r}")
 
     def _providers(self, key: str, where: Where) -> list[tuple[str, str]]:
@@ -202,6 +205,11 @@ class MeshAgents:
         if self._core.host.running and member is self._members.own and self._members.is_removed(member.peer_id):
             for entry in self._core.members.all():
                 self._core.end_work(entry.peer_id)
+
+    def _removal(self, peer_id: str) -> str | None:
+        if self._members.is_removed(self._members.own.peer_id):
+            return "this member was removed from the mesh"
+        return "it was removed from the mesh" if self._members.is_removed(peer_id) else None
 
     def _is_member(self, peer_id: str) -> bool:
         return self._members.acting(peer_id) is not None

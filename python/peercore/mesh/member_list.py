@@ -118,6 +118,11 @@ class MemberList(Mapping[str, Member]):
         """Return whether an admin has removed the peer."""
         return self._roster.is_removed(peer_id)
 
+    def had_member(self, key: str) -> bool:
+        """Return whether a name or peer id is that of a removed member."""
+        named = (each.peer_id for each in self._roster.admissions() if each.name == key)
+        return any(map(self.is_removed, (key, *named)))
+
     def name_in(self, peer_id: str, proof: object) -> str | None:
         """Return the name of a member that may have been forgotten, or None if its proof does not hold."""
         try:

@@ -68,3 +68,29 @@ async def test_a_rolling_restart_leaves_no_gap(start_node, is_busy):
     stopped.set()
     await calling
     assert "result" in await work
+
+
+async def test_short_calls_run_once_across_a_takeover_and_a_rollback(start_node):
+    class Slow(Probe):
+        async def __call__(self, *arguments):
+            await asyncio.sleep(0.05)
+            return await super().__call__(*arguments)
+
+    async def keep_calling():
+        while not done.is_set():
+            responses.append(await near.call_capability("any", "m"))
+
+    seed, key, old, new, done, responses = await start_node(), Identity.create(), Slow(), Slow(), asyncio.Event(), []
+    near, first = await start_node(seed), await start_node(seed, identity=key, agents={"a": old})
+    calling = asyncio.gather(*(keep_calling() for _ in range(3)))
+    await until(lambda: old.calls)
+    second = await start_node(seed, identity=key, agents={"a": new})
+    await until(lambda: len(new.calls) > 20 and not first.node.links)
+    assert "stands by" in (await first.call_agent(f"{near.node_id}:a", "m"))["error"]["message"]
+    before = len(old.calls)
+    await second.stop()
+    await until(lambda: len(old.calls) > before)
+    done.set()
+    await calling
+    assert [each for each in responses if "error" in each] == []
+    assert len(responses) == len(old.calls) + len(new.calls)

@@ -143,7 +143,6 @@ async def test_a_malformed_section_does_no_harm(start, caplog, section):
     await until(lambda: ann.has_located_all)
     Members.of(ben.node).set_section("groups", section)
     await until(lambda: Members.of(ann.node).get(ben.id).sections["groups"] == section)
-    assert not ann.groups._presence.is_called_by(ben.id)
     assert await delivered(await team.send("x")) == {ben.id}
     assert "failed" not in caplog.text
 

@@ -110,3 +110,20 @@ async def test_a_removal_ends_the_calls_in_both_directions(meshes):
     await until(lambda: calls.done() and not server.get_stats()["agents_calls_running"])
     assert [error.data for error in await calls] == [{"may_have_run": True}] * 2
     assert await server.find_agents("a") == ["server:a"]
+
+
+async def test_a_call_between_members_that_only_dial_asks_for_a_hub(meshes):
+    server = await meshes.found()
+    _, ben = [await meshes.join(server, name, listen=None) for name in ("ann", "ben")]
+    error = await failure(ben.call("ann:a", "m"))
+    assert ("need a hub" in error.message, error.data) == (True, {"may_have_run": False})
+
+
+async def test_calls_to_a_removed_member_say_so(pair):
+    laptop, server, _ = pair
+    laptop.register_agent("b", probe := Probe())
+    running = asyncio.create_task(failure(server.call("b", "wait")))
+    await until(lambda: probe.running)
+    await server.remove("laptop")
+    assert "was removed" in (await running).message
+    assert "was removed" in (await failure(server.call("laptop:b", "m"))).message

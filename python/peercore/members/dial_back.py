@@ -1,0 +1,88 @@
+"""A member that cannot be dialled is asked to dial instead, through a section of this node's record."""
+
+from __future__ import annotations
+
+import itertools
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from peercore.members.records import Entry
+from peercore.node.errors import NodeError
+
+if TYPE_CHECKING:
+    from peercore.members.driver import Driver
+
+SECTION = "dial"
+ASK_AFTER_S = 1.5
+"""A dial to a member behind a NAT gets no response at all, so its failure is not waited for."""
+
+_SEARCH_S = 5.0  # the node repeats a search at least every two seconds
+_REQUEST_S = 10.0
+_DIGITS = 8  # of a peer id; a clash costs a needless link
+_MAX_REQUESTS = 1000
+
+
+class DialBack:
+    """Part of a `Driver`. Every member gets each request, so the dials of an idle node cause none."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._members, self._linked = driver.members, driver.links.linked
+        self._sought: dict[str, float] = {}  # since when
+        self._requests: dict[str, tuple[int, float]] = {}  # number and end
+        self._unanswered: set[str] = set()
+        self._numbers = itertools.count()
+
+    def ask(self, peer_id: str) -> bool:
+        """See `Members.ask_to_dial`."""
+        if peer_id in self._unanswered or len(self._requests) >= _MAX_REQUESTS or not self.lacks_link(peer_id):
+            return False
+        self._requests[peer_id] = next(self._numbers), monotonic() + _REQUEST_S
+        self._unanswered.add(peer_id)
+        self._publish()
+        return bool(self._members.own.addresses)
+
+    def lacks_link(self, peer_id: str) -> bool:
+        """Return whether a peer is a living member with which this node could have a link, but has none."""
+        entry = self._members.get(peer_id)
+        return bool(entry and entry.is_living and peer_id not in self._linked and not self._members.is_standing_by)
+
+    def is_asked_by(self, peer_id: str) -> bool:
+        """See `Members.is_asked_to_dial`."""
+        requests = entry.sections.get(SECTION) if (entry := self._members.get(peer_id)) else None
+        return type(requests) is dict and self._members.own.peer_id[:_DIGITS] in requests and self.lacks_link(peer_id)
+
+    def on_entry(self, entry: Entry) -> None:
+        """Dial a member that asks for it."""
+        if entry.status == "alive" and entry.addresses and self.is_asked_by(entry.peer_id):
+            self._members.learn_addresses(entry.peer_id, entry.addresses)
+            with suppress(NodeError):
+                self._members.if_unreachable(entry.peer_id, lambda: None)
+
+    def on_search(self, peer_id: str) -> None:
+        """Ask a member that the node has been dialling for a while, with messages waiting all the time."""
+        if not (self._members.own.addresses and self._members.node.get_stats()["waiting_bytes"]):
+            self._sought.pop(peer_id, None)
+        elif monotonic() >= self._sought.setdefault(peer_id, monotonic()) + ASK_AFTER_S:
+            self.ask(peer_id)
+
+    def on_link(self, peer_id: str) -> None:
+        """A link has opened or closed. The request stays until its end, which saves a record."""
+        self._unanswered.discard(peer_id)
+        self._sought.pop(peer_id, None)
+
+    def tick(self) -> None:
+        """Withdraw old requests, and forget old searches."""
+        now = monotonic()
+        if any(end <= now for _, end in self._requests.values()):
+            self._requests = {peer_id: each for peer_id, each in self._requests.items() if each[1] > now}
+            self._unanswered.intersection_update(self._requests)
+            self._publish()
+        self._sought = {peer_id: since for peer_id, since in self._sought.items() if now < since + _SEARCH_S}
+
+    def _publish(self) -> None:
+        if section := {peer_id[:_DIGITS]: number for peer_id, (number, _) in self._requests.items()}:
+            with suppress(ValueError):  # other sections fill the record
+                self._members.set_section(SECTION, section)
+        else:
+            self._members.remove_section(SECTION)
