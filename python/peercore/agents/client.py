@@ -238,7 +238,7 @@ class Client(Protocol):
         if not try_to_leave():
             await wait_until(try_to_leave, callee.handover_until - monotonic())
 
-    def _obstacle(self, node_id: str, callee: _Callee, error: Exception) -> Refused | None:
+    def _obstacle(self, node_id: str, callee: _Callee) -> Refused | None:
         """Return why there is no link to a node, if the dials' own error would mislead."""
         entry = self._members.get(node_id)
         if reason := self.explain(node_id):
@@ -247,7 +247,6 @@ class Client(Protocol):
             why = "this node stands by, because a newer one runs with the same key"
         elif entry and entry.status == "alive" and node_id not in self.node.links and not callee.is_refusing:
             why = "it is alive, but neither node can dial the other, so they need a hub or a relay"
-            why += f" ({error})" if entry.addresses else ""
         else:
             return None
         return Unreachable(rpc.INTERNAL_ERROR, f"the node {node_id} cannot be reached: {why}")
@@ -269,7 +268,7 @@ class Client(Protocol):
         try:
             token = rpc.unpack(await self._send_hello(node_id, callee.nonce), callee.name)
         except (NodeError, OSError, ValueError) as error:
-            refusal = self._obstacle(node_id, callee, error) or _unreached(node_id, error)
+            refusal = self._obstacle(node_id, callee) or _unreached(node_id, error)
         except RpcError as error:
             is_old = f"speaks version {rpc.OLD_VERSION} " in error.message
             refusal = rpc.too_old(node_id) if is_old else Refused(error.code, error.message)

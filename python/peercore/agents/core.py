@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from time import monotonic
 from typing import Any
 
 from peercore.agents import rpc
@@ -94,8 +95,14 @@ class Agents(Protocol):
 
     async def wait_for_news(self, condition: Callable[[], object]) -> None:
         """Wait briefly for a condition, and for longer while this node joins or an agent of any node starts."""
-        await wait_until(lambda: condition() or not (self.members.is_joining or self.directory.starting), START_WAIT_S)
+
+        def is_settled() -> object:
+            return condition() or not (self.members.is_joining or self.directory.starting)
+
+        end = monotonic() + START_WAIT_S
+        await wait_until(is_settled, START_WAIT_S)
         await wait_until(condition)
+        await wait_until(is_settled, end - monotonic())  # the news may have been that an agent starts
 
     def end_work(self, node_id: str) -> None:
         """End the calls and sessions with a node, in both directions."""

@@ -49,7 +49,7 @@ class Gossip:
             self._follow_dial_back(peer)
 
     def tick(self) -> None:
-        """Tell new successors, serve those that ask for a link, and look for one member that would not come back by itself."""
+        """Tell new successors, follow dial-backs, and look for one member that would not come back by itself."""
         peers, presence = self._peers(), self._presence
         self._tell_successors()
         for peer in peers:

@@ -27,7 +27,7 @@ class Presence:
         self.last_seen: dict[str, LastSeen] = {}
         self._protocol, self._on_living = protocol, on_living
         self._peers: set[str] = set()
-        self._section: list[object] | None = None
+        self._section: list[bool] | None = None
         self._cancels: list[Callable[[], object]] = []
         self._store: Store | None = None
         self._unsaved: set[str] = set()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -10,7 +11,7 @@ from peercore.base.attempts import Attempts
 from peercore.base.url import scheme_of
 from peercore.members.links import DIRECT_SCHEMES, LINK_FAILURES, logger
 from peercore.members.records import Record
-from peercore.node.errors import WrongPeerError
+from peercore.node.errors import HandshakeError, WrongPeerError
 
 if TYPE_CHECKING:
     from peercore.members.driver import Driver
@@ -19,7 +20,7 @@ HANDOVER_S = 1.0
 """The newer run holds back its dials for so long, so that short requests to the older one can finish."""
 _GRACE_S = 0.5
 """The older run keeps its links for so long. A peer that knows of the newer one closes them between two requests."""
-_CHECK_S = 0.2
+_CHECK_S = 0.25
 _ADVICE = "Unless this is a rolling restart, give each node an identity of its own"
 
 
@@ -86,8 +87,11 @@ class Twins:
         for address in twin.addresses:
             if scheme_of(address) in DIRECT_SCHEMES and address not in self._members.own.addresses:
                 try:
-                    await self._members.knock(address, self._peer_id, b"")  # a failing dial would import aiohttp
+                    # Where nothing listens the knock fails first. A dial's error would import aiohttp on the loop.
+                    with suppress(HandshakeError):
+                        await self._members.knock(address, self._peer_id, b"")
+                    await self._members.node.dial(address)
                 except (ValueError, *LINK_FAILURES) as error:
-                    if isinstance(error, WrongPeerError) and f"{self._peer_id} responded" in str(error):
+                    if isinstance(error, WrongPeerError) and error.answered == self._peer_id:
                         return True
         return False

@@ -65,7 +65,7 @@ class MeshAgents:
         allow: Allow = None,
         roots: bool | None = None,
     ) -> None:
-        """As `P2PNode.register_agent`, but `allow` takes members' names, or a function of the name."""
+        """As `P2PNode.register_agent`, but `allow` takes members' names or ids, or a function of the name."""
         self._core.host.register(name, agent, capabilities, None if allow is None else self._read_allow(allow), roots)
 
     def unregister_agent(self, name: str) -> bool:
@@ -226,4 +226,5 @@ class MeshAgents:
         names = list(allow) if isinstance(allow, Iterable) and not isinstance(allow, str) else [allow]
         if not all(isinstance(name, str) for name in names):
             raise TypeError(f"allow must be members' names or a function of the name, not {allow!r:.100}")
-        return self._read_allow(frozenset(names).__contains__)
+        allowed = frozenset(names)
+        return lambda peer_id: peer_id == self._members.own.peer_id or bool(allowed & {peer_id, self._name_of(peer_id)})

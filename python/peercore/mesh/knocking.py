@@ -81,7 +81,7 @@ class Knocker(Protocol):
 
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return where a knock has reached the peer. As a mere hint, a Unix socket would not be dialled."""
-        return self._reached.get(peer_id, [])
+        return [] if Members.of(self.node).is_standing_by else self._reached.get(peer_id, [])
 
     def on_start(self) -> None:
         """Forget the knocks of an earlier run."""
