@@ -145,6 +145,8 @@ def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
 
 
 def test_ctrl_c_waits_until_a_process_is_known() -> None:
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # an earlier test may have left an event loop's
+
     steps = []
 
     def start() -> None:

@@ -45,6 +45,7 @@ peercore._core.BreakerState
 peercore._core.HttpPeer
 peercore._core.Node
 peercore._core.Relay
+peercore._core.Membership
 peercore._core.Pacer
 peercore._core.BaseDelay
 peercore._core.HopForwarding
