@@ -13,8 +13,8 @@ SOAK_S ?= 1800
 JOBS ?= $(shell nproc)
 PYTEST_ARGS ?=
 # Not the parity tests nor those of whole programs: the tests of the components make the same native calls in more ways.
-SANITIZED ?= $(addprefix tests/python/,bandwidth base crypto dht http_dht metrics nat node onion outbox pool queue \
-  ratelimit registry routing transports wire)
+SANITIZED ?= $(addprefix tests/python/,bandwidth base crypto dht http_dht members metrics nat node onion outbox pool \
+  queue ratelimit registry routing transports wire)
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 
