@@ -57,6 +57,8 @@ class Joiner:
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
         self._first: set[str] = set()
         self._retried_at = -math.inf
+        self._started_at = monotonic()
+        self._callers: set[str] = set()  # they have dialled this node, and have yet to become neighbours
 
     # -- seeds
 
@@ -157,6 +159,7 @@ class Joiner:
         is_back = entry is not None and entry.status in ("suspect", "dead")
         if not up:
             self._linked.discard(peer_id)
+            self._callers.discard(peer_id)
         elif is_back or self._members.address_in_use(peer_id):
             self._linked.add(peer_id)
             if self._driver.core.is_in_contact(peer_id):
@@ -164,6 +167,8 @@ class Joiner:
             elif not self._driver.core.rival():
                 self._peers.pop(peer_id, None)
                 self._members.call_later(0, self.tick)
+        else:
+            self._callers.add(peer_id)
 
     def on_response(self, peer_id: str) -> None:
         """The peer has a membership."""
@@ -172,6 +177,7 @@ class Joiner:
     def on_outcome(self, peer_id: str, is_neighbour: bool) -> None:
         """A greeting or a neighbourhood has ended."""
         self._first.discard(peer_id)
+        self._callers.discard(peer_id)
         if is_neighbour and peer_id in self._peers:
             self._peers[peer_id].attempts = 1
         if outcome := self._outcomes.pop(peer_id, None):
@@ -183,6 +189,8 @@ class Joiner:
         """Return whether a way in is being tried for the first time, and may yet succeed."""
         self.tick()
         now = monotonic()
+        if self._callers and now < self._started_at + _RESPONSE_S:  # their dials may have returned before the start
+            return True
         is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first)
         return any(is_awaited) or not all(first.done() for _, first in self._seeds.values())
 

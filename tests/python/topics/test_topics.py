@@ -396,3 +396,13 @@ def test_only_a_consumer_that_keeps_pace_applies_backpressure():
     assert waiting.streams_to_pause(5.1)
     waiting.consumed(5 << 20, 5.2)
     assert not waiting.streams_to_pause(5.2)
+
+
+async def test_a_first_message_waits_for_a_peer_that_dials_just_after_the_start():
+    async with Node(Identity.create()) as node, member() as publisher:
+        await node.dial(publisher.node.addresses[0])
+        await until(lambda: publisher.node.links)
+        publishing = asyncio.create_task(publisher.publish("t", 1, qos=1))
+        await asyncio.sleep(0.02)
+        async with Topics(node):
+            assert await publishing
