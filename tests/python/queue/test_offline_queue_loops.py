@@ -101,7 +101,8 @@ def test_many_loops_leave_no_handles(shared):
     for _ in range(30):
         asyncio.run(many(shared, 3))
     gc.collect()
-    assert (open_handle_count(), thread_count()) == before
+    assert open_handle_count() <= before[0]
+    assert thread_count() <= before[1]  # a thread of an earlier test may have ended
 
 
 def test_loops_that_only_run_until_a_call_is_done_leave_no_handles(shared):
@@ -260,7 +261,8 @@ def test_queues_that_nobody_closes_are_collected(tmp_path):
         del queue
         gc.collect()
         assert gone() is None
-    assert (open_handle_count(), thread_count()) == before
+    assert open_handle_count() <= before[0]
+    assert thread_count() <= before[1]  # a thread of an earlier test may have ended
     assert open_files(tmp_path) == []
 
 
