@@ -18,6 +18,8 @@ from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
+NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are limited for each peer instead
+
 
 class Agents(Protocol):
     """The parts that agents need on a node. Making it attaches all but `host`, with which the agents start.

@@ -14,7 +14,7 @@ from peercore.agents import rpc
 from peercore.agents.access import caller, logger, permits
 from peercore.agents.addresses import is_local, public_address, with_host
 from peercore.agents.agent import FunctionAgent
-from peercore.agents.core import Agents
+from peercore.agents.core import NODE_DEFAULTS, Agents
 from peercore.agents.host import NODE
 from peercore.agents.records import Peer
 from peercore.agents.rpc import Refused, RpcError
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from a2a.types import AgentCard
 
 
-_NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are limited for each peer instead
 _JOIN_WAIT_S = 3.0
 
 
@@ -81,7 +80,7 @@ class P2PNode:
     ) -> None:
         if not read_flag("enable_encryption", enable_encryption):
             raise ValueError("enable_encryption=False is refused: links are always encrypted")
-        options = _NODE_DEFAULTS | options
+        options = NODE_DEFAULTS | options
         self._addresses = [] if address is None else read_addresses(address)
         self._public: str | None = None  # the given address, if the node binds elsewhere
         self.node = Node(identity, self._addresses, **options)

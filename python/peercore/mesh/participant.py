@@ -10,6 +10,7 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import delegate
+from peercore.agents.core import NODE_DEFAULTS
 from peercore.agents.interruption import Interruption
 from peercore.base import life_cycle
 from peercore.base.options import check_int, check_seconds, check_text
@@ -32,7 +33,6 @@ from peercore.mesh.ticket import Contacts, Ticket
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.node import Node
 
-_NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are limited for each peer instead
 _FIRST_EXCHANGE_S = 15.0
 """For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
 _SPREAD_S = 5.0
@@ -56,7 +56,7 @@ class Participant:
         self._delegation = None if identity is folder.identity else delegate(folder.identity, identity.peer_id)
         self._roster = Roster()
         self._access = Access(self._roster)
-        options = _NODE_DEFAULTS | options
+        options = NODE_DEFAULTS | options
         self.node = Node(identity, None, allow=self._access.admits, **options)
         self._membership = Members.of(self.node)
         self.members = MemberList(self._access, self._membership)
