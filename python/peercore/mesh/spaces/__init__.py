@@ -1,0 +1,1 @@
+"""Spaces: shared state and a signed event log, of which each member has a copy (docs/spaces.md)."""

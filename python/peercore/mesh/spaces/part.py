@@ -1,0 +1,114 @@
+"""The interface between a space and its two parts, the state and the events.
+
+Changes travel in two ways. *News* is pushed at once, and may be lost, repeated or overtaken. A *pull* is a series of
+requests by the member that lacks something, and repairs all that. Neither needs a session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Protocol, TypeVar
+
+from peercore.identity import Identity
+
+_Result = TypeVar("_Result")
+
+MAX_ITEM_BYTES = 1 << 20
+"""Of a value or an event."""
+MAX_MESSAGE_BYTES = 4 << 20
+"""Of news, a summary, a request or a response."""
+
+
+class Source(Protocol):
+    """The member from which a part pulls. Both calls raise ConnectionError when it has gone or failed."""
+
+    async def request(self, request: Any) -> Any:
+        """Return what its `Part.respond` returns, which is untrusted."""
+
+    async def learn_authors(self, keys: Iterable[bytes]) -> None:
+        """Fetch the proofs that `Frame.name_of` lacks for these public keys. Raises ValueError if one does not hold."""
+
+
+class Frame(Protocol):
+    """What one part of one space gets from its member, for one run of the mesh.
+
+    Attributes
+    ----------
+    space_id
+        32 bytes, which every signature must cover.
+    number
+        Stands for the space in the rows of the database, which all spaces share.
+    identity
+        The member's key.
+    """
+
+    space_id: bytes
+    number: int
+    identity: Identity
+
+    def name_of(self, key: bytes) -> str | None:
+        """Return the name of the author with this public key; None if it is unproven, or may not write here.
+
+        Ask before taking anything of an author's. A key that has had a name keeps one, also after a restart.
+        """
+
+    def check_open(self) -> None:
+        """Raise NodeClosed once the mesh has stopped, and RuntimeError on another thread than its loop's."""
+
+    def check_write(self, growth: int) -> None:
+        """As `check_open`. Raise NotPermitted after a removal, and ValueError if `growth` bytes pass the quota."""
+
+    def set_size(self, size: int) -> None:
+        """Say how many bytes the part holds now."""
+
+    def publish(self, news: bytes) -> None:
+        """Send this member's own changes to `Part.take` of the others. It neither waits nor raises."""
+
+    def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
+        """As `Database.transact`. The proofs of the authors that have been named are stored with it."""
+
+    async def read(self, query: str, *values: object) -> list[Any]:
+        """As `Database.read`."""
+
+    def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+        """Run a task, which is cancelled after `Part.close`. Its exception is logged."""
+
+    def count(self, counter: str, amount: int = 1) -> None:
+        """Add to a counter of `Mesh.get_stats`."""
+
+
+class Behind(Exception):
+    """News cannot be taken now, as after a gap, from an unproven author, or while the disk lags. A pull follows."""
+
+
+class Part(Protocol):
+    """The state or the events of a space. Its methods raise ValueError for damaged or forged input."""
+
+    async def load(self) -> None:
+        """Read what the database has. It is the first call."""
+
+    def take(self, news: bytes) -> bool:
+        """Take what a member has published, and return whether it was new, and so is to be forwarded. Raises Behind."""
+
+    def summary(self) -> Any:
+        """Return a small CBOR value, such as a version vector or a digest, that changes when the part gains anything."""
+
+    def lacks(self, summary: Any) -> bool:
+        """Return whether a pull from a member with this summary may bring anything."""
+
+    async def pull(self, source: Source) -> None:
+        """Fetch all that the source had when this began. After an OSError it is tried again.
+
+        News arrives meanwhile, and it may be cancelled. Pulls take turns, but one that stalls is overtaken.
+        """
+
+    async def respond(self, request: Any) -> Any:
+        """Return the response to one request of a pull."""
+
+    async def flush(self) -> None:
+        """Publish the own changes that wait, and return when all earlier changes are on disk. Raises OSError."""
+
+    def close(self) -> None:
+        """End timers and wake readers. A last `flush` has come before, and `Frame.check_open` raises already."""
