@@ -8,24 +8,21 @@ import fcntl
 import os
 import re
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import cbor
+from peercore.base.database import Database
 from peercore.base.fork import reset_after_fork
 from peercore.base.paths import user_path
 from peercore.identity import Identity
 from peercore.mesh.statements import Admission, Invitation, Statement
 
-_Result = TypeVar("_Result")
-
 _VERSION = 1
 _KEY, _DATABASE, _SETTLED = "identity.pem", "mesh.db", "settled"
 _LIKE_A_TICKET = re.compile(r"peercore\d+_\w{60}", re.IGNORECASE)
-_BUSY_TIMEOUT_S = 30.0
 _TABLES = (
     "settings (name TEXT PRIMARY KEY, value BLOB NOT NULL)",
     "statements (number INTEGER PRIMARY KEY, id BLOB UNIQUE NOT NULL, record BLOB NOT NULL)",
@@ -51,7 +48,8 @@ class Folder:
         if not may_be_new and (self.path is None or not any((self.path / each).exists() for each in (_KEY, _DATABASE))):
             raise self.without_mesh()
         self.identity = Identity.create() if self.path is None else _identity_in(self.path)
-        self._exit = ExitStack()
+        self._database = database = Database(self.path and self.path / _DATABASE, _VERSION, _TABLES, has_log=False)
+        self._transact, self._read, self.unusable = database.transact, database.read, database.unusable
         self._lock: int | None = None
         self._last_read = 0
         reset_after_fork(self, Folder._unlock)  # or a child that outlives this process would keep the lock
@@ -74,24 +72,17 @@ class Folder:
         """Open the database. `close` must follow, also after an error."""
         if is_exclusive and self.path is not None:
             self._lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
-            self._exit.callback(self._unlock)
             try:
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise OSError(errno.EBUSY, f"the folder {self.path} is in use: another Mesh runs on it") from None
-        if self.path is not None:
-            with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
-                (self.path / _DATABASE).touch(0o600, exist_ok=False)
-            (self.path / _DATABASE).chmod(0o600)
-        name = ":memory:" if self.path is None else self.path / _DATABASE
-        self._db, self._last_read = sqlite3.connect(name, _BUSY_TIMEOUT_S, check_same_thread=False), 0
-        self._exit.callback(self._db.close)
-        self._thread = self._exit.enter_context(ThreadPoolExecutor(1, "peercore-mesh"))
-        await self._transact(_prepare)
+        self._last_read = 0
+        await self._database.open()
 
     def close(self) -> None:
         """Finish what is being written, and release the folder."""
-        self._exit.close()
+        self._database.close()
+        self._unlock()
 
     def _unlock(self) -> None:
         if self._lock is not None:
@@ -169,23 +160,6 @@ class Folder:
 
         await self._transact(write)
 
-    def unusable(self, cause: object) -> OSError:
-        """Return the error for a database that cannot be read or written."""
-        return OSError(f"the file {_DATABASE} in {self.path} cannot be used: {cause}")
-
-    async def _read(self, query: str, *values: object) -> list[Any]:
-        return await self._transact(lambda db: db.execute(query, values).fetchall())
-
-    async def _transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
-        def run() -> _Result:
-            try:
-                with self._db:
-                    return work(self._db)
-            except (sqlite3.Error, ValueError) as error:
-                raise self.unusable(error) from error
-
-        return await asyncio.get_running_loop().run_in_executor(self._thread, run)
-
 
 def _identity_in(path: Path) -> Identity:
     path.mkdir(0o700, parents=True, exist_ok=True)
@@ -198,14 +172,3 @@ def _identity_in(path: Path) -> Identity:
         with suppress(PermissionError):  # such as a volume that belongs to root
             each.chmod(mode)
     return Identity.load(path / _KEY)
-
-
-def _prepare(db: sqlite3.Connection) -> None:
-    (version,) = db.execute("PRAGMA user_version").fetchone()
-    if version > _VERSION:
-        raise ValueError(f"it has version {version}, and this release reads version {_VERSION}: upgrade peercore")
-    if version == 0:
-        db.execute("BEGIN IMMEDIATE")
-        for table in _TABLES:
-            db.execute(f"CREATE TABLE IF NOT EXISTS {table}")
-        db.execute(f"PRAGMA user_version = {_VERSION}")

@@ -1,0 +1,144 @@
+"""An SQLite file that is read and written on a thread of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+_Result = TypeVar("_Result")
+_Work = Callable[[sqlite3.Connection], Any]
+_Outcome = tuple[Any, Exception | None]
+
+_BUSY_TIMEOUT_S = 30.0
+_LOG_PAGES = 64  # SQLite's 1,000 would make the log many times larger than a small database
+_LOG_SETTINGS = (
+    "journal_mode = WAL",
+    "synchronous = FULL",
+    "secure_delete = FAST",
+    f"wal_autocheckpoint = {_LOG_PAGES}",
+    f"journal_size_limit = {2 * _LOG_PAGES * 4096}",
+)
+
+
+class Database:
+    """A file with mode 0600, which several processes may have open. With the path None all is in memory.
+
+    Parameters
+    ----------
+    version
+        Of the format. A file of a later version is refused.
+    tables
+        What follows ``CREATE TABLE`` for each table of a new file, or a whole ``CREATE`` statement.
+    has_log
+        Use a write-ahead log, with which a commit needs only one sync.
+    """
+
+    def __init__(self, path: Path | None, version: int, tables: Sequence[str], *, has_log: bool = True) -> None:
+        self.path, self._version, self._tables, self._has_log = path, version, tables, has_log
+        self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
+        self._thread: ThreadPoolExecutor | None = None
+
+    async def open(self) -> None:
+        """Open the file, or make it. Raises OSError."""
+        if self.path is not None:
+            with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
+                self.path.touch(0o600, exist_ok=False)
+            self.path.chmod(0o600)
+        try:
+            self._db = sqlite3.connect(self.path or ":memory:", _BUSY_TIMEOUT_S, check_same_thread=False)
+        except sqlite3.Error as error:
+            raise self.unusable(error) from error
+        self._thread = ThreadPoolExecutor(1, "peercore-database")
+        try:
+            await self.transact(self._prepare)
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Finish all work, and close the file. Safe to call at any time."""
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            thread.shutdown()
+            self._db.close()
+
+    def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
+        """Run ``work(connection)`` after all earlier work. The future has its result once its writes are on disk.
+
+        Calls that wait share one commit. If that fails, each runs again alone, so `work` must be safe to repeat.
+        Errors of SQLite, and a ValueError, become OSError. Cancelling the future does not stop the work.
+        """
+        future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+        if self._thread is None:
+            future.set_exception(self.unusable("it is closed"))
+        else:
+            self._waiting.append((work, future))
+            if len(self._waiting) == 1:
+                self._thread.submit(self._drain)
+        return future
+
+    def read(self, query: str, *values: object) -> asyncio.Future[list[Any]]:
+        """Return a future of the rows of a query, which sees all earlier work."""
+        return self.transact(lambda db: db.execute(query, values).fetchall())
+
+    def unusable(self, cause: object) -> OSError:
+        """Return the error for a database that cannot be read or written."""
+        what = "the database in memory" if self.path is None else f"the file {self.path.name} in {self.path.parent}"
+        return OSError(f"{what} cannot be used: {cause}")
+
+    def _drain(self) -> None:
+        while self._waiting:
+            works, futures = zip(*[self._waiting.popleft() for _ in range(len(self._waiting))], strict=True)
+            try:
+                with self._db:
+                    outcomes: list[_Outcome] = [(work(self._db), None) for work in works]
+            except Exception:
+                outcomes = [self._run_alone(work) for work in works]
+            with suppress(RuntimeError):  # the loop is closed
+                futures[0].get_loop().call_soon_threadsafe(_settle, futures, outcomes)
+
+    def _run_alone(self, work: _Work) -> _Outcome:
+        with suppress(sqlite3.Error):
+            self._db.rollback()  # before Python 3.11, a failed commit may leave its transaction open
+            # On a full disk the log cannot grow. Once it is copied to the database, its room is used again.
+            self._db.execute("PRAGMA wal_checkpoint")
+        try:
+            with self._db:
+                return work(self._db), None
+        except (sqlite3.Error, ValueError) as error:
+            return None, self.unusable(error)
+        except Exception as error:
+            return None, error
+
+    def _prepare(self, db: sqlite3.Connection) -> None:
+        (version,) = db.execute("PRAGMA user_version").fetchone()
+        if version > self._version:
+            raise ValueError(
+                f"it has version {version}, and this release reads version {self._version}: upgrade peercore"
+            )
+        if version == 0:
+            db.execute("PRAGMA auto_vacuum = FULL")
+            db.execute("BEGIN IMMEDIATE")
+            if db.execute("PRAGMA user_version").fetchone() == (0,):  # or another process was first
+                for table in self._tables:
+                    db.execute(table if table.startswith("CREATE ") else f"CREATE TABLE {table}")
+                db.execute(f"PRAGMA user_version = {self._version}")
+            db.commit()
+        for setting in _LOG_SETTINGS if self._has_log else ():
+            db.execute(f"PRAGMA {setting}")
+
+
+def _settle(futures: Sequence[asyncio.Future[Any]], outcomes: list[_Outcome]) -> None:
+    for future, (result, error) in zip(futures, outcomes, strict=True):
+        if future.cancelled():
+            continue
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)

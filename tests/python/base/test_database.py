@@ -1,0 +1,82 @@
+"""The SQLite file on its thread."""
+
+import asyncio
+import threading
+
+import pytest
+
+from peercore.base.database import Database
+
+TABLES = ["numbers (value PRIMARY KEY)", "CREATE INDEX falling ON numbers (value DESC)"]
+
+
+@pytest.fixture
+async def database(tmp_path):
+    made = Database(tmp_path / "a.db", 2, TABLES)
+    await made.open()
+    yield made
+    made.close()
+
+
+def insert(database, *values):
+    return database.transact(lambda db: db.executemany("INSERT INTO numbers VALUES (?)", zip(values)).rowcount)
+
+
+def hold(database):
+    release = threading.Event()
+    database.transact(lambda db: release.wait(30))
+    return release.set
+
+
+async def test_waiting_calls_share_one_commit_and_keep_their_order(database):
+    statements = []
+    await database.transact(lambda db: db.set_trace_callback(statements.append))
+    release = hold(database)
+    writes = [insert(database, -each) for each in range(50)]
+    release()
+    assert await asyncio.gather(*writes) == [1] * 50
+    assert statements.count("COMMIT") <= 2
+    assert await database.read("SELECT -value FROM numbers ORDER BY rowid") == list(zip(range(50)))
+
+
+async def test_failed_work_leaves_nothing_and_spares_the_rest(database):
+    release = hold(database)
+    writes = [insert(database, 1), insert(database, 2, 1), database.transact(lambda db: 1 / 0), insert(database, 3)]
+    release()
+    outcomes = await asyncio.gather(*writes, return_exceptions=True)
+    assert list(map(type, outcomes)) == [int, OSError, ZeroDivisionError, int]
+    assert await database.read("SELECT value FROM numbers ORDER BY 1") == [(1,), (3,)]
+
+
+async def test_neither_cancelling_nor_closing_loses_a_write(database):
+    insert(database, 1).cancel()
+    database.close()
+    with pytest.raises(OSError, match="closed"):
+        await insert(database, 2)
+    await database.open()
+    assert await database.read("SELECT value FROM numbers") == [(1,)]
+
+
+async def test_files_are_private_and_shrink(database, tmp_path):
+    await insert(database, bytes(4 << 20))
+    await database.read("DELETE FROM numbers")
+    for each in range(100):
+        await insert(database, each)
+    assert {each.stat().st_mode & 0o777 for each in tmp_path.glob("a.db*")} == {0o600}
+    assert sum(each.stat().st_size for each in tmp_path.glob("a.db*")) < 1 << 20
+
+
+async def test_a_later_version_and_a_damaged_file_are_refused(database, tmp_path):
+    with pytest.raises(OSError, match="version 2, and this release reads version 1"):
+        await Database(database.path, 1, TABLES).open()
+    (tmp_path / "b.db").write_text("not a database" * 100)
+    with pytest.raises(OSError, match=r"b\.db in .* not a database"):
+        await Database(tmp_path / "b.db", 1, TABLES).open()
+
+
+async def test_several_make_one_file_at_once(tmp_path):
+    databases = [Database(tmp_path / "a.db", 1, TABLES) for _ in range(4)]
+    await asyncio.gather(*(each.open() for each in databases))
+    assert await asyncio.gather(*map(insert, databases, range(4))) == [1] * 4
+    for each in databases:
+        each.close()
