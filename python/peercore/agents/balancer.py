@@ -44,17 +44,20 @@ class Balancer:
         providers: list[tuple[str, str]],
         call: Callable[[str, str], Awaitable[_Result]],
         rank: Callable[[str], tuple[bool, ...]] | None = None,
+        weight: Callable[[str], float] = lambda node_id: 0.0,
     ) -> _Result:
         """Return the outcome of ``call(node_id, name)`` for the first provider that does not refuse it.
 
-        With `rank`, the nodes of the lowest rank go first, and of those the ones with the least load.
+        With `rank`, the nodes of the lowest rank go first, and of those the ones with the least load. Among those,
+        the greatest `weight` decides.
         """
         now, turn = monotonic(), self._next_turn(capability)
         self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
         left, last = list(providers), set(self._suspects)
         refusals: list[Refused] = []
         while left:
-            keys = [(each in last, (rank(each), self._loads.get(each, 0)) if rank else ()) for each, _ in left]
+            ranks = {each: (rank(each), self._loads.get(each, 0), -weight(each)) if rank else () for each, _ in left}
+            keys = [(each in last, ranks[each]) for each, _ in left]
             lowest = min(keys)
             best = [provider for provider, key in zip(left, keys, strict=True) if key == lowest]
             node_id, name = best[turn % len(best)]

@@ -67,11 +67,14 @@ class Agents(Protocol):
             if node_id == self._own_id:
                 return await self.server.call(name, method, body)
             try:
-                return await self.client.call(node_id, name, method, body)
+                result = await self.client.call(node_id, name, method, body)
             except rpc.Stopping:
                 if not await self._has_successor(node_id, name):
                     raise
-            return await self.client.call(node_id, name, method, body)
+                result = await self.client.call(node_id, name, method, body)
+            if self.server.on_success:
+                self.server.on_success(node_id)
+            return result
         finally:
             self.balancer.add_load(node_id, -1)
 

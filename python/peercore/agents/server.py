@@ -79,6 +79,7 @@ class Server(Protocol):
         self.agents: dict[str, Agent] = {}
         self.is_open = self.was_open = False
         self.counts = dict.fromkeys(_COUNTERS, 0)
+        self.on_success: Callable[[str], object] | None = None  # gets the peer id of a call's other end
         self._allow, self._give_up_after, self._name_of = allow, give_up_after, name_of
         self._callers: dict[str, Caller] = {}
         self._quotas: weakref.WeakValueDictionary[str, Quota] = weakref.WeakValueDictionary()
@@ -235,6 +236,8 @@ class Server(Protocol):
                 agent.work.add(task)
                 try:
                     result, outcome = agent.encode(await agent.call(method, params)), "calls_succeeded"
+                    if self.on_success:
+                        self.on_success(caller.peer_id)
                     return [rpc.RESULT, result]
                 except Exception as error:
                     outcome = "calls_failed"

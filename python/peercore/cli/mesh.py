@@ -38,7 +38,7 @@ from peercore.mesh.ticket import Ticket
 _Kind = TypeVar("_Kind", Mesh, DelegatedMesh)
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
-_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "rtt", "score", "is_admin", "is_hub")
+_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "presence", "rtt", "score", "is_admin", "is_hub")
 _EPILOG = f"""\b
 Any number of commands work at once on one folder, whether or not `up` runs on it.
 Exit codes: 0 done, 1 refused, failed or not reached, 2 wrong usage, 130 interrupted.

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from a2a.client import ClientConfig, ClientFactory
     from a2a.types import AgentCard
 
+    from peercore.mesh.coupling import Coupling
     from peercore.mesh.member_list import Member, MemberList
 
     Where = Callable[[Member], object] | None
@@ -39,7 +40,12 @@ class MeshAgents:
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
         self._core.client.explain = self._removal
+        self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         member_list.watch(self._on_member)
+
+    def set_coupling(self, coupling: Coupling) -> None:
+        """Count successful calls toward the coupling, and let callers choose by it."""
+        self._core.server.on_success, self._weights["coupled"] = coupling.count, coupling.of
 
     async def start(self) -> None:
         """Start the agents."""
@@ -92,26 +98,18 @@ class MeshAgents:
         return sorted(f"{self._name_of(peer_id)}:{name}" for peer_id, name in self._providers(capability, None))
 
     async def call(
-        self, target: str, method: str, params: Any = None, *, timeout: float | None = None, where: Where = None
+        self,
+        target: str,
+        method: str,
+        params: Any = None,
+        *,
+        timeout: float | None = None,
+        where: Where = None,
+        prefer: str | None = None,
     ) -> Any:
-        """Call an agent, at most once, and return its result. Cancelling it cancels the agent's work.
-
-        Parameters
-        ----------
-        target
-            ``"member:agent"``, or an agent's name or capability. Of several providers it prefers those without a low
-            score, then its own region, then the one with the fewest of its running calls. It tries another only if the
-            call cannot have run.
-        timeout
-            Seconds for the whole call. None: no limit.
-        where
-            A plain function of a member that says whether it may get the call.
-
-        Raises
-        ------
-        RpcError
-            The agent's, or the mesh's with ``{"may_have_run": bool}`` as `data`. A timeout is also a TimeoutError.
-        """
+        """As `Mesh.call`."""
+        if prefer is not None and not (isinstance(prefer, str) and prefer in self._weights):
+            raise ValueError(f'prefer must be "coupled" or None, not {prefer!r:.100}')
         core, timer = self._core, None
         if timeout is not None:
             seconds = check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
@@ -125,7 +123,7 @@ class MeshAgents:
                 if len(choices) == 1:
                     return await core.call(*choices[0], method, body)
                 call = partial(core.call, method=method, body=body)
-                return await core.balancer.call(target, choices, call, self._rank)
+                return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer])
             except asyncio.CancelledError:
                 if timer:
                     wait.check()

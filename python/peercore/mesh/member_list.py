@@ -15,7 +15,7 @@ from peercore.mesh.statements import Admission
 
 logger = get_logger("peercore.mesh")
 
-SECTION = "mesh"
+SECTION, PRESENCE = "mesh", "presence"
 _PENALTY = 0.7
 """What one fault leaves of a score. Two in close succession make it low."""
 _LOW_SCORE = 0.6
@@ -31,7 +31,7 @@ class Member:
     status
         "alive"; "suspect" if it has missed a probe; "dead" if it stays silent or has crashed; "left" if it has
         stopped in good order, was removed, or has not been seen running.
-    region, labels, is_hub
+    region, labels, presence, is_hub
         As the member states them.
     is_lasting
         Whether it has a folder, and so stays listed while it is away.
@@ -49,6 +49,7 @@ class Member:
     is_hub: bool = False
     is_lasting: bool = True
     is_removed: bool = False
+    presence: dict[str, Any] = field(default_factory=dict)
     _entry: Entry | None = field(default=None, repr=False, compare=False)
     _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)  # of the score, and when
 
@@ -187,6 +188,8 @@ class MemberList(Mapping[str, Member]):
             match entry.sections.get(SECTION):
                 case {"region": str() | None as region, "labels": dict(labels)}:
                     member.region, member.labels = region, labels
+            if type(presence := entry.sections.get(PRESENCE)) is dict:
+                member.presence = presence
         return member
 
     def _tell(self, member: Member) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import os
 import re
@@ -13,18 +14,20 @@ from typing import Any, TypeVar
 
 from peercore import cbor
 from peercore.base.monitored import monitored
-from peercore.base.options import read_flag
+from peercore.base.options import check_seconds, check_text, read_flag
 from peercore.base.url import parse_url
 from peercore.groups import Groups
+from peercore.mesh.coupling import Coupling
 from peercore.mesh.door import Door
 from peercore.mesh.folder import Folder
 from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
-from peercore.mesh.member_list import Member, logger
+from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
 from peercore.mesh.statements import Admission
 from peercore.mesh.ticket import Contacts, Ticket
 from peercore.node.arguments import check_handler, read_addresses
+from peercore.node.errors import UnknownPeer
 from peercore.topics import Topics
 from peercore.transports.addresses import is_wildcard, public_form
 
@@ -54,6 +57,8 @@ class Mesh(Participant):
         Relay for members that cannot be dialled, keep mail for those that sleep, and admit fleets.
     region, labels
         A text, and a dict such as ``{"gpu": 2}``, for others to choose by. Together at most 4 KiB.
+    coupling_half_life
+        Seconds in which `coupling` falls to half.
     **options
         Those of `Node`, but for `allow`.
 
@@ -88,6 +93,7 @@ class Mesh(Participant):
         hub: bool = False,
         region: str | None = None,
         labels: Mapping[str, Any] | None = None,
+        coupling_half_life: float = 3600,
         **options: Any,
     ) -> None:
         self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
@@ -96,6 +102,7 @@ class Mesh(Participant):
         if not self._listen and (hub or self._advertise):
             raise ValueError(f"{'a hub' if hub else 'a member with advertise='} must listen, but listen is {listen}")
         ticket, description = None if join is None else Ticket.read(join), _describe(region, labels)
+        half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
         home = Folder(folder, may_be_new=self._may_found or ticket is not None)
         super().__init__(home, home.identity, ticket, name, options)
         self._section = description
@@ -105,6 +112,11 @@ class Mesh(Participant):
         self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub)
         self.topics, self.groups = Topics(self.node), Groups(self.node, home.part("groups"))
         self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail]
+        self._coupling = Coupling(self.node, self.members, home, half_life)
+        self._parts.insert(0, self._coupling)  # so that it counts the first call and the last
+        self.agents.set_coupling(self._coupling)
+        self.mail.inbox.on_success = self._coupling.count
+        self._presence: dict[str, Any] = {}
         self.has_founded = False
         agents = self.agents
         self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent
@@ -127,6 +139,31 @@ class Mesh(Participant):
         check_handler(callback)
         self.members.watch(call_soon)
         return callback
+
+    async def set_presence(self, /, **fields: Any) -> None:
+        """Update the fields that others read as `presence`. None removes one.
+
+        Raises
+        ------
+        TypeError, ValueError
+            `peercore.cbor` cannot encode a value, or all fields take more than 4 KiB. Nothing changes then.
+        """
+        self._check_running()
+        merged = {key: value for key, value in (self._presence | fields).items() if value is not None}
+        presence = _bounded_copy("the fields of presence", merged)
+        self._membership.set_section(PRESENCE, presence)
+        self._presence = presence
+        self._membership.announce()
+        self.members.refresh(self._own_id)
+        await asyncio.sleep(0)  # or a loop of updates would keep the member from responding
+
+    def coupling(self, name: str) -> float:
+        """Return from 0 to 1 how much this member has lately worked with another. Raises UnknownPeer."""
+        self._check_running()
+        check_text(name=name)
+        if name not in self.members:
+            raise UnknownPeer(f"the mesh has no member {name!r:.70}")
+        return self._coupling.of(self.members[name].peer_id)
 
     def get_stats(self) -> dict[str, int]:
         """Return the counters and gauges of all parts, each with its part's name in front, as `members_alive`."""
@@ -186,6 +223,10 @@ def _describe(region: object, labels: object) -> dict[str, Any]:
     labels = {} if labels is None else labels
     if not isinstance(labels, Mapping) or not all(isinstance(key, str) for key in labels):
         raise TypeError(f'labels must be a dict with texts as keys, such as {{"gpu": 2}}, not {labels!r:.100}')
-    if len(encoded := cbor.encode({"region": region, "labels": dict(labels)})) > _MAX_DESCRIPTION_BYTES:
-        raise ValueError(f"region and labels take {len(encoded)} bytes, and the limit is {_MAX_DESCRIPTION_BYTES}")
+    return _bounded_copy("region and labels", {"region": region, "labels": dict(labels)})
+
+
+def _bounded_copy(what: str, fields: dict[str, Any]) -> dict[str, Any]:
+    if len(encoded := cbor.encode(fields)) > _MAX_DESCRIPTION_BYTES:
+        raise ValueError(f"{what} take {len(encoded)} bytes, and the limit is {_MAX_DESCRIPTION_BYTES}")
     return dict(cbor.decode(encoded))  # a copy, as the others will read it

@@ -204,6 +204,7 @@ class Participant:
         *,
         timeout: float | None = None,
         where: Callable[[Member], object] | None = None,
+        prefer: str | None = None,
     ) -> Any:
         """Call an agent, at most once, and return its result. Cancelling the call cancels the agent's work.
 
@@ -216,6 +217,8 @@ class Participant:
             Seconds; None for no limit.
         where
             Only members for which it is true may get the call.
+        prefer
+            With "coupled", the most coupled of otherwise equal providers gets the call.
 
         Raises
         ------
@@ -224,7 +227,7 @@ class Participant:
         """
         if self._own_id not in self._roster.members and self.is_removed:
             raise rpc.Refused(rpc.INVALID_REQUEST, "this member was removed from the mesh")
-        return await self.agents.call(target, method, params, timeout=timeout, where=where)
+        return await self.agents.call(target, method, params, timeout=timeout, where=where, prefer=prefer)
 
     # -- an admin's acts
 

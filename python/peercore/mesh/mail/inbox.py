@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 from collections import Counter
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -42,6 +43,7 @@ class Inbox:
 
     def __init__(self, protocol: Protocol, members: MemberList, path: Path | None, counts: Counter[str]) -> None:
         self._protocol, self._members, self._path, self._counts = protocol, members, path, counts
+        self.on_success: Callable[[str], object] = lambda peer_id: None  # gets the other end of each message
         self._handlers: dict[str, Handler] = {}
         self._epoch = os.urandom(EPOCH_BYTES)
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -129,6 +131,7 @@ class Inbox:
             elif word is None and handler is not None:
                 await self._run(handler, message)
                 self._counts["received"] += 1
+                self.on_success(sender)
                 self.note_handled(sender, serial)
                 await self.save()
             return [word or "handled", self._epoch]

@@ -79,6 +79,7 @@ class Mail(Protocol):
         letter = Letter(next(route.serials), message_type, encoded, self.members.proof)
         await route.send(letter.serial, seal_letter(self.node.identity, member.public_key, letter))
         self._counts["sent"] += 1
+        self.inbox.on_success(member.peer_id)
 
     def on(self, message_type: str, handler: Handler | None = None) -> Any:
         """Set the plain or async handler of a type, or with "*" of all others. Without one, return a decorator."""

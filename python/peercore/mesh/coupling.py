@@ -1,0 +1,117 @@
+"""How closely this member has lately worked with each other one."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import dataclass
+
+from peercore.members import Members
+from peercore.mesh.folder import Folder
+from peercore.mesh.member_list import MemberList
+from peercore.node.errors import NodeError
+from peercore.node.message import Message
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol, Timer
+
+_REPORT, _SECTION = "peercore.mesh.1.coupling", "coupling"
+_STEP = 1 / 20
+_NEGLIGIBLE = 1e-6
+_SETTLE_S = 1.0
+
+
+@dataclass(slots=True)
+class Strength:
+    """The coupling of a pair, as each end has counted it. If the two were merged, each report could double it."""
+
+    own: float = 0.0
+    reported: float = 0.0
+    as_of: float = 0.0
+
+    @property
+    def value(self) -> float:
+        """The greater of the two, but at most twice the own."""
+        return max(self.own, min(self.reported, 2 * self.own))
+
+    def decay(self, now: float, half_life: float) -> Strength:
+        """Bring it up to a time, and return it."""
+        factor = 0.5 ** ((now - self.as_of) / half_life)
+        self.own, self.reported, self.as_of = self.own * factor, self.reported * factor, now
+        return self
+
+    def grow(self) -> None:
+        """Count one success, which the other end counts too."""
+        self.own += (1 - self.own) * _STEP
+        self.reported += (1 - self.reported) * _STEP
+
+
+class Coupling(Protocol):
+    """Counts successes by peer id. A second after a change, it tells the other end and writes to the folder."""
+
+    def __init__(self, node: Node, member_list: MemberList, folder: Folder, half_life: float) -> None:
+        super().__init__(node)
+        self._members, self._folder, self._half_life = member_list, folder, half_life
+        self._strengths: dict[str, Strength] = defaultdict(Strength)
+        self._unreported: set[str] = set()
+        self._timer: Timer | None = None
+        self.claim(_REPORT, self._on_report)
+
+    def of(self, peer_id: str) -> float:
+        """Return the coupling with a member."""
+        return self._current(peer_id).value if peer_id in self._strengths else 0.0
+
+    def count(self, peer_id: str) -> None:
+        """Note a successful call or message, in either direction."""
+        if peer_id != self._members.own.peer_id:
+            self._current(peer_id).grow()
+            self._unreported.add(peer_id)
+            if self._timer is None and self.running:
+                self._timer = self.call_later(_SETTLE_S, self._settle)
+
+    async def __aenter__(self) -> Coupling:
+        match (await self._folder.settings()).get("coupling"):
+            case [1, float(saved_at), dict(saved)]:
+                as_of = time.monotonic() - max(0.0, time.time() - saved_at)
+                self._strengths |= {key: Strength(own, reported, as_of) for key, (own, reported) in saved.items()}
+        Members.of(self.node).set_section(_SECTION, 1)
+        self._timer = None
+        return await super().__aenter__()
+
+    async def __aexit__(self, *exception: object) -> None:
+        await super().__aexit__(*exception)
+        if self._strengths:
+            await self._save()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Report to a member that may have missed something."""
+        if up and peer_id in self._strengths:
+            self._report(peer_id)
+
+    def _current(self, peer_id: str) -> Strength:
+        return self._strengths[peer_id].decay(time.monotonic(), self._half_life)
+
+    async def _settle(self) -> None:
+        for peer_id in self._unreported.intersection(self.node.links):
+            self._report(peer_id)
+        self._unreported, self._timer = set(), None
+        await self._save()
+
+    def _report(self, peer_id: str) -> None:
+        if (entry := Members.of(self.node).get(peer_id)) is None or _SECTION in entry.sections:
+            with suppress(NodeError):
+                self.send_nowait(peer_id, _REPORT, self._current(peer_id).own)
+
+    def _on_report(self, message: Message) -> None:
+        if type(message.payload) is not float or not 0 <= message.payload <= 1:
+            self._members.lower_score(message.sender)
+        elif message.sender in self._strengths:
+            self._current(message.sender).reported = message.payload
+
+    async def _save(self) -> None:
+        for peer_id in list(self._strengths):
+            if self.of(peer_id) < _NEGLIGIBLE or self._members.acting(peer_id) is None:
+                del self._strengths[peer_id]
+        values = {peer_id: [each.own, each.reported] for peer_id, each in self._strengths.items()}
+        with suppress(OSError):  # it is only a preference, and the next change writes it again
+            await self._folder.set(coupling=[1, time.time(), values])
