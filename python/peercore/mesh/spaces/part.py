@@ -22,13 +22,16 @@ MAX_MESSAGE_BYTES = 4 << 20
 
 
 class Source(Protocol):
-    """The member from which a part pulls. Both calls raise ConnectionError when it has gone or failed."""
+    """The member from which a part pulls. Its calls raise ConnectionError when it has gone or failed."""
 
     async def request(self, request: Any) -> Any:
         """Return what its `Part.respond` returns, which is untrusted."""
 
     async def learn_authors(self, keys: Iterable[bytes]) -> None:
         """Fetch the proofs that `Frame.name_of` lacks for these public keys. Raises ValueError if one does not hold."""
+
+    async def let_others_go_first(self) -> None:
+        """Pull from the other partners, which may have what this one has pruned. Those pulls end at this call."""
 
 
 class Frame(Protocol):
@@ -66,11 +69,17 @@ class Frame(Protocol):
     def publish(self, news: bytes) -> None:
         """Send this member's own changes to `Part.take` of the others. It neither waits nor raises."""
 
+    def fall_behind(self) -> None:
+        """Pull from all partners, because news that was taken could not be stored."""
+
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
         """As `Database.transact`. The proofs of the authors that have been named are stored with it."""
 
     async def read(self, query: str, *values: object) -> list[Any]:
         """As `Database.read`."""
+
+    def read_now(self, query: str, *values: object) -> list[Any]:
+        """As `Database.read_now`."""
 
     def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
         """Run a task, which is cancelled after `Part.close`. Its exception is logged."""

@@ -1,0 +1,153 @@
+"""Notices, requests and responses between members, in one order, for all their spaces (docs/formats/spaces.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from peercore.base.logs import printable
+from peercore.mesh.spaces.part import MAX_MESSAGE_BYTES
+from peercore.node.errors import NodeError
+from peercore.node.ordered import OrderedStream
+from peercore.node.protocol import Protocol
+
+MESSAGE_TYPE = "peercore.spaces.1"
+WINDOW_BYTES = 8 << 20
+"""So much news may be on its way to one peer."""
+_MAX_ENVELOPE_BYTES = 128 << 10
+_MAX_REQUESTS = 16_384
+_TIMEOUT_S = 120.0
+
+
+class Gone(ConnectionError):
+    """The peer cannot be reached, or no longer has the space."""
+
+
+@dataclass
+class _Peer:
+    requests: dict[int, asyncio.Future[Any]] = field(default_factory=dict)
+    unconfirmed_bytes: int = 0
+    is_confirming: bool = False
+    responding: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
+
+
+class Channel:
+    """The callbacks get the sender's id first. The first two raise ValueError for what `on_invalid` is to get."""
+
+    def __init__(
+        self,
+        protocol: Protocol,
+        on_notice: Callable[[str, list[Any]], None],
+        on_request: Callable[[str, list[Any]], Awaitable[Any]],
+        on_invalid: Callable[[str, ValueError], None],
+    ) -> None:
+        self._protocol, self._on_notice, self._on_request, self.on_invalid = protocol, on_notice, on_request, on_invalid
+        limit = MAX_MESSAGE_BYTES + _MAX_ENVELOPE_BYTES
+        self._stream = OrderedStream(protocol, MESSAGE_TYPE, self._on_message, max_bytes=limit, on_invalid=on_invalid)
+        self._peers: defaultdict[str, _Peer] = defaultdict(_Peer)
+        self._serving: Counter[str] = Counter()
+        self._numbers = itertools.count(secrets.randbits(31))  # a response may be meant for an earlier run
+
+    def tell(self, peer_id: str, *message: object) -> None:
+        """Send a notice, which may be lost."""
+        with suppress(NodeError):
+            self._stream.post(peer_id, message)
+
+    def reserve(self, peer_id: str, size: int) -> bool:
+        """Return whether the peer's window has room for news of this size, and count it if so."""
+        peer = self._peers[peer_id]
+        if has_room := peer.unconfirmed_bytes < WINDOW_BYTES and not self._stream.is_congested(peer_id):
+            peer.unconfirmed_bytes += size
+        if peer.unconfirmed_bytes > WINDOW_BYTES // 8 and not peer.is_confirming:
+            peer.is_confirming = True
+            self._protocol.spawn(self._confirm(peer_id, peer))
+        return has_room
+
+    async def request(self, peer_id: str, *request: object, may_last: bool = False) -> Any:
+        """Dial if need be, and return the response. Raises Gone, or ConnectionError if the peer reports a failure."""
+        requests, number = self._peers[peer_id].requests, next(self._numbers)
+        response = requests[number] = asyncio.get_running_loop().create_future()
+        try:
+            self._stream.post(peer_id, ["request", number, request])
+            self.check_link(peer_id)
+            await asyncio.wait([response], timeout=None if may_last else _TIMEOUT_S)
+        except NodeError as error:
+            raise Gone(str(error)) from error
+        finally:
+            del requests[number]
+        match response.done() and response.result():
+            case ["result", result]:
+                return result
+            case ["failure", str(cause)]:
+                raise ConnectionError(printable(cause[:500]))
+        raise Gone(f"the peer {peer_id} has gone")
+
+    async def when_ready(self, peer_id: str, respond: Callable[[], Awaitable[Any]]) -> Any:
+        """Make a large response once the peer has taken the earlier ones."""
+        async with self._peers[peer_id].responding:
+            await self._stream.drain(peer_id)
+            return await respond()
+
+    def check_link(self, peer_id: str) -> None:
+        """Fail the requests to a peer if it has no link and a dial fails. A link that comes back has lost nothing."""
+        if peer_id in self._peers and self._peers[peer_id].requests:
+            try:
+                self._protocol.if_unreachable(peer_id, partial(self.forget, peer_id))
+            except NodeError:
+                self.forget(peer_id)
+
+    def forget(self, peer_id: str) -> None:
+        """Fail the requests to a peer that has gone."""
+        if peer := self._peers.pop(peer_id, None):
+            for response in peer.requests.values():
+                if not response.done():
+                    response.set_result(["gone"])
+
+    def close(self) -> None:
+        """Fail all requests."""
+        for peer_id in list(self._peers):
+            self.forget(peer_id)
+
+    async def _confirm(self, peer_id: str, peer: _Peer) -> None:
+        """The response to an empty request shows that the peer has handled all that came before."""
+        size = peer.unconfirmed_bytes
+        with suppress(ConnectionError):
+            await self.request(peer_id)
+            peer.unconfirmed_bytes -= size
+        peer.is_confirming = False
+
+    def _on_message(self, peer_id: str, message: Any) -> None:
+        match message:
+            case ["request", int(number), list()] if self._serving[peer_id] >= _MAX_REQUESTS:
+                self.tell(peer_id, "response", number, "failure", f"{_MAX_REQUESTS} requests are running already")
+            case ["request", int(number), list(request)]:
+                self._serving[peer_id] += 1
+                self._protocol.spawn(self._respond(peer_id, number, request))
+            case ["response", int(number), *outcome]:
+                peer = self._peers.get(peer_id)
+                if peer and (response := peer.requests.get(number)) and not response.done():
+                    response.set_result(outcome)
+            case _:
+                self._on_notice(peer_id, message)
+
+    async def _respond(self, peer_id: str, number: int, request: list[Any]) -> None:
+        try:
+            result = await self._on_request(peer_id, request) if request else None
+            self._stream.post(peer_id, ["response", number, "result", result])
+        except (Gone, NodeError):
+            self.tell(peer_id, "response", number, "gone")
+        except Exception as error:
+            self.tell(peer_id, "response", number, "failure", str(error))
+            if isinstance(error, ValueError):
+                self.on_invalid(peer_id, error)
+            elif not isinstance(error, OSError):
+                raise
+        finally:
+            self._serving -= Counter([peer_id])

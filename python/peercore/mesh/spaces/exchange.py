@@ -1,0 +1,240 @@
+"""How one copy of a space keeps up with its partners' copies: news, digests, pulls and `sync`. It knows no socket."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import random
+from collections import deque
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from peercore import cbor
+from peercore.base.attempts import Attempts
+from peercore.mesh.spaces.channel import Gone
+from peercore.mesh.spaces.part import Behind
+from peercore.signed import fields
+
+if TYPE_CHECKING:
+    from peercore.mesh.spaces.replica import Replica
+
+_MAX_FORWARDED_BYTES = 16 << 10
+"""Several members may forward the same news. Larger news is therefore left to a pull, which fetches it once."""
+_NEWS_OVERHEAD_BYTES = 100
+_DIGEST_DELAY_S = 0.05
+_AUDIT_DELAY_S, _AUDITED = 1.0, 8
+_STALLED_S = 2.0
+_MAX_PROOFS = 32
+_DIGITS = 12  # of a peer id, in the lists of those who need not be told
+
+
+class Exchange:
+    """`partners` are the linked peers that hold the space. Its methods raise ValueError for bad input."""
+
+    def __init__(self, replica: Replica, own_id: str) -> None:
+        self.partners: set[str] = set()
+        self._replica, self._parts, self._tag = replica, replica.parts, replica.tag
+        self._channel, self._own_id = replica.channel, own_id
+        self._turns = [asyncio.Lock() for _ in self._parts]
+        self._followed: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
+        self._to_compare: set[str] = set()
+        self._is_audit_due = False
+        self._waves: deque[bytes] = deque(maxlen=1024)
+
+    def set_partner(self, peer_id: str, is_partner: bool) -> None:
+        """Note that a peer has come or gone."""
+        if is_partner and peer_id not in self.partners:
+            self.partners.add(peer_id)
+            self._compare_soon([peer_id])
+        elif not is_partner and peer_id in self.partners:
+            self.partners.remove(peer_id)
+            self._audit_soon()
+
+    def publish(self, part: int, news: bytes, told: Iterable[str] = ()) -> None:
+        """Send news to the partners that were not `told`. Those that lag behind get a digest, and pull later."""
+        receivers, now_told = self._remaining(told)
+        size = len(news) + _NEWS_OVERHEAD_BYTES + _DIGITS * len(now_told)
+        for peer_id in receivers:
+            if (not told or len(news) <= _MAX_FORWARDED_BYTES) and self._channel.reserve(peer_id, size):
+                self._channel.tell(peer_id, self._tag, "news", part, news, now_told)
+            else:
+                self._compare_soon([peer_id])
+        self._audit_soon()
+
+    async def sync(self, wave: bytes = b"", told: Iterable[str] = ()) -> None:
+        """Exchange all changes with the partners, and through them with theirs. Raises OSError."""
+        self._waves.append(wave := wave or os.urandom(8))
+        with suppress(OSError):  # what is not on disk can still be sent
+            await self._replica.flush()
+        receivers, told = self._remaining(told)
+        syncs = [self._sync_with(peer_id, wave, told) for peer_id in receivers]
+        for failure in filter(None, await asyncio.gather(*syncs, return_exceptions=True)):
+            raise failure
+
+    def on_notice(self, peer_id: str, notice: list[Any]) -> None:
+        """Take news or digests."""
+        match notice:
+            case ["news", int(part), bytes(news), told] if 0 <= part < len(self._parts):
+                fields([told], [str])
+                try:
+                    if self._parts[part].take(news):
+                        self.publish(part, news, told)
+                except Behind:
+                    self.pull_soon(peer_id, part)
+            case ["digests", list(theirs), bool(is_reply)]:
+                ours = self._digests()
+                for part, (own, other) in enumerate(zip(ours, theirs, strict=True)):
+                    if own != other:
+                        self.pull_soon(peer_id, part)
+                if ours != theirs and not is_reply:
+                    self._channel.tell(peer_id, self._tag, "digests", ours, True)
+            case _:
+                raise ValueError("expected news or digests")
+
+    async def respond(self, peer_id: str, request: list[Any]) -> Any:
+        """Return the response to a request."""
+        match request:
+            case ["summary", int(part)] if 0 <= part < len(self._parts):
+                return self._parts[part].summary()
+            case ["pull", int(part), wanted] if 0 <= part < len(self._parts):
+                return await self._channel.when_ready(peer_id, partial(self._parts[part].respond, wanted))
+            case ["authors", list(keys)] if len(keys) <= _MAX_PROOFS:
+                fields([keys], [bytes])
+                return [await self._replica.authors.proof_of(key) for key in keys]
+            case ["sync", bytes(wave), told] if len(wave) == 8:
+                fields([told], [str])
+                await self._pull_all(peer_id)
+                if wave not in self._waves:
+                    await self.sync(wave, told)
+                return None
+        raise ValueError("expected a request for a summary, a pull, authors or a sync")
+
+    def _remaining(self, told: Iterable[str]) -> tuple[list[str], list[str]]:
+        """Return the partners that were not told, and the list for them to go by."""
+        known = {*told, self._own_id[:_DIGITS]}
+        remaining = [peer_id for peer_id in self.partners if peer_id[:_DIGITS] not in known]
+        return remaining, [*known, *(peer_id[:_DIGITS] for peer_id in remaining)]
+
+    async def _sync_with(self, peer_id: str, wave: bytes, told: list[str]) -> None:
+        for _ in range(2):  # word of a peer's restart also fails the first requests to its new run
+            try:
+                await self._channel.request(peer_id, self._tag, "sync", wave, told, may_last=True)
+                return await self._pull_all(peer_id)
+            except Gone:
+                if peer_id not in self.partners:
+                    break
+            except ConnectionError as error:
+                raise ConnectionError(f"the sync with the peer {peer_id} failed: {error}") from None
+
+    # -- digests
+
+    def _digests(self) -> list[bytes]:
+        return [hashlib.sha256(cbor.encode(part.summary())).digest()[:16] for part in self._parts]
+
+    def _compare_soon(self, peer_ids: Iterable[str]) -> None:
+        was_due = bool(self._to_compare)
+        self._to_compare.update(peer_ids)
+        if self._to_compare and not was_due:
+            self._replica.call_later(_DIGEST_DELAY_S, self._compare)
+
+    def _compare(self) -> None:
+        peer_ids, self._to_compare, digests = self._to_compare & self.partners, set(), self._digests()
+        for peer_id in peer_ids:
+            self._channel.tell(peer_id, self._tag, "digests", digests, False)
+
+    def _audit_soon(self) -> None:
+        """Compare after a while, because news may have reached only some of those whom it lists as told."""
+        if not self._is_audit_due:
+            self._is_audit_due = True
+            self._replica.call_later(_AUDIT_DELAY_S, self._audit)
+
+    def _audit(self) -> None:
+        self._is_audit_due = False
+        self._compare_soon(random.sample(sorted(self.partners), min(len(self.partners), _AUDITED)))
+
+    # -- pulls
+
+    def pull_soon(self, peer_id: str, part: int) -> None:
+        """Pull in the background, and again after a failure."""
+        if (peer_id, part) not in self._followed:
+            self._replica.spawn(self._follow(peer_id, part))
+        self._followed[peer_id, part] = True
+
+    async def _follow(self, peer_id: str, part: int) -> None:
+        """Pull until no more is due, or the partner has gone."""
+        key, attempts = (peer_id, part), Attempts(0.2, 10.0)
+        try:
+            while self._followed[key]:
+                self._followed[key] = False
+                try:
+                    await self.pull(peer_id, part)
+                except OSError:
+                    self._replica.count("pulls_failed")
+                    await asyncio.sleep(attempts.next_delay())
+                    self._followed[key] = peer_id in self.partners
+        finally:
+            del self._followed[key]
+
+    async def _pull_all(self, peer_id: str) -> None:
+        for part in range(len(self._parts)):
+            await self.pull(peer_id, part)
+
+    async def pull(self, peer_id: str, part: int, *, is_nested: bool = False) -> None:
+        """Fetch what a peer has more. Pulls take turns, or a newcomer would fetch everything from everybody."""
+        summary = await self._channel.request(peer_id, self._tag, "summary", part)
+        with ExitStack() as turn:
+            await self._turns[part].acquire()
+            turn.callback(self._turns[part].release)
+            before = self._digests()[part]
+            try:
+                if self._parts[part].lacks(summary):
+                    self._replica.count("pulls")
+                    await self._parts[part].pull(_Source(self._replica, peer_id, part, turn, is_nested))
+            except ValueError as error:
+                self._channel.on_invalid(peer_id, error)
+            finally:
+                if self._replica.is_open and self._digests()[part] != before:
+                    self._compare_soon(self.partners - {peer_id})
+
+
+class _HasPrunedToo(Exception):
+    """Ends a pull that another has let go first."""
+
+
+class _Source:
+    """The `Source` of one pull. It gives up its turn when the peer is slow to respond."""
+
+    def __init__(self, replica: Replica, peer_id: str, part: int, turn: ExitStack, is_nested: bool) -> None:
+        self._replica, self._peer_id, self._part, self._turn, self._is_nested = replica, peer_id, part, turn, is_nested
+
+    async def request(self, request: Any) -> Any:
+        return await self._ask("pull", self._part, request)
+
+    async def learn_authors(self, keys: Iterable[bytes]) -> None:
+        unknown = [key for key in set(keys) if self._replica.name_of(key) is None]
+        for start in range(0, len(unknown), _MAX_PROOFS):
+            asked = unknown[start : start + _MAX_PROOFS]
+            (proofs,) = fields([await self._ask("authors", asked)], [bytes])
+            for key, proof in zip(asked, proofs, strict=True):
+                self._replica.authors.learn(key, proof)
+                if self._replica.name_of(key) is None:
+                    raise ValueError("an author is not among the members of the private space")
+
+    async def let_others_go_first(self) -> None:
+        if self._is_nested:
+            raise _HasPrunedToo
+        self._turn.close()
+        await self._replica.connect()
+        for peer_id in self._replica.exchange.partners - {self._peer_id}:
+            with suppress(Gone, _HasPrunedToo):
+                await self._replica.exchange.pull(peer_id, self._part, is_nested=True)
+
+    async def _ask(self, *request: object) -> Any:
+        stalled = asyncio.get_running_loop().call_later(_STALLED_S, self._turn.close)
+        try:
+            return await self._replica.channel.request(self._peer_id, self._replica.tag, *request)
+        finally:
+            stalled.cancel()

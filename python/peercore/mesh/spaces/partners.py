@@ -1,0 +1,175 @@
+"""Who holds which space, and to which of them a member keeps a link."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+
+from peercore.base.attempts import Attempts
+from peercore.members import Members
+from peercore.mesh.member_list import MemberList
+from peercore.mesh.spaces.channel import Channel
+from peercore.mesh.spaces.definition import TAG_BYTES
+from peercore.mesh.spaces.replica import Replica
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+
+SECTION = "spaces"
+_FEW = 7
+_SUCCESSORS, _SHORTCUTS, _MAX_TRIED = 3, 3, 16
+_RING = 1 << 256
+_REVIEW_DELAY_S = 0.05
+_GREETING_S, _DIAL_S = 0.5, 5.0
+
+
+def choose(own_id: str, holders: Collection[str], unreachable: Collection[str]) -> set[str]:
+    """Return the holders to dial: all while they are few, else the next ones in the ring of ids and some far ones."""
+    if len(holders) <= _FEW:
+        return set(holders)
+    distance = {each: (int(each, 16) - int(own_id, 16)) % _RING for each in holders}
+    ring = sorted(holders, key=distance.__getitem__)
+    reachable = [each for each in ring if each not in unreachable]
+    # Those that are passed over are tried again, since they may be the only way to the other side of a partition.
+    end = ring.index(reachable[_SUCCESSORS - 1]) if len(reachable) >= _SUCCESSORS else len(ring)
+    chosen = {*ring[: min(end, _MAX_TRIED)], *reachable[:_SUCCESSORS]}
+    for step in range(1, _SHORTCUTS + 1):
+        chosen.update([each for each in ring if distance[each] >= _RING >> step][:1])
+    return chosen
+
+
+class Partners(Protocol):
+    """Keeps each replica's holders and partners up to date. Any link to a holder makes a partner, whoever opened it."""
+
+    def __init__(self, node: Node, members: MemberList, channel: Channel, replicas: Mapping[bytes, Replica]) -> None:
+        super().__init__(node)
+        self._membership, self._members, self._channel, self._replicas = Members.of(node), members, channel, replicas
+        self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
+        self._linked: set[str] = set()
+        self._unreachable: set[str] = set()
+        self._missing: dict[str, list[Replica]] = {}  # the peers that ought to be partners, and in which spaces
+        self._dialling: dict[str, asyncio.Task[None]] = {}
+        self._is_review_due = False
+
+    def on_start(self) -> None:
+        """Follow the records and the names of the members."""
+        self._watches = [each.watch(lambda it: self._refresh(it.peer_id)) for each in (self._membership, self._members)]
+        self.announce([])
+
+    def on_stop(self) -> None:
+        """Tell the others, because a command's node runs on."""
+        for stop_watching in self._watches:
+            stop_watching()
+        self._membership.remove_section(SECTION)
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """A link makes or ends a partner."""
+        if up:
+            self._linked.add(peer_id)
+            self._unreachable.discard(peer_id)
+        else:
+            self._linked.discard(peer_id)
+            self._channel.check_link(peer_id)
+        self._refresh(peer_id)
+
+    def announce(self, new: list[Replica]) -> None:
+        """Put the replicas into this node's record, and find the holders of the new ones."""
+        self._membership.set_section(SECTION, b"".join(self._replicas))
+        for entry in self._membership.all():
+            self._refresh(entry.peer_id, new)
+
+    def may_hold(self, peer_id: str, replica: Replica) -> bool:
+        """Return whether a peer is, or acts for, a member to which the space is open."""
+        return (member := self._members.acting(peer_id)) is not None and replica.definition.is_open_to(member.name)
+
+    def add_holder(self, peer_id: str, replica: Replica) -> None:
+        """Take a peer's own word that it holds a space, which may be ahead of its record."""
+        if self.running and self.may_hold(peer_id, replica):
+            replica.holders.add(peer_id)
+            replica.exchange.set_partner(peer_id, peer_id in self._linked)
+
+    async def introduce(self, replica: Replica) -> None:
+        """Greet the members nearby, so that two that open a space at the same moment know of each other."""
+        nearby = {each for each in self._runs if self.may_hold(each, replica)}
+        if len(nearby) > _FEW:
+            nearby = (nearby & self._linked) | self._wanted(replica)
+        await self._greet_all(nearby, replica, _GREETING_S)
+
+    async def connect(self, replica: Replica) -> None:
+        """Try now to reach those that ought to be partners."""
+        missing = self._wanted(replica) - replica.exchange.partners
+        await self._greet_all(missing, replica, _GREETING_S if missing <= self._unreachable else _DIAL_S)
+
+    def _refresh(self, peer_id: str, replicas: Iterable[Replica] | None = None) -> None:
+        entry = self._membership.get(peer_id)
+        if entry is None or not entry.is_living or type(section := entry.sections.get(SECTION)) is not bytes:
+            if peer_id in self._runs or peer_id not in self._linked:
+                self._forget(peer_id)
+            return
+        if self._runs.get(peer_id, entry.run) != entry.run:
+            self._forget(peer_id)
+        self._runs[peer_id] = entry.run
+        tags = {section[start : start + TAG_BYTES] for start in range(0, len(section), TAG_BYTES)}
+        for replica in self._replicas.values() if replicas is None else replicas:
+            if not self.may_hold(peer_id, replica):
+                _drop(peer_id, replica)
+            elif replica.tag in tags or peer_id in replica.holders:
+                self.add_holder(peer_id, replica)
+        self._review_soon()
+
+    def _forget(self, peer_id: str) -> None:
+        self._runs.pop(peer_id, None)
+        self._unreachable.discard(peer_id)
+        self._channel.forget(peer_id)
+        if dialling := self._dialling.pop(peer_id, None):
+            dialling.cancel()
+        for replica in self._replicas.values():
+            _drop(peer_id, replica)
+        self._review_soon()
+
+    def _wanted(self, replica: Replica) -> set[str]:
+        """Return the chosen holders, and the hubs that have yet to take a copy."""
+        others = (self._members.get(each) for each in self._runs.keys() - replica.holders)
+        hubs = {each.peer_id for each in others if each and each.is_hub and replica.definition.is_open_to(each.name)}
+        return choose(self.node.peer_id, replica.holders, self._unreachable) | hubs
+
+    def _review_soon(self) -> None:
+        if self._replicas and not self._is_review_due:
+            self._is_review_due = True
+            self.call_later(_REVIEW_DELAY_S, self._review)
+
+    def _review(self) -> None:
+        self._is_review_due, self._missing = False, {}
+        for replica in self._replicas.values():
+            for peer_id in self._wanted(replica) - replica.exchange.partners:
+                self._missing.setdefault(peer_id, []).append(replica)
+        for peer_id in self._dialling.keys() - self._missing:
+            self._dialling.pop(peer_id).cancel()
+        for peer_id in self._missing.keys() - self._dialling:
+            self._dialling[peer_id] = self.spawn(self._keep_greeting(peer_id))
+
+    async def _keep_greeting(self, peer_id: str) -> None:
+        async for _ in Attempts(0.5, 120.0):
+            for replica in self._missing[peer_id]:
+                await self._greet(peer_id, replica)
+                if peer_id in self._unreachable:
+                    break
+
+    async def _greet_all(self, peer_ids: set[str], replica: Replica, timeout: float) -> None:
+        if peer_ids:
+            await asyncio.wait([self.spawn(self._greet(each, replica)) for each in peer_ids], timeout=timeout)
+
+    async def _greet(self, peer_id: str, replica: Replica) -> None:
+        if self._membership.is_standing_by:  # a dial would take a link from the newer run with this key
+            return
+        with suppress(ConnectionError):
+            await self._channel.request(peer_id, "hello", *replica.definition)
+            self.add_holder(peer_id, replica)
+        if peer_id in self._runs and peer_id not in self._linked:
+            self._unreachable.add(peer_id)
+        self._review_soon()
+
+
+def _drop(peer_id: str, replica: Replica) -> None:
+    replica.holders.discard(peer_id)
+    replica.exchange.set_partner(peer_id, False)

@@ -1,0 +1,111 @@
+"""One member's copy of one space, and the `Frame` of each of its parts."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.fork import reset_after_fork
+from peercore.groups.errors import NotPermitted
+from peercore.mesh.spaces import events, state
+from peercore.mesh.spaces.definition import TAG_BYTES, Definition
+from peercore.mesh.spaces.exchange import Exchange
+from peercore.mesh.spaces.part import Part
+from peercore.node.errors import NodeClosed
+
+if TYPE_CHECKING:
+    from peercore.mesh.spaces.replicas import Replicas
+
+TABLES = (*state.TABLES, *events.TABLES)
+COUNTERS = ("invalid", "pulls", "pulls_failed", *state.COUNTERS, *events.COUNTERS)
+
+
+class Replica:
+    """`holders` are the living peers that are known to have a copy too, and may have one."""
+
+    def __init__(self, owner: Replicas, number: int, definition: Definition) -> None:
+        self.number, self.definition, self.id = number, definition, definition.id_in(owner.roster.mesh_id)
+        self.tag = self.id[:TAG_BYTES]
+        self.authors, self.channel = owner.authors, owner.channel
+        self.count, self.spawn, self.call_later = owner.count, owner.spawn, owner.call_later
+        self.connect = partial(owner.partners.connect, self)
+        self.holders: set[str] = set()
+        self.is_open = True
+        self._thread = threading.get_ident()
+        self.state, self.events = state.State(_Frame(owner, self, 0)), events.Events(_Frame(owner, self, 1))
+        self.parts: list[Part] = [self.state, self.events]
+        self.exchange = Exchange(self, owner.node.peer_id)
+        reset_after_fork(self, lambda replica: setattr(replica, "_thread", 0))
+
+    async def load(self) -> None:
+        """Read the copy on disk. Raises OSError."""
+        try:
+            for part in self.parts:
+                await part.load()
+        except BaseException:
+            self.close()
+            raise
+
+    async def flush(self) -> None:
+        """Flush each part, also if another fails. Raises OSError."""
+        for failure in filter(None, await asyncio.gather(*(p.flush() for p in self.parts), return_exceptions=True)):
+            raise failure
+
+    def close(self) -> None:
+        """End all use."""
+        self.is_open = False
+        for part in self.parts:
+            part.close()
+
+    def name_of(self, key: bytes) -> str | None:
+        """As `Frame.name_of`."""
+        return self.authors.name_of(key, self.definition)
+
+    def check_open(self) -> None:
+        """As `Frame.check_open`."""
+        if not self.is_open:
+            raise NodeClosed("this space was closed when its mesh stopped: start the mesh, and open the space again")
+        if threading.get_ident() != self._thread:
+            raise RuntimeError("a space belongs to the thread and process of its mesh: use it in an async function")
+
+
+class _Frame:
+    def __init__(self, owner: Replicas, replica: Replica, part: int) -> None:
+        self.space_id, self.number, self.identity = replica.id, replica.number, owner.identity
+        self.name_of, self.check_open = replica.name_of, replica.check_open
+        self.transact, self.spawn, self.count = owner.store.transact, owner.spawn, owner.count
+        self._owner, self._replica, self._part, self._own_id = owner, replica, part, owner.identity.peer_id
+
+    def check_write(self, growth: int) -> None:
+        self.check_open()
+        owner = self._owner
+        if owner.is_stopping:
+            raise NodeClosed("this space takes no more changes, because its mesh is stopping")
+        if self._own_id not in owner.roster.members:
+            raise NotPermitted("this member was removed from the mesh, and may only read its spaces")
+        if growth > 0 and owner.size + growth > owner.quota:
+            raise ValueError(
+                f"this member's spaces hold {owner.size} bytes, and {growth} more would pass its space_quota of "
+                f"{owner.quota}: delete keys, prune events with keep=, or raise the quota"
+            )
+
+    def set_size(self, size: int) -> None:
+        owner, key = self._owner, (self.number, self._part)
+        owner.size += size - owner.sizes.get(key, 0)
+        owner.sizes[key] = size
+
+    def publish(self, news: bytes) -> None:
+        if self._replica.is_open and self._owner.running:
+            self._replica.exchange.publish(self._part, news)
+
+    def fall_behind(self) -> None:
+        for peer_id in self._replica.exchange.partners if self._replica.is_open else ():
+            self._replica.exchange.pull_soon(peer_id, self._part)
+
+    def read_now(self, query: str, *values: object) -> list[Any]:
+        return self._owner.store.database.read_now(query, *values)
+
+    async def read(self, query: str, *values: object) -> list[Any]:
+        return await self._owner.store.database.read(query, *values)

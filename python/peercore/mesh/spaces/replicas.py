@@ -1,0 +1,198 @@
+"""All the spaces that a member keeps and serves, from one start to the next stop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import ExitStack, suppress
+from typing import Any
+
+from peercore import cbor
+from peercore.base.attempts import Attempts
+from peercore.base.log_throttle import LogThrottle
+from peercore.mesh.folder import Folder
+from peercore.mesh.member_list import MemberList, logger
+from peercore.mesh.roster import Roster
+from peercore.mesh.spaces.authors import Authors
+from peercore.mesh.spaces.channel import Channel, Gone
+from peercore.mesh.spaces.definition import TAG_BYTES, Definition
+from peercore.mesh.spaces.folder_lock import FolderLock
+from peercore.mesh.spaces.partners import Partners
+from peercore.mesh.spaces.replica import COUNTERS, TABLES, Replica
+from peercore.mesh.spaces.store import Store
+from peercore.node.errors import NodeClosed
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+from peercore.signed import fields
+
+MAX_SPACES = 4096
+_LOCK_TIMEOUT_S = 10.0
+
+
+class Replicas(Protocol):
+    """Hands each message to its replica, if the space is open to the sender. It runs once."""
+
+    def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, lock: FolderLock, quota: int):
+        super().__init__(node)
+        self.roster, self.identity, self.quota, self.size, self.is_stopping = roster, folder.identity, quota, 0, False
+        self.sizes: dict[object, int] = {}  # of each part; `size` is their sum
+        self._members, self._lock = members, lock
+        self._by_tag: dict[bytes, Replica] = {}
+        self._counters = Counter(dict.fromkeys(COUNTERS, 0))
+        self._changing, self._is_loaded = asyncio.Lock(), False
+        self._warnings = LogThrottle(3, 60.0)
+        self.store = Store(lock.folder, TABLES)
+        self.authors = Authors(roster, self.store)
+        self.channel = Channel(self, self._on_notice, self._on_request, self._on_invalid)
+        self.partners = Partners(node, members, self.channel, self._by_tag)
+
+    async def start(self) -> None:
+        """Serve the spaces in the folder. If it cannot be used now, the rest of the member runs all the same."""
+        self.attach()
+        self.partners.attach()
+        try:
+            await self._resume()
+        except OSError as error:
+            logger.error("This member's spaces are not available, and are tried again: %s", error)
+            self.spawn(self._keep_resuming())
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def stop(self) -> None:
+        """Write and send the last changes, and release the folder."""
+        self.is_stopping = True
+        with ExitStack() as stack:
+            for end in (self._lock.release, self.store.database.close, self.detach, self.channel.close):
+                stack.callback(end)
+            stack.callback(self.partners.detach)
+            for replica in self._by_tag.values():
+                stack.callback(replica.close)
+            async with self._changing:
+                flushes = [self.store.save(), *(each.flush() for each in self._by_tag.values())]
+                if failure := next(filter(None, await asyncio.gather(*flushes, return_exceptions=True)), None):
+                    logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
+        await self.partners.stop()
+        await super().stop()
+
+    async def hold(self, definition: Definition) -> Replica:
+        """Return the copy of a space, which may be new. Raises OSError, or ValueError if there are too many."""
+        async with self._changing:
+            self._check_running()
+            await self._load()
+            if replica := self._find(definition):
+                return replica
+            if len(self._by_tag) >= MAX_SPACES:
+                raise ValueError(f"this member holds {MAX_SPACES} spaces, which is the limit")
+            replica = Replica(self, len(self._by_tag) + 1, definition)
+            await replica.load()
+            self._serve([replica])
+            await self.set_keep(replica, None)
+            return replica
+
+    async def set_keep(self, replica: Replica, keep: float | None) -> None:
+        """Set and store for how many seconds a space's events are kept."""
+        replica.events.set_keep(keep)
+        self.store.put("spaces", replica.number, cbor.encode(replica.definition), keep)
+        with suppress(OSError):  # the next flush or append tries again, and reports it
+            await self.store.save()
+
+    def count(self, counter: str, amount: int = 1) -> None:
+        """As `Frame.count`."""
+        self._counters[counter] += amount
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the counters and gauges. Safe from any thread."""
+        return {**self._counters, "held": len(self._by_tag), "bytes": self.size, "quota": self.quota}
+
+    async def _resume(self) -> None:
+        async with self._changing:
+            await self._lock.acquire(_LOCK_TIMEOUT_S)
+            if self.store.exists():
+                await self._load()
+
+    async def _keep_resuming(self) -> None:
+        async for _ in Attempts(1.0, 60.0):
+            with suppress(OSError, NodeClosed):
+                return await self._resume()
+
+    async def _load(self) -> None:
+        if self._is_loaded:
+            return
+        await self._lock.acquire(_LOCK_TIMEOUT_S)
+        database, replicas = self.store.database, []
+        await database.open()
+        with ExitStack() as undo:
+            undo.callback(database.close)
+            try:
+                await self.authors.load()
+                self.authors.learn(self.identity.public_key, cbor.encode(self._members.proof))
+                for number, definition, keep in await database.read("SELECT * FROM spaces ORDER BY number"):
+                    replicas.append(replica := Replica(self, number, _read_definition(cbor.decode(definition))))
+                    await replica.load()
+                    undo.callback(replica.close)
+                    replica.events.set_keep(keep)
+            except ValueError as error:
+                raise database.unusable(f"it is damaged: {error}") from error
+            self._serve(replicas)
+            undo.pop_all()
+        self._is_loaded = True
+
+    def _serve(self, replicas: list[Replica]) -> None:
+        self._check_running()
+        self._by_tag.update({each.tag: each for each in replicas})
+        self.partners.announce(replicas)
+
+    def _check_running(self) -> None:
+        if self.is_stopping:
+            raise NodeClosed("the mesh has stopped")
+
+    def _find(self, definition: Definition) -> Replica | None:
+        return self._by_tag.get(definition.id_in(self.roster.mesh_id)[:TAG_BYTES])
+
+    def _replica_for(self, peer_id: str, message: Any) -> Replica | None:
+        """Return the replica that a message is for. An outsider gets the same as if there were none."""
+        match message:
+            case [bytes(tag), *_]:
+                replica = self._by_tag.get(tag)
+                return replica if replica and self.partners.may_hold(peer_id, replica) else None
+        raise ValueError("expected a message that begins with the tag of a space")
+
+    def _on_notice(self, peer_id: str, notice: Any) -> None:
+        if replica := self._replica_for(peer_id, notice):
+            replica.exchange.on_notice(peer_id, notice[1:])
+
+    async def _on_request(self, peer_id: str, request: list[Any]) -> Any:
+        if request[0] == "hello":
+            return await self._on_hello(peer_id, _read_definition(request[1:]))
+        if (replica := self._replica_for(peer_id, request)) is None:
+            raise Gone
+        return await replica.exchange.respond(peer_id, request[1:])
+
+    async def _on_hello(self, peer_id: str, definition: Definition) -> None:
+        own, sender, replica = self._members.own, self._members.acting(peer_id), self._find(definition)
+        if sender is None or not (definition.is_open_to(sender.name) and definition.is_open_to(own.name)):
+            raise Gone
+        if replica is None and own.is_hub:
+            try:
+                replica = await self.hold(definition)
+            except (OSError, ValueError) as error:
+                self._warn("This hub cannot keep a copy of a new space: %s", error)
+        if replica is None:
+            raise Gone
+        self.partners.add_holder(peer_id, replica)
+
+    def _on_invalid(self, peer_id: str, error: ValueError) -> None:
+        self.count("invalid")
+        self._members.lower_score(peer_id)
+        self._warn("The peer %s has sent damaged or forged data for a space: %.200r", peer_id, str(error))
+
+    def _warn(self, text: str, *values: object) -> None:
+        if self._warnings.admit() is not None:
+            logger.warning(text, *values)
+
+
+def _read_definition(value: Any) -> Definition:
+    name, members = fields(value, str, (list, type(None)))
+    fields([members or []], [str])
+    return Definition.checked(name, members)

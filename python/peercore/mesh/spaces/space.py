@@ -1,0 +1,122 @@
+"""`Space`, and the part of a mesh that opens spaces."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from functools import partial
+
+from peercore.base.options import check_int, check_seconds
+from peercore.mesh.folder import Folder
+from peercore.mesh.member_list import MemberList
+from peercore.mesh.roster import Roster
+from peercore.mesh.spaces.definition import Definition
+from peercore.mesh.spaces.folder_lock import FolderLock
+from peercore.mesh.spaces.replica import Replica
+from peercore.mesh.spaces.replicas import Replicas
+from peercore.node.errors import NodeClosed
+from peercore.node.node import Node
+
+DEFAULT_QUOTA = 1 << 30
+
+
+class Space:
+    """This member's copy of a space, from `Mesh.space`. It belongs to the mesh's event loop, and closes with the mesh.
+
+    Attributes
+    ----------
+    name, members
+        `members` holds the sorted names of a private space's members, and is None for an open one.
+    map, set, counter, names, on_change, off_change
+        The shared state.
+    append, events, inbox, outbox, history, forks
+        The event log.
+    """
+
+    def __init__(self, replica: Replica, spaces: Spaces) -> None:
+        self._replica, self._spaces = replica, spaces
+        self.name, self.members = replica.definition
+        state, events = replica.state, replica.events
+        self.map, self.set, self.counter, self.names = state.map, state.set, state.counter, state.names
+        self.on_change, self.off_change = state.on_change, state.off_change
+        self.append, self.events, self.inbox, self.outbox = events.append, events.events, events.inbox, events.outbox
+        self.history, self.forks = events.history, events.forks
+
+    async def flush(self) -> None:
+        """Return when all earlier changes are on this member's disk. Raises OSError."""
+        self._replica.check_open()
+        await self._replica.flush()
+
+    async def sync(self) -> None:
+        """Return when this member and the reachable ones have each other's earlier changes and events.
+
+        A silent member is waited for until it counts as dead. If nobody can be reached, there is no error.
+
+        Raises
+        ------
+        OSError
+            This member or a reachable one could not take what it lacks, as on a full disk.
+        """
+        self._replica.check_open()
+        await self._replica.connect()
+        self._replica.check_open()
+        await self._replica.exchange.sync()
+        self._replica.check_open()
+
+    def __repr__(self) -> str:
+        return f"<Space {self.name!r}{'' if self.members is None else ' of ' + ', '.join(self.members)}>"
+
+
+class Spaces:
+    """Reads the folder anew at each start, because commands may have changed it."""
+
+    def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, quota: int = DEFAULT_QUOTA):
+        self.lock, self._members = FolderLock(folder.path and folder.path / "spaces"), members
+        self._new_run = partial(Replicas, node, members, roster, folder, self.lock, check_int("space_quota", quota))
+        self._run = self._new_run()
+        self._opened: dict[Definition, Space] = {}
+
+    @property
+    def running(self) -> bool:
+        """Whether spaces can be opened."""
+        return self._run.running and not self._run.is_stopping
+
+    async def start(self) -> None:
+        """Serve the folder's spaces."""
+        self._run, self._opened = self._new_run(), {}
+        await self._run.start()
+
+    async def stop(self) -> None:
+        """Flush and close all spaces."""
+        await self._run.stop()
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the counters and gauges of this run."""
+        return self._run.get_stats()
+
+    async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
+        """Return a space, of which this member keeps and serves a copy from now on. `Space.sync` fills a new copy.
+
+        Parameters
+        ----------
+        members
+            Names that make it another, private space. This member's is always among them, and the order is ignored.
+        keep
+            This member prunes events that it has had for so many seconds. The folder remembers it; `math.inf` ends it.
+
+        Raises
+        ------
+        TypeError, ValueError, OSError, NodeClosed
+            An argument is bad, the member holds 4,096 spaces, its folder cannot be used, or the mesh is not running.
+        """
+        if not self.running:
+            raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
+        run, opened, definition = self._run, self._opened, Definition.checked(name, members, self._members.own.name)
+        keep = None if keep is None else check_seconds("keep", keep, allow_infinite=True)
+        replica = await run.hold(definition)
+        if keep is not None:
+            await run.set_keep(replica, None if keep == math.inf else keep)
+        if definition not in opened:
+            await run.partners.introduce(replica)
+        replica.check_open()
+        return opened.setdefault(definition, Space(replica, self))

@@ -1,0 +1,59 @@
+"""The database that all spaces of a member share (docs/formats/spaces.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from peercore.base.database import Database
+
+_Result = TypeVar("_Result")
+
+_VERSION = 1
+_TABLES = (
+    "spaces (number INTEGER PRIMARY KEY, definition BLOB NOT NULL, keep REAL)",
+    "authors (key BLOB PRIMARY KEY, admitted_as TEXT NOT NULL, name TEXT NOT NULL, proof BLOB NOT NULL)",
+)
+
+
+class Store:
+    """Keeps the rows on which a part's data rests, so that no data reaches the disk without them."""
+
+    def __init__(self, folder: Path | None, tables: Sequence[str]) -> None:
+        self.database = Database(folder and folder / "spaces.db", _VERSION, [*_TABLES, *tables])
+        self.unsaved: dict[tuple[str, object], tuple[Any, ...]] = {}  # by table and primary key
+
+    def exists(self) -> bool:
+        """Return whether the member has ever kept a space on disk."""
+        return self.database.path is not None and self.database.path.exists()
+
+    def put(self, table: str, *row: object) -> None:
+        """Have a row written with each transaction, until one succeeds."""
+        self.unsaved[table, row[0]] = row
+
+    def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
+        """As `Database.transact`."""
+        if not (rows := dict(self.unsaved)):
+            return self.database.transact(work)
+
+        def write(db: sqlite3.Connection) -> _Result:
+            for (table, _), row in rows.items():
+                db.execute(f"REPLACE INTO {table} VALUES ({', '.join('?' * len(row))})", row)
+            return work(db)
+
+        written = self.database.transact(write)
+        written.add_done_callback(partial(self._on_written, rows))
+        return written
+
+    async def save(self) -> None:
+        """Write the rows that wait. Raises OSError."""
+        if self.unsaved:
+            await self.transact(lambda db: None)
+
+    def _on_written(self, rows: dict[Any, Any], written: asyncio.Future[Any]) -> None:
+        if not written.cancelled() and written.exception() is None:
+            self.unsaved = {key: row for key, row in self.unsaved.items() if rows.get(key) is not row}
