@@ -94,18 +94,22 @@ class Session:
         self.connection = self.backend.connection
         try:
             await self._configure(self.url.parameters.settings)
-            self.queue_id, path = await self.run(schema.open_tables(self))
-            await self._configure(self.url.parameters.settings | {"search_path": path})
-            self.last_free_id = 0
-            if self._writes and not self.options.read_only:
-                await self._maintain(schema.refuse_subscriber(self), "tell whether a subscription fills its tables")
-                await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
-                await self.run(schema.advance_sequences(self))
-                await self._maintain(self._note_restart(), "extend the leases after the server's restart")
+            await self._open_tables()
             await self.run(self._read_clock())
         except BaseException:
             self.abort()
             raise
+
+    async def _open_tables(self) -> None:
+        """A subclass may keep other tables than a queue's."""
+        self.queue_id, path = await self.run(schema.open_tables(self))
+        await self._configure(self.url.parameters.settings | {"search_path": path})
+        self.last_free_id = 0
+        if self._writes and not self.options.read_only:
+            await self._maintain(schema.refuse_subscriber(self), "tell whether a subscription fills its tables")
+            await self._maintain(schema.add_replica_identity(self), "prepare its tables for logical replication")
+            await self.run(schema.advance_sequences(self))
+            await self._maintain(self._note_restart(), "extend the leases after the server's restart")
 
     def _note_outage(self) -> None:
         self._outage_since = self._outage_since or self._last_contact

@@ -1,0 +1,124 @@
+"""Jobs in PostgreSQL, reached through the offline queue's session."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+import secrets
+import sqlite3
+import threading
+from collections.abc import Sequence
+from typing import Any
+
+from peercore.base.extras import needs_extra
+from peercore.base.options import check_text
+from peercore.mesh.tasks.store.schema import TABLES, VERSION, Statement
+from peercore.queue.libpq import EXAMPLE
+from peercore.queue.location import server_url
+from peercore.queue.options import QueueOptions
+
+with needs_extra("postgres", "tasks_url"):
+    from peercore.queue.postgres.server import Loop, Server, ServerReplaced
+    from peercore.queue.postgres.session import Session
+
+_DIALECT = {"serial": "bigserial", "blob": "bytea", "now": "date_part('epoch', now())"}
+_SHARED_TABLES = (
+    "CREATE TABLE peercore_job_store (version integer PRIMARY KEY, scope text NOT NULL)",
+    """CREATE TABLE peercore_job_owners (
+        mesh text, owner text, heartbeat bigint NOT NULL, epoch bigint NOT NULL, PRIMARY KEY (mesh, owner))""",
+)
+_CREATION_LOCK = int.from_bytes(b"peerjobs", "big")
+# Not to_regclass(), whose cache may not know yet what another session has just made.
+_EXISTS = (
+    "SELECT true FROM pg_tables WHERE tablename = 'peercore_job_store' AND schemaname = ANY(current_schemas(false))"
+)
+# A member that freezes within a transaction holds locks on the rows that its successor needs.
+_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = '3s'"
+_DEADLOCK = "40P01"
+_MAX_TRIES = 5
+
+
+class _JobSession(Session):
+    async def _open_tables(self) -> None:
+        if (version := await self.run(self._version())) != VERSION:
+            raise OSError(f"the jobs in {self.url} have version {version}, and this release reads version {VERSION}")
+
+    async def _version(self) -> Any:
+        async with self.transaction():
+            await self.connection.execute(f"{_BEGIN}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
+            if not await self.connection.fetchval(_EXISTS):
+                first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{secrets.token_hex(16)}')"
+                await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
+            return await self.connection.fetchval("SELECT max(version) FROM peercore_job_store")
+
+    async def transact(self, statements: Sequence[Statement]) -> list[Any]:
+        """Return the rows of the last statement."""
+        async with self.transaction():
+            await self.connection.execute(_BEGIN)
+            results = [await self.connection.fetch(_translated(sql), *values) for sql, values in statements]
+        return [tuple(row) for row in results[-1]]
+
+
+class Postgres:
+    """A `Backend` with one connection. It has a thread, since the session needs an event loop of its own kind."""
+
+    exists = True
+
+    def __init__(self, url: str) -> None:
+        check_text(tasks_url=url)
+        if not re.match(r"\s*postgres(ql)?://", url, re.IGNORECASE) or (checked := server_url(url)) is None:
+            raise ValueError(f"tasks_url is no URL of PostgreSQL; write {EXAMPLE}")
+        self._server = Server(checked, read_only=False)
+        self._loop: Loop | None = None
+
+    async def run(self, *statements: Statement) -> list[Any]:
+        """See `Backend`."""
+        if self._loop is None:
+            self._loop, self._lock = Loop(), asyncio.Lock()
+            self._session = _JobSession(self._server, QueueOptions(), writes=False)
+            self._thread = threading.Thread(target=self._serve, args=[self._loop], name="peercore-jobs", daemon=True)
+            self._thread.start()
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(statements), self._loop))
+
+    async def close(self) -> None:
+        """See `Backend`."""
+        loop, self._loop = self._loop, None
+        if loop is not None:
+            loop.call_soon_threadsafe(loop.stop)
+            await asyncio.to_thread(self._thread.join)
+
+    def _serve(self, loop: Loop) -> None:
+        session, following = self._session, loop.create_task(self._server.follow_name())
+        loop.run_forever()
+        for task in (tasks := asyncio.all_tasks(loop) | {following}):
+            task.cancel()
+        session.abort()
+        loop.run_until_complete(asyncio.wait(tasks))
+        loop.close()
+
+    async def _run(self, statements: Sequence[Statement]) -> list[Any]:
+        try:
+            async with self._lock:
+                return await self._try(statements, _MAX_TRIES)
+        except sqlite3.Error as error:  # the session raises what a queue's callers catch
+            raise OSError(str(error)) from None
+        except asyncio.CancelledError:  # or a caller that still waits would seem to be cancelled itself
+            raise OSError("the store of jobs was closed") from None
+
+    async def _try(self, statements: Sequence[Statement], tries: int) -> list[Any]:
+        if not self._session.is_open:
+            await self._session.open()
+        size = sum(len(value) for _, values in statements for value in values if isinstance(value, bytes))
+        try:
+            return list(await self._session.run(self._session.transact(statements), size))
+        except sqlite3.Error as error:
+            is_undone = isinstance(error, ServerReplaced) or getattr(error.__cause__, "sqlstate", None) == _DEADLOCK
+            if not is_undone or tries == 1:
+                raise
+        return await self._try(statements, tries - 1)
+
+
+def _translated(sql: str) -> str:
+    numbers = itertools.count(1)
+    return re.sub(r"\?", lambda _: f"${next(numbers)}", sql.format_map(_DIALECT))

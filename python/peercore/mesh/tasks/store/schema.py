@@ -1,0 +1,39 @@
+"""The tables of docs/formats/jobs.md, and what a database must do to hold them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+VERSION = 1
+TABLES = (
+    """CREATE TABLE peercore_jobs (
+        number {serial} PRIMARY KEY, mesh text NOT NULL, id text NOT NULL, kind text NOT NULL, owner text NOT NULL,
+        batch bigint NOT NULL, submitted_at float8 NOT NULL, settled_at float8, request text, status text NOT NULL,
+        attempt bigint NOT NULL, worker text, progress float8, state {blob} NOT NULL, outcome {blob},
+        spec {blob} NOT NULL, UNIQUE (id, mesh))""",
+    "CREATE INDEX peercore_jobs_settled ON peercore_jobs (settled_at, owner)",
+    "CREATE INDEX peercore_jobs_requests ON peercore_jobs (request) WHERE request IS NOT NULL",
+    "CREATE TABLE peercore_job_inputs (mesh text, input text, job text, PRIMARY KEY (input, job, mesh))",
+)
+
+Statement = tuple[str, Sequence[Any]]
+
+
+class Backend(Protocol):
+    """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``."""
+
+    @property
+    def exists(self) -> bool:
+        """Whether it may hold jobs. If not, the first `run` makes it."""
+
+    async def run(self, *statements: Statement) -> list[Any]:
+        """Run a transaction after all earlier ones, and return the rows of its last statement. Raises OSError."""
+
+    async def close(self) -> None:
+        """Release the file or the connection. A later `run` opens it again."""
+
+
+def marks(values: Sequence[object]) -> str:
+    """Return a placeholder for each value."""
+    return ", ".join("?" * len(values))

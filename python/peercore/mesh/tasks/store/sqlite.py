@@ -1,0 +1,45 @@
+"""Jobs in a member's folder, or in its memory."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from pathlib import Path
+from typing import Any
+
+from peercore.base.database import Database
+from peercore.mesh.tasks.store.schema import TABLES, VERSION, Statement
+
+_DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)"}
+
+
+class Sqlite:
+    """A `Backend` whose file is made when it is first needed."""
+
+    def __init__(self, folder: Path | None) -> None:
+        self._path = folder / "jobs.db" if folder else None
+        self._database = Database(self._path, VERSION, [table.format_map(_DIALECT) for table in TABLES])
+        self._is_open = False
+        self._opening = asyncio.Lock()
+
+    @property
+    def exists(self) -> bool:
+        """See `Backend`."""
+        return self._is_open or (self._path is not None and self._path.exists() and self._path.stat().st_size > 0)
+
+    async def run(self, *statements: Statement) -> list[Any]:
+        """See `Backend`."""
+
+        def work(db: sqlite3.Connection) -> list[Any]:
+            return [db.execute(sql.format_map(_DIALECT), values).fetchall() for sql, values in statements][-1]
+
+        async with self._opening:
+            if not self._is_open:
+                await self._database.open()
+                self._is_open = True
+        return await self._database.transact(work)
+
+    async def close(self) -> None:
+        """See `Backend`."""
+        self._is_open, self._opening = False, asyncio.Lock()
+        self._database.close()

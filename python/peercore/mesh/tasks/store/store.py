@@ -1,0 +1,276 @@
+"""A submitter's store: it writes in batches, and tells its owner which jobs are its own."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.waiting import end_task
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.table import MAX_ROWS, JobTable, Record, backend_for, batches
+from peercore.mesh.tasks.store.takeover import Takeover
+from peercore.node.errors import NodeClosed
+
+ROUND_S = 0.5
+"""Between looks for requests, between heartbeats, and before a failed write is tried again."""
+_PRUNE_S = 600.0
+_CLOSE_TIMEOUT_S = 5.0
+_MAX_BATCH_BYTES = 4 * 2**20
+
+
+class Owner(Protocol):
+    """Who runs the jobs. All calls come on its event loop."""
+
+    def adopt(self, records: list[Record]) -> None:
+        """Go on with jobs, which come in order of submission: after a start or a takeover, or with a `request`.
+
+        Only a job with a request may be settled, or known to the owner already. Its effect must be saved in this call.
+        """
+
+    def lose(self, ids: Collection[str]) -> None:
+        """Stop running jobs that another member has taken over."""
+
+    def knows(self, kind: str) -> bool:
+        """Return whether this member can take over the jobs of a class."""
+
+    def is_living(self, peer_id: str) -> bool:
+        """Return whether a peer is a living member. For this one that is false only after its removal."""
+
+
+class _Addition(NamedTuple):
+    record: Record
+    after: Sequence[str]
+    future: asyncio.Future[Record | None]
+
+
+class JobStore:
+    """The jobs in PostgreSQL if there is a `url`, else in the member's `folder`, else in memory.
+
+    Attributes
+    ----------
+    scope
+        Names the set within which ids are unique: the member's peer id, or a secret of those who share the database.
+    """
+
+    def __init__(self, folder: Path | None, url: str | None) -> None:
+        self._backend, self.is_shared = backend_for(folder, url), url is not None
+        self._additions: deque[_Addition] = deque()
+        self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}
+        self._held: set[str] = set()  # the unsettled jobs that the owner knows of
+        self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
+        self._is_open = self._needs_reload = False
+        self._log_throttle = LogThrottle(1, 60)
+
+    async def open(self, mesh_id: bytes, peer_id: str, owner: Owner) -> None:
+        """Hand the member's unsettled jobs to `owner`. Raises OSError."""
+        self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
+        self._takeover = Takeover(self._table, owner.is_living, owner.knows)
+        self._is_open = True
+        try:
+            if self.is_shared:
+                [(self.scope,)] = await self._backend.run(("SELECT scope FROM peercore_job_store", ()))
+                await self._takeover.beat()
+            await self._reload()
+        except BaseException:
+            await self.close()
+            raise
+        if self._backend.exists:
+            self._start_upkeep()
+
+    async def close(self) -> None:
+        """Finish the writes, unless the database fails. Safe to call at any time."""
+        self._is_open = False
+        writers = [self._tasks[each] for each in (self._write_additions, self._write_changes) if each in self._tasks]
+        for task in set(self._tasks.values()).difference(writers):
+            task.cancel()
+        try:
+            if writers:
+                await asyncio.wait(writers, timeout=_CLOSE_TIMEOUT_S)
+        finally:
+            await asyncio.gather(*map(end_task, self._tasks.values()))
+            self._fail_additions(NodeClosed("the mesh stopped while the job was being stored"))
+            self._drop([*self._held, *self._changes])
+            self._tasks.clear()
+            await self._backend.close()
+
+    def add(self, record: Record, after: Sequence[str] = ()) -> asyncio.Future[Record | None]:
+        """Store the `id`, `kind`, `spec` and `state` of a waiting job. The jobs in `after` are kept as long as it is.
+
+        The future has None once it is on disk, or the job that had the id already, or an OSError. If the job is
+        stored although the future failed or was cancelled, the owner adopts it.
+        """
+        self._check_open()
+        self._additions.append(addition := _Addition(record, after, asyncio.get_running_loop().create_future()))
+        self._start(self._write_additions)
+        return addition.future
+
+    def save(self, record: Record) -> asyncio.Future[bool]:
+        """Store what can change of a job, trying until it works. Calls for one job may share a future and a write.
+
+        The future has True once it is on disk, and False if another member has the job or the store was closed.
+        """
+        earlier = self._changes.get(record.id) if self._is_open else None
+        future = earlier[1] if earlier and not earlier[1].done() else asyncio.get_running_loop().create_future()
+        if self._is_open:
+            self._changes[record.id] = record, future
+            self._start(self._write_changes)
+        else:
+            future.set_result(False)
+        return future
+
+    async def get(self, ids: Sequence[str]) -> dict[str, Record]:
+        """Return those of the jobs that are on disk, whoever owns them. Raises OSError."""
+        self._check_open()
+        return await self._table.get(ids)
+
+    async def request(self, job_id: str, request: str) -> bool:
+        """Ask a job's owner to "cancel" or "repeat" it. Return whether its status allows that. Raises OSError."""
+        self._check_open()
+        return await self._table.request(job_id, request)
+
+    # -- writing
+
+    async def _write_additions(self) -> None:
+        while batch := _first_batch((each.record, len(each.record.spec)) for each in self._additions):
+            inputs = {each.record.id: each.after for each, _ in zip(self._additions, batch, strict=False) if each.after}
+            try:
+                existing = await self._table.insert(batch, inputs)
+            except OSError as error:
+                self._needs_reload = self.is_shared  # only the response to the commit may be lost
+                self._fail_additions(error)
+                return
+            for _ in batch:
+                record, _, future = self._additions.popleft()
+                self._on_added(record, future, existing.get(record.id))
+            self._start_upkeep()
+
+    def _on_added(self, record: Record, future: asyncio.Future[Record | None], existing: Record | None) -> None:
+        if existing is None:
+            self._held.add(record.id)
+        if not future.cancelled():
+            future.set_result(existing)
+        elif existing is None:
+            self._hand_over([record._replace(owner=self._table.owner)])
+
+    def _fail_additions(self, error: Exception) -> None:
+        while self._additions:
+            if not (future := self._additions.popleft().future).done():
+                future.set_exception(error)
+
+    async def _write_changes(self) -> None:
+        while self._changes:
+            batch = _first_batch((job, len(job.state) + len(job.outcome or b"")) for job, _ in self._changes.values())
+            try:
+                self._lose(await self._table.update(batch))
+            except OSError as error:
+                self._report(error)
+                if not self._is_open:
+                    return
+                await asyncio.sleep(ROUND_S)
+            else:
+                for record in batch:
+                    self._on_saved(record)
+
+    def _on_saved(self, record: Record) -> None:
+        if (change := self._changes.pop(record.id, None)) is None:
+            return
+        latest, future = change
+        if latest is not record:
+            self._changes[record.id] = change
+            return
+        (self._held.discard if record.is_settled else self._held.add)(record.id)
+        if not future.done():
+            future.set_result(True)
+
+    # -- which jobs are this member's
+
+    async def _watch(self) -> None:
+        while self._owner.is_living(self._table.owner):
+            await asyncio.sleep(ROUND_S)
+            try:
+                await self._round()
+            except OSError as error:
+                self._needs_reload |= self.is_shared
+                self._report(error)
+
+    async def _round(self) -> None:
+        if (self.is_shared and await self._takeover.beat()) or self._needs_reload:
+            await self._reload()
+        if self.is_shared and (taken := await self._takeover.take()):
+            logger.info("This member takes over %d jobs", len(taken))
+            self._lose(self._held.intersection(taken))  # they were elsewhere meanwhile
+            await self._reload()
+        if requested := await self._read_own((await self._table.own_ids(requested=True))[:MAX_ROWS]):
+            self._hand_over(requested)
+            if saves := [self._changes[each.id][1] for each in requested if each.id in self._changes]:
+                await asyncio.wait(saves)
+            await self._table.clear_requests(requested)
+
+    async def _reload(self) -> None:
+        """Make the owner's jobs those that the database says."""
+        self._needs_reload, held = False, set(self._held)
+        own = await self._table.own_ids(requested=False)
+        self._lose(held.difference(own) & self._held)
+        for ids in batches([each for each in own if each not in self._held]):
+            # A round hands each request over again, and only a cancellation can be done twice.
+            records = await self._read_own(ids)
+            self._hand_over([each._replace(request=None) if each.request == "repeat" else each for each in records])
+
+    async def _read_own(self, ids: Sequence[str]) -> list[Record]:
+        return [each for each in (await self._table.get(ids)).values() if each.owner == self._table.owner]
+
+    def _hand_over(self, records: list[Record]) -> None:
+        self._held.update(each.id for each in records if not each.is_settled)
+        if self._is_open:
+            self._owner.adopt(records)
+
+    def _lose(self, ids: Collection[str]) -> None:
+        if ids:
+            self._drop(ids)
+            self._owner.lose(ids)
+
+    def _drop(self, ids: Collection[str]) -> None:
+        self._held.difference_update(ids)
+        for job_id in ids:
+            if (change := self._changes.pop(job_id, None)) and not change[1].done():
+                change[1].set_result(False)
+
+    async def _prune(self) -> None:
+        while True:
+            try:
+                await self._table.prune()
+            except OSError as error:
+                self._report(error)
+            await asyncio.sleep(_PRUNE_S)
+
+    def _start_upkeep(self) -> None:
+        self._start(self._watch)
+        self._start(self._prune)
+
+    def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._is_open and (work not in self._tasks or self._tasks[work].done()):
+            self._tasks[work] = asyncio.create_task(work())
+
+    def _check_open(self) -> None:
+        if not self._is_open:
+            raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
+
+    def _report(self, error: OSError) -> None:
+        if self._log_throttle.admit() is not None:
+            logger.warning("The store of jobs has failed, and is tried again: %s", error)
+
+
+def _first_batch(sized: Iterable[tuple[Record, int]]) -> list[Record]:
+    """Return the first records that one transaction takes. It has no id twice."""
+    batch: dict[str, Record] = {}
+    total = 0
+    for record, size in sized:
+        if len(batch) == MAX_ROWS or total > _MAX_BATCH_BYTES or record.id in batch:
+            break
+        batch[record.id] = record
+        total += size
+    return list(batch.values())

@@ -1,0 +1,160 @@
+"""Reads and writes the jobs of one mesh, with SQL that SQLite and PostgreSQL share."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from peercore.mesh.tasks.store.schema import Backend, Statement, marks
+from peercore.mesh.tasks.store.sqlite import Sqlite
+
+MAX_ROWS = 256
+KEEP_S = 86400
+REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "cancelled")}
+"""What an owner can be asked to do, and to jobs of which status."""
+
+_COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
+    owner, request, submitted_at"""
+_SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
+_INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at)
+    VALUES %s ON CONFLICT DO NOTHING"""
+_INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now})"
+_INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
+_UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
+    worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {now} END
+    FROM (VALUES %s) AS changes WHERE id = column1 AND mesh = ? AND owner = ?"""
+_UPDATE_ROW = "(?, ?, CAST(? AS {blob}), CAST(? AS {blob}), CAST(? AS bigint), ?, CAST(? AS float8), CAST(? AS bool))"
+_EXPIRED = "settled_at < {now} - ? AND request IS NULL"
+_PRUNE_INPUTS = f"""DELETE FROM peercore_job_inputs AS inputs WHERE NOT EXISTS (
+    SELECT 1 FROM peercore_jobs WHERE id = job AND mesh = inputs.mesh AND ({_EXPIRED}) IS NOT TRUE)"""
+_PRUNABLE = f"""SELECT number FROM peercore_jobs AS jobs WHERE {_EXPIRED} AND NOT EXISTS (
+    SELECT 1 FROM peercore_job_inputs WHERE input = id AND mesh = jobs.mesh) LIMIT {MAX_ROWS}"""
+
+
+class Record(NamedTuple):
+    """A job as it is stored. The store does not look into `spec`, `state` and `outcome`.
+
+    Attributes
+    ----------
+    id, kind, spec
+        They never change. `kind` is the name of the task's class.
+    worker
+        The name of the member that has the latest attempt.
+    is_settled
+        The outcome is final and its hook has run. The job is not loaded again, and is deleted after a day.
+    owner, request, submitted_at
+        The store sets these: a peer id, one of `REQUESTS`, and Unix time.
+    """
+
+    id: str
+    kind: str
+    spec: bytes
+    status: str = "waiting"
+    state: bytes = b""
+    outcome: bytes | None = None
+    attempt: int = 0
+    worker: str | None = None
+    progress: float | None = None
+    is_settled: bool = False
+    owner: str = ""
+    request: str | None = None
+    submitted_at: float = 0.0
+
+
+def backend_for(folder: Path | None, url: str | None) -> Backend:
+    """Return PostgreSQL if there is a URL, else the folder's file. Raises TypeError or ValueError for a bad URL."""
+    if url is None:
+        return Sqlite(folder)
+    from peercore.mesh.tasks.store.postgres import Postgres  # it needs an extra
+
+    return Postgres(url)
+
+
+class JobTable:
+    """The jobs as the member `owner` sees them. Every call may raise OSError."""
+
+    def __init__(self, backend: Backend, mesh_id: bytes, owner: str) -> None:
+        self.backend, self.mesh, self.owner = backend, mesh_id[:8].hex(), owner
+
+    async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
+        """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
+        batch, ids = secrets.randbits(62), [each.id for each in records]
+        rows = [(self.mesh, self.owner, batch, each.id, each.kind, each.spec, each.state) for each in records]
+        edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
+        older = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
+        found = await self.backend.run(
+            *_for_rows(_INSERT, _INSERT_ROW, rows),
+            *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
+            (older, [*ids, self.mesh, batch]),
+        )
+        return {row[0]: Record(*row) for row in found}
+
+    async def update(self, records: Sequence[Record]) -> set[str]:
+        """Store what can change of jobs. Return the ids of those that have another owner, and stay as they were."""
+        ids = [each.id for each in records]
+        rows = [
+            (job.id, job.status, job.state, job.outcome, job.attempt, job.worker, job.progress, job.is_settled)
+            for job in records
+        ]
+        foreign = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND owner <> ?"
+        updates = _for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh, self.owner)
+        return {row[0] for row in await self.backend.run(*updates, (foreign, [*ids, self.mesh, self.owner]))}
+
+    async def get(self, ids: Sequence[str]) -> dict[str, Record]:
+        """Return those of the jobs that exist, whoever owns them."""
+        rows = []
+        for some in batches(ids):
+            rows += await self._select(_COLUMNS, f"id IN ({marks(some)}) ORDER BY number", *some)
+        return {row[0]: Record(*row) for row in rows}
+
+    async def own_ids(self, *, requested: bool) -> list[str]:
+        """Return the owner's jobs that have a request, or else the unsettled ones, in order of submission."""
+        condition = "request IS NOT NULL" if requested else "settled_at IS NULL"
+        rows = await self._select("number, id", f"owner = ? AND {condition}", self.owner)
+        return [job_id for _, job_id in sorted(rows)]  # ORDER BY would make SQLite read the whole table
+
+    async def summaries(self, statuses: Sequence[str], limit: int) -> list[dict[str, Any]]:
+        """Return the small columns of the latest jobs, in order of submission."""
+        condition = f"status IN ({marks(statuses)}) ORDER BY number DESC LIMIT ?"
+        rows = await self._select(", ".join(_SUMMARY), condition, *statuses, limit)
+        return [dict(zip(_SUMMARY, row, strict=True)) for row in reversed(rows)]
+
+    async def counts(self) -> dict[str, int]:
+        """Return the number of jobs of each status that occurs."""
+        return dict(await self._select("status, count(*)", "true GROUP BY status"))
+
+    async def request(self, job_id: str, request: str) -> bool:
+        """Leave one of `REQUESTS` for the job's owner. Return False unless the job has a status that suits it."""
+        condition = f"WHERE id = ? AND mesh = ? AND status IN ({marks(REQUESTS[request])})"
+        values = job_id, self.mesh, *REQUESTS[request]
+        update = f"UPDATE peercore_jobs SET request = ? {condition}", (request, *values)
+        return bool(await self.backend.run(update, (f"SELECT 1 FROM peercore_jobs {condition}", values)))
+
+    async def clear_requests(self, records: Sequence[Record]) -> None:
+        """Note that the owner has done what these jobs asked of it."""
+        clear = "UPDATE peercore_jobs SET request = NULL WHERE id = ? AND request = ? AND mesh = ? AND owner = ?"
+        await self.backend.run(*((clear, (each.id, each.request, self.mesh, self.owner)) for each in records))
+
+    async def prune(self) -> None:
+        """Delete the jobs that were settled a day ago, except for the inputs of younger ones."""
+        await self.backend.run((_PRUNE_INPUTS, [KEEP_S]))
+        delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [KEEP_S, KEEP_S]
+        while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [KEEP_S])):
+            pass  # short transactions, so that other writes get their turn
+
+    async def _select(self, columns: str, condition: str, *values: object) -> list[Any]:
+        query = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND {condition}"
+        return await self.backend.run((query, (self.mesh, *values))) if self.backend.exists else []
+
+
+def batches(items: Sequence[Any]) -> Iterator[Sequence[Any]]:
+    """Split items into as many as one statement takes."""
+    return (items[start : start + MAX_ROWS] for start in range(0, len(items), MAX_ROWS))
+
+
+def _for_rows(sql: str, row_sql: str, rows: Sequence[tuple[Any, ...]], *last: object) -> Iterator[Statement]:
+    """Put many rows into each statement, since sqlite3 has to get the GIL back after every one."""
+    for some in batches(rows):
+        yield sql % ", ".join([row_sql] * len(some)), [*(value for row in some for value in row), *last]

@@ -1,0 +1,258 @@
+"""The store of jobs, in a folder and in PostgreSQL."""
+
+import asyncio
+import contextlib
+import sqlite3
+
+import pytest
+from queue_servers import pgbouncer, sql
+from waiting import until
+
+from peercore.mesh.tasks.store import JobStore, Record, store, table, takeover
+from peercore.node.errors import NodeClosed
+
+
+class Owner:
+    """Keeps what its store tells it."""
+
+    def __init__(self, living, kinds):
+        self.jobs, self.adopted = {}, []
+        self.is_living, self.knows = living.__contains__, kinds.__contains__
+
+    def adopt(self, records):
+        self.adopted += records
+        self.jobs |= {each.id: each for each in records}
+
+    def lose(self, ids):
+        self.jobs |= dict.fromkeys(ids, "lost")
+
+
+class Stores:
+    def __init__(self, folder):
+        self.folder, self.url, self.living, self.opened = folder, None, set(), []
+
+    async def open(self, name="a", mesh=b"mesh", kinds=("Add",)):
+        self.living.add(name)
+        self.opened.append(opened := JobStore(self.folder, self.url))
+        await opened.open(mesh, name, owner := Owner(self.living, kinds))
+        return opened, owner
+
+
+@pytest.fixture
+async def local(tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "ROUND_S", 0.005)
+    monkeypatch.setattr(takeover, "SILENT_ROUNDS", 10**9)
+    yield (made := Stores(tmp_path))
+    await asyncio.gather(*(each.close() for each in made.opened))
+
+
+@pytest.fixture
+def shared(queue_url, local):
+    local.url = queue_url
+    return local
+
+
+@pytest.fixture(params=["local", "shared"])
+def stores(request, local):
+    return request.getfixturevalue(request.param)
+
+
+def job(job_id, kind="Add", **changes):
+    return Record(job_id, kind, b"spec", **changes)
+
+
+def settled(job_id):
+    return job(job_id, status="done", outcome=b"3", is_settled=True)
+
+
+async def rounds_pass(opened, count=2 * takeover.GONE_ROUNDS):
+    goal = opened._takeover._rounds + count
+    await until(lambda: opened._takeover._rounds >= goal)
+
+
+async def test_unsettled_jobs_come_back_in_order(stores):
+    first, _ = await stores.open()
+    ids = [f"{600 - number} ?{{now}}%s'" for number in range(600)]
+    assert await asyncio.gather(*(first.add(job(each)) for each in ids)) == [None] * 600
+    running = job(ids[1], status="running", state=b"\0", attempt=2, worker="007", progress=0.5)
+    first.save(settled(ids[0]))
+    first.save(running)
+    await first.close()
+    second, owner = await stores.open()
+    assert list(owner.jobs) == ids[1:]
+    assert owner.jobs[ids[1]]._replace(owner="", submitted_at=0) == running
+    assert [each.outcome for each in (await second.get([ids[0], "unknown"])).values()] == [b"3"]
+
+
+async def test_an_id_is_one_job(stores):
+    opened, _ = await stores.open()
+    first, second = await asyncio.gather(opened.add(job("x")), opened.add(job("x", "Other")))
+    assert first is None
+    assert second.kind == "Add"
+
+
+async def test_the_latest_change_counts(stores):
+    opened, _ = await stores.open()
+    await opened.add(job("x"))
+    for attempt in range(50):
+        opened.save(job("x", attempt=attempt)).cancel()
+        await asyncio.sleep(0)
+    assert await opened.save(job("x", attempt=50))
+    assert (await opened.get(["x"]))["x"].attempt == 50
+
+
+async def test_a_job_whose_caller_was_cancelled_is_adopted(stores):
+    opened, owner = await stores.open()
+    opened.add(job("x")).cancel()
+    await until(lambda: "x" in owner.jobs)
+
+
+async def test_a_request_reaches_the_owner_once(stores):
+    opened, owner = await stores.open()
+    await asyncio.gather(opened.add(job("x")), opened.add(job("y")))
+    await opened.save(settled("x"))
+    assert not any([await opened.request(*each) for each in (("x", "cancel"), ("y", "repeat"), ("z", "cancel"))])
+    assert await opened.request("x", "repeat")
+    await until(lambda: "x" in owner.jobs)
+    assert await opened.request("y", "cancel")
+    await until(lambda: "y" in owner.jobs)
+    assert [(each.id, each.request) for each in owner.adopted] == [("x", "repeat"), ("y", "cancel")]
+
+
+async def test_old_results_go_unless_a_job_needs_them(stores, monkeypatch):
+    opened, _ = await stores.open()
+    ids = [str(number) for number in range(300)]
+    await asyncio.gather(*(opened.add(job(each)) for each in ids), opened.add(job("last"), after=["7"]))
+    await asyncio.gather(*(opened.save(settled(each)) for each in ids))
+    await opened._table.prune()
+    assert await opened._table.counts() == {"done": 300, "waiting": 1}
+    monkeypatch.setattr(table, "KEEP_S", -1)
+    await opened._table.prune()
+    assert set(await opened.get([*ids, "last"])) == {"7", "last"}
+    await opened.save(settled("last"))
+    await opened._table.prune()
+    assert await opened._table.counts() == {}
+
+
+async def test_a_closed_store_refuses_and_opens_again(stores):
+    opened, owner = await stores.open()
+    added = opened.add(job("x"))
+    await opened.close()
+    assert await added is None
+    assert not await opened.save(settled("x"))
+    with pytest.raises(NodeClosed):
+        opened.add(job("y"))
+    await opened.open(b"mesh", "a", owner)
+    assert list(owner.jobs) == ["x"]
+
+
+async def test_a_member_without_jobs_has_no_file_and_no_task(local):
+    before = asyncio.all_tasks()
+    opened, _ = await local.open()
+    assert await opened.get(["x"]) == {}
+    assert not list(local.folder.iterdir())
+    assert asyncio.all_tasks() == before
+
+
+async def test_a_failing_disk_refuses_new_jobs_and_delays_changes(local, caplog):
+    opened, _ = await local.open()
+    await opened.add(job("x"))
+    await opened._backend.run(("PRAGMA max_page_count = 1", ()))
+    with pytest.raises(OSError, match="full"):
+        await opened.add(job("y", state=bytes(100_000)))
+    saved = opened.save(job("x", outcome=bytes(100_000)))
+    await until(lambda: "is tried again" in caplog.text)
+    await opened._backend.run(("PRAGMA max_page_count = 1000", ()))
+    assert await saved
+
+
+async def test_a_later_version_is_refused(stores):
+    opened, _ = await stores.open()
+    await opened.add(job("x"))
+    await opened.close()
+    if stores.url:
+        sql(stores.url, "UPDATE peercore_job_store SET version = 2")
+    else:
+        with contextlib.closing(sqlite3.connect(stores.folder / "jobs.db")) as db:
+            db.execute("PRAGMA user_version = 2")
+    with pytest.raises(OSError, match="version 2"):
+        await stores.open()
+
+
+@pytest.mark.parametrize("url", ["", "jobs.db", "redis://:secret@127.0.0.1", "host=127.0.0.1 password=secret"])
+def test_another_url_is_refused_and_not_quoted(url):
+    with pytest.raises(ValueError, match="tasks_url") as caught:
+        JobStore(None, url)
+    assert "secret" not in str(caught.value)
+
+
+async def test_members_of_one_mesh_share_ids(shared):
+    (a, _), (b, _), (stranger, _) = await asyncio.gather(shared.open("a"), shared.open("b"), shared.open("c", b"other"))
+    ids = [str(number) for number in range(100)]
+    found = await asyncio.gather(*(a.add(job(each)) for each in ids), *(b.add(job(each)) for each in reversed(ids)))
+    assert found.count(None) == 100
+    assert a.scope == b.scope
+    assert await stranger.add(job("1")) is None
+
+
+async def test_one_member_takes_over_and_the_old_owner_is_fenced(shared):
+    (a, old), (b, second), (c, third) = [await shared.open(name) for name in "abc"]
+    await asyncio.gather(a.add(job("x")), a.add(job("y")), a.add(job("z", "Unknown")))
+    a._tasks[a._watch].cancel()
+    await rounds_pass(b)
+    assert not second.jobs | third.jobs, "a living member has more time"
+    shared.living.remove("a")
+    await until(lambda: second.jobs or third.jobs)
+    await asyncio.gather(rounds_pass(b), rounds_pass(c))
+    assert [each.id for each in second.adopted + third.adopted] == ["x", "y"]
+    assert not await a.save(settled("x"))
+    assert (await b.get(["x"]))["x"].status == "waiting"
+    shared.living.add("a")
+    a._start_upkeep()
+    await until(lambda: old.jobs == {"x": "lost", "y": "lost"})
+
+
+async def test_a_member_that_is_only_cut_off_keeps_its_jobs(shared):
+    tables = [table.JobTable(table.backend_for(None, shared.url), b"mesh", name) for name in "ab"]
+    a, b = (takeover.Takeover(each, lambda _: False, lambda _: True) for each in tables)
+    await tables[0].insert([job("x")], {})
+    for _ in range(takeover.GONE_ROUNDS + 1):
+        await b.beat()
+    await a.beat()
+    assert await b.take() == []
+    await asyncio.gather(*(each.backend.close() for each in tables))
+
+
+async def test_the_job_of_a_forgotten_owner_can_be_repeated(shared):
+    (a, _), (b, owner) = await shared.open("a"), await shared.open("b")
+    await a.add(job("x"))
+    await a.save(settled("x"))
+    await a.close()
+    shared.living.remove("a")
+    await until(lambda: sql(shared.url, "SELECT owner FROM peercore_job_owners") == [("b",)])
+    assert await b.request("x", "repeat")
+    await until(lambda: "x" in owner.jobs)
+
+
+async def test_a_job_is_adopted_if_only_the_response_to_its_commit_is_lost(shared, monkeypatch):
+    opened, owner = await shared.open()
+    insert = opened._table.insert
+
+    async def lose_response(*arguments):
+        await insert(*arguments)
+        await opened._backend.run(("SELECT pg_terminate_backend(pg_backend_pid())", ()))
+
+    monkeypatch.setattr(opened._table, "insert", lose_response)
+    with pytest.raises(OSError, match="postgresql://"):
+        await opened.add(job("x"))
+    await until(lambda: "x" in owner.jobs)
+    assert await opened.save(settled("x"))
+
+
+async def test_it_works_behind_a_transaction_pooler(shared, postgres_server):
+    with pgbouncer(postgres_server, "transaction") as pooler:
+        shared.url = shared.url.replace(postgres_server.url, pooler.url)
+        opened, _ = await shared.open()
+        await opened.add(job("x"))
+        assert await opened.save(settled("x"))
+        await opened.close()
