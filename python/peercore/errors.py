@@ -7,7 +7,7 @@ from peercore.agents.rpc import RpcError
 from peercore.cbor import CborError
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed, UnknownRecipient
-from peercore.mesh.errors import InvalidTicket
+from peercore.mesh.errors import EventsPruned, InvalidTicket
 from peercore.node.errors import (
     HandshakeError,
     LinkLost,
@@ -35,6 +35,7 @@ __all__ = [
     "BacklogFull",
     "BootstrapError",
     "CborError",
+    "EventsPruned",
     "GroupError",
     "HandshakeError",
     "InvalidTicket",

@@ -1,0 +1,135 @@
+"""The two ways of new events to the disk: this member's appends, and the others' news."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from contextlib import suppress
+
+from peercore import cbor
+from peercore.mesh.spaces.event_batch import MAX_EVENTS, PIECE_BYTES, Batch, Ref, Writer
+from peercore.mesh.spaces.event_log import EventLog
+from peercore.mesh.spaces.event_reader import Event, events_of
+from peercore.mesh.spaces.part import Behind
+from peercore.node.errors import NodeClosed
+
+_MAX_UNSTORED_BYTES = 8 << 20
+_MAX_EARLY_BYTES = 1 << 20
+
+
+class Appender:
+    """Writes one batch at a time. The appends that wait meanwhile share the next signature and commit."""
+
+    def __init__(self, log: EventLog) -> None:
+        self._log, self._frame = log, log.frame
+        self._writer = Writer(log.frame.space_id, log.frame.identity, os.urandom(8))
+        self._waiting: deque[tuple[bytes, asyncio.Future[Event]]] = deque()
+        self._waiting_bytes = 0
+
+    def append(self, item: bytes) -> asyncio.Future[Event]:
+        """Return a future of the stored event. Cancelling it does not stop the write."""
+        self._frame.check_write(self._waiting_bytes + len(item))
+        if not self._waiting:
+            self._frame.spawn(self._run())
+        stored: asyncio.Future[Event] = asyncio.get_running_loop().create_future()
+        self._waiting.append((item, stored))
+        self._waiting_bytes += len(item)
+        return stored
+
+    async def flush(self) -> None:
+        """Return when the earlier appends have ended, each of which reports its own error."""
+        last = self._waiting[-1] if self._waiting else None
+        while last in self._waiting:
+            await self._log.query(lambda _: None)
+
+    def close(self) -> None:
+        """Fail the appends that still wait."""
+        self._settle([NodeClosed("the mesh has stopped")] * len(self._waiting))
+
+    async def _run(self) -> None:
+        while self._waiting:
+            await self._write(self._next_items())
+
+    def _next_items(self) -> list[bytes]:
+        items, size = [], 0
+        for item, _ in self._waiting:
+            items.append(item)
+            size += len(item)
+            if size >= PIECE_BYTES or len(items) == MAX_EVENTS:
+                break
+        return items
+
+    async def _write(self, items: list[bytes]) -> None:
+        try:
+            header, body = await self._log.update(lambda store: store.append(self._writer, items))
+        except Exception as error:
+            self._settle([error] * len(items))
+        else:
+            self._frame.publish(cbor.encode([header.record, body]))
+            self._frame.count("events_appended", len(items))
+            self._settle([*events_of(self._frame, header, body)])
+
+    def _settle(self, outcomes: list[Event | Exception]) -> None:
+        for outcome in outcomes[: len(self._waiting)]:
+            item, stored = self._waiting.popleft()
+            self._waiting_bytes -= len(item)
+            if stored.cancelled():
+                continue
+            if isinstance(outcome, Event):
+                stored.set_result(outcome)
+            else:
+                stored.set_exception(outcome)
+
+
+class Receiver:
+    """Decides at once, by numbers alone, whether news is next. The store has the last word."""
+
+    def __init__(self, log: EventLog) -> None:
+        self._log, self._frame = log, log.frame
+        self._unstored: dict[bytes, int] = {}  # by chain, the highest number on its way to the disk
+        self._unstored_bytes = self._early_bytes = 0
+        self._early: deque[Batch] = deque()
+
+    def take(self, news: bytes) -> bool:
+        """As `Part.take`."""
+        batch = Batch.open(self._frame.space_id, cbor.decode(news))
+        if self._has(batch.header.ref):
+            return False
+        if not self._offer(batch):
+            raise Behind
+        return True
+
+    def retry(self) -> None:
+        """Take the news that came during a pull. Without it, a member would never catch up with steady appends."""
+        early, self._early, self._early_bytes = self._early, deque(), 0
+        for batch in early:
+            if not self._has(batch.header.ref):
+                self._offer(batch)
+
+    def _has(self, ref: Ref) -> bool:
+        return ref.seq <= max(self._log.tips.reach(ref.chain), self._unstored.get(ref.chain, 0))
+
+    def _offer(self, batch: Batch) -> bool:
+        header = batch.header
+        has_room = self._unstored_bytes < _MAX_UNSTORED_BYTES
+        if has_room and all(map(self._has, header.needs)) and self._frame.name_of(header.key) is not None:
+            self._unstored[header.ref.chain] = header.ref.seq
+            self._unstored_bytes += batch.size
+            self._frame.spawn(self._store(batch))
+            return True
+        self._early.append(batch)
+        self._early_bytes += batch.size
+        while self._early_bytes > _MAX_EARLY_BYTES:
+            self._early_bytes -= self._early.popleft().size
+        return False
+
+    async def _store(self, batch: Batch) -> None:
+        is_stored, ref = False, batch.header.ref
+        with suppress(OSError):  # the pull reports it
+            is_stored = await self._log.update(lambda store: store.add(batch))
+        self._unstored_bytes -= batch.size
+        if self._unstored.get(ref.chain) == ref.seq:
+            del self._unstored[ref.chain]
+        if not is_stored:
+            self._frame.fall_behind()

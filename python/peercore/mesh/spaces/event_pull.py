@@ -1,0 +1,154 @@
+"""How a member fetches the events that it lacks, and how another responds (docs/formats/space_events.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from peercore.mesh.spaces.event_batch import Batch, Header, Ref
+from peercore.mesh.spaces.event_log import EventLog
+from peercore.mesh.spaces.event_store import MAX_BATCHES, PLACE, Range, Update
+from peercore.mesh.spaces.part import Source
+from peercore.signed import fields
+
+_MAX_TIPS = 4096  # of a response
+_MAX_RANGES = 100  # of a request, so that the largest proofs fit into its response
+_MAX_CHAINS = 1 << 20  # of a pull
+
+
+async def respond(log: EventLog, request: Any) -> Any:
+    """Return the response to a request of a `Pull`."""
+    match request:
+        case ["tips", list(digests), bytes(after)]:
+            tips = [ref for ref in log.tips.unlike(digests) if _order_of(ref) > after]
+            return sorted(tips, key=_order_of)[:_MAX_TIPS]
+        case ["locate" | "holes" as what, value]:
+            ranges = [tuple(fields(each, bytes, int, int)) for each in _array(value, list, _MAX_RANGES)]
+            return await log.query(lambda store: store.locate(ranges) if what == "locate" else store.holes(ranges))
+        case ["list", bytes(first), bytes(last)]:
+            return await log.query(lambda store: store.between(first, last))
+        case ["get", value]:
+            places = _array(value, bytes, MAX_BATCHES)
+            return await log.query(lambda store: store.at(places))
+    raise ValueError("the request for events is unknown or malformed")
+
+
+class Pull:
+    """Fetches all that a source has now. It stores batches in the source's order, in which parents come first."""
+
+    def __init__(self, log: EventLog, source: Source) -> None:
+        self._log, self._source = log, source
+        self._tips: list[Ref] = []  # the source's, where they differ
+
+    async def run(self) -> None:
+        """Raises ValueError for bad responses, and what the source and the disk raise."""
+        await self._compare_tips()
+        gaps = await self._log.query(lambda store: store.gaps()) if self._log.missing else []
+        await self._fetch(gaps + self._ranges())
+        if await self._holes():
+            await self._source.let_others_go_first()
+            await self._fetch(self._ranges())
+            while await self._skip(await self._holes()):
+                await self._fetch(self._ranges())
+        await self._fetch_branches()
+
+    async def _compare_tips(self) -> None:
+        digests, after = list(self._log.tips.digests), b""
+        for _ in range(_MAX_CHAINS // _MAX_TIPS):
+            page = [Ref.parse(each) for each in await self._ask(["tips", digests, after], list, _MAX_TIPS)]
+            self._tips += [ref for ref in page if ref not in self._log.tips]
+            if len(page) < _MAX_TIPS:
+                return
+            after = _order_of(page[-1])
+
+    def _ranges(self) -> list[Range]:
+        """Return the ends of chains that the source knows, and this member still does not."""
+        reach = self._log.tips.reach
+        return [(chain, reach(chain) + 1, seq) for chain, seq, _ in self._tips if seq > reach(chain)]
+
+    async def _fetch_branches(self) -> None:
+        """Go through the whole chains whose tips are still unknown: a cloned process signs two batches for one number.
+
+        A parent that does not come this way either is one that the source could not check, since it had pruned there.
+        Refusing its children would split the copies.
+        """
+        if tips := [ref for ref in self._tips if ref not in self._log.tips]:
+            unknown = await self._log.query(lambda store: [ref for ref in tips if not store.knows(ref)])
+            await self._fetch([(ref.chain, 0, ref.seq) for ref in unknown], by_number=True)
+
+    async def _fetch(self, ranges: list[Range], *, by_number: bool = False) -> None:
+        """Store the source's batches from the first to the last in these ranges, or until one lacks a parent."""
+        ends = [_place(end) for some in _split(ranges) for end in await self._ask(["locate", some], bytes, 2)]
+        if not ends:
+            return
+        first, last = min(ends), max(ends)
+        while first <= last and (rows := await self._ask(["list", first, last], list, MAX_BATCHES)):
+            places = await self._wanted(rows)
+            if rows[-1][0] < first:
+                raise ValueError("the list of events does not advance")
+            while places and (piece := await self._ask(["get", places], list, len(places))):
+                if not await self._store(piece, by_number):
+                    return
+                places = [place for place in places[1:] if place > _place(piece[-1][0])]
+            first = rows[-1][0] + b"\0"
+
+    async def _wanted(self, rows: list[Any]) -> list[bytes]:
+        listed = [(_place(place), Ref.parse(ref)) for place, ref in (fields(row, bytes, list) for row in rows)]
+        return await self._log.query(lambda store: [place for place, ref in listed if store.wants(ref)])
+
+    async def _store(self, piece: list[Any], by_number: bool) -> bool:
+        batches = [Batch.open(self._log.frame.space_id, row[1:]) for row in piece]
+        await self._check_authors(batch.header for batch in batches)
+        return await self._log.update(lambda store: all(store.add(each, by_number=by_number) for each in batches))
+
+    async def _holes(self) -> list[tuple[Ref, Header]]:
+        """Return the end and the proof of the source's earliest holes in what this member lacks."""
+        by_anchor: dict[int, list[tuple[Ref, Header]]] = {}
+        for some in _split(self._ranges()):
+            for row in await self._ask(["holes", some], list, len(some)):
+                anchor, last, record = fields(row, int, int, bytes)
+                proof = Header.open(self._log.frame.space_id, record)
+                end = proof.ref if last == proof.ref.seq else proof.previous
+                if end is None or end.seq != last or not any(end.chain == chain and last >= n for chain, n, _ in some):
+                    raise ValueError("the proof is not one for the pruned events")
+                by_anchor.setdefault(anchor, []).append((end, proof))
+        return sorted(by_anchor[min(by_anchor)], key=lambda hole: hole[1].depth) if by_anchor else []
+
+    async def _skip(self, holes: list[tuple[Ref, Header]]) -> bool:
+        def skip(store: Update) -> None:
+            for end, proof in holes:
+                store.skip(end, proof)
+
+        if holes:
+            await self._check_authors(proof for _, proof in holes)
+            await self._log.update(skip)
+        return bool(holes)
+
+    async def _check_authors(self, headers: Iterable[Header]) -> None:
+        keys = {header.key for header in headers}
+        await self._source.learn_authors(keys)
+        if any(self._log.frame.name_of(key) is None for key in keys):
+            raise ValueError("the author of some events may not write to this space")
+
+    async def _ask(self, request: list[Any], kind: type, limit: int) -> list[Any]:
+        return _array(await self._source.request(request), kind, limit)
+
+
+def _array(value: Any, kind: type, limit: int) -> list[Any]:
+    if type(value) is not list or len(value) > limit or any(type(each) is not kind for each in value):
+        raise ValueError(f"expected an array of at most {limit} items of the type {kind.__name__}")
+    return value
+
+
+def _place(value: Any) -> bytes:
+    if type(value) is not bytes or len(value) != PLACE.size:
+        raise ValueError(f"expected a place of {PLACE.size} bytes")
+    return value
+
+
+def _order_of(ref: Ref) -> bytes:
+    return ref.chain + ref.id
+
+
+def _split(ranges: list[Range]) -> list[list[Range]]:
+    return [ranges[start : start + _MAX_RANGES] for start in range(0, len(ranges), _MAX_RANGES)]

@@ -1,0 +1,190 @@
+"""Events as the application gets them: readers, their filters, and the places of consumers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from peercore import cbor
+from peercore.base.options import check_text
+from peercore.mesh.errors import EventsPruned
+from peercore.mesh.spaces.event_batch import Header, event_id
+from peercore.mesh.spaces.event_log import EventLog
+from peercore.mesh.spaces.event_store import PLACE, EventStore, Stored
+from peercore.mesh.spaces.part import Frame
+
+TABLES = ("event_consumers (space, name, filter, acked, missed, gap, PRIMARY KEY (space, name)) WITHOUT ROWID",)
+
+_CONSUMER = "WHERE space = ?1 AND name = ?2"
+_LAST_GAP = "(SELECT ifnull(max(gap), 0) FROM event_holes WHERE space = ?1)"
+
+
+class Event:
+    """A copy of a signed entry in a space's log. Two are equal if their ids are.
+
+    Attributes
+    ----------
+    author
+        The proven name of the member that has appended it.
+    seq
+        Its number among the author's events, from 1.
+    kind, payload, to
+        As given to `append`. `to` is a list of names, and empty if the event is addressed to nobody.
+    """
+
+    __slots__ = ("_batch_place", "_header", "_reader", "author", "kind", "payload", "seq", "to")
+
+    kind: str
+    payload: Any
+    to: list[str]
+
+    def __init__(self, header: Header, batch_place: bytes, author: str, seq: int, item: bytes) -> None:
+        self._header, self._batch_place, self.author, self.seq = header, batch_place, author, seq
+        self._reader: EventReader | None = None
+        self.kind, self.to, self.payload = cbor.decode(item)
+
+    @property
+    def id(self) -> str:
+        """A hash in 64 hex digits, which is the same on all members."""
+        return event_id(self._header.ref.id, self.seq)
+
+    @property
+    def parents(self) -> list[str]:
+        """The ids of the latest events that the author had seen."""
+        if self.seq > self._header.first:
+            return [event_id(self._header.ref.id, self.seq - 1)]
+        return [event_id(ref.id, ref.seq) for ref in self._header.parents]
+
+    async def ack(self) -> None:
+        """Store that the consumer is done with this event and all before it. Without a consumer it does nothing."""
+        if self._reader is not None:
+            await self._reader._ack(place_of(self))
+
+    def __eq__(self, other: object) -> bool:
+        return self.id == other.id if isinstance(other, Event) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __repr__(self) -> str:
+        return f"<Event {self.id[:8]} author={self.author!r} seq={self.seq} kind={self.kind!r}>"
+
+
+def place_of(event: Event) -> bytes:
+    """Return where an event that was read stands in this member's order."""
+    anchor, depth, position = PLACE.unpack(event._batch_place)
+    return PLACE.pack(anchor, depth, position - event._header.ref.seq + event.seq)
+
+
+def events_of(frame: Frame, header: Header, body: bytes, place: bytes = b"") -> list[Event]:
+    """Return the events of a batch."""
+    author = frame.name_of(header.key) or ""
+    return [Event(header, place, author, seq, item) for seq, item in enumerate(cbor.decode(body), header.first)]
+
+
+def events_after(frame: Frame, piece: list[Stored], after: bytes) -> list[Event]:
+    """Return the events of a piece that follow a place, which may lie within its first batch."""
+    events = [each for place, record, body in piece for each in events_of(frame, Header.read(record), body, place)]
+    return events[next((n for n, each in enumerate(events) if place_of(each) > after), len(events)) :]
+
+
+class Filter(NamedTuple):
+    """What a reader asks for. None lets all pass."""
+
+    kind: str | None = None
+    author: str | None = None
+    to: str | None = None
+
+    def apply(self, events: Iterable[Event]) -> list[Event]:
+        """Return the events that match."""
+        kind, author, to = self
+        return [
+            each
+            for each in events
+            if kind in (None, each.kind) and author in (None, each.author) and (to is None or to in each.to)
+        ]
+
+
+class EventReader:
+    """An async iterator over what was there, and then over what comes. It holds one piece of the log in memory.
+
+    It can be used further after a cancelled wait and after an error, and needs no closing.
+    """
+
+    def __init__(self, log: EventLog, consumer: str | None, wanted: Filter) -> None:
+        log.frame.check_open()
+        given = {"consumer": consumer, **wanted._asdict()}
+        check_text(**{name: value for name, value in given.items() if value is not None})
+        self._log, self._consumer, self._filter = log, consumer, wanted
+        self._place = b"" if consumer is None else None
+        self._ready: deque[Event] = deque()
+        self._refilling = asyncio.Lock()
+        self._is_closed = False
+
+    def __aiter__(self) -> EventReader:
+        return self
+
+    async def __anext__(self) -> Event:
+        while not self._is_closed:
+            self._log.frame.check_open()
+            if self._ready:
+                event = self._ready.popleft()
+                event._reader = None if self._consumer is None else self
+                return event
+            async with self._refilling:
+                if not (self._ready or self._is_closed):
+                    await self._refill()
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        """End the iteration."""
+        self._is_closed = True
+        self._log.wake_readers()
+
+    async def _refill(self) -> None:
+        self._log.frame.check_open()
+        if self._place is None:
+            self._place = await self._log.query(self._register)
+            return
+        after, changed = self._place, self._log.changed
+        loss, piece = await self._log.query(lambda store: (self._loss(store, after), store.after(after)))
+        if loss:
+            raise self._report(*loss[0])
+        if piece:
+            self._ready.extend(self._filter.apply(events_after(self._log.frame, piece, after)))
+            self._place = piece[-1].place
+        else:
+            await changed.wait()
+
+    def _register(self, store: EventStore) -> bytes:
+        """Return the consumer's place. A new one has missed nothing."""
+        values = self._consumer, cbor.encode(self._filter)
+        store.run(f"INSERT OR IGNORE INTO event_consumers VALUES (?, ?, ?, x'', x'', {_LAST_GAP})", *values)
+        store.run(f"UPDATE event_consumers SET filter = ?3 {_CONSUMER} AND filter != ?3", *values)
+        return bytes(store.run(f"SELECT acked FROM event_consumers {_CONSUMER}", self._consumer)[0][0])
+
+    def _loss(self, store: EventStore, after: bytes) -> list[tuple[bytes, int]]:
+        query = f"SELECT missed, {_LAST_GAP} FROM event_consumers {_CONSUMER} AND (missed > ?3 OR {_LAST_GAP} > gap)"
+        return [] if self._consumer is None else store.run(query, self._consumer, after)
+
+    def _report(self, missed: bytes, gap: int) -> EventsPruned:
+        # The write is not awaited, since a cancellation would swallow the error. If it fails, the error comes again.
+        query = f"UPDATE event_consumers SET missed = ifnull(nullif(missed, ?3), x''), gap = max(gap, ?4) {_CONSUMER}"
+        noted = self._log.query(lambda store: store.run(query, self._consumer, missed, gap))
+        noted.add_done_callback(lambda _: noted.cancelled() or noted.exception())
+        return EventsPruned(f"the consumer {self._consumer!r} has missed pruned events: read on to get what is left")
+
+    async def _ack(self, place: bytes) -> None:
+        self._log.frame.check_open()
+        query = f"UPDATE event_consumers SET acked = ?3 {_CONSUMER} AND acked < ?3"
+        await self._log.query(lambda store: store.run(query, self._consumer, place))
+
+
+def note_missed(store: EventStore, pruned: list[Event]) -> None:
+    """Give each consumer the place of the last event that it wanted, and that is pruned."""
+    for name, wanted in store.run("SELECT name, filter FROM event_consumers WHERE space = ?"):
+        if events := Filter(*cbor.decode(wanted)).apply(pruned):
+            query = f"UPDATE event_consumers SET missed = ?3 {_CONSUMER} AND max(acked, missed) < ?3"
+            store.run(query, name, max(map(place_of, events)))

@@ -1,0 +1,191 @@
+"""The signed event log of a space (docs/space_events.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from functools import partial
+from graphlib import TopologicalSorter
+from typing import Any
+
+from peercore import _core, cbor
+from peercore.mesh.spaces import event_pull, event_reader, event_store
+from peercore.mesh.spaces.event_batch import Header, encode_item
+from peercore.mesh.spaces.event_intake import Appender, Receiver
+from peercore.mesh.spaces.event_log import EventLog
+from peercore.mesh.spaces.event_reader import Event, EventReader, Filter, events_after, events_of, note_missed, place_of
+from peercore.mesh.spaces.event_store import PLACE, EventStore, Update
+from peercore.mesh.spaces.part import Frame, Source
+from peercore.signed import fields
+
+__all__ = ["COUNTERS", "TABLES", "Event", "EventReader", "Events"]
+
+TABLES = event_store.TABLES + event_reader.TABLES
+COUNTERS = ("events_appended", "events_stored", "events_pruned", "prune_errors")
+
+_MIN_PRUNE_INTERVAL_S, _MAX_PRUNE_INTERVAL_S = 0.1, 20.0
+_OVERLAPPING = """
+SELECT header, body FROM event_batches WHERE rowid IN (
+    SELECT number FROM (
+        SELECT rowid AS number, first, last, lead(first) OVER author AS next_first,
+            max(last) OVER (author ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS reached
+        FROM event_batches WHERE space = ? WINDOW author AS (PARTITION BY substr(chain, 1, 16) ORDER BY first, id)
+    ) WHERE first <= reached OR next_first <= last
+) ORDER BY id
+"""
+
+
+class Events:
+    """The `Part` that holds the events. `Space` offers the methods from `append` to `forks`."""
+
+    def __init__(self, frame: Frame) -> None:
+        self._frame, self._log = frame, EventLog(frame)
+        self._appender, self._receiver = Appender(self._log), Receiver(self._log)
+        self._pruning: asyncio.Task[None] | None = None
+
+    async def append(self, kind: str, payload: Any = None, *, to: str | Iterable[str] | None = None) -> Event:
+        """Add an event, and return it once it is on this member's disk. A cancelled call may still add it.
+
+        Parameters
+        ----------
+        payload
+            Whatever `peercore.cbor` encodes.
+        to
+            The members in whose `inbox` it appears. All others can read it too.
+
+        Raises
+        ------
+        ValueError
+            The event is over 1 MiB, or the quota is used up.
+        OSError
+            It could not be stored, and has not been sent.
+        """
+        return await self._appender.append(encode_item(kind, payload, to))
+
+    def events(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
+        """Iterate over what was there, and then over what comes. Each event comes once, and after its parents.
+
+        Parameters
+        ----------
+        consumer
+            Continue after the last `Event.ack` under this name. A consumer that has missed pruned events gets
+            `EventsPruned`, once.
+        kind, author
+            Leave out all other events.
+        """
+        return EventReader(self._log, consumer, Filter(kind, author))
+
+    def inbox(self, *, consumer: str | None = None, kind: str | None = None, author: str | None = None) -> EventReader:
+        """As `events`, for those that are addressed to this member."""
+        return EventReader(self._log, consumer, Filter(kind, author, self._own_name()))
+
+    def outbox(self, *, consumer: str | None = None, kind: str | None = None) -> EventReader:
+        """As `events`, for this member's own."""
+        return EventReader(self._log, consumer, Filter(kind, self._own_name()))
+
+    def history(self) -> list[Event]:
+        """Return all events, parents first, in the same order on all members that have the same events.
+
+        It blocks while it reads the whole log into memory. `events` does neither.
+        """
+        batches = {each[0].ref: each for each in self._read("SELECT header, body FROM event_batches WHERE space = ?")}
+        graph = TopologicalSorter({ref: batches.keys() & header.needs for ref, (header, _) in batches.items()})
+        graph.prepare()
+        history: list[Event] = []
+        while ready := graph.get_ready():
+            history += [event for ref in sorted(ready) for event in batches[ref][1]]
+            graph.done(*ready)
+        return history
+
+    def forks(self) -> list[list[Event]]:
+        """Return a list of the different events for each author and number that has more than one."""
+        by_number: dict[tuple[bytes, int], list[Event]] = {}
+        for header, events in self._read(_OVERLAPPING):
+            for event in events:
+                by_number.setdefault((header.key, event.seq), []).append(event)
+        return [events for _, events in sorted(by_number.items()) if len(events) > 1]
+
+    async def page(
+        self, after: int, limit: int, kind: str | None = None, author: str | None = None
+    ) -> tuple[list[Event], int]:
+        """Return up to `limit` events, none only at the end, and the next `after`. The first is 0."""
+        self._frame.check_open()
+        place = await self._log.query(lambda store: store.place_of(min(max(after, 0), 1 << 62)))
+        while piece := await self._log.query(partial(EventStore.after, place=place)):
+            if events := Filter(kind, author).apply(events_after(self._frame, piece, place))[:limit]:
+                return events, PLACE.unpack(place_of(events[-1]))[2]
+            place = piece[-1].place
+        return [], PLACE.unpack(place)[2]
+
+    def set_keep(self, keep: float | None) -> None:
+        """Prune the events that have been here for so many seconds; none for None."""
+        if self._pruning is not None:
+            self._pruning.cancel()
+        self._pruning = None if keep is None else self._frame.spawn(self._keep_pruning(keep))
+
+    async def load(self) -> None:
+        """As `Part.load`."""
+        await self._log.load()
+
+    def take(self, news: bytes) -> bool:
+        """As `Part.take`."""
+        return self._receiver.take(news)
+
+    def summary(self) -> list[Any]:
+        """Return a digest of the tips, and the number of events in gaps."""
+        return [_core.sha256(cbor.encode(self._log.tips.digests))[:16], self._log.missing % (1 << 63)]
+
+    def lacks(self, summary: Any) -> bool:
+        """As `Part.lacks`."""
+        digest, _ = fields(summary, bytes, int)
+        return bool(self._log.missing or digest != self.summary()[0])
+
+    async def pull(self, source: Source) -> None:
+        """As `Part.pull`."""
+        await event_pull.Pull(self._log, source).run()
+        self._receiver.retry()
+
+    async def respond(self, request: Any) -> Any:
+        """As `Part.respond`."""
+        return await event_pull.respond(self._log, request)
+
+    async def flush(self) -> None:
+        """As `Part.flush`."""
+        await self._appender.flush()
+
+    def close(self) -> None:
+        """As `Part.close`."""
+        self._appender.close()
+        self._log.wake_readers()
+
+    def _own_name(self) -> str:
+        return self._frame.name_of(self._frame.identity.public_key) or ""
+
+    def _read(self, query: str) -> list[tuple[Header, list[Event]]]:
+        self._frame.check_open()
+        rows = [(Header.read(record), body) for record, body in self._frame.read_now(query, self._frame.number)]
+        return [(header, events_of(self._frame, header, body)) for header, body in rows]
+
+    async def _keep_pruning(self, keep: float) -> None:
+        while True:
+            try:
+                while await self._prune_piece(keep):
+                    pass
+            except OSError:
+                self._frame.count("prune_errors")
+            await asyncio.sleep(min(max(keep / 4, _MIN_PRUNE_INTERVAL_S), _MAX_PRUNE_INTERVAL_S))
+
+    async def _prune_piece(self, keep: float) -> bool:
+        piece = await self._log.query(lambda store: store.expired(time.time(), keep))
+        events = events_after(self._frame, piece, b"")
+
+        def prune(store: Update) -> None:
+            note_missed(store, events)
+            for stored in piece:
+                store.prune(stored)
+
+        if piece:
+            await self._log.update(prune)
+            self._frame.count("events_pruned", len(events))
+        return bool(piece)
