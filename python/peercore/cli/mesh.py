@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import re
 import shlex
-import signal
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from pathlib import Path
-from typing import Annotated, Any, Optional, TypeVar
+from typing import Annotated, Any, Optional
 
 import typer
 from typer.core import TyperGroup
@@ -21,21 +17,29 @@ from peercore.agents import RpcError, rpc
 from peercore.agents.bridge import Bridge
 from peercore.agents.host import check_agent_name
 from peercore.base.logs import printable
-from peercore.base.paths import user_path
-from peercore.base.variables import unquoted
-from peercore.base.waiting import end_task
 from peercore.cli import PROGRAM, agent
 from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
+from peercore.cli.mesh_options import (
+    Home,
+    Join,
+    Name,
+    Text,
+    Texts,
+    argument,
+    open_mesh,
+    option,
+    positive,
+    run_delegate,
+    run_until,
+)
 from peercore.cli.node import print_json, run_async, termination
-from peercore.cli.node_options import ADDRESSES, NetworkKey, checked_by, network_key_in
+from peercore.cli.node_options import ADDRESSES, NetworkKey, checked_by
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.mesh import Mesh
 from peercore.mesh.names import check_name
 from peercore.mesh.ticket import Ticket
-
-_Kind = TypeVar("_Kind", Mesh, DelegatedMesh)
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
 _MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "presence", "rtt", "score", "is_admin", "is_hub")
@@ -56,9 +60,9 @@ class _Commands(TyperGroup):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Refuse a ticket in the wrong place before an error can quote it."""
         for before, word in zip(["", *args], args, strict=False):
-            option, _, value = word.partition("=") if word.startswith("--") else (before, "", word)
-            is_argument = not re.fullmatch(r"--[\w-]+", option)
-            if _TICKET.match(value) and option != "--join" and not (is_argument and args[0] == "revoke"):
+            flag, _, value = word.partition("=") if word.startswith("--") else (before, "", word)
+            is_argument = not re.fullmatch(r"--[\w-]+", flag)
+            if _TICKET.match(value) and flag != "--join" and not (is_argument and args[0] == "revoke"):
                 ctx.fail("a ticket belongs after --join, as in `mesh up --join TICKET`")
         return super().parse_args(ctx, args)
 
@@ -71,35 +75,12 @@ def _log_to_stderr(context: typer.Context) -> None:
     logging.basicConfig(format=f"{PROGRAM} mesh {context.invoked_subcommand}: %(message)s")
 
 
-def _option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
-    return typer.Option(metavar=metavar, help=text, show_default=False, callback=callback)
-
-
-def _argument(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
-    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=callback)
-
-
-def _positive(seconds: float | None) -> float | None:
-    if seconds is not None and not seconds > 0:
-        raise typer.BadParameter(f"expected more than 0 seconds, not {seconds}")
-    return seconds
-
-
 def _check_uses(text: str) -> None:
     if text != "unlimited" and not (text.isdecimal() and int(text) > 0):
         raise ValueError(f'expected a number from 1, or "unlimited", not {text!r}')
 
 
-# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
-Text = Optional[str]  # noqa: UP045
-Texts = Optional[list[str]]  # noqa: UP045
-Home = Annotated[
-    Optional[Path],  # noqa: UP045
-    _option("FOLDER", "The member's key and state. Default: PEERCORE_HOME, else ~/.local/state/peercore/mesh."),
-]
-Join = Annotated[Text, _option("TICKET", "Join first, if the folder is new. Default: PEERCORE_TICKET.")]
-Name = Annotated[Text, _option("TEXT", "A new member's name, unless its ticket has one.", checked_by(check_name))]
-Target = Annotated[str, _argument("TARGET", "MEMBER:AGENT as `ls` shows it, or an agent's name or capability.")]
+Target = Annotated[str, argument("TARGET", "MEMBER:AGENT as `ls` shows it, or an agent's name or capability.")]
 
 
 @app.command()
@@ -107,11 +88,11 @@ def up(
     create: Annotated[bool, typer.Option("--create", help="Found a mesh, if the folder is new.")] = False,
     join: Join = None,
     name: Name = None,
-    serve: Annotated[Texts, _option("NAME=COMMAND", "A stdio MCP server to offer to the members.")] = None,
-    listen: Annotated[Texts, _option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
-    advertise: Annotated[Texts, _option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
+    serve: Annotated[Texts, option("NAME=COMMAND", "A stdio MCP server to offer to the members.")] = None,
+    listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
+    advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
     hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
-    region: Annotated[Text, _option("TEXT", "Callers prefer the providers of their own region.")] = None,
+    region: Annotated[Text, option("TEXT", "Callers prefer the providers of their own region.")] = None,
     roots: agent.PassRoots = None,
     home: Home = None,
     network_key: NetworkKey = None,
@@ -123,24 +104,22 @@ def up(
     """
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
-    mesh = _open(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
+    mesh = open_mesh(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
 
     async def run() -> None:
         for agent_name, command in servers.items():
             mesh.register_agent(agent_name, command, roots=roots)
-        await _run_until(termination(), _stay_up(mesh))
+        await run_until(termination(), _stay_up(mesh))
 
     run_async(run())
 
 
 @app.command()
 def invite(
-    name: Annotated[
-        Text, _argument("[NAME]", "The joiner's name. Default: its choice.", checked_by(check_name))
-    ] = None,
+    name: Annotated[Text, argument("[NAME]", "The joiner's name. Default: its choice.", checked_by(check_name))] = None,
     admin: Annotated[bool, typer.Option("--admin", help="The joiner may invite and remove members.")] = False,
-    uses: Annotated[str, _option("N|unlimited", "How many may join. Default: 1.", checked_by(_check_uses))] = "1",
-    ttl: Annotated[float, _option("SECONDS", "Until the ticket expires, or inf. Default: a day.", _positive)] = 86400,
+    uses: Annotated[str, option("N|unlimited", "How many may join. Default: 1.", checked_by(_check_uses))] = "1",
+    ttl: Annotated[float, option("SECONDS", "Until the ticket expires, or inf. Default: a day.", positive)] = 86400,
     work: Annotated[int, typer.Option(min=0, max=32, metavar="BITS", help="Proof of work for each joiner.")] = 0,
     join: Join = None,
     home: Home = None,
@@ -154,12 +133,12 @@ def invite(
         if count is not None and not mesh.members.own.is_living:
             logger.warning("The ticket works only while this member runs: start `mesh up`.")
 
-    _run(_open(DelegatedMesh, home, join, network_key), act)
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key), act)
 
 
 @app.command()
 def revoke(
-    tickets: Annotated[list[str], _argument("TICKET...", "The word - reads one from stdin.")],
+    tickets: Annotated[list[str], argument("TICKET...", "The word - reads one from stdin.")],
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
@@ -172,7 +151,7 @@ def revoke(
         for text in texts:
             await mesh.revoke(text)
 
-    _run(_open(DelegatedMesh, home, join, network_key), act)
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key), act)
 
 
 @app.command()
@@ -192,18 +171,18 @@ def members(
         else:
             _print_table(list(mesh.members.values()))
 
-    _run(_open(DelegatedMesh, home, join, network_key, name=name), act)
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key, name=name), act)
 
 
 @app.command()
 def remove(
-    name: Annotated[str, _argument("NAME", "The member's name or peer id.")],
+    name: Annotated[str, argument("NAME", "The member's name or peer id.")],
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
     """Remove a member for good, and revoke its ticket."""
-    _run(_open(DelegatedMesh, home, join, network_key), lambda mesh: mesh.remove(name))
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key), lambda mesh: mesh.remove(name))
 
 
 @app.command()
@@ -215,7 +194,7 @@ def ls(join: Join = None, name: Name = None, home: Home = None, network_key: Net
         for member, agents in sorted(mesh.agents.offers().items()):
             agent.print_agents(member, agents)
 
-    _run(_open(DelegatedMesh, home, join, network_key, name=name), act)
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key, name=name), act)
 
 
 @app.command()
@@ -223,7 +202,7 @@ def call(
     target: Target,
     method: agent.Method,
     params: agent.Params = "{}",
-    timeout: Annotated[Optional[float], _option("SECONDS", "Default: no limit.", _positive)] = None,  # noqa: UP045
+    timeout: Annotated[Optional[float], option("SECONDS", "Default: no limit.", positive)] = None,  # noqa: UP045
     join: Join = None,
     name: Name = None,
     home: Home = None,
@@ -242,7 +221,7 @@ def call(
             response = rpc.error_response(0, error)
         agent.print_response(method, response)
 
-    _run(_open(DelegatedMesh, home, join, network_key, name=name), act)
+    run_delegate(open_mesh(DelegatedMesh, home, join, network_key, name=name), act)
 
 
 @app.command()
@@ -254,30 +233,15 @@ def connect(
     This is the command for an MCP host's configuration file. It connects again after each loss of the agent, and ends
     once its input has ended and all requests have a response.
     """
-    mesh = _open(DelegatedMesh, home, join, network_key, name=name)
+    mesh = open_mesh(DelegatedMesh, home, join, network_key, name=name)
     bridge, removed = Bridge(partial(mesh.agents.open_session, target)), asyncio.Event()
     mesh.members.watch(lambda _: removed.set() if mesh.running and mesh.is_removed else None)
 
     async def run() -> None:
-        if not await _run_until(removed, agent.bridge_stdio(mesh, bridge)):
+        if not await run_until(removed, agent.bridge_stdio(mesh, bridge)):
             raise typer.Exit(1)  # the mesh has logged the removal
 
     run_async(run())
-
-
-def _open(kind: type[_Kind], home: Path | None, join: str | None, network_key: Path | None, **options: Any) -> _Kind:
-    """Return the folder's member or a delegate of it, not yet started."""
-    ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None  # taken out, so that no server inherits it
-    with reported("", ValueError):
-        key = network_key_in(network_key)
-        return kind(home or _default_home(), join=ticket if join is None else join, network_key=key, **options)
-
-
-def _default_home() -> str:
-    if home := unquoted(os.environ.get("PEERCORE_HOME", "")):
-        return user_path("PEERCORE_HOME", home)
-    state = os.environ.get("XDG_STATE_HOME", "")  # its specification says to ignore a relative path
-    return os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
 
 
 def _servers_in(given: list[str]) -> dict[str, list[str]]:
@@ -311,35 +275,6 @@ async def _stay_up(mesh: Mesh) -> None:
             await changed.wait()
             changed.clear()
     raise typer.Exit(1)  # the mesh has logged the removal
-
-
-def _run(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[None]]) -> None:
-    """Start a delegate, let it act, and take leave, also on SIGTERM."""
-
-    async def visit() -> None:
-        async with mesh:
-            await act(mesh)
-
-    async def run() -> None:
-        terminated = asyncio.Event()
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
-        if not await _run_until(terminated, visit()):
-            raise typer.Exit(128 + signal.SIGTERM)
-
-    run_async(run())
-
-
-async def _run_until(end: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
-    """Return whether the work has finished. It is cancelled when `end` is set."""
-    working, ended = asyncio.create_task(work), asyncio.create_task(end.wait())
-    try:
-        await asyncio.wait([working, ended], return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        ended.cancel()
-        await end_task(working)
-    if not working.cancelled():
-        working.result()
-    return not working.cancelled()
 
 
 def _warn_if_alone(mesh: DelegatedMesh) -> None:

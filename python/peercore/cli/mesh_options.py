@@ -1,0 +1,98 @@
+"""What the mesh commands share: their options, and how they open the folder."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
+from typing import Annotated, Any, Optional, TypeVar
+
+import typer
+
+from peercore.base.paths import user_path
+from peercore.base.variables import unquoted
+from peercore.base.waiting import end_task
+from peercore.cli.failures import reported
+from peercore.cli.node import run_async
+from peercore.cli.node_options import checked_by, network_key_in
+from peercore.mesh.delegated import DelegatedMesh
+from peercore.mesh.mesh import Mesh
+from peercore.mesh.names import check_name
+
+_Kind = TypeVar("_Kind", Mesh, DelegatedMesh)
+
+
+def option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
+    """Return an option whose help text names its default itself."""
+    return typer.Option(metavar=metavar, help=text, show_default=False, callback=callback)
+
+
+def argument(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
+    """As `option`, for an argument."""
+    return typer.Argument(metavar=metavar, help=text, show_default=False, callback=callback)
+
+
+def positive(seconds: float | None) -> float | None:
+    """Check a duration. Raises typer.BadParameter."""
+    if seconds is not None and not seconds > 0:
+        raise typer.BadParameter(f"expected more than 0 seconds, not {seconds}")
+    return seconds
+
+
+# Optional[...]: where an old typer meets Python 3.10, it does not know `str | None`.
+Text = Optional[str]  # noqa: UP045
+Texts = Optional[list[str]]  # noqa: UP045
+Home = Annotated[
+    Optional[Path],  # noqa: UP045
+    option("FOLDER", "The member's key and state. Default: PEERCORE_HOME, else ~/.local/state/peercore/mesh."),
+]
+Join = Annotated[Text, option("TICKET", "Join first, if the folder is new. Default: PEERCORE_TICKET.")]
+Name = Annotated[Text, option("TEXT", "A new member's name, unless its ticket has one.", checked_by(check_name))]
+
+
+def open_mesh(
+    kind: type[_Kind], home: Path | None, join: str | None, network_key: Path | None, **options: Any
+) -> _Kind:
+    """Return the folder's member or a delegate of it, not yet started."""
+    ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None  # taken out, so that no server inherits it
+    with reported("", ValueError):
+        key = network_key_in(network_key)
+        return kind(home or _default_home(), join=ticket if join is None else join, network_key=key, **options)
+
+
+def _default_home() -> str:
+    if home := unquoted(os.environ.get("PEERCORE_HOME", "")):
+        return user_path("PEERCORE_HOME", home)
+    state = os.environ.get("XDG_STATE_HOME", "")  # its specification says to ignore a relative path
+    return os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
+
+
+def run_delegate(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[None]]) -> None:
+    """Start a delegate, let it act, and take leave, also on SIGTERM."""
+
+    async def visit() -> None:
+        async with mesh:
+            await act(mesh)
+
+    async def run() -> None:
+        terminated = asyncio.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
+        if not await run_until(terminated, visit()):
+            raise typer.Exit(128 + signal.SIGTERM)
+
+    run_async(run())
+
+
+async def run_until(end: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
+    """Return whether the work has finished. It is cancelled when `end` is set."""
+    working, ended = asyncio.create_task(work), asyncio.create_task(end.wait())
+    try:
+        await asyncio.wait([working, ended], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        ended.cancel()
+        await end_task(working)
+    if not working.cancelled():
+        working.result()
+    return not working.cancelled()
