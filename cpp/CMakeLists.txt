@@ -68,6 +68,9 @@ target_link_libraries(peercore_link PUBLIC peercore_bandwidth peercore_crypto PR
 add_component(members)
 target_link_libraries(peercore_members PUBLIC peercore_base PRIVATE peercore_link peercore_flags)
 
+add_component(spaces)
+target_link_libraries(peercore_spaces PUBLIC peercore_crdt peercore_crypto PRIVATE peercore_link peercore_flags)
+
 add_component(onion)
 target_link_libraries(peercore_onion PUBLIC peercore_base peercore_crypto PRIVATE peercore_flags)
 
@@ -96,7 +99,8 @@ target_precompile_headers(peercore_dht REUSE_FROM peercore_base)
 target_precompile_headers(
   peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
                         <string_view> <unordered_map> <utility> <vector>)
-foreach(component crypto crdt registry ratelimit queue pool routing storage wire bandwidth link members onion net node)
+foreach(component crypto crdt registry ratelimit queue pool routing storage wire bandwidth link members spaces onion net
+                  node)
   target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
 endforeach()
 

@@ -12,7 +12,7 @@ target_include_directories(_core PRIVATE .)
 target_link_libraries(_core PRIVATE peercore_ratelimit peercore_storage peercore_crypto peercore_registry
                       peercore_pool peercore_routing peercore_wire peercore_net peercore_node peercore_onion
                       peercore_flags)
-target_link_libraries(_core PRIVATE peercore_dht peercore_members)
+target_link_libraries(_core PRIVATE peercore_dht peercore_members peercore_spaces)
 # Which function, and why: gil.cpp.
 if(Python_VERSION VERSION_LESS 3.14)
   target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)

@@ -3,6 +3,7 @@
 #include "crypto/sealing.hpp"
 #include "dht/routing.hpp"
 #include "members/membership.hpp"
+#include "spaces/dot_store.hpp"
 
 namespace pc = peercore::bindings;
 
@@ -28,6 +29,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_dht(module);
   pc::register_dht_routing(module);
   pc::register_membership(module);
+  pc::register_dot_store(module);
   pc::register_entry_verifier(module);
   pc::refuse_pickling(module);
 }
