@@ -1,0 +1,53 @@
+"""How the three types are written in the dot store (docs/formats/space_state.md)."""
+
+from __future__ import annotations
+
+import time
+
+from peercore import cbor
+from peercore._core import StateBatch
+from peercore.mesh.spaces.part import MAX_ITEM_BYTES
+
+MAP, SET, COUNTER = "m", "s", "c"
+"""A collection of the store is one of these letters and then the name."""
+TYPE_NAMES = {MAP: "map", SET: "set", COUNTER: "counter"}
+
+START_BYTES, WRITER_BYTES = 8, 40
+"""A writer's id is a random start and then its public key."""
+MAX_NAME_BYTES, MAX_KEY_BYTES = 1 << 10, 64 << 10
+
+
+def now_ms() -> int:
+    """Return the wall clock, which only orders concurrent writes."""
+    return int(time.time() * 1000)
+
+
+def checked_size(what: str, text: object, max_bytes: int) -> int:
+    """Return the size of a name or a key in UTF-8. Raises TypeError and ValueError."""
+    if not isinstance(text, str):
+        raise TypeError(f"a {what} must be a str, not {type(text).__name__}")
+    if (size := len(text.encode())) > max_bytes:
+        raise ValueError(f"the {what} has {size} bytes, and the limit is {max_bytes}")
+    return size
+
+
+def encode_value(value: object) -> bytes:
+    """Return a value as CBOR that every receiver accepts. Raises TypeError and ValueError."""
+    encoded = cbor.encode(value)
+    if len(encoded) > MAX_ITEM_BYTES:
+        raise ValueError(f"the value has {len(encoded)} bytes as CBOR, and the limit is {MAX_ITEM_BYTES} (1 MiB)")
+    cbor.decode(encoded)  # one that receivers refused would hold up all later writes
+    return encoded
+
+
+def check_batch(batch: StateBatch, space_id: bytes) -> int:
+    """Return the number of writes in another's batch. Raises ValueError if it is forged, or a read would fail."""
+    if not batch.verify(space_id):
+        raise ValueError("the signature of a batch of changes is wrong")
+    writes = batch.writes()
+    for collection, _, value in writes:
+        if collection[0] not in TYPE_NAMES or len(value) > MAX_ITEM_BYTES:
+            raise ValueError("a change is of an unknown type, or its value is too large")
+        if type(cbor.decode(value)) is not int and collection[0] == COUNTER:
+            raise ValueError("the value of a counter is not an integer")
+    return len(writes)

@@ -1,0 +1,151 @@
+"""The side of a pull that fetches. It finds the writers that differ, and then their live dots and new batches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import accumulate, pairwise
+from typing import Any
+
+from peercore._core import DotStore, StateBatch, digest_of_numbers
+from peercore.mesh.spaces.part import Source
+from peercore.mesh.spaces.state import snapshots
+from peercore.mesh.spaces.state.encoding import START_BYTES, WRITER_BYTES, check_batch
+from peercore.mesh.spaces.state.snapshots import SAME, SPLIT, Snapshot, digest_of_writers, edges_in
+from peercore.signed import fields
+
+Delta = tuple[bytes, int, list[int], list[StateBatch]]
+"""A writer, how many of its dots the source has seen, the edges of the live ones, and the batches that are new."""
+
+_FAN_OUT = 4
+_MAX_SPLITS, _MAX_WRITERS = 1 << 20, 1 << 22
+
+
+@dataclass(slots=True)
+class _Writer:
+    """What has arrived of a writer that differs. `index` is its place in the source's snapshot."""
+
+    index: int
+    id: bytes
+    seen: int
+    digest: int
+    own_seen: int
+    own_edges: list[int] = field(default_factory=list)
+    edges: list[int] = field(default_factory=list)
+    batches: list[StateBatch] = field(default_factory=list)
+    new_writes: int = 0
+
+    def checked_delta(self) -> Delta:
+        """Raise ValueError unless the pieces agree, because anything that is missing would count as deleted."""
+        edges = sorted(self.edges)
+        new_edges = [max(edge, self.own_seen) for edge in edges]
+        new_dots = sum(new_edges[1::2]) - sum(new_edges[::2])
+        if len(edges) % 2 or digest_of_numbers(edges) != self.digest or new_dots != self.new_writes:
+            raise ValueError("a writer's batches and live dots do not match their digest")
+        return self.id, self.seen, edges, self.batches
+
+
+class Pull:
+    """Collects a delta and leaves the store alone: half of one could delete a value without bringing its successor."""
+
+    def __init__(self, space_id: bytes, store: DotStore, source: Source) -> None:
+        self._space_id, self._source, self._own = space_id, source, Snapshot(store)
+        self._token = b""
+        self._queries: list[tuple[list[int], Callable[[Any], None]]] = []  # each with what takes its result
+        self._writers: dict[bytes, _Writer] = {}
+        self._lead = 0  # how many more dots this copy has seen than the source
+        self._splits = 0
+
+    async def fetch(self) -> list[Delta]:
+        """Return what `DotStore.merge` needs to join the source's state. Raises ValueError and ConnectionError."""
+        self._compare_writers(0, snapshots.ALL_WRITERS)
+        await self._run_queries()
+        writers = self._writers.values()
+        if self._lead > 0 and all(writer.seen <= writer.own_seen for writer in writers):
+            return []  # the source only lags behind
+        await self._source.learn_authors({writer.id[START_BYTES:] for writer in writers})
+        for own in self._own.writers:
+            if own.writer in self._writers:
+                self._writers[own.writer].own_edges = own.edges()
+        for writer in writers:
+            self._fetch_batches(writer, writer.own_seen)
+            self._compare_edges(writer, 0, writer.seen + 1)
+        await self._run_queries()
+        return [writer.checked_delta() for writer in writers]
+
+    async def release(self) -> None:
+        """Let the source drop its snapshot."""
+        with suppress(ConnectionError):
+            await self._source.request([self._token, []])
+
+    async def _run_queries(self) -> None:
+        # The newest queries go first, which keeps their number small.
+        while asked := self._queries[-snapshots.MAX_QUERIES :][::-1]:
+            response = await self._source.request([self._token, [query for query, _ in asked]])
+            if response is None:
+                raise ConnectionError("the source has dropped the snapshot of this pull")
+            self._token, results = fields(response, bytes, list)
+            if not 0 < len(results) <= len(asked) or len(self._token) != snapshots.TOKEN_BYTES:
+                raise ValueError(f"expected a token and 1 to {len(asked)} results")
+            del self._queries[-len(results) :]
+            for (_, take), result in zip(asked, results, strict=False):
+                take(result)
+
+    def _split(self, first: int, end: int, compare: Callable[[int, int], None]) -> None:
+        self._splits += 1
+        if end - first < _FAN_OUT or self._splits > _MAX_SPLITS:
+            raise ValueError("the source splits ranges without end")
+        for part in pairwise(first + (end - first) * step // _FAN_OUT for step in range(_FAN_OUT + 1)):
+            compare(*part)
+
+    def _compare_writers(self, first: int, end: int) -> None:
+        digest = digest_of_writers(self._own.writers_in(first, end)[1])
+        self._queries.append(([snapshots.WRITERS, first, end, digest], partial(self._take_writers, first, end)))
+
+    def _take_writers(self, first: int, end: int, result: Any) -> None:
+        if result is SPLIT:
+            self._split(first, end, self._compare_writers)
+        elif result is not SAME:
+            own = {each.writer: (each.seen, each.digest) for each in self._own.writers_in(first, end)[1]}
+            self._lead += sum(seen for seen, _ in own.values())
+            for listed in fields([result], list)[0]:
+                index, writer, seen, digest = fields(listed, int, bytes, int, int)
+                if len(writer) != WRITER_BYTES or len(self._writers) == _MAX_WRITERS:
+                    raise ValueError(f"expected at most {_MAX_WRITERS} writers, with ids of {WRITER_BYTES} bytes")
+                self._lead -= seen
+                if (known := own.get(writer, (0, 0))) != (seen, digest):
+                    self._writers[writer] = _Writer(index, writer, seen, digest, known[0])
+
+    def _compare_edges(self, writer: _Writer, first: int, end: int) -> None:
+        query = [snapshots.EDGES, writer.index, first, end, digest_of_numbers(edges_in(writer.own_edges, first, end))]
+        self._queries.append((query, partial(self._take_edges, writer, first, end)))
+
+    def _take_edges(self, writer: _Writer, first: int, end: int, result: Any) -> None:
+        if result is SPLIT:
+            self._split(first, end, partial(self._compare_edges, writer))
+        elif result is SAME:
+            writer.edges += edges_in(writer.own_edges, first, end)
+        else:
+            (steps,) = fields([result], [int])
+            if len(steps) > snapshots.MAX_LISTED_EDGES or min(steps, default=0) < 0 or first + sum(steps) >= end:
+                raise ValueError("the edges of live dots are too many, or outside their range")
+            writer.edges += [first + offset for offset in accumulate(steps)]
+
+    def _fetch_batches(self, writer: _Writer, seq: int) -> None:
+        if seq < writer.seen:
+            self._queries.append(([snapshots.BATCHES, writer.index, seq], partial(self._take_batches, writer, seq)))
+
+    def _take_batches(self, writer: _Writer, seq: int, result: Any) -> None:
+        (records,) = fields([result], [bytes])
+        if not records:
+            raise ValueError("the source claims dots that their writer has not signed")
+        for record in records:
+            batch = StateBatch(writer.id, record)
+            if batch.first < seq or batch.end > writer.seen:
+                raise ValueError("a writer's batches overlap, or are out of order")
+            writer.new_writes += check_batch(batch, self._space_id)
+            writer.batches.append(batch)
+            seq = batch.end
+        self._fetch_batches(writer, seq)

@@ -1,0 +1,115 @@
+"""The map, the set and the counter. They are views of a `State`, and hold nothing themselves."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import ItemsView, Iterable, Iterator, MutableMapping, MutableSet, ValuesView
+from typing import TYPE_CHECKING, Any
+
+from peercore import cbor
+from peercore.mesh.spaces.state.encoding import encode_value
+
+if TYPE_CHECKING:
+    from peercore.mesh.spaces.state.state import State
+
+_PRESENT = cbor.encode(True)
+
+
+class _View:
+    def __init__(self, state: State, collection: str) -> None:
+        self._state, self._collection = state, collection
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._collection[1:]!r}>"
+
+
+class _KeyedView(_View):
+    def __contains__(self, key: object) -> bool:
+        return self._state.read(self._collection, key) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._state.keys(self._collection))
+
+    def __len__(self) -> int:
+        return self._state.size(self._collection)
+
+    def clear(self) -> None:
+        """Delete all that this member sees now."""
+        for key in self:
+            self._state.write(self._collection, key, None)
+
+    def _first(self) -> str:
+        if not (keys := self._state.keys(self._collection, 1)):
+            raise KeyError(f"{self!r} is empty")
+        return keys[0]
+
+
+class SharedMap(_KeyedView, MutableMapping[str, Any]):
+    """Texts to values that CBOR can encode. Of concurrent writes the last wins, and a write wins over a delete.
+
+    A read returns a copy. Iteration goes over a sorted snapshot, so the map may change meanwhile.
+    """
+
+    def __getitem__(self, key: str) -> Any:
+        if (encoded := self._state.read(self._collection, key)) is None:
+            raise KeyError(key)
+        return cbor.decode(encoded)
+
+    def __setitem__(self, key: str, value: Any) -> None:
+        self._state.write(self._collection, key, encode_value(value))
+
+    def __delitem__(self, key: str) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._state.write(self._collection, key, None)
+
+    def items(self) -> ItemsView[str, Any]:
+        """Return the items of a snapshot."""
+        return dict(self).items()
+
+    def values(self) -> ValuesView[Any]:
+        """Return the values of a snapshot."""
+        return dict(self).values()
+
+    def popitem(self) -> tuple[str, Any]:
+        """Delete and return the first item. Another member may get the same. Raises KeyError."""
+        key = self._first()
+        return key, self.pop(key)
+
+
+class SharedSet(_KeyedView, MutableSet[str]):
+    """Texts. An add wins over a concurrent remove. Iteration goes over a sorted snapshot."""
+
+    def add(self, value: str) -> None:
+        """Add a text. This is a change also if the set has it already."""
+        self._state.write(self._collection, value, _PRESENT)
+
+    def discard(self, value: str) -> None:
+        """Remove a text, if the set has it."""
+        if value in self:
+            self._state.write(self._collection, value, None)
+
+    def pop(self) -> str:
+        """Remove and return the first text. Another member may get the same. Raises KeyError."""
+        self.discard(value := self._first())
+        return value
+
+    @classmethod
+    def _from_iterable(cls, values: Iterable[Any]) -> set[Any]:
+        return set(values)  # the result of an operator such as `|`
+
+
+class SharedCounter(_View):
+    """An exact integer of any size, to which all members add."""
+
+    @property
+    def value(self) -> int:
+        """The sum of the amounts that this member knows of."""
+        return self._state.total(self._collection)
+
+    def add(self, amount: int = 1) -> None:
+        """Add an integer, which may be negative. Raises TypeError for anything else."""
+        key = self._state.counter_key
+        own = self._state.read(self._collection, key)
+        subtotal = operator.index(amount) + (cbor.decode(own) if own else 0)
+        self._state.write(self._collection, key, encode_value(subtotal))

@@ -1,0 +1,135 @@
+"""The source's side of a pull. It responds from a snapshot, so that a pull ends also under steady writes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from bisect import bisect_left
+from itertools import pairwise
+from typing import Any
+
+from peercore import cbor
+from peercore._core import DotStore, WriterSnapshot, digest_of_numbers
+from peercore.signed import fields
+
+WRITERS, EDGES, BATCHES = range(3)
+"""The kinds of query."""
+SAME, SPLIT = False, True
+"""The results for a range that is equal on both sides, and for one that differs and is too full to list."""
+MAX_LISTED_WRITERS, MAX_LISTED_EDGES = 16, 64
+MAX_QUERIES = 256
+TOKEN_BYTES = 8
+ALL_WRITERS = 1 << 56
+"""The end of the range of writers. A writer's position is the number in the first 7 bytes of its id."""
+
+_RESPONSE_BYTES = 256 << 10
+_SIGNATURE_COST_BYTES = 1024  # bounds the time for which one response keeps the other side busy
+_MAX_SNAPSHOTS, _IDLE_S = 64, 60.0
+
+
+class Snapshot:
+    """A copy's state at one moment. It shares the batches with the store."""
+
+    def __init__(self, store: DotStore) -> None:
+        self.writers = store.snapshot()
+        self._edges: dict[int, list[int]] = {}
+
+    def writers_in(self, first: int, end: int) -> tuple[int, list[WriterSnapshot]]:
+        """Return the index of the first writer in a range of positions, and all of them."""
+        start, stop = (bisect_left(self.writers, bound, key=_position_of) for bound in (first, end))
+        return start, self.writers[start:stop]
+
+    def results_of(self, queries: list[list[Any]]) -> list[Any]:
+        """Return the results of as many queries as fit in a response, and at least of one."""
+        results, room = [], _RESPONSE_BYTES
+        for query in queries[:MAX_QUERIES]:
+            results.append(result := self._result_of(query, room))
+            room -= sum(map(_cost_of, result)) if query[0] == BATCHES else len(cbor.encode(result))
+            if room <= 0:
+                break
+        return results
+
+    def _result_of(self, query: list[Any], room: int) -> Any:
+        match fields(query, *[int] * len(query)):
+            case [kind, first, end, digest] if kind == WRITERS:
+                return self._compare_writers(first, end, digest)
+            case [kind, index, first, end, digest] if kind == EDGES and index < len(self.writers):
+                return self._compare_edges(index, first, end, digest)
+            case [kind, index, seq] if kind == BATCHES and index < len(self.writers):
+                return self._records(index, seq, room)
+        raise ValueError("expected a query for writers, edges or batches")
+
+    def _compare_writers(self, first: int, end: int, digest: int) -> Any:
+        start, writers = self.writers_in(first, end)
+        if digest_of_writers(writers) == digest:
+            return SAME
+        if len(writers) > MAX_LISTED_WRITERS and end - first > 1:
+            return SPLIT
+        return [[index, each.writer, each.seen, each.digest] for index, each in enumerate(writers, start)]
+
+    def _compare_edges(self, index: int, first: int, end: int, digest: int) -> Any:
+        if index not in self._edges:
+            self._edges[index] = self.writers[index].edges()
+        edges = edges_in(self._edges[index], first, end)
+        if digest_of_numbers(edges) == digest:
+            return SAME
+        if len(edges) > MAX_LISTED_EDGES:
+            return SPLIT
+        return [edge - former for former, edge in pairwise([first, *edges])]
+
+    def _records(self, index: int, seq: int, room: int) -> list[bytes]:
+        records = []
+        while room > 0 and (batch := self.writers[index].batch_after(seq)):
+            records.append(batch.record)
+            seq, room = batch.end, room - _cost_of(records[-1])
+        return records
+
+
+class Snapshots:
+    """The snapshots from which others pull, by a random token."""
+
+    def __init__(self, store: DotStore) -> None:
+        self._store = store
+        self._open: dict[bytes, tuple[Snapshot, asyncio.TimerHandle]] = {}  # the least recently used comes first
+
+    def respond(self, request: Any) -> Any:
+        """Return a token and results, or None for a snapshot that is gone. A request without queries ends one."""
+        token, queries = fields(request, bytes, [list])
+        snapshot = self._remove(token) if token else Snapshot(self._store)
+        if snapshot is None or not queries:
+            return None
+        token, results = token or os.urandom(TOKEN_BYTES), snapshot.results_of(queries)
+        self._open[token] = snapshot, asyncio.get_running_loop().call_later(_IDLE_S, self._remove, token)
+        if len(self._open) > _MAX_SNAPSHOTS:
+            self._remove(next(iter(self._open)))
+        return [token, results]
+
+    def close(self) -> None:
+        """Drop all snapshots."""
+        for token in list(self._open):
+            self._remove(token)
+
+    def _remove(self, token: bytes) -> Snapshot | None:
+        if token not in self._open:
+            return None
+        snapshot, expiry = self._open.pop(token)
+        expiry.cancel()
+        return snapshot
+
+
+def digest_of_writers(writers: list[WriterSnapshot]) -> int:
+    """Return a hash of what is known of some writers."""
+    return digest_of_numbers([each.fingerprint for each in writers])
+
+
+def edges_in(edges: list[int], first: int, end: int) -> list[int]:
+    """Return the edges in a range."""
+    return edges[bisect_left(edges, first) : bisect_left(edges, end)]
+
+
+def _position_of(snapshot: WriterSnapshot) -> int:
+    return int.from_bytes(snapshot.writer[:7], "big")
+
+
+def _cost_of(record: bytes) -> int:
+    return max(len(record), _SIGNATURE_COST_BYTES)

@@ -1,0 +1,265 @@
+"""The part of a space that joins the dot store to its users, its disk and the other copies."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from peercore import cbor
+from peercore._core import DotStore, StateBatch
+from peercore.mesh.spaces.part import Behind, Frame, Source
+from peercore.mesh.spaces.state import encoding
+from peercore.mesh.spaces.state.changes import Change, EncodedChange, Subscription
+from peercore.mesh.spaces.state.encoding import COUNTER, START_BYTES, TYPE_NAMES, WRITER_BYTES, checked_size, now_ms
+from peercore.mesh.spaces.state.pull import Pull
+from peercore.mesh.spaces.state.shared_types import SharedCounter, SharedMap, SharedSet
+from peercore.mesh.spaces.state.snapshots import Snapshots
+from peercore.mesh.spaces.state.storage import Storage
+
+_Handler = TypeVar("_Handler", bound=Callable[[Change], object])
+
+COUNTERS = ("changes_skipped", "change_handler_errors", "saves_failed")
+
+_MAX_PENDING_KEYS = 8 * 255  # of one collection; a batch holds 255
+_MAX_EARLY_BYTES = 4 << 20
+
+
+class State:
+    """A `Part`. Own writes are pending until the loop's next iteration, so that they share a signature.
+
+    They are committed before anything is merged, because a write must replace only what its writer had seen.
+    """
+
+    def __init__(self, frame: Frame) -> None:
+        start = os.urandom(START_BYTES)  # so that a restored folder uses no dot again
+        self.counter_key = start.hex()
+        self._frame, self._writer = frame, start + frame.identity.public_key
+        self._store = DotStore(frame.space_id, self._writer, frame.identity.sign)
+        self._storage, self._snapshots = Storage(frame, self._store), Snapshots(self._store)
+        self._subscriptions: list[Subscription] = []
+        self._pending: dict[str, dict[str, bytes | None]] = {}
+        self._written_at = 0.0
+        self._is_commit_due = False
+        self._bytes = 0  # with the pending writes
+        self._early: deque[StateBatch] = deque()
+        self._early_bytes = 0
+
+    # -- for users
+
+    def map(self, name: str) -> SharedMap:
+        """Return the map of this name. Raises ValueError if a set or a counter has the name."""
+        return SharedMap(self, self._collection(encoding.MAP, name))
+
+    def set(self, name: str) -> SharedSet:
+        """Return the set of this name. Raises ValueError if a map or a counter has the name."""
+        return SharedSet(self, self._collection(encoding.SET, name))
+
+    def counter(self, name: str) -> SharedCounter:
+        """Return the counter of this name. Raises ValueError if a map or a set has the name."""
+        return SharedCounter(self, self._collection(COUNTER, name))
+
+    def names(self) -> dict[str, str]:
+        """Return "map", "set" or "counter" for each name that has content."""
+        self._frame.check_open()
+        self._commit()
+        return dict(sorted((each[1:], TYPE_NAMES[each[0]]) for each in self._store.collections()))
+
+    def on_change(self, handler: _Handler) -> _Handler:
+        """Have a plain or async function called with each later `Change`, local or remote. It can be a decorator."""
+        self._frame.check_open()
+        if not callable(handler):
+            raise TypeError(f"a handler must be callable, not {type(handler).__name__}")
+        if all(each.handler != handler for each in self._subscriptions):
+            self._subscriptions.append(Subscription(self._frame, handler))
+        return handler
+
+    def off_change(self, handler: Callable[[Change], object]) -> None:
+        """Undo `on_change`. An unknown handler is ignored."""
+        for subscription in [each for each in self._subscriptions if each.handler == handler]:
+            self._subscriptions.remove(subscription)
+            subscription.cancel()
+
+    def _collection(self, letter: str, name: str) -> str:
+        self._frame.check_open()
+        checked_size("name", name, encoding.MAX_NAME_BYTES)
+        self._check_type(letter + name)
+        return letter + name
+
+    def _check_type(self, collection: str) -> None:
+        """Refuse a second type for a name. Where concurrent writes have made two, both stay usable."""
+        if collection in self._pending or self._store.size(collection):
+            return
+        name = collection[1:]
+        for letter, type_name in TYPE_NAMES.items():
+            if letter + name in self._pending:
+                self._commit()
+            if self._store.size(letter + name):
+                raise ValueError(f"{name!r} is a {type_name}, and cannot be a {TYPE_NAMES[collection[0]]} too")
+
+    # -- for the three types
+
+    def read(self, collection: str, key: object) -> bytes | None:
+        """Return an encoded value, if there is one."""
+        self._frame.check_open()
+        if not isinstance(key, str):
+            return None
+        if key in (pending := self._pending.get(collection, {})):
+            return pending[key]
+        return self._store.get(collection, key.encode(errors="surrogatepass"))
+
+    def keys(self, collection: str, limit: int = sys.maxsize) -> list[str]:
+        """Return the first keys, in order."""
+        return self._store.keys(collection, min(limit, self.size(collection)))
+
+    def size(self, collection: str) -> int:
+        """Return the number of keys."""
+        self._frame.check_open()
+        if collection in self._pending:
+            self._commit()
+        return self._store.size(collection)
+
+    def total(self, collection: str) -> int:
+        """Return the sum of the writers' subtotals in a counter."""
+        keys = {self.counter_key, *self._store.keys(collection, sys.maxsize)}
+        return sum(cbor.decode(subtotal) for key in keys if (subtotal := self.read(collection, key)))
+
+    def write(self, collection: str, key: str, value: bytes | None) -> None:
+        """Write an encoded value, or delete with None. Nothing changes if it raises."""
+        overhead = checked_size("key", key, encoding.MAX_KEY_BYTES) + len(collection) + DotStore.ENTRY_OVERHEAD_BYTES
+        former = self.read(collection, key)
+        growth = (overhead + len(value) if value else 0) - (overhead + len(former) if former else 0)
+        self._frame.check_write(growth)
+        pending = self._pending.get(collection) or self._begin(collection)
+        pending[key], self._written_at = value, time.time()
+        self._bytes += growth
+        self._frame.set_size(self._bytes)
+        if self._subscriptions:
+            self._report([(collection, key, value, self._writer)])
+        if len(pending) == _MAX_PENDING_KEYS:
+            self._commit()
+
+    def _begin(self, collection: str) -> dict[str, bytes | None]:
+        self._check_type(collection)
+        if not self._is_commit_due:
+            asyncio.get_running_loop().call_soon(self._commit_when_due)
+            self._is_commit_due = True
+        return self._pending.setdefault(collection, {})
+
+    def _commit_when_due(self) -> None:
+        self._is_commit_due = False
+        self._commit()
+
+    def _commit(self) -> None:
+        if self._pending:
+            for collection, values in self._pending.items():
+                for batch in self._store.write(collection, values, int(self._written_at * 1000)):
+                    self._frame.publish(self._writer + batch.record)
+            self._pending.clear()
+            self._on_changed(None)
+
+    # -- for the frame
+
+    async def load(self) -> None:
+        """As `Part.load`."""
+        await self._storage.load()
+        self._update_size()
+
+    def take(self, news: bytes) -> bool:
+        """As `Part.take`."""
+        batch = StateBatch(news[:WRITER_BYTES], news[WRITER_BYTES:])
+        if batch.first < self._store.seen(batch.writer):
+            return False
+        encoding.check_batch(batch, self._frame.space_id)
+        if not self._apply(batch):
+            raise Behind
+        return True
+
+    def summary(self) -> int:
+        """As `Part.summary`."""
+        self._commit()
+        return self._store.fingerprint()
+
+    def lacks(self, summary: Any) -> bool:
+        """As `Part.lacks`."""
+        return summary not in (0, self.summary())
+
+    async def pull(self, source: Source) -> None:
+        """As `Part.pull`."""
+        pull = Pull(self._frame.space_id, self._store, source)
+        if deltas := await pull.fetch():
+            changes = self._prepare_merge()
+            self._store.merge(deltas, now_ms(), changes)
+            self._on_changed(changes)
+        self._apply_early()
+        await pull.release()
+
+    async def respond(self, request: Any) -> Any:
+        """As `Part.respond`."""
+        self._commit()
+        return self._snapshots.respond(request)
+
+    async def flush(self) -> None:
+        """As `Part.flush`."""
+        self._commit()
+        await self._storage.save()
+
+    def close(self) -> None:
+        """As `Part.close`."""
+        self._pending.clear()
+        self._snapshots.close()
+        while self._subscriptions:
+            self._subscriptions.pop().cancel()
+
+    def _apply(self, batch: StateBatch) -> bool:
+        """Apply verified news, or keep it for later. Otherwise each pull under steady writes would end in a gap."""
+        changes = self._prepare_merge()
+        if self._frame.name_of(batch.writer[START_BYTES:]) and self._store.apply(batch, now_ms(), changes):
+            self._on_changed(changes)
+            return True
+        self._early.append(batch)
+        self._early_bytes += len(batch.record)
+        while self._early_bytes > _MAX_EARLY_BYTES:
+            self._early_bytes -= len(self._early.popleft().record)
+        return False
+
+    def _apply_early(self) -> None:
+        early, self._early, self._early_bytes = self._early, deque(), 0
+        for batch in early:
+            if batch.first >= self._store.seen(batch.writer):
+                try:
+                    self._apply(batch)
+                except ValueError:  # not the fault of this pull's source
+                    self._frame.count("invalid")
+
+    def _prepare_merge(self) -> list[Any] | None:
+        """Commit, and return a list for the store's changes if a handler wants them."""
+        self._commit()
+        return [] if self._subscriptions else None
+
+    def _on_changed(self, changes: list[Any] | None) -> None:
+        if changes:
+            self._report(changes)
+        self._update_size()
+        self._storage.save_soon()
+
+    def _update_size(self) -> None:
+        self._bytes = self._store.used_bytes()
+        self._frame.set_size(self._bytes)
+
+    def _report(self, changes: list[tuple[str, str, bytes | None, bytes]]) -> None:
+        authors = {writer: self._frame.name_of(writer[START_BYTES:]) for writer in {c[3] for c in changes} if writer}
+        reported: list[EncodedChange] = []
+        counters = {}
+        for collection, key, value, writer in changes:
+            if collection[0] == COUNTER:
+                counters[collection] = authors.get(writer)
+            else:
+                reported.append((collection, key, value, authors.get(writer)))
+        reported += [(each, None, cbor.encode(self.total(each)), author) for each, author in counters.items()]
+        for subscription in self._subscriptions:
+            subscription.post(reported)
