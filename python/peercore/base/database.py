@@ -87,6 +87,15 @@ class Database:
         """Return a future of the rows of a query, which sees all earlier work."""
         return self.transact(lambda db: db.execute(query, values).fetchall())
 
+    def read_now(self, query: str, *values: object) -> list[Any]:
+        """As `read`, for a caller that cannot await. It blocks until the earlier work is done."""
+        if self._thread is None:
+            raise self.unusable("it is closed")
+        try:
+            return self._thread.submit(lambda: self._db.execute(query, values).fetchall()).result()
+        except sqlite3.Error as error:
+            raise self.unusable(error) from error
+
     def unusable(self, cause: object) -> OSError:
         """Return the error for a database that cannot be read or written."""
         what = "the database in memory" if self.path is None else f"the file {self.path.name} in {self.path.parent}"
