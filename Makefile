@@ -346,12 +346,19 @@ tidy_module = $(if $(filter cpp/src/%,$<),core,$(if $(filter tests/cpp/%,$<),tes
   $(filter $(PYBIND_SOURCES),$<),bindings)))
 tidy_flags = $(if $(tidy_module),-fmodules -fmodules-cache-path=$(CURDIR)/build/tidy/modules \
   -fmodule-map-file=$(CURDIR)/$(TIDY_MODULES) -include $(CURDIR)/tests/lint/$(tidy_module).hpp)
-build/tidy/checked/%: % $(CXX_HEADERS) .clang-tidy cpp/bindings/.clang-tidy tests/.clang-tidy $(TIDY_MODULES)
-	@echo $<
-	@mkdir -p $(@D)
-	@$(VENV)/bin/clang-tidy --quiet -p build/tidy $(addprefix --extra-arg=,$(tidy_flags)) $< >$@.log 2>&1 \
-	  || { cat $@.log; exit 1; }
-	@touch $@
+# A pass is noted under the hash of all that it rests on, outside build/, so that other clones share it as with ccache.
+TIDY_CACHE ?= $(or $(CCACHE_DIR),$(HOME)/.cache)/peercore-tidy
+TIDY_INPUTS := $(sort $(CXX_HEADERS)) .clang-tidy cpp/bindings/.clang-tidy tests/.clang-tidy $(TIDY_MODULES)
+build/tidy/inputs: FORCE
+	@{ sha256sum $(TIDY_INPUTS); $(VENV)/bin/clang-tidy --version; $(VENV_PYTHON) -m pybind11 --version; \
+	  dpkg-query -W $(DEBIAN_BUILD) 2>/dev/null || true; } | sed 's|$(CURDIR)||g' | { $(keep); }
+build/tidy/checked/%: % build/tidy/inputs
+	@mkdir -p $(@D) $(TIDY_CACHE)
+	@passed=$(TIDY_CACHE)/$$({ cat $^; echo $< $(tidy_flags); sed -n '\|/$<"|p' build/tidy/compile_commands.json; } \
+	  | sed 's|$(CURDIR)||g' | sha256sum | cut -c-64); \
+	[ -e $$passed ] || { echo $<; $(VENV)/bin/clang-tidy --quiet -p build/tidy $(addprefix --extra-arg=,$(tidy_flags)) \
+	  $< >$@.log 2>&1; } || { cat $@.log; exit 1; }; \
+	touch $$passed $@
 
 format: $(STAMPS)/extra-lint | deps-check  ## rewrite the sources as lint wants them
 	clang-format-$(CLANG) -i $(CXX_SOURCES) $(CXX_HEADERS)
