@@ -109,3 +109,18 @@ async def copies():
     for copy in made.started:
         await copy.kill()
         copy.frame.database.close()
+
+
+@pytest.fixture
+async def ann(copies):
+    return await copies.start("ann")
+
+
+@pytest.fixture
+async def ben(copies):
+    return await copies.start("ben")
+
+
+@pytest.fixture
+async def cat(copies):
+    return await copies.start("cat")

@@ -45,9 +45,13 @@ def check_batch(batch: StateBatch, space_id: bytes) -> int:
     if not batch.verify(space_id):
         raise ValueError("the signature of a batch of changes is wrong")
     writes = batch.writes()
-    for collection, _, value in writes:
-        if collection[0] not in TYPE_NAMES or len(value) > MAX_ITEM_BYTES:
-            raise ValueError("a change is of an unknown type, or its value is too large")
+    for collection in {write[0] for write in writes}:
+        checked_size("name", collection[1:], MAX_NAME_BYTES)
+        if collection[0] not in TYPE_NAMES:
+            raise ValueError("a change is of an unknown type")
+    for collection, key, value in writes:
+        if len(key.encode()) > MAX_KEY_BYTES or len(value) > MAX_ITEM_BYTES:
+            raise ValueError("the key or the value of a change is too large")
         if type(cbor.decode(value)) is not int and collection[0] == COUNTER:
             raise ValueError("the value of a counter is not an integer")
     return len(writes)
