@@ -32,6 +32,8 @@ from peercore.cli.mesh_options import (
     positive,
     run_delegate,
     run_until,
+    stay_up,
+    table_of,
 )
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import ADDRESSES, NetworkKey, checked_by
@@ -109,7 +111,7 @@ def up(
     async def run() -> None:
         for agent_name, command in servers.items():
             mesh.register_agent(agent_name, command, roots=roots)
-        await run_until(termination(), _stay_up(mesh))
+        await run_until(termination(), stay_up(mesh))
 
     run_async(run())
 
@@ -261,22 +263,6 @@ def _servers_in(given: list[str]) -> dict[str, list[str]]:
     return servers
 
 
-async def _stay_up(mesh: Mesh) -> None:
-    """Run the member until this is cancelled, or the member is removed."""
-    changed = asyncio.Event()
-    mesh.members.watch(lambda _: changed.set())
-    async with mesh:
-        for name in mesh.list_agents():
-            await mesh.find_agents(name)  # which waits for the server's tools
-        if not mesh.is_removed:
-            ticket = {"ticket": await mesh.invite()} if mesh.has_founded else {}
-            print_json({"name": mesh.name, "addresses": mesh.addresses, **ticket})
-        while not mesh.is_removed:
-            await changed.wait()
-            changed.clear()
-    raise typer.Exit(1)  # the mesh has logged the removal
-
-
 def _warn_if_alone(mesh: DelegatedMesh) -> None:
     if not any(member.is_living for member in mesh.members.values()):
         logger.warning("No running member was reached, so this is only what the folder knows.")
@@ -287,6 +273,4 @@ def _print_table(listed: list[Member]) -> None:
     for each in listed:
         roles = ",".join(role for role, has_it in (("admin", each.is_admin), ("hub", each.is_hub)) if has_it)
         rows.append((each.name, each.status, roles or "-", printable(each.region or "-")[:40], each.peer_id))
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        typer.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+    typer.echo(table_of(rows))

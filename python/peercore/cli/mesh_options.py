@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Optional, TypeVar
 
@@ -15,7 +15,7 @@ from peercore.base.paths import user_path
 from peercore.base.variables import unquoted
 from peercore.base.waiting import end_task
 from peercore.cli.failures import reported
-from peercore.cli.node import run_async
+from peercore.cli.node import print_json, run_async
 from peercore.cli.node_options import checked_by, network_key_in
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.mesh import Mesh
@@ -59,10 +59,11 @@ def open_mesh(
     ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None  # taken out, so that no server inherits it
     with reported("", ValueError):
         key = network_key_in(network_key)
-        return kind(home or _default_home(), join=ticket if join is None else join, network_key=key, **options)
+        return kind(home or default_home(), join=ticket if join is None else join, network_key=key, **options)
 
 
-def _default_home() -> str:
+def default_home() -> str:
+    """Return the folder of a command without --home."""
     if home := unquoted(os.environ.get("PEERCORE_HOME", "")):
         return user_path("PEERCORE_HOME", home)
     state = os.environ.get("XDG_STATE_HOME", "")  # its specification says to ignore a relative path
@@ -96,3 +97,25 @@ async def run_until(end: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool
     if not working.cancelled():
         working.result()
     return not working.cancelled()
+
+
+async def stay_up(mesh: Mesh, **more: object) -> None:
+    """Run the member until this is cancelled, or the member is removed. `more` goes into the line that it prints."""
+    changed = asyncio.Event()
+    mesh.members.watch(lambda _: changed.set())
+    async with mesh:
+        for name in mesh.list_agents():
+            await mesh.find_agents(name)  # which waits for the server's tools
+        if not mesh.is_removed:
+            ticket = {"ticket": await mesh.invite()} if mesh.has_founded else {}
+            print_json({"name": mesh.name, "addresses": mesh.addresses, **ticket, **more})
+        while not mesh.is_removed:
+            await changed.wait()
+            changed.clear()
+    raise typer.Exit(1)  # the mesh has logged the removal
+
+
+def table_of(rows: Sequence[Sequence[str]]) -> str:
+    """Return lines whose columns are aligned."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)

@@ -12,12 +12,12 @@ from peercore.mesh.tasks.store.sqlite import Sqlite
 
 MAX_ROWS = 256
 KEEP_S = 86400
+SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
 REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "cancelled")}
 """What an owner can be asked to do, and to jobs of which status."""
 
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
     owner, request, submitted_at"""
-_SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
 _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at)
     VALUES %s ON CONFLICT DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now})"
@@ -116,10 +116,11 @@ class JobTable:
         return [job_id for _, job_id in sorted(rows)]  # ORDER BY would make SQLite read the whole table
 
     async def summaries(self, statuses: Sequence[str], limit: int) -> list[dict[str, Any]]:
-        """Return the small columns of the latest jobs, in order of submission."""
-        condition = f"status IN ({marks(statuses)}) ORDER BY number DESC LIMIT ?"
-        rows = await self._select(", ".join(_SUMMARY), condition, *statuses, limit)
-        return [dict(zip(_SUMMARY, row, strict=True)) for row in reversed(rows)]
+        """Return the small columns of jobs in the order of `statuses`, and the newest first within each."""
+        ranks = " ".join(f"WHEN ? THEN {rank}" for rank in range(len(statuses)))
+        condition = f"status IN ({marks(statuses)}) ORDER BY CASE status {ranks} END, number DESC LIMIT ?"
+        rows = await self._select(", ".join(SUMMARY), condition, *statuses, *statuses, limit)
+        return [dict(zip(SUMMARY, row, strict=True)) for row in rows]
 
     async def counts(self) -> dict[str, int]:
         """Return the number of jobs of each status that occurs."""
