@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from peercore.mesh.spaces.event_batch import Batch, Header, Ref
 from peercore.mesh.spaces.event_log import EventLog
-from peercore.mesh.spaces.event_store import MAX_BATCHES, PLACE, Range, Update
+from peercore.mesh.spaces.event_store import MAX_BATCHES, PLACE, EventStore, Range, Update
 from peercore.mesh.spaces.part import Source
 from peercore.signed import fields
 
@@ -22,9 +23,12 @@ async def respond(log: EventLog, request: Any) -> Any:
         case ["tips", list(digests), bytes(after)]:
             tips = [ref for ref in log.tips.unlike(digests) if _order_of(ref) > after]
             return sorted(tips, key=_order_of)[:_MAX_TIPS]
-        case ["locate" | "holes" as what, value]:
-            ranges = [tuple(fields(each, bytes, int, int)) for each in _array(value, list, _MAX_RANGES)]
-            return await log.query(lambda store: store.locate(ranges) if what == "locate" else store.holes(ranges))
+        case ["locate", value]:
+            ranges = _ranges(value)
+            return await log.query(lambda store: store.locate(ranges))
+        case ["holes", value, bytes(blocked)]:
+            ranges = _ranges(value)
+            return await log.query(lambda store: store.holes(ranges, blocked))
         case ["list", bytes(first), bytes(last)]:
             return await log.query(lambda store: store.between(first, last))
         case ["get", value]:
@@ -43,13 +47,14 @@ class Pull:
     async def run(self) -> None:
         """Raises ValueError for bad responses, and what the source and the disk raise."""
         await self._compare_tips()
-        gaps = await self._log.query(lambda store: store.gaps()) if self._log.missing else []
-        await self._fetch(gaps + self._ranges())
+        await self._fetch_lacking()
         if await self._holes():
             await self._source.let_others_go_first()
-            await self._fetch(self._ranges())
-            while await self._skip(await self._holes()):
-                await self._fetch(self._ranges())
+            await self._fetch_lacking()
+            while holes := await self._holes():
+                await self._check_authors(proof for _, proof in holes)
+                await self._log.update(partial(Update.skip, holes=holes))
+                await self._fetch_lacking()
         await self._fetch_branches()
 
     async def _compare_tips(self) -> None:
@@ -61,10 +66,14 @@ class Pull:
                 return
             after = _order_of(page[-1])
 
-    def _ranges(self) -> list[Range]:
+    def _unknown(self) -> list[Range]:
         """Return the ends of chains that the source knows, and this member still does not."""
         reach = self._log.tips.reach
         return [(chain, reach(chain) + 1, seq) for chain, seq, _ in self._tips if seq > reach(chain)]
+
+    async def _fetch_lacking(self) -> None:
+        gaps = await self._log.query(EventStore.gaps) if self._log.missing else []
+        await self._fetch(gaps + self._unknown())
 
     async def _fetch_branches(self) -> None:
         """Go through the whole chains whose tips are still unknown: a cloned process signs two batches for one number.
@@ -78,8 +87,7 @@ class Pull:
 
     async def _fetch(self, ranges: list[Range], *, by_number: bool = False) -> None:
         """Store the source's batches from the first to the last in these ranges, or until one lacks a parent."""
-        ends = [_place(end) for some in _split(ranges) for end in await self._ask(["locate", some], bytes, 2)]
-        if not ends:
+        if not (ends := await self._locate(ranges)):
             return
         first, last = min(ends), max(ends)
         while first <= last and (rows := await self._ask(["list", first, last], list, MAX_BATCHES)):
@@ -92,6 +100,9 @@ class Pull:
                 places = [place for place in places[1:] if place > _place(piece[-1][0])]
             first = rows[-1][0] + b"\0"
 
+    async def _locate(self, ranges: list[Range]) -> list[bytes]:
+        return [_place(end) for some in _split(ranges) for end in await self._ask(["locate", some], bytes, 2)]
+
     async def _wanted(self, rows: list[Any]) -> list[bytes]:
         listed = [(_place(place), Ref.parse(ref)) for place, ref in (fields(row, bytes, list) for row in rows)]
         return await self._log.query(lambda store: [place for place, ref in listed if store.wants(ref)])
@@ -102,27 +113,17 @@ class Pull:
         return await self._log.update(lambda store: all(store.add(each, by_number=by_number) for each in batches))
 
     async def _holes(self) -> list[tuple[Ref, Header]]:
-        """Return the end and the proof of the source's earliest holes in what this member lacks."""
-        by_anchor: dict[int, list[tuple[Ref, Header]]] = {}
-        for some in _split(self._ranges()):
-            for row in await self._ask(["holes", some], list, len(some)):
-                anchor, last, record = fields(row, int, int, bytes)
+        """Return the end and the proof of the source's holes that come before its first batch that is lacking here."""
+        holes, blocked = [], min(await self._locate(self._unknown()), default=b"\xff")
+        for some in _split(self._unknown()):
+            for row in await self._ask(["holes", some, blocked], list, len(some)):
+                last, record = fields(row, int, bytes)
                 proof = Header.open(self._log.frame.space_id, record)
                 end = proof.ref if last == proof.ref.seq else proof.previous
                 if end is None or end.seq != last or not any(end.chain == chain and last >= n for chain, n, _ in some):
                     raise ValueError("the proof is not one for the pruned events")
-                by_anchor.setdefault(anchor, []).append((end, proof))
-        return sorted(by_anchor[min(by_anchor)], key=lambda hole: hole[1].depth) if by_anchor else []
-
-    async def _skip(self, holes: list[tuple[Ref, Header]]) -> bool:
-        def skip(store: Update) -> None:
-            for end, proof in holes:
-                store.skip(end, proof)
-
-        if holes:
-            await self._check_authors(proof for _, proof in holes)
-            await self._log.update(skip)
-        return bool(holes)
+                holes.append((end, proof))
+        return holes
 
     async def _check_authors(self, headers: Iterable[Header]) -> None:
         keys = {header.key for header in headers}
@@ -138,6 +139,10 @@ def _array(value: Any, kind: type, limit: int) -> list[Any]:
     if type(value) is not list or len(value) > limit or any(type(each) is not kind for each in value):
         raise ValueError(f"expected an array of at most {limit} items of the type {kind.__name__}")
     return value
+
+
+def _ranges(value: Any) -> list[Range]:
+    return [tuple(fields(each, bytes, int, int)) for each in _array(value, list, _MAX_RANGES)]
 
 
 def _place(value: Any) -> bytes:

@@ -54,7 +54,7 @@ class Stored(NamedTuple):
 
 @dataclass
 class Totals:
-    """The last position, the bytes held, and the number of gaps that there have ever been."""
+    """The last position, the bytes held, and the serial number of the latest gaps."""
 
     position: int = 0
     size: int = 0
@@ -123,10 +123,18 @@ class EventStore:
         rows = self.run(f"{query} ORDER BY place LIMIT {MAX_BATCHES}", first, last)
         return [(place, Ref(*ref)) for place, *ref in rows]
 
-    def holes(self, ranges: list[Range]) -> list[tuple[int, int, bytes]]:
-        """Return the anchor, the end and the proof of each hole in which one of these ranges begins."""
-        query = f"SELECT anchor, last, proof FROM event_holes WHERE {_COVERS} LIMIT 1"
-        return [row for chain, first, _ in ranges for row in self.run(query, chain, first)]
+    def holes(self, ranges: list[Range], blocked: bytes) -> list[tuple[int, bytes]]:
+        """Return how far a member must skip in each range to get past a place, each with its proof.
+
+        The cut lies before a batch that fills no gap, so that what is skipped includes all its own ancestors.
+        """
+        query = "SELECT position FROM event_batches WHERE space = ? AND place >= ? AND substr(place, 9, 8) = ?"
+        [(cut,)] = self.run(f"{query} ORDER BY place LIMIT 1", blocked, bytes(8)) or [(1 << 62,)]
+        query = f"""
+            SELECT last, proof FROM event_holes WHERE {_OVERLAPS} AND anchor < ?5 UNION ALL
+            SELECT last, header FROM event_batches WHERE {_OVERLAPS} AND +place < ?6 ORDER BY 1 DESC LIMIT 1
+        """
+        return [row for each in ranges for row in self.run(query, *each, cut, PLACE.pack(cut, 0, 0))]
 
     def expired(self, now: float, keep: float) -> list[Stored]:
         """Return the first piece of the batches that have been here for `keep` seconds."""
@@ -175,13 +183,13 @@ class Update(EventStore):
             self._insert(batch)
         return True
 
-    def skip(self, ref: Ref, proof: Header) -> None:
-        """Go on without the events of a chain up to `ref`, which is the proof's own or its previous batch."""
-        end = self._end_of(ref.chain)
-        if end.seq < ref.seq:
-            self.totals.gaps += 1
-            self._add_hole((ref.chain, end.seq + 1, ref.seq), proof.record, self.totals.gaps, self.totals.position)
-            self._advance(ref, proof.depth, {end, *proof.needs} if ref == proof.ref else {end})
+    def skip(self, holes: list[tuple[Ref, Header]]) -> None:
+        """Go on without the events of each chain up to a batch, which is its proof's own or previous one."""
+        self.totals.gaps += 1
+        for ref, proof in sorted(holes, key=lambda hole: hole[1].depth):
+            if (end := self._end_of(ref.chain)).seq < ref.seq:
+                self._add_hole((ref.chain, end.seq + 1, ref.seq), proof.record, self.totals.gaps, self.totals.position)
+                self._advance(ref, proof.depth, {end, *proof.needs} if ref == proof.ref else {end})
 
     def prune(self, stored: Stored) -> None:
         """Delete a batch, and join its range with the pruned ones beside it."""
