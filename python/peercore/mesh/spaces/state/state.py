@@ -27,6 +27,7 @@ COUNTERS = ("changes_skipped", "change_handler_errors", "saves_failed")
 
 _MAX_PENDING_KEYS = 8 * 255  # of one collection; a batch holds 255
 _MAX_EARLY_BYTES = 4 << 20
+_ENTRY_BYTES = DotStore.ENTRY_OVERHEAD_BYTES
 
 
 class State:
@@ -130,11 +131,12 @@ class State:
 
     def write(self, collection: str, key: str, value: bytes | None) -> None:
         """Write an encoded value, or delete with None. Nothing changes if it raises."""
-        overhead = checked_size("key", key, encoding.MAX_KEY_BYTES) + len(collection) + DotStore.ENTRY_OVERHEAD_BYTES
-        former = self.read(collection, key)
+        overhead = checked_size("key", key, encoding.MAX_KEY_BYTES) + len(collection) + _ENTRY_BYTES
+        pending = self._pending.get(collection)
+        former = pending[key] if pending and key in pending else self._store.get(collection, key)
         growth = (overhead + len(value) if value else 0) - (overhead + len(former) if former else 0)
         self._frame.check_write(growth)
-        pending = self._pending.get(collection) or self._begin(collection)
+        pending = pending or self._begin(collection)
         pending[key], self._written_at = value, time.time()
         self._bytes += growth
         self._frame.set_size(self._bytes)
