@@ -14,7 +14,7 @@ JOBS ?= $(shell nproc)
 PYTEST_ARGS ?=
 # Not the parity tests nor those of whole programs: the tests of the components make the same native calls in more ways.
 SANITIZED ?= $(addprefix tests/python/,bandwidth base crypto dht http_dht members metrics nat node onion outbox pool \
-  queue ratelimit registry routing transports wire)
+  queue ratelimit registry routing spaces/state transports wire)
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 

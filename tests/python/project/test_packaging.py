@@ -46,6 +46,9 @@ peercore._core.HttpPeer
 peercore._core.Node
 peercore._core.Relay
 peercore._core.Membership
+peercore._core.DotStore
+peercore._core.StateBatch
+peercore._core.WriterSnapshot
 peercore._core.Pacer
 peercore._core.BaseDelay
 peercore._core.HopForwarding
