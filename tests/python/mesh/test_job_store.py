@@ -176,7 +176,18 @@ async def test_a_later_version_is_refused(stores):
         with contextlib.closing(sqlite3.connect(stores.folder / "jobs.db")) as db:
             db.execute("PRAGMA user_version = 2")
     with pytest.raises(OSError, match="version 2"):
-        await stores.open()
+        await (await stores.open())[0].add(job("y"))
+
+
+async def test_jobs_that_cannot_be_read_at_the_start_are_adopted_later(local):
+    opened, _ = await local.open()
+    await opened.add(job("x"))
+    await opened.close()
+    (obstacle := local.folder / "jobs.db-wal").mkdir()
+    _, owner = await local.open()
+    assert not owner.jobs
+    obstacle.rmdir()
+    await until(lambda: "x" in owner.jobs)
 
 
 @pytest.mark.parametrize("url", ["", "jobs.db", "redis://:secret@127.0.0.1", "host=127.0.0.1 password=secret"])
@@ -247,6 +258,15 @@ async def test_a_job_is_adopted_if_only_the_response_to_its_commit_is_lost(share
         await opened.add(job("x"))
     await until(lambda: "x" in owner.jobs)
     assert await opened.save(settled("x"))
+
+
+async def test_a_read_that_outlasts_the_store_is_not_taken_for_cancelled(shared):
+    opened, _ = await shared.open()
+    reading = asyncio.create_task(opened._backend.run(("SELECT pg_sleep(5)", ())))
+    await asyncio.sleep(0)
+    await opened.close()
+    with pytest.raises(OSError, match="closed"):
+        await reading
 
 
 async def test_it_works_behind_a_transaction_pooler(shared, postgres_server):

@@ -34,7 +34,8 @@ _EXISTS = (
     "SELECT true FROM pg_tables WHERE tablename = 'peercore_job_store' AND schemaname = ANY(current_schemas(false))"
 )
 # A member that freezes within a transaction holds locks on the rows that its successor needs.
-_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = '3s'"
+# The number of jobs changes faster than the planner's statistics.
+_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = '3s'; SET LOCAL enable_seqscan = off"
 _DEADLOCK = "40P01"
 _MAX_TRIES = 5
 
@@ -79,7 +80,13 @@ class Postgres:
             self._session = _JobSession(self._server, QueueOptions(), writes=False)
             self._thread = threading.Thread(target=self._serve, args=[self._loop], name="peercore-jobs", daemon=True)
             self._thread.start()
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(statements), self._loop))
+        future = asyncio.run_coroutine_threadsafe(self._run(statements), self._loop)
+        try:
+            return await asyncio.shield(asyncio.wrap_future(future))  # a cancellation would cost the connection
+        except asyncio.CancelledError:
+            if future.cancelled():
+                raise OSError("the store of jobs was closed") from None
+            raise
 
     async def close(self) -> None:
         """See `Backend`."""
@@ -103,8 +110,6 @@ class Postgres:
                 return await self._try(statements, _MAX_TRIES)
         except sqlite3.Error as error:  # the session raises what a queue's callers catch
             raise OSError(str(error)) from None
-        except asyncio.CancelledError:  # or a caller that still waits would seem to be cancelled itself
-            raise OSError("the store of jobs was closed") from None
 
     async def _try(self, statements: Sequence[Statement], tries: int) -> list[Any]:
         if not self._session.is_open:

@@ -12,7 +12,7 @@ TABLES = (
         batch bigint NOT NULL, submitted_at float8 NOT NULL, settled_at float8, request text, status text NOT NULL,
         attempt bigint NOT NULL, worker text, progress float8, state {blob} NOT NULL, outcome {blob},
         spec {blob} NOT NULL, UNIQUE (id, mesh))""",
-    "CREATE INDEX peercore_jobs_settled ON peercore_jobs (settled_at, owner)",
+    "CREATE INDEX peercore_jobs_settled ON peercore_jobs (settled_at)",
     "CREATE INDEX peercore_jobs_requests ON peercore_jobs (request) WHERE request IS NOT NULL",
     "CREATE TABLE peercore_job_inputs (mesh text, input text, job text, PRIMARY KEY (input, job, mesh))",
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -66,7 +66,10 @@ class JobStore:
         self._log_throttle = LogThrottle(1, 60)
 
     async def open(self, mesh_id: bytes, peer_id: str, owner: Owner) -> None:
-        """Hand the member's unsettled jobs to `owner`. Raises OSError."""
+        """Hand the member's unsettled jobs to `owner`, now or as soon as they can be read.
+
+        Raises OSError only for PostgreSQL. A full disk must not keep a member from starting.
+        """
         self._table, self._owner, self.scope = JobTable(self._backend, mesh_id, peer_id), owner, peer_id
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
         self._is_open = True
@@ -74,7 +77,7 @@ class JobStore:
             if self.is_shared:
                 [(self.scope,)] = await self._backend.run(("SELECT scope FROM peercore_job_store", ()))
                 await self._takeover.beat()
-            await self._reload()
+            await self._try(self._reload())
         except BaseException:
             await self.close()
             raise
@@ -140,7 +143,7 @@ class JobStore:
             try:
                 existing = await self._table.insert(batch, inputs)
             except OSError as error:
-                self._needs_reload = self.is_shared  # only the response to the commit may be lost
+                self._needs_reload |= self.is_shared  # only the response to the commit may be lost
                 self._fail_additions(error)
                 return
             for _ in batch:
@@ -191,11 +194,14 @@ class JobStore:
     async def _watch(self) -> None:
         while self._owner.is_living(self._table.owner):
             await asyncio.sleep(ROUND_S)
-            try:
-                await self._round()
-            except OSError as error:
-                self._needs_reload |= self.is_shared
-                self._report(error)
+            await self._try(self._round())
+
+    async def _try(self, step: Awaitable[None]) -> None:
+        try:
+            await step
+        except OSError as error:
+            self._needs_reload = True
+            self._report(error)
 
     async def _round(self) -> None:
         if (self.is_shared and await self._takeover.beat()) or self._needs_reload:
@@ -241,10 +247,7 @@ class JobStore:
 
     async def _prune(self) -> None:
         while True:
-            try:
-                await self._table.prune()
-            except OSError as error:
-                self._report(error)
+            await self._try(self._table.prune())
             await asyncio.sleep(_PRUNE_S)
 
     def _start_upkeep(self) -> None:

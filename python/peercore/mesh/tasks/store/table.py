@@ -22,9 +22,10 @@ _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, stat
     VALUES %s ON CONFLICT DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now})"
 _INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
+# With `mesh = ?` and stale statistics, PostgreSQL would read the whole index for each batch.
 _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
     worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {now} END
-    FROM (VALUES %s) AS changes WHERE id = column1 AND mesh = ? AND owner = ?"""
+    FROM (VALUES %s) AS changes WHERE id = column1 AND mesh || owner = ?"""
 _UPDATE_ROW = "(?, ?, CAST(? AS {blob}), CAST(? AS {blob}), CAST(? AS bigint), ?, CAST(? AS float8), CAST(? AS bool))"
 _EXPIRED = "settled_at < {now} - ? AND request IS NULL"
 _PRUNE_INPUTS = f"""DELETE FROM peercore_job_inputs AS inputs WHERE NOT EXISTS (
@@ -99,7 +100,7 @@ class JobTable:
             for job in records
         ]
         foreign = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND owner <> ?"
-        updates = _for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh, self.owner)
+        updates = _for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh + self.owner)
         return {row[0] for row in await self.backend.run(*updates, (foreign, [*ids, self.mesh, self.owner]))}
 
     async def get(self, ids: Sequence[str]) -> dict[str, Record]:

@@ -46,7 +46,7 @@ class Takeover:
         beat = self._mesh, self._own_id, secrets.randbits(62), secrets.randbits(62)
         owners = await self._run((_BEAT, beat), (_OWNERS, [self._mesh]))
         self._silent_rounds = {row[:2]: self._silent_rounds.get(row[:2], -1) + 1 for row in owners}
-        before, self._epoch = self._epoch, next(epoch for owner, _, epoch in owners if owner == self._own_id)
+        before, self._epoch = self._epoch, next(int(epoch) for owner, _, epoch in owners if owner == self._own_id)
         return self._epoch != before
 
     async def take(self) -> list[str]:
