@@ -17,7 +17,7 @@ from peercore.agents import RpcError, rpc
 from peercore.agents.bridge import Bridge
 from peercore.agents.host import check_agent_name
 from peercore.base.logs import printable
-from peercore.cli import PROGRAM, agent
+from peercore.cli import PROGRAM, agent, mesh_space
 from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
 from peercore.cli.mesh_options import (
@@ -70,6 +70,7 @@ class _Commands(TyperGroup):
 
 
 app = new_app("Found or join a mesh, manage its members, and call their agents.", _EPILOG)
+app.add_typer(mesh_space.app, name="space")
 
 
 @app.callback(cls=_Commands)

@@ -14,13 +14,13 @@ import statistics
 import sys
 import time
 from collections.abc import Coroutine, Iterator
-from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, Optional
 
 import typer
 
 from peercore import Node, Relay, _core
+from peercore.base.json_form import as_json
 from peercore.base.url import without_credentials
 from peercore.cli import PROGRAM
 from peercore.cli.commands import new_app
@@ -329,21 +329,4 @@ def _about_relay(address: str) -> Iterator[None]:
 
 def print_json(value: Any) -> None:
     """Print a message's payload, or a map with one, as a line."""
-    print(json.dumps(_as_json(value)), flush=True)
-
-
-def _as_json(value: Any) -> Any:
-    """Return a value with what CBOR has and JSON has not in a form of JSON's."""
-    if isinstance(value, dict):
-        return {_as_key(key): _as_json(of) for key, of in value.items()}
-    if isinstance(value, (list, tuple, set, frozenset)):
-        return [_as_json(each) for each in value]
-    if isinstance(value, bytes):
-        return {"$hex": value.hex()}
-    return value.isoformat() if isinstance(value, datetime) else value
-
-
-def _as_key(value: Any) -> str:
-    """Return the text that stands for a map's key: its own, or else that of its JSON."""
-    form = _as_json(value)
-    return form if isinstance(form, str) else json.dumps(form)
+    print(json.dumps(as_json(value)), flush=True)

@@ -16,6 +16,7 @@ from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
+from peercore.mesh.spaces.space import Space
 from peercore.node.node import Node
 from peercore.node.ways import Allow
 
@@ -71,7 +72,14 @@ class MeshAgents:
         allow: Allow = None,
         roots: bool | None = None,
     ) -> None:
-        """As `P2PNode.register_agent`, but `allow` takes members' names or ids, or a function of the name."""
+        """As `P2PNode.register_agent`, but `allow` takes members' names or ids, or a function of the name.
+
+        A `Space` is offered as an MCP server. For a private one, `allow` defaults to its members.
+        """
+        if isinstance(agent, Space):
+            from peercore.mesh.spaces.mcp_server import server_of
+
+            agent, allow = server_of(agent), agent.members if allow is None else allow
         self._core.host.register(name, agent, capabilities, None if allow is None else self._read_allow(allow), roots)
 
     def unregister_agent(self, name: str) -> bool:

@@ -9,6 +9,8 @@ from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
 from peercore.mesh.folder import Folder
 from peercore.mesh.participant import Participant
+from peercore.mesh.spaces.commands import CommandClient
+from peercore.mesh.spaces.space import Spaces
 from peercore.mesh.ticket import Ticket
 
 
@@ -25,6 +27,13 @@ class DelegatedMesh(Participant):
     ) -> None:
         ticket = None if join is None else Ticket.read(join)
         super().__init__(Folder(folder, may_be_new=ticket is not None), Identity.create(), ticket, name, options)
+
+    def add_spaces(self) -> CommandClient:
+        """Return the way to the member's spaces. Call it before the start."""
+        client = CommandClient(self.node, self.members, Spaces(self.node, self.members, self._roster, self._folder))
+        client.set_listen("tcp://127.0.0.1:0")  # so that the running member can dial, if it does not listen
+        self._parts.append(client)
+        return client
 
     async def start(self) -> None:
         """As `Mesh.start`. Raises NotPermitted if the member was removed."""

@@ -24,6 +24,8 @@ from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
+from peercore.mesh.spaces.commands import CommandServer
+from peercore.mesh.spaces.space import DEFAULT_QUOTA, Spaces
 from peercore.mesh.statements import Admission
 from peercore.mesh.ticket import Contacts, Ticket
 from peercore.node.arguments import check_handler, read_addresses
@@ -57,6 +59,8 @@ class Mesh(Participant):
         Relay for members that cannot be dialled, keep mail for those that sleep, and admit fleets.
     region, labels
         A text, and a dict such as ``{"gpu": 2}``, for others to choose by. Together at most 4 KiB.
+    space_quota
+        Bytes that this member's spaces may hold before its own writes are refused.
     coupling_half_life
         Seconds in which `coupling` falls to half.
     **options
@@ -72,6 +76,8 @@ class Mesh(Participant):
         As the methods of `P2PNode`, with names in place of peer ids.
     send, on
         Send a message that waits for its receiver, and set the handler of a type.
+    space
+        Opens a `peercore.spaces.Space`: shared state and an event log.
     has_founded
         Whether this object has founded the mesh.
 
@@ -93,6 +99,7 @@ class Mesh(Participant):
         hub: bool = False,
         region: str | None = None,
         labels: Mapping[str, Any] | None = None,
+        space_quota: int = DEFAULT_QUOTA,
         coupling_half_life: float = 3600,
         **options: Any,
     ) -> None:
@@ -116,6 +123,10 @@ class Mesh(Participant):
         self._parts.insert(0, self._coupling)  # so that it counts the first call and the last
         self.agents.set_coupling(self._coupling)
         self.mail.inbox.on_success = self._coupling.count
+        self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
+        self._parts.insert(0, self._spaces)  # so that every agent and handler can use them
+        self._parts.insert(1, CommandServer(self.node, self.members, self._spaces))
+        self.space = self._spaces.open
         self._presence: dict[str, Any] = {}
         self.has_founded = False
         agents = self.agents
@@ -172,6 +183,7 @@ class Mesh(Participant):
         statuses.update(member.status for name in self.members if (member := self.members.get(name)))
         parts = {name: getattr(self, name).get_stats() for name in ("agents", "topics", "groups", "mail", "hubs")}
         parts |= {"members": {**self._membership.get_stats(), **statuses}, "door": self._door.get_stats()}
+        parts["spaces"] = self._spaces.get_stats()
         return {f"{part}_{key}": value for part, stats in parts.items() for key, value in stats.items()}
 
     async def _start_node(self, settings: dict[str, Any]) -> None:

@@ -1,0 +1,235 @@
+"""``python -m peercore mesh space NAME``: read and write a space from a shell."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import select
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Annotated, Any
+
+import typer
+
+from peercore.cli import PROGRAM
+from peercore.cli.commands import new_app
+from peercore.cli.mesh_options import Home, Join, Name, Text, Texts, argument, open_mesh, option, run_delegate
+from peercore.cli.node import payload_in
+from peercore.cli.node_options import NetworkKey
+from peercore.mesh.delegated import DelegatedMesh
+from peercore.mesh.member_list import logger
+from peercore.mesh.spaces.definition import Definition
+from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS, Json
+
+_Ask = Callable[..., Awaitable[Any]]
+_FOLLOW_S, _PAUSED_S = 0.1, 0.005
+_EPILOG = f"""\b
+Examples:
+  {PROGRAM} mesh space plan set owners task-7 '"ann"'
+  {PROGRAM} mesh space plan get owners task-7
+  {PROGRAM} mesh space plan append decision '{{"task": 7}}' --to ben
+  {PROGRAM} mesh space plan log --follow
+"""
+
+app = new_app("Read and write a space: shared maps and an event log.", _EPILOG)
+
+Map = Annotated[str, argument("MAP", "The name of a map.")]
+Value = Annotated[str, argument("JSON", "The word - reads it from stdin.")]
+Members = Annotated[Text, option("NAME,...", "The members of a private space.")]
+
+
+@app.callback()
+def _choose(space: Annotated[str, argument("NAME", "The space.")]) -> None:
+    pass
+
+
+@app.command()
+def get(
+    context: typer.Context,
+    map_name: Annotated[str, argument("MAP", "The name of a map, a set or a counter.")],
+    key: Annotated[Text, argument("[KEY]", "Default: all.")] = None,
+    members: Members = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Print a value as JSON. A missing key gives exit code 1."""
+
+    async def act(ask: _Ask) -> None:
+        if key is None:
+            return await _print([await _whole(ask, map_name)])
+        if not (found := await ask("get", map=map_name, key=key))["found"]:
+            raise ValueError(f"{map_name!r} has no key {key!r}")
+        await _print([found["value"]])
+
+    _run(context, act)
+
+
+@app.command("set")
+def set_(
+    context: typer.Context,
+    map_name: Map,
+    key: Annotated[str, argument("KEY", "Any text.")],
+    value: Value,
+    members: Members = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Store a value, and hand it to the reachable members."""
+    given = _json_in(value)
+
+    async def act(ask: _Ask) -> None:
+        await ask("set", map=map_name, key=key, value=given)
+        await _sync(ask)
+
+    _run(context, act)
+
+
+@app.command()
+def watch(
+    context: typer.Context,
+    map_name: Annotated[Text, argument("[MAP]", "Only this map, set or counter.")] = None,
+    members: Members = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Print each key, and then each change, as a line of JSON."""
+
+    async def act(ask: _Ask) -> None:
+        shown = _Shown()
+        while True:
+            await _print([each for each in shown.news_in(await ask("watch")) if map_name in (None, each["name"])])
+
+    _run(context, act)
+
+
+@app.command()
+def append(
+    context: typer.Context,
+    kind: Annotated[str, argument("KIND", "Such as decision.")],
+    payload: Value = "null",
+    to: Annotated[Texts, option("NAME", "A member to address. May be given several times.")] = None,
+    members: Members = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Append an event, hand it to the reachable members, and print it."""
+    given = _json_in(payload)
+
+    async def act(ask: _Ask) -> None:
+        event = await ask("append", kind=kind, payload=given, to=to or [])
+        await _sync(ask)
+        await _print([event])
+
+    _run(context, act)
+
+
+@app.command()
+def log(
+    context: typer.Context,
+    kind: Annotated[Text, option("TEXT", "Only events of this kind.")] = None,
+    author: Annotated[Text, option("NAME", "Only this member's events.")] = None,
+    follow: Annotated[bool, typer.Option("--follow", help="Go on with the events that come.")] = False,
+    members: Members = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
+) -> None:
+    """Print each event as a line of JSON, after its parents."""
+
+    async def act(ask: _Ask) -> None:
+        read = partial(ask, "read", limit=MAX_PAGE_ITEMS, kind=kind, author=author)
+        page = await read()
+        while page["events"] or follow:
+            await _print(page["events"])
+            await asyncio.sleep(0 if page["events"] else _FOLLOW_S)
+            page = await read(after=page["next"])
+
+    _run(context, act)
+
+
+class _Shown:
+    """What `watch` has printed. It gets all keys again whenever another process takes the folder's spaces over."""
+
+    def __init__(self) -> None:
+        self._hashes: dict[tuple[str, str], int] = {}
+        self._unconfirmed: set[tuple[str, str]] = set()
+
+    def news_in(self, page: Json) -> list[Json]:
+        if page["is_new"]:
+            self._unconfirmed = set(self._hashes)
+        news = [each for each in page["changes"] if self._is_news(each)]
+        while self._unconfirmed and not page["has_more"]:
+            name, key = self._unconfirmed.pop()
+            del self._hashes[name, key]
+            news.append({"name": name, "key": key, "value": None, "deleted": True, "author": None})
+        return news
+
+    def _is_news(self, change: Json) -> bool:
+        key = change["name"], change["key"]
+        self._unconfirmed.discard(key)
+        before = self._hashes.pop(key, None)
+        if not change["deleted"]:
+            self._hashes[key] = hash(json.dumps(change["value"], sort_keys=True))
+        return before != self._hashes.get(key) or change["author"] is not None
+
+
+def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]]) -> None:
+    """Catch up, so that a read is current and a write wins over the earlier ones, and then act."""
+    assert context.parent is not None
+    given, space = context.params, context.parent.params["space"]
+    members = None if given["members"] is None else given["members"].split(",")
+    try:
+        Definition.checked(space, members)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+
+    async def visit(mesh: DelegatedMesh) -> None:
+        ask = partial(client.ask, space, members)
+        await _sync(ask)
+        await act(ask)
+
+    mesh = open_mesh(DelegatedMesh, given["home"], given["join"], given["network_key"], name=given["name"])
+    client = mesh.add_spaces()
+    run_delegate(mesh, visit)
+
+
+async def _sync(ask: _Ask) -> None:
+    if failure := await ask("sync"):
+        logger.warning("Not all reachable members are up to date: %s", failure)
+
+
+async def _whole(ask: _Ask, name: str) -> Any:
+    read = partial(ask, "list", map=name, limit=MAX_PAGE_ITEMS)
+    entries = (page := await read())["entries"]
+    while page["next"] is not None:
+        entries |= (page := await read(after=page["next"]))["entries"]
+    return {"set": sorted(entries), "counter": entries.get("")}.get(page["names"].get(name), entries)
+
+
+def _json_in(word: str) -> Any:
+    return payload_in(sys.stdin.read() if word == "-" else word, "JSON")
+
+
+async def _print(values: list[Any]) -> None:
+    """Print lines without blocking the loop, which must hand the folder over even while the reader pauses."""
+    data = memoryview("".join(json.dumps(each, sort_keys=True) + "\n" for each in values).encode())
+    output = select.poll()
+    output.register(sys.stdout, select.POLLOUT)
+    if any(events & select.POLLERR for _, events in output.poll(0)):
+        raise BrokenPipeError
+    while data:
+        if output.poll(0):
+            data = data[os.write(sys.stdout.fileno(), data[: select.PIPE_BUF]) :]
+        else:
+            await asyncio.sleep(_PAUSED_S)

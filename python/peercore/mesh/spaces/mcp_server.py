@@ -1,0 +1,48 @@
+"""A space as an MCP server."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from functools import wraps
+from typing import Annotated, Any
+
+from peercore.base.extras import needs_extra
+from peercore.groups.errors import NotPermitted
+from peercore.mesh.spaces.space import Space
+from peercore.mesh.spaces.tools import Json, Tools
+
+with needs_extra("mcp", "A space as an MCP server (Python 3.11 or later)"):
+    from mcp.server import MCPServer
+    from mcp.server.mcpserver.exceptions import ToolError
+    from mcp_types import ToolAnnotations
+    from pydantic import SkipValidation, WithJsonSchema
+
+_JSON_TYPES = ("string", "number", "boolean", "object", "array", "null")
+_Verbatim = Annotated[str, SkipValidation, WithJsonSchema({"anyOf": [{"type": each} for each in _JSON_TYPES]})]
+"""Any JSON value. Unless it is declared as a text, the SDK turns texts such as "null" into other values."""
+
+
+def server_of(space: Space) -> MCPServer[Any]:
+    """Return a server with the `Tools` of a space."""
+    server: MCPServer[Any] = MCPServer(space.name, instructions="A memory and an event log that a team shares.")
+    for name in Tools.NAMES:
+        tool, hints = getattr(Tools(space), name), ToolAnnotations(read_only_hint=name in ("get", "list", "read"))
+        server.add_tool(_explaining(tool), description=inspect.getdoc(tool), annotations=hints)
+    return server
+
+
+def _explaining(tool: Callable[..., Awaitable[Json]]) -> Callable[..., Awaitable[Json]]:
+    """The SDK hides the text of all errors but its own, and a model needs it to correct its call."""
+
+    @wraps(tool)
+    async def call(**arguments: Any) -> Json:
+        try:
+            return await tool(**arguments)
+        except (ValueError, TypeError, OSError, NotPermitted) as error:
+            raise ToolError(str(error)) from error
+
+    signature = inspect.signature(tool, eval_str=True)
+    parameters = [p.replace(annotation=_Verbatim) if p.annotation is Any else p for p in signature.parameters.values()]
+    vars(call)["__signature__"] = signature.replace(parameters=parameters)
+    return call

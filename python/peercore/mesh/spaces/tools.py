@@ -1,0 +1,100 @@
+"""What language models and commands do with a space. The methods' docstrings are the descriptions of the MCP tools."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from peercore import cbor
+from peercore.base.json_form import as_json
+from peercore.base.options import check_int
+from peercore.mesh.spaces.space import Space
+
+DEFAULT_MAP = "memory"
+MAX_PAGE_ITEMS = 10_000
+_PAGE_BYTES = 1 << 20
+
+Json = dict[str, Any]
+
+
+def keys_of(space: Space, name: str) -> Iterable[str]:
+    """Return the keys of a map or the elements of a set. A counter has one key, the empty text."""
+    if (kind := space.names().get(name)) in ("map", "set"):
+        return space.map(name) if kind == "map" else space.set(name)
+    return [""] if kind else []
+
+
+def look_up(space: Space, kind: str | None, name: str, key: str) -> Json:
+    """Return what is under one of those keys, given the name's type."""
+    if kind == "map" and key in space.map(name):
+        return {"found": True, "value": as_json(space.map(name)[key])}
+    if kind == "set" and key in space.set(name):
+        return {"found": True, "value": True}
+    if kind == "counter":
+        return {"found": True, "value": space.counter(name).value}
+    return {"found": False, "value": None}
+
+
+def first_page(items: Iterable[Any]) -> list[Any]:
+    """Return the first items, up to the one that fills a response."""
+    page, size = [], 0
+    for item in items:
+        page.append(item)
+        if (size := size + len(cbor.encode(item))) >= _PAGE_BYTES or len(page) == MAX_PAGE_ITEMS:
+            break
+    return page
+
+
+class Tools:
+    """Opens its space for each call, and so outlasts a restart of the mesh. Writes return when they are on disk."""
+
+    NAMES = ("get", "set", "delete", "list", "append", "read")
+
+    def __init__(self, space: Space) -> None:
+        self._open = lambda: space._spaces.open(space.name, members=space.members)
+
+    async def get(self, key: str, map: str = DEFAULT_MAP) -> Json:
+        """Read the value of a key in a shared map. `found` is false if there is none."""
+        space = await self._open()
+        return look_up(space, space.names().get(map), map, key)
+
+    async def set(self, key: str, value: Any, map: str = DEFAULT_MAP) -> Json:
+        """Store any JSON value under a key in a shared map, replacing the old one. All members will see it."""
+        space = await self._open()
+        space.map(map)[key] = value
+        await space.flush()
+        return {"stored": True}
+
+    async def delete(self, key: str, map: str = DEFAULT_MAP) -> Json:
+        """Delete a key from a shared map. `deleted` is false if it was not there."""
+        space = await self._open()
+        if is_there := map in space.names() and key in space.map(map):
+            del space.map(map)[key]
+            await space.flush()
+        return {"deleted": is_there}
+
+    async def list(self, map: str = DEFAULT_MAP, prefix: str = "", after: str | None = None, limit: int = 100) -> Json:
+        """List the entries of a shared map by key, and the `names` of all maps, sets and counters.
+
+        If `next` is not null, give it as `after` for more.
+        """
+        space, limit = await self._open(), min(check_int("limit", limit), MAX_PAGE_ITEMS)
+        matching = (key for key in keys_of(space, map) if key.startswith(prefix) and (after is None or key > after))
+        keys, names = heapq.nsmallest(limit + 1, matching), space.names()
+        page = first_page((key, look_up(space, names[map], map, key)["value"]) for key in keys[:limit])
+        return {"entries": dict(page), "next": page[-1][0] if len(page) < len(keys) else None, "names": names}
+
+    async def append(self, kind: str, payload: Any = None, to: Sequence[str] = ()) -> Json:
+        """Add an event, such as a decision or a result, to the shared log. `to` names members, but all can read it."""
+        return _describe(await (await self._open()).append(kind, payload, to=to))
+
+    async def read(self, after: int = 0, limit: int = 100, kind: str | None = None, author: str | None = None) -> Json:
+        """Read events of the shared log, the oldest first. Give `next` as `after` for more, until none come."""
+        after, limit = min(check_int("after", after, minimum=0), 2**62), min(check_int("limit", limit), MAX_PAGE_ITEMS)
+        events, last = await (await self._open())._replica.events.page(after, limit, kind, author)
+        return {"events": [_describe(each) for each in events], "next": last}
+
+
+def _describe(event: Any) -> Json:
+    return {name: as_json(getattr(event, name)) for name in ("id", "author", "seq", "parents", "kind", "payload", "to")}
