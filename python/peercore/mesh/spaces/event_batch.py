@@ -159,7 +159,7 @@ def encode_item(kind: str, payload: Any, to: str | Iterable[str] | None) -> byte
 def _check_item(item: bytes) -> None:
     if len(item) > MAX_ITEM_BYTES:
         raise ValueError(f"the event has {len(item):,} bytes, and the limit is {MAX_ITEM_BYTES:,} (1 MiB)")
-    match cbor.decode(item):
-        case [str(), list(names), _] if not names or all(type(name) is str for name in names):
-            return
-    raise ValueError("expected an event's kind, addressees and payload")
+    value = cbor.decode(item)  # `fields` or a match statement would take several times as long as this does
+    kind, names, _ = value if type(value) is list and len(value) == 3 else (None, None, None)
+    if type(kind) is not str or type(names) is not list or (names and any(type(name) is not str for name in names)):
+        raise ValueError("expected an event's kind, addressees and payload")
