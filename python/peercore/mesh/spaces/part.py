@@ -102,7 +102,7 @@ class Part(Protocol):
         """Take what a member has published, and return whether it was new, and so is to be forwarded. Raises Behind."""
 
     def summary(self) -> Any:
-        """Return a small CBOR value, such as a version vector or a digest, that changes when the part gains anything."""
+        """Return a small CBOR value, such as a version vector or a digest, which is equal for equal copies."""
 
     def lacks(self, summary: Any) -> bool:
         """Return whether a pull from a member with this summary may bring anything."""
