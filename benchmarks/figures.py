@@ -90,7 +90,7 @@ RECORDED = {
     _HOPS: ("send_message, 200 B, queued",),
     "node": ("over TCP", "requests", "one way", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),
-    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh"), ()),
+    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces"), ()),
 }
 """What `record` measures: component -> its parts, or none for all."""
 _INTRODUCTION = """# Measurements
@@ -120,6 +120,14 @@ memory. serf runs with encryption and its LAN profile, at the same time as ours.
 - Calls go one at a time over a veth pair. Both ends of the other side run release 0.6.0.
 
 `python -m benchmarks.mesh [killed] [frozen] [paused] [idle] [call]` measures these rows. It needs root.""",
+    "spaces": """Two members with folders link over TCP between network namespaces. JetStream has file storage and
+runs on the reader's host, through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
+
+- Values have 16 bytes. JetStream has 100 puts in flight, and its reader is a watcher or an ordered consumer.
+- A catch-up counts all packets from a member's start until it has synced, less those of a start without changes.
+- The disk is that of a stopped member, which has flushed every 1,000 writes. A running one also has SQLite's log.
+
+`python -m benchmarks.spaces [latency] [writes] [appends] [catch-up] [disk]` measures these rows. It needs root.""",
 }
 
 

@@ -26,7 +26,7 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-COMPONENTS = (*SERVICES, "node", "cbor", "onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh")
+COMPONENTS = (*SERVICES, "node", "cbor", "onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces")
 Announce = Callable[[str], object]
 
 
@@ -81,7 +81,9 @@ def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
     # A checkout's parts include the package's. These have none in the package.
-    in_checkout = name in ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh") or baseline.checkout()
+    in_checkout = (
+        name in ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces") or baseline.checkout()
+    )
     module = (
         baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
     )

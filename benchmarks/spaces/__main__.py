@@ -1,0 +1,18 @@
+"""``python -m benchmarks.spaces [--quick] [PART...]`` measures some rows of ``python -m peercore bench spaces``."""
+
+from __future__ import annotations
+
+import sys
+
+from benchmarks.spaces.parts import PARTS
+from peercore.bench import components
+from peercore.bench.report_page import rows_table
+from peercore.bench.scale import FULL, QUICK
+
+if __name__ == "__main__":
+    parts, scale = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    if not set(parts) <= set(PARTS):
+        sys.exit(f"usage: python -m benchmarks.spaces [--quick] [{' | '.join(PARTS)}]...")
+    print(
+        rows_table(components.run({"spaces": parts}, None, None, scale, lambda part: print(part, file=sys.stderr)).rows)
+    )
