@@ -316,9 +316,18 @@ def _no_hub(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 
 @_rule(DEGRADED, "mesh")
+def _spaces_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """its spaces have used over 90 % of their quota, or recently could not be saved"""
+    if figures["spaces_bytes"] > 0.9 * figures["spaces_quota"]:
+        yield f"its spaces hold {figures['spaces_bytes']} bytes, and the quota is {figures['spaces_quota']}"
+    if failed := growth.of("spaces_saves_failed", figures):
+        yield f"its spaces could not be saved {failed} times {growth.span}"
+
+
+@_rule(DEGRADED, "mesh")
 def _invalid_data(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """members recently sent malformed or forged data"""
-    if invalid := growth.of("members_invalid", figures) + growth.of("mail_invalid", figures):
+    if invalid := sum(growth.of(f"{part}_invalid", figures) for part in ("members", "mail", "spaces")):
         yield f"{invalid} messages were malformed or forged {growth.span}"
 
 

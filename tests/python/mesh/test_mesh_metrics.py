@@ -52,6 +52,7 @@ async def test_a_removed_member_is_unhealthy(meshes):
         ({"members_left": 7}, []),
         ({"members_dead": 7, "members_suspect": 1}, []),
         ({"hubs_known": 7, "hubs_living": 1}, []),
+        *(({f"spaces_{name}": 7}, ["degraded"]) for name in ("bytes", "saves_failed", "invalid")),
         *(
             ({name: 7}, ["degraded"])
             for name in ("members_dead", "hubs_known", "members_invalid", "mail_dropped", "mail_handlers_failed")
