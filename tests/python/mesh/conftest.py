@@ -1,4 +1,3 @@
 """Fixtures of the mesh's tests."""
 
-from event_copies import copies  # noqa: F401
 from meshes import meshes  # noqa: F401
