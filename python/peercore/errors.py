@@ -7,7 +7,7 @@ from peercore.agents.rpc import RpcError
 from peercore.cbor import CborError
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed, UnknownRecipient
-from peercore.mesh.errors import EventsPruned, InvalidTicket
+from peercore.mesh.errors import EventsPruned, InvalidTicket, TaskCancelled, TaskFailed
 from peercore.node.errors import (
     HandshakeError,
     LinkLost,
@@ -62,6 +62,8 @@ __all__ = [
     "RpcError",
     "SchemaVersionError",
     "SendQueueFull",
+    "TaskCancelled",
+    "TaskFailed",
     "TooFewRelays",
     "Unconfirmed",
     "Undeliverable",

@@ -27,6 +27,8 @@ from peercore.mesh.participant import Participant
 from peercore.mesh.spaces.commands import CommandServer
 from peercore.mesh.spaces.space import DEFAULT_QUOTA, Spaces
 from peercore.mesh.statements import Admission
+from peercore.mesh.tasks.store import JobStore
+from peercore.mesh.tasks.tasks import Tasks
 from peercore.mesh.ticket import Contacts, Ticket
 from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.errors import UnknownPeer
@@ -63,6 +65,8 @@ class Mesh(Participant):
         Bytes that this member's spaces may hold before its own writes are refused.
     coupling_half_life
         Seconds in which `coupling` falls to half.
+    tasks_url
+        A PostgreSQL URL. Jobs then lie there and not in the folder, and members with that URL share them.
     **options
         Those of `Node`, but for `allow`.
 
@@ -78,6 +82,8 @@ class Mesh(Participant):
         Send a message that waits for its receiver, and set the handler of a type.
     space
         Opens a `peercore.spaces.Space`: shared state and an event log.
+    tasks
+        Submits and serves tasks.
     has_founded
         Whether this object has founded the mesh.
 
@@ -101,6 +107,7 @@ class Mesh(Participant):
         labels: Mapping[str, Any] | None = None,
         space_quota: int = DEFAULT_QUOTA,
         coupling_half_life: float = 3600,
+        tasks_url: str | None = None,
         **options: Any,
     ) -> None:
         self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
@@ -128,6 +135,8 @@ class Mesh(Participant):
         self._parts.insert(1, CommandServer(self.node, self.members, self._spaces))
         self.space = self._spaces.open
         self._presence: dict[str, Any] = {}
+        self.tasks = Tasks(self, JobStore(home.path, tasks_url), lambda: self._roster.mesh_id)
+        self._parts.append(self.tasks)  # it stops first, since running tasks may use all the others
         self.has_founded = False
         agents = self.agents
         self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent
@@ -184,6 +193,7 @@ class Mesh(Participant):
         parts = {name: getattr(self, name).get_stats() for name in ("agents", "topics", "groups", "mail", "hubs")}
         parts |= {"members": {**self._membership.get_stats(), **statuses}, "door": self._door.get_stats()}
         parts["spaces"] = self._spaces.get_stats()
+        parts["tasks"] = self.tasks.get_stats()
         return {f"{part}_{key}": value for part, stats in parts.items() for key, value in stats.items()}
 
     async def _start_node(self, settings: dict[str, Any]) -> None:

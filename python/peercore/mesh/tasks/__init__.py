@@ -1,0 +1,1 @@
+"""Tasks: a submitter keeps its jobs, and gives them to the workers that offer room."""

@@ -1,0 +1,123 @@
+"""One run of a task on a worker."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextvars
+import inspect
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from peercore.mesh.tasks.room import Demand
+from peercore.mesh.tasks.task import Task
+from peercore.mesh.tasks.wire import MAX_RESULT_BYTES, Key, Session, encode_error, encode_exception, encode_within
+
+_PROGRESS_S = 0.05
+
+
+class Attempt:
+    """Runs a task, and reports to the sessions that watch it.
+
+    Attributes
+    ----------
+    status
+        "running", then "done", "failed" or "returned". After `abort` the task's code may still be running.
+    """
+
+    def __init__(self, key: Key, demand: Demand, session: Session) -> None:
+        self.key, self.demand, self.watchers = key, demand, {session.peer_id: session}
+        self.status, self.outcome = "running", b""
+        self._loop = asyncio.get_running_loop()
+        self.ended_at = float("inf")
+        self._task: Task | None = None
+        self._interruptible: asyncio.Task[Any] | None = None
+        self._progress: float | None = None
+        self._is_reporting = False
+
+    async def run(self, build: Callable[[], Task], timeout: float | None) -> None:
+        """Return when the task's code has ended, whatever it raises."""
+        timer = None if timeout is None else self._loop.call_later(timeout, self._time_out, timeout)
+        try:
+            if self.status == "running":
+                self._end("done", encode_within("the result", await self._process(build()), MAX_RESULT_BYTES))
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:  # a task's sys.exit() must not end the worker
+            self._end("returned" if _is_cancelled_from_outside(error) else "failed", encode_exception(error))
+        finally:
+            self._task = self._interruptible = None
+            if timer:
+                timer.cancel()
+
+    def abort(self, status: str = "returned", outcome: bytes = b"") -> None:
+        """End the attempt now if it runs, and ask its code to stop."""
+        if self.status == "running":
+            self._end(status, outcome)
+            if self._task is not None:
+                self._task.cancelled = True
+            if self._interruptible:
+                self._interruptible.cancel()
+
+    def report(self, *sessions: Session) -> None:
+        """Send the status, the progress and the outcome."""
+        for session in sessions:
+            session.send("report", self.key, self.status, self._progress, self.outcome, size=len(self.outcome))
+
+    async def _process(self, task: Task) -> Any:
+        self._task, task._on_progress = task, self._set_progress
+        if inspect.iscoroutinefunction(task.process):
+            result = task.process()
+        else:
+            result = (await _in_thread(task.process)).result()
+        if inspect.isawaitable(result):  # also from an async def behind a plain decorator
+            self._interruptible = asyncio.current_task()
+            return await result
+        return result
+
+    def _time_out(self, timeout: float) -> None:
+        self.abort("failed", encode_error("TimeoutError", f"the attempt took more than {timeout:g} s"))
+
+    def _end(self, status: str, outcome: bytes) -> None:
+        if self.status == "running":
+            self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
+            self.report(*self.watchers.values())
+
+    def _set_progress(self, fraction: float) -> None:
+        self._progress = fraction
+        if not self._is_reporting:
+            self._is_reporting = True
+            with suppress(RuntimeError):  # a thread may outlast the loop
+                self._loop.call_soon_threadsafe(self._report_progress, None)
+
+    def _report_progress(self, reported: float | None) -> None:
+        self._is_reporting = False
+        if self.status == "running" and (fraction := self._progress) != reported:
+            self._is_reporting = True
+            self.report(*self.watchers.values())
+            self._loop.call_later(_PROGRESS_S, self._report_progress, fraction)
+
+
+def _is_cancelled_from_outside(error: BaseException) -> bool:
+    """Tell the end of `asyncio.run`, which cancels all tasks, from a task that has awaited something cancelled."""
+    return isinstance(error, asyncio.CancelledError) and getattr(asyncio.current_task(), "cancelling", int)() > 0
+
+
+async def _in_thread(work: Callable[[], Any]) -> concurrent.futures.Future[Any]:
+    """Return the finished future of `work`. An executor would cap `concurrency`, and hold up the process's exit."""
+    outcome: concurrent.futures.Future[Any] = concurrent.futures.Future()
+    loop, ended = asyncio.get_running_loop(), asyncio.Event()
+
+    def run() -> None:
+        try:
+            outcome.set_result(work())
+        except BaseException as error:
+            outcome.set_exception(error)
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(ended.set)
+
+    threading.Thread(target=contextvars.copy_context().run, args=(run,), name="peercore-task", daemon=True).start()
+    await ended.wait()
+    return outcome

@@ -1,0 +1,110 @@
+"""The jobs that could start now, and which of them a worker gets. It reads no clock and sends nothing."""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Collection
+from typing import NamedTuple
+
+from peercore.mesh.tasks.job_state import JobState
+from peercore.mesh.tasks.room import Claim, Demand, Room
+
+_FIRST_CLAIM_PERIOD_S = 10.0
+
+
+class Lane(NamedTuple):
+    """Jobs that are alike to a worker: if the first does not fit, none does."""
+
+    demand: Demand
+    allowed: frozenset[str] | None
+
+    def suits(self, names: Collection[str], capacity: Room) -> bool:
+        """Return whether a worker with this name and id could run the jobs if it were idle."""
+        return capacity.fits(self.demand) and (self.allowed is None or not self.allowed.isdisjoint(names))
+
+
+class Choice(NamedTuple):
+    """The response to an offer.
+
+    Attributes
+    ----------
+    has_more
+        Other jobs suit the worker.
+    is_blocked
+        One of them lacks more than a slot, so `claim` changes with time.
+    """
+
+    jobs: list[JobState]
+    has_more: bool
+    is_blocked: bool
+    claim: Claim
+
+
+class Backlog:
+    """A heap for each lane, in order of priority and submission."""
+
+    def __init__(self) -> None:
+        self.lanes: dict[Lane, list[tuple[int, int]]] = {}
+        self._jobs: dict[int, tuple[JobState, list[tuple[int, int]]]] = {}
+
+    def __len__(self) -> int:
+        return len(self._jobs)
+
+    def add(self, job: JobState) -> Lane | None:
+        """Queue a job. Return its lane if the job is the first there."""
+        heap = self.lanes.setdefault(lane := Lane(job.demand(), job.allowed), [])
+        heapq.heappush(heap, (job.spec.priority, job.number))
+        self._jobs[job.number] = job, heap
+        return lane if heap[0][1] == job.number else None
+
+    def discard(self, job: JobState) -> bool:
+        """Take a job out, and return whether it was queued. Its entry in the heap is skipped later."""
+        if was_queued := self._jobs.pop(job.number, None) is not None:
+            self._head(Lane(job.demand(), job.allowed))
+        return was_queued
+
+    def choose(self, names: Collection[str], capacity: Room, room: Room, limit: int, now: float) -> Choice:
+        """Take out the first jobs, at most `limit`, that fit into a worker's free `room`."""
+        suitable = [lane for lane in self.lanes if lane.suits(names, capacity)]
+        heads = [(head, lane) for lane in suitable if (head := self._head(lane))]
+        heapq.heapify(heads)
+        jobs: list[JobState] = []
+        claim: Claim = False
+        is_blocked = False
+        while heads and len(jobs) < limit:
+            (_, number), lane = heapq.heappop(heads)
+            job, demand = self._jobs[number][0], lane.demand
+            if room.fits(demand):
+                room.take(demand)
+                jobs.append(self._jobs.pop(number)[0])
+                job.blocked_since = None
+                if head := self._head(lane):
+                    heapq.heappush(heads, (head, lane))
+            elif room.slots.get(demand.route, 0) >= 1:
+                is_blocked = True
+                if not claim and _may_claim(job, now):
+                    # A label that is used up needs no claim yet, and one would take the other submitters' turns.
+                    short = [label for label, need in demand.needs if 0 < room.amounts.get(label, 0) < need]
+                    room.withhold(claim := demand.is_alone or short or False)
+        return Choice(jobs, any(lane in self.lanes for lane in suitable), is_blocked, claim)
+
+    def _head(self, lane: Lane) -> tuple[int, int] | None:
+        heap = self.lanes.get(lane)
+        while heap:
+            if (entry := self._jobs.get(heap[0][1])) and entry[1] is heap:
+                return heap[0]
+            heapq.heappop(heap)
+        self.lanes.pop(lane, None)
+        return None
+
+
+def _may_claim(job: JobState, now: float) -> bool:
+    """Return whether room is kept free for a job: in the first quarter of periods that double.
+
+    Without claims, small jobs would starve it. With a lasting one, it would stop them all behind one endless task.
+    """
+    if job.blocked_since is None:
+        job.blocked_since = now
+    mantissa, _ = math.frexp(1 + (now - job.blocked_since) / _FIRST_CLAIM_PERIOD_S)
+    return 2 * mantissa - 1 < 0.25

@@ -1,0 +1,222 @@
+"""A submitter's sessions with the workers: it responds to offers, and finds out what became of each attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from typing import TYPE_CHECKING, Any
+
+from peercore import cbor
+from peercore.members import Members
+from peercore.mesh.member_list import Member, MemberList
+from peercore.mesh.tasks.backlog import Backlog, Choice, Lane
+from peercore.mesh.tasks.job_state import JobState, Placement
+from peercore.mesh.tasks.room import Room, amounts_in
+from peercore.mesh.tasks.wire import (
+    MAX_RESULT_BYTES,
+    RESET,
+    SECTION,
+    TO_SUBMITTER,
+    TO_WORKER,
+    Key,
+    Session,
+    Wire,
+    encode_exception,
+    read_error,
+    read_key,
+)
+
+if TYPE_CHECKING:
+    from peercore.mesh.tasks.submitter import Submitter
+
+
+class _Remote(Session):
+    """The session with a worker."""
+
+    run: bytes
+    names: tuple[str, str]
+    capacity: Room
+    held: dict[Key, bool]  # what it has listed so far, and whether each is done
+    is_ready = False  # it has listed all
+    is_wanted = False
+    is_blocked = False
+
+
+class Dispatcher:
+    """Has a session with each living worker, from the first job on."""
+
+    def __init__(self, submitter: Submitter, wire: Wire, members: MemberList) -> None:
+        self._submitter, self._wire, self._members = submitter, wire, members
+        self._membership = Members.of(wire.node)
+        self.backlog = Backlog()
+        self.workers: dict[str, _Remote] = {}
+        self._unwatch: list[Any] = []
+
+    def start(self) -> None:
+        """Begin to receive. All stored jobs must be loaded, since attempts of unknown ones are dropped."""
+        self._wire.receivers[TO_SUBMITTER], self._wire.on_linked = self._on_frame, self._on_linked
+
+    def stop(self) -> None:
+        """End the sessions. The workers go on."""
+        self._wire.receivers.pop(TO_SUBMITTER, None)
+        while self._unwatch:
+            self._unwatch.pop()()
+        while self.workers:
+            _, worker = self.workers.popitem()
+            worker.flush()
+            worker.close()
+
+    def activate(self) -> None:
+        """Begin to follow the workers, unless that has begun."""
+        if not self._unwatch and TO_SUBMITTER in self._wire.receivers:
+            sources: Any = self._members, self._membership
+            self._unwatch = [each.watch(lambda changed: self.refresh(changed.peer_id)) for each in sources]
+            for member in self._members.values():
+                self.refresh(member.peer_id)
+
+    def refresh(self, peer_id: str) -> None:
+        """Follow a change of a member's status or record."""
+        if not self._unwatch:
+            return
+        member, worker = self._members.get(peer_id), self.workers.get(peer_id)
+        entry = self._membership.own if peer_id == self._wire.node.peer_id else self._membership.get(peer_id)
+        run, routes = _read_section(entry.sections.get(SECTION) if entry and member and member.is_living else None)
+        if worker and worker.run != run:
+            self.workers.pop(peer_id).close()
+            for job in self._submitter.running_at(peer_id):
+                self._submitter.on_lost(job, has_died=member is not None and member.status != "left")
+        if member and run:
+            worker = self.workers.get(peer_id) or self._open(peer_id, run)
+            self._describe(worker, member, routes)
+
+    def reopen(self, *peer_ids: str) -> None:
+        """Begin new sessions, in which the workers list again what they hold."""
+        for peer_id in peer_ids:
+            (old := self.workers[peer_id]).close()
+            new = self._open(peer_id, old.run)
+            new.names, new.capacity = old.names, old.capacity
+
+    def enqueue(self, job: JobState) -> None:
+        """Queue a job that could start, and ask for offers."""
+        if lane := self.backlog.add(job):
+            for worker in self.workers.values():
+                self._ask(worker, lane)
+
+    def send(self, peer_id: str, *item: Any) -> None:
+        """Send an item if the worker lives. Otherwise its next session makes up for it."""
+        if worker := self.workers.get(peer_id):
+            worker.send(*item)
+
+    def check(self) -> None:
+        """Look for lost frames, and renew claims."""
+        for worker in self.workers.values():
+            if worker.is_blocked:
+                worker.send("want")
+            elif worker.is_wanted or not worker.is_ready or self._submitter.running_at(worker.peer_id):
+                worker.ping()
+
+    def _open(self, peer_id: str, run: bytes) -> _Remote:
+        worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, os.urandom(8))
+        worker.run, worker.held, store = run, {}, self._submitter.store
+        worker.send("hello", run, store.scope if store.is_shared else "")
+        return worker
+
+    def _describe(self, worker: _Remote, member: Member, routes: list[str]) -> None:
+        worker.names = member.name, member.peer_id
+        worker.capacity = Room(dict.fromkeys(routes, 1), amounts_in(member.labels))
+        self._submitter.reconsider(member)
+        self._ask(worker, *self.backlog.lanes)
+
+    def _ask(self, worker: _Remote, *lanes: Lane) -> None:
+        if worker.is_ready and any(lane.suits(worker.names, worker.capacity) for lane in lanes):
+            worker.is_wanted = True
+            worker.send("want")
+
+    def _on_linked(self, peer_id: str) -> None:
+        if worker := self.workers.get(peer_id):
+            worker.ping()
+
+    def _on_frame(self, peer_id: str, token: bytes, number: int, items: list[Any]) -> None:
+        worker = self.workers.get(peer_id)
+        if worker is None:
+            self.activate()
+        elif token != worker.token:
+            if number == RESET and not token:
+                worker.ping()
+        elif not worker.is_next(number):
+            self.reopen(peer_id)
+        else:
+            for item in items:
+                self._on_item(worker, item)
+
+    def _on_item(self, worker: _Remote, item: Any) -> None:
+        match item:
+            case ["report", key, str(status), float() | None as progress, bytes(outcome)] if 0 <= (progress or 0) <= 1:
+                self._submitter.on_report(worker.peer_id, read_key(key), progress, *_checked(status, outcome))
+            case ["offer", dict(slots), dict(amounts), bool(is_idle)]:
+                self._on_offer(worker, Room(amounts_in(slots), amounts_in(amounts), is_idle))
+            case ["held", key, bool(is_done)] if len(worker.held) < 1_000_000:
+                worker.held[read_key(key)] = is_done
+            case ["ready"]:
+                self._on_ready(worker)
+            case ["ping"]:
+                pass
+            case _:
+                raise ValueError("unknown or malformed item for a submitter")
+
+    def _on_ready(self, worker: _Remote) -> None:
+        held, worker.held = worker.held, {}
+        for job in self._submitter.running_at(worker.peer_id):
+            if job.placement and job.key() not in held:
+                self._submitter.on_lost(job, has_died=job.placement.run != worker.run)
+        self._submitter.on_held(self._members[worker.peer_id], worker.run, held)
+        worker.is_ready = True
+        self._ask(worker, *self.backlog.lanes)
+
+    def _on_offer(self, worker: _Remote, room: Room) -> None:
+        # The first worker to offer gets only its share, so that a few jobs spread over idle workers.
+        share = math.ceil(len(self.backlog) / max(1, sum(each.is_wanted for each in self.workers.values())))
+        choice = self.backlog.choose(worker.names, worker.capacity, room, share, self._wire.loop.time())
+        for job in choice.jobs:
+            self._submitter.place(job, worker.names[0], Placement(worker.peer_id, worker.run, job.attempt + 1))
+        if choice.jobs and worker.peer_id == self._wire.node.peer_id:
+            # A task that crashes this very process must leave a trace, or it would do so at every start.
+            saved = asyncio.gather(*map(self._submitter.save, choice.jobs))
+            saved.add_done_callback(lambda _: self._give(worker, choice, ask_again=True))
+        else:
+            self._give(worker, choice, ask_again=len(choice.jobs) == share)
+
+    def _give(self, worker: _Remote, choice: Choice, ask_again: bool) -> None:
+        for job in choice.jobs:
+            if job.placement and job.placement.peer_id == worker.peer_id:
+                spec, demand, inputs = job.spec, job.demand(), [each.outcome or b"" for each in job.inputs]
+                terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
+                size = len(spec.fields) + sum(map(len, inputs))
+                worker.send("run", job.key(), *terms, spec.fields, inputs, size=size)
+        worker.is_wanted, worker.is_blocked = choice.has_more, choice.is_blocked
+        worker.send("pass", choice.has_more, choice.claim)
+        if ask_again:
+            self._ask(worker, *self.backlog.lanes)
+        worker.flush()
+
+
+def _read_section(section: Any) -> tuple[bytes | None, list[str]]:
+    match section:
+        case [bytes(run), list(routes)] if len(run) == 8:
+            return run, [each for each in routes if isinstance(each, str)]
+    return None, []
+
+
+def _checked(status: str, outcome: bytes) -> tuple[str, bytes]:
+    """Return a report's status and outcome, or those of a failure if the outcome cannot be read."""
+    try:
+        if len(outcome) > MAX_RESULT_BYTES:
+            raise ValueError(f"the result takes {len(outcome)} bytes, and the limit is {MAX_RESULT_BYTES}")
+        if status == "done":
+            cbor.decode(outcome)
+        elif status == "failed":
+            read_error(outcome)
+    except ValueError as error:
+        return "failed", encode_exception(error)
+    return status, outcome

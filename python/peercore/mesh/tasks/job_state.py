@@ -1,0 +1,164 @@
+"""A job in its submitter's memory, and what the store keeps of it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from peercore import cbor
+from peercore.mesh.errors import TaskCancelled, TaskFailed
+from peercore.mesh.member_list import Member
+from peercore.mesh.tasks.room import Demand, read_needs
+from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.task import Task, route_of
+from peercore.mesh.tasks.wire import Key, read_error
+
+FINAL = ("done", "failed", "cancelled")
+DEATHS_UNTIL_ALONE = 2
+_VERSION = 1
+
+
+class Spec(NamedTuple):
+    """What never changes of a job."""
+
+    fields: bytes
+    priority: int = 5
+    retries: int = 0
+    timeout: float | None = None
+    needs: dict[str, float] | None = None
+    after: Sequence[str] = ()
+    has_hooks: bool = False
+
+    def encode(self) -> bytes:
+        """Return it as it is stored."""
+        return cbor.encode([_VERSION, *self])
+
+
+class Placement(NamedTuple):
+    """Where an attempt runs: the worker's peer id and run, and the attempt's number."""
+
+    peer_id: str
+    run: bytes
+    attempt: int
+
+
+class JobState:
+    """One job. The class holds the defaults, so that a waiting job is small."""
+
+    # These are stored.
+    status = "waiting"
+    outcome: bytes | None = None
+    attempt = 0  # the highest so far
+    worker: str | None = None
+    progress: float | None = None
+    failures = 0
+    last_failed = 0  # the attempt, so that a failure that is reported again counts once
+    deaths: Sequence[int] = ()  # the attempts whose workers have died
+    delay = due_at = 0.0
+    allowed: frozenset[str] | None = None  # the names or ids of those who may work
+    placement: Placement | None = None
+
+    # These last for one run of the submitter.
+    number = 0  # in order of submission
+    is_final = False  # the outcome is on disk
+    task: Task | None = None
+    where: Callable[[Member], object] | None = None
+    inputs: Sequence[JobState] = ()
+    missing_inputs = 0
+    timer: asyncio.TimerHandle | None = None
+    since = 0.0  # when it began to wait or to run
+    blocked_since: float | None = None
+
+    def __init__(self, job_id: str, kind: str, spec: Spec) -> None:
+        self.id, self.kind, self.spec = job_id, kind, spec
+        self.generation = int.from_bytes(os.urandom(4), "big")  # tells it from an earlier job with its id
+        self.listeners: list[Callable[[JobState], object]] = []
+
+    @classmethod
+    def read(cls, record: Record) -> JobState:
+        """Return a stored job. Raises ValueError."""
+        try:
+            version, *spec = cbor.decode(record.spec)
+            if version != _VERSION:
+                raise ValueError(f"it has format {version}, and this release reads {_VERSION}")
+            job = cls(record.id, record.kind, Spec(*spec))
+            job.load(record)
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"the job {record.id!r} cannot be read: {error}") from None
+        return job
+
+    def load(self, record: Record) -> None:
+        """Take what can change from a record."""
+        self.status, self.outcome, self.attempt = record.status, record.outcome, record.attempt
+        self.worker, self.progress, self.is_final = record.worker, record.progress, record.status in FINAL
+        *history, allowed, placement = cbor.decode(record.state)
+        self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at = history
+        self.allowed = None if allowed is None else frozenset(allowed)
+        self.placement = placement and Placement(*placement)
+
+    def record(self, *, spec: bytes = b"", is_settled: bool = False) -> Record:
+        """Return what the store keeps."""
+        history = self.generation, self.failures, self.last_failed, self.deaths, self.delay, self.due_at
+        state = cbor.encode([*history, None if self.allowed is None else sorted(self.allowed), self.placement])
+        latest = self.outcome, self.attempt, self.worker, self.progress
+        return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled)
+
+    def demand(self) -> Demand:
+        """Return what its next attempt takes of a worker."""
+        return Demand(route_of(self.kind), read_needs(self.spec.needs), len(self.deaths) >= DEATHS_UNTIL_ALONE)
+
+    def key(self) -> Key:
+        """Return the name of its current attempt."""
+        return self.id, self.generation, self.placement.attempt if self.placement else self.attempt
+
+    def postpone(self, delay: float) -> None:
+        """Let it start no sooner than in `delay` seconds."""
+        self.delay, self.due_at = delay, time.time() + delay
+
+    def remaining_delay(self) -> float:
+        """Return the seconds until it may start. A clock that was set back adds no more than the delay itself."""
+        return self.delay and min(self.delay, self.due_at - time.time())
+
+    async def changed(self) -> None:
+        """Wait for `notify`."""
+        woken = asyncio.get_running_loop().create_future()
+
+        def wake(_: JobState) -> None:
+            if not woken.done():
+                woken.set_result(None)
+
+        self.listeners.append(wake)
+        try:
+            await woken
+        finally:
+            if wake in self.listeners:
+                self.listeners.remove(wake)
+
+    def notify(self) -> None:
+        """Call the listeners once: the job is final, or the submitter stops."""
+        listeners, self.listeners = self.listeners, []
+        for listener in listeners:
+            listener(self)
+
+    def result(self) -> Any:
+        """Return the result of a job that is done."""
+        return cbor.decode(self.outcome or b"")
+
+    def error(self) -> TaskFailed:
+        """Return the error of a job that has failed or was cancelled."""
+        return (TaskCancelled if self.status == "cancelled" else TaskFailed)(*read_error(self.outcome or b""))
+
+
+def describe(record: Record) -> dict[str, Any]:
+    """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
+    job = JobState.read(record)
+    details = job.spec._asdict() | {"fields": cbor.decode(job.spec.fields)}
+    del details["has_hooks"]
+    if job.status == "done":
+        details["result"] = job.result()
+    elif job.outcome:
+        details["error"] = dict(zip(("type", "text", "traceback"), read_error(job.outcome), strict=True))
+    return details

@@ -1,0 +1,177 @@
+"""Jobs that come from the store: those of an earlier run, and those of other members that share it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+from peercore.members import Members
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.job_state import FINAL, JobState
+from peercore.mesh.tasks.store import Record
+from peercore.mesh.tasks.task import CLASSES
+from peercore.mesh.tasks.wire import Key, Wire, encode_error
+from peercore.node.errors import NodeClosed
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+    from peercore.mesh.tasks.submitter import Submitter
+
+_POLL_S = 0.2
+_ROLL_CALL_S = 8.0
+"""How long stored jobs wait for workers that may hold their attempts. One that only dials needs some seconds."""
+
+
+class Recovery:
+    """The store's `Owner`.
+
+    Attributes
+    ----------
+    foreign
+        Other members' unfinished jobs, which are polled for as long as somebody here refers to them.
+    """
+
+    def __init__(self, submitter: Submitter, mesh: Mesh, wire: Wire) -> None:
+        self._submitter, self._mesh, self._wire = submitter, mesh, wire
+        self._store, self._dispatcher = submitter.store, submitter.dispatcher
+        self.foreign: WeakValueDictionary[str, JobState] = WeakValueDictionary()
+        self._adopted: list[JobState] = []
+        self._polling: asyncio.Task[None] | None = None
+
+    def knows(self, kind: str) -> bool:
+        """Return whether the class is defined in this process."""
+        return kind in CLASSES
+
+    def is_living(self, peer_id: str) -> bool:
+        """Return whether a peer is a living member."""
+        if peer_id == self._mesh.node.peer_id:
+            return not self._mesh.is_removed
+        return peer_id in self._mesh.members and self._mesh.members[peer_id].is_living
+
+    def adopt(self, records: list[Record]) -> None:
+        """Go on with stored jobs, and do what is requested of them."""
+        for record in records:
+            try:
+                if record.request == "repeat" and record.status in FINAL:
+                    self._repeat(JobState.read(record))
+                elif record.id not in self._submitter.jobs and not record.is_settled:
+                    job = self.foreign.pop(record.id, None) or JobState.read(record)
+                    job.load(record)
+                    self._take(job)
+            except ValueError as error:
+                logger.error("A job is left in the store, because %s", error)
+            if record.request == "cancel" and record.id in self._submitter.jobs:
+                self._submitter.cancel(self._submitter.jobs[record.id])
+
+    def lose(self, ids: Collection[str]) -> None:
+        """Only watch the jobs that another member has taken over."""
+        for job_id in ids:
+            if job := self._submitter.jobs.pop(job_id, None):
+                self._submitter.release(job)
+                self._follow(job)
+
+    async def find(self, ids: Sequence[str]) -> dict[str, JobState]:
+        """Return those of the jobs that exist. Raises OSError."""
+        found = {each: self._submitter.jobs[each] for each in ids if each in self._submitter.jobs}
+        records = await self._store.get([each for each in ids if each not in found])
+        return found | {each.id: self.state_of(each) for each in records.values()}
+
+    def state_of(self, record: Record) -> JobState:
+        """Return the object that follows a stored job."""
+        return self._submitter.jobs.get(record.id) or self.foreign.get(record.id) or self._follow(JobState.read(record))
+
+    def drop_unknown(self, peer_id: str, keys: list[Key]) -> None:
+        """Have a worker drop attempts of jobs that are not this member's, unless another member needs them."""
+
+        async def drop() -> None:
+            with suppress(OSError, NodeClosed):
+                records = await self._store.get([key[0] for key in keys])
+                for key in keys:
+                    if key[0] not in records or records[key[0]].status in FINAL:
+                        self._dispatcher.send(peer_id, "drop", key)
+
+        if keys:
+            self._wire.spawn(drop())
+
+    def _repeat(self, old: JobState) -> None:
+        if self._submitter.jobs.get(old.id, old).is_final:
+            job = JobState(old.id, old.kind, old.spec)
+            job.allowed = old.allowed
+            self._take(job)
+            self._submitter.save(job)
+
+    def _take(self, job: JobState) -> None:
+        job.missing_inputs = 1  # so that nothing queues it before `_resume` does
+        self._submitter.own(job)
+        if job.is_final:
+            self._submitter.settle(job)
+            job.notify()
+            return
+        if not self._adopted:
+            self._wire.spawn(self._resume())
+        self._adopted.append(job)
+
+    async def _resume(self) -> None:
+        """Queue adopted jobs once the workers have listed what they hold, since the store may not know of that."""
+        while not self._mesh.running:
+            await asyncio.sleep(_POLL_S / 10)
+        jobs, self._adopted = self._adopted, []
+        workers, clock = self._dispatcher.workers, self._wire.loop.time
+        self._dispatcher.reopen(*workers)
+        self._dispatcher.activate()
+        deadline = clock() + _ROLL_CALL_S
+        await asyncio.sleep(_POLL_S)
+        while clock() < deadline and not all(each.is_ready for each in workers.values()):
+            await asyncio.sleep(_POLL_S)
+        with suppress(NodeClosed):
+            for job in jobs:
+                await self._connect(job)
+        while jobs := [each for each in jobs if each.placement and each.placement.peer_id not in workers]:
+            for job in jobs:
+                self._check_absent_worker(job, is_late=clock() > deadline)
+            await asyncio.sleep(_POLL_S)
+
+    def _check_absent_worker(self, job: JobState, is_late: bool) -> None:
+        if job.placement and self._submitter.is_open:
+            entry = Members.of(self._mesh.node).get(job.placement.peer_id)
+            if is_late or (entry and entry.is_gone):
+                self._submitter.on_lost(job, has_died=entry is None or entry.status != "left")
+
+    async def _connect(self, job: JobState) -> None:
+        while job in self._submitter.unfinished:
+            try:
+                steps = await self.find(job.spec.after)
+                job.inputs = [steps[each] for each in job.spec.after]
+            except NodeClosed:
+                raise
+            except OSError:
+                await asyncio.sleep(_POLL_S)
+            except (KeyError, ValueError) as error:
+                self._submitter.finish(job, "failed", encode_error("LookupError", f"an input is lost: {error}"))
+            else:
+                self._submitter.await_inputs(job)
+                return
+
+    def _follow(self, job: JobState) -> JobState:
+        if not job.is_final and self._submitter.is_open:
+            self.foreign[job.id] = job
+            if self._polling is None or self._polling.done():
+                self._polling = self._wire.spawn(self._poll())
+        return job
+
+    async def _poll(self) -> None:
+        while self.foreign:
+            await asyncio.sleep(_POLL_S)
+            with suppress(OSError, NodeClosed):
+                for record in (await self._store.get(list(self.foreign))).values():
+                    self._update(record)
+
+    def _update(self, record: Record) -> None:
+        if job := self.foreign.get(record.id):
+            job.load(record)
+            job.placement = None  # only the owner follows attempts
+            if job.is_final:
+                self.foreign.pop(job.id).notify()

@@ -1,0 +1,81 @@
+"""What a worker has free, and what a task takes of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+_MAX_AMOUNT = 2**63
+_ROUNDING = 1e-9  # so that ten tasks of 0.1 fit into 1
+
+Claim = bool | list[str]
+"""What is kept free for a task that does not fit yet: nothing, the whole worker, or some labels."""
+
+
+class Demand(NamedTuple):
+    """What one attempt takes: a slot of its route, amounts of labels, and perhaps the whole worker."""
+
+    route: str
+    needs: tuple[tuple[str, float], ...] = ()
+    is_alone: bool = False
+
+
+@dataclass(slots=True)
+class Room:
+    """The free slots for each route, and the free amount of each label."""
+
+    slots: dict[str, float]
+    amounts: dict[str, float]
+    is_idle: bool = True
+
+    def fits(self, demand: Demand) -> bool:
+        """Return whether an attempt could start."""
+        if self.slots.get(demand.route, 0) < 1 or (demand.is_alone and not self.is_idle):
+            return False
+        return not demand.needs or all(need <= self.amounts.get(label, 0) + _ROUNDING for label, need in demand.needs)
+
+    def take(self, demand: Demand, count: int = 1) -> None:
+        """Subtract `count` attempts."""
+        self.is_idle = False
+        if demand.route in self.slots:
+            self.slots[demand.route] -= count
+        for label, need in demand.needs:
+            self.amounts[label] = self.amounts.get(label, 0) - need * count
+        if demand.is_alone:
+            self.slots.clear()
+
+    def withhold(self, claim: Claim) -> None:
+        """Subtract what is claimed."""
+        if claim is True:
+            self.slots.clear()
+        elif claim:
+            self.amounts.update(dict.fromkeys(claim, 0))
+
+
+def amounts_in(labels: Mapping[Any, Any]) -> dict[str, float]:
+    """Return those of the labels that are amounts. True counts as 1."""
+    return {
+        label: value
+        for label, value in labels.items()
+        if isinstance(label, str) and isinstance(value, int | float) and 0 <= value < _MAX_AMOUNT
+    }
+
+
+def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
+    """Return a dict of needs as a `Demand` has them. Raises TypeError or ValueError."""
+    if needs is None or needs == {}:
+        return ()
+    if not isinstance(needs, Mapping):
+        raise TypeError(f'needs must be a dict such as {{"gpu": 1}}, not {type(needs).__name__}')
+    if len(amounts_in(needs)) != len(needs) or len("".join(needs)) > 4096:
+        raise ValueError(f"needs must map labels, 4096 characters in all, to amounts of 0 or more, not {needs!r:.100}")
+    return tuple(sorted(needs.items()))
+
+
+def read_names(option: str, given: object) -> frozenset[str]:
+    """Return one member's name or id, or several, as a set. Raises TypeError."""
+    names = list(given) if isinstance(given, Iterable) and not isinstance(given, str | Mapping) else [given]
+    if not all(isinstance(name, str) for name in names):
+        raise TypeError(f"{option} must be members' names or a plain function, not {given!r:.100}")
+    return frozenset(names)

@@ -1,0 +1,346 @@
+"""The life of a member's jobs, from their submission to their hooks."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+from collections import Counter
+from collections.abc import Callable
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+from peercore import cbor
+from peercore.base.backoff import backoff_delay
+from peercore.base.log_throttle import LogThrottle
+from peercore.mesh.member_list import Member, logger
+from peercore.mesh.tasks.dispatcher import Dispatcher
+from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
+from peercore.mesh.tasks.recovery import Recovery
+from peercore.mesh.tasks.store import JobStore, Record
+from peercore.mesh.tasks.task import CLASSES
+from peercore.mesh.tasks.wire import MAX_INPUTS_BYTES, Key, Wire, encode_error
+from peercore.node.protocol import Timer
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+_ROUND_S = 0.25
+_ROUNDS_PER_CHECK = 4
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.25, 300.0
+_HOOKS_GRACE_S = 2.0
+_where_errors = LogThrottle(3, 60.0)
+
+
+class Submitter:
+    """One run of a member as a submitter.
+
+    Attributes
+    ----------
+    jobs
+        Its own jobs that are not settled.
+    """
+
+    def __init__(self, mesh: Mesh, wire: Wire, store: JobStore, counters: Counter[str]) -> None:
+        self._mesh, self._wire, self.store, self._counters = mesh, wire, store, counters
+        self.jobs: dict[str, JobState] = {}
+        self.unfinished: set[JobState] = set()
+        self.placed: dict[str, set[JobState]] = {}
+        self._selective: set[JobState] = set()  # those with a function as `where`
+        self._unsaved: set[JobState] = set()  # changes that may be lost, and are saved in the next round
+        self._hooks: set[asyncio.Task[None]] = set()
+        self._numbers, self._rounds = itertools.count(1), itertools.count(1)
+        self._timer: Timer | None = None
+        self.is_open = True
+        self.dispatcher = Dispatcher(self, wire, mesh.members)
+        self.recovery = Recovery(self, mesh, wire)
+
+    async def stop(self) -> None:
+        """Store what is known, and wake all who wait for a job."""
+        try:
+            if self._hooks:
+                await asyncio.wait(self._hooks, timeout=_HOOKS_GRACE_S)
+        finally:
+            self.is_open = False
+            self.dispatcher.stop()
+            self._save_changes()
+            for hook in self._hooks:
+                hook.cancel()
+            try:
+                await self.store.close()
+            finally:
+                for job in [*self.jobs.values(), *self.recovery.foreign.values()]:
+                    self._unqueue(job)
+                    job.notify()
+
+    # -- taking jobs on
+
+    async def add(self, job: JobState) -> JobState:
+        """Store and run a job. Return it, or the one that has its id already."""
+        stored = self.store.add(job.record(spec=job.spec.encode()), job.spec.after)
+        stored.add_done_callback(partial(self._on_added, job))  # also if the caller is cancelled at the last moment
+        if (record := await stored) is None:
+            return self.jobs.get(job.id, job)
+        existing = self.recovery.state_of(record)
+        if job.where and not existing.where and existing.allowed is not None:
+            self.select(existing, job.where)  # a restart has lost the function
+        return existing
+
+    def _on_added(self, job: JobState, stored: asyncio.Future[Record | None]) -> None:
+        if self.is_open and not stored.cancelled() and not stored.exception() and stored.result() is None:
+            self._counters["submitted"] += 1
+            if job.id not in self.jobs:
+                self.own(job)
+                if job.where:
+                    self.select(job, job.where)  # a worker may have come during the write
+                self.await_inputs(job)
+
+    def own(self, job: JobState) -> None:
+        """Make a stored job one of `jobs`."""
+        self.jobs[job.id], job.number, job.since = job, next(self._numbers), self._wire.loop.time()
+        if not job.is_final:
+            self.unfinished.add(job)
+        if job.placement:
+            self.placed.setdefault(job.placement.peer_id, set()).add(job)
+        self.dispatcher.activate()
+        self._timer = self._timer or self._wire.every(_ROUND_S, self._round)
+
+    def release(self, job: JobState) -> None:
+        """Stop working on a job that has ended, or is another member's now."""
+        self._unqueue(job)
+        self._unplace(job)
+        for jobs in (self.unfinished, self._selective, self._unsaved):
+            jobs.discard(job)
+
+    def select(self, job: JobState, where: Callable[[Member], object]) -> None:
+        """Let a function decide from now on who may work on a job."""
+        if job in self.unfinished:
+            job.where = where
+            self._selective.add(job)
+            self._allow(job, accepted_by(where, *self._mesh.members.values()))
+
+    def reconsider(self, member: Member) -> None:
+        """Ask each `where` about a worker that is new or has changed."""
+        verdicts: dict[int, frozenset[str]] = {}
+        updated = cache(lambda allowed, verdict: allowed - {member.peer_id} | verdict)
+        for job in self._selective:
+            if job.where and id(job.where) not in verdicts:
+                verdicts[id(job.where)] = accepted_by(job.where, member)
+            self._allow(job, updated(job.allowed, verdicts[id(job.where)]))
+
+    def _allow(self, job: JobState, allowed: frozenset[str]) -> None:
+        if allowed != job.allowed:
+            was_queued, job.allowed = self.dispatcher.backlog.discard(job), allowed
+            self._unsaved.add(job)
+            if was_queued:
+                self.dispatcher.enqueue(job)
+
+    # -- waiting
+
+    def await_inputs(self, job: JobState) -> None:
+        """Queue a job once its inputs are done."""
+        job.missing_inputs = len(job.inputs)
+        listener = partial(self._on_input, job, job.number)
+        if not job.inputs:
+            self._schedule(job)
+        for step in job.inputs:
+            if step.is_final:
+                listener(step)
+            else:
+                step.listeners.append(listener)
+
+    def _on_input(self, job: JobState, number: int, step: JobState) -> None:
+        if not self.is_open or job.number != number:  # it was lost and taken over again
+            return
+        if step.status == "done":
+            job.missing_inputs -= 1
+            self._schedule(job)
+        else:
+            self.finish(job, "failed", step.outcome or b"")
+
+    def _schedule(self, job: JobState) -> None:
+        if job.status != "waiting" or job.missing_inputs or job not in self.unfinished:
+            return
+        if job.inputs and (size := sum(len(each.outcome or b"") + 5 for each in job.inputs)) > MAX_INPUTS_BYTES:
+            text = f"the inputs take {size} bytes, and the limit is {MAX_INPUTS_BYTES}"
+            self.finish(job, "failed", encode_error("ValueError", text))
+        elif (delay := job.remaining_delay()) > 0:
+            job.timer = self._wire.loop.call_later(delay, self.dispatcher.enqueue, job)
+        else:
+            self.dispatcher.enqueue(job)
+
+    def _unqueue(self, job: JobState) -> None:
+        self.dispatcher.backlog.discard(job)
+        if job.timer:
+            job.timer.cancel()
+
+    # -- attempts
+
+    def running_at(self, peer_id: str) -> list[JobState]:
+        """Return the jobs whose current attempt a worker has."""
+        return list(self.placed.get(peer_id, ()))
+
+    def place(self, job: JobState, name: str, placement: Placement) -> None:
+        """Note that a worker has the job's current attempt."""
+        self._count_time(job, "wait_ms")
+        self._counters["attempts"] += placement.attempt > job.attempt
+        job.status, job.worker, job.placement, job.delay = "running", name, placement, 0.0
+        job.attempt = max(job.attempt, placement.attempt)
+        self.placed.setdefault(placement.peer_id, set()).add(job)
+        self._unsaved.add(job)
+
+    def on_held(self, worker: Member, run: bytes, held: dict[Key, bool]) -> None:
+        """Adopt those of a worker's attempts that are still of use, and have it drop the others."""
+        self.recovery.drop_unknown(worker.peer_id, [key for key in held if key[0] not in self.jobs])
+        for key, is_done in held.items():
+            if job := self.jobs.get(key[0]):
+                if self._adopt_attempt(job, worker, run, key, is_done):
+                    self.dispatcher.send(worker.peer_id, "watch", key)
+                else:
+                    self._drop_when_saved(job, worker.peer_id, key)
+
+    def _adopt_attempt(self, job: JobState, worker: Member, run: bytes, key: Key, is_done: bool) -> bool:
+        _, generation, attempt = key
+        if job.status in FINAL or generation != job.generation or attempt <= job.last_failed:
+            return False
+        if (placement := Placement(worker.peer_id, run, attempt)) == job.placement:
+            return True
+        if job.allowed is not None and job.allowed.isdisjoint((worker.name, worker.peer_id)):
+            return False
+        self._unqueue(job)
+        job.deaths = [each for each in job.deaths if each != attempt]
+        if job.placement:
+            # A result beats a later attempt, or a task that blocks each worker's loop would move on for ever.
+            if not is_done and attempt <= job.placement.attempt:
+                return False
+            self._drop_when_saved(job, job.placement.peer_id, job.key())
+            self._unplace(job)
+        self.place(job, worker.name, placement)
+        return True
+
+    def on_report(self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes) -> None:
+        """Take a worker's word on an attempt, if that is the job's current one."""
+        job = self.jobs.get(key[0])
+        if not job or not job.placement or job.placement.peer_id != peer_id or job.key() != key:
+            return
+        job.progress = progress
+        if status == "running":
+            self._unsaved.add(job)
+        elif status == "done" or (status == "failed" and job.failures >= job.spec.retries):
+            self.finish(job, status, outcome)
+        elif status == "refused":
+            job.attempt -= 1
+            self.on_lost(job, has_died=False)
+        else:
+            if status == "failed":
+                job.postpone(backoff_delay(job.failures, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.2))
+                job.failures, job.last_failed = job.failures + 1, key[2]
+            self.on_lost(job, has_died=False)
+            self._drop_when_saved(job, peer_id, key)
+
+    def on_lost(self, job: JobState, has_died: bool) -> None:
+        """Let a job wait again, unless too many of its workers have died."""
+        if has_died:
+            job.deaths = [*job.deaths, job.key()[2]]
+        if len(job.deaths) > DEATHS_UNTIL_ALONE:
+            text = f"{len(job.deaths)} workers died with this task, and {job.worker} ran nothing else"
+            self.finish(job, "failed", encode_error("WorkerDied", text))
+        else:
+            self._unplace(job)
+            job.status, job.progress = "waiting", None
+            self._unsaved.add(job)
+            self._schedule(job)
+
+    def _unplace(self, job: JobState) -> None:
+        if job.placement:
+            self._count_time(job, "run_ms")
+            (jobs := self.placed[job.placement.peer_id]).discard(job)
+            if not jobs:
+                del self.placed[job.placement.peer_id]
+            job.placement = None
+
+    def _count_time(self, job: JobState, counter: str) -> None:
+        since, job.since = job.since, self._wire.loop.time()
+        self._counters[counter] += int(job.since * 1000) - int(since * 1000)
+
+    def _drop_when_saved(self, job: JobState, peer_id: str, key: Key) -> None:
+        """Have a worker forget an attempt. The write also shows that no other member has taken the job over."""
+        self.save(job).add_done_callback(lambda saved: saved.result() and self.dispatcher.send(peer_id, "drop", key))
+
+    # -- the end
+
+    def cancel(self, job: JobState) -> None:
+        """End a job as cancelled, unless it has ended."""
+        self.finish(job, "cancelled", encode_error("TaskCancelled", f"the job {job.id!r} was cancelled"))
+
+    def finish(self, job: JobState, status: str, outcome: bytes) -> None:
+        """End a job, unless it has ended. Nobody learns of it before it is on disk."""
+        if job in self.unfinished:
+            placement, key = job.placement, job.key()
+            self.release(job)
+            job.status, job.outcome, job.inputs = status, outcome, ()
+            self.save(job).add_done_callback(partial(self._on_finished, job, placement, key))
+
+    def _on_finished(self, job: JobState, placement: Placement | None, key: Key, saved: asyncio.Future[bool]) -> None:
+        if saved.result():
+            job.is_final = True
+            self._counters[job.status] += 1
+            if placement:
+                self.dispatcher.send(placement.peer_id, "drop", key)
+            self.settle(job)
+            job.notify()
+
+    def settle(self, job: JobState) -> None:
+        """Run the hook of a final job, and then leave the job to the store."""
+        if job.spec.has_hooks and self.is_open:
+            self._hooks.add(hook := self._wire.loop.create_task(self._run_hook(job)))
+            hook.add_done_callback(self._hooks.discard)
+        elif self.jobs.get(job.id) is job:
+            del self.jobs[job.id]
+
+    async def _run_hook(self, job: JobState) -> None:
+        while not self._mesh.running or (job.task is None and job.kind not in CLASSES):
+            await asyncio.sleep(_ROUND_S)  # the application may import the class later
+        try:
+            task = CLASSES[job.kind](**cbor.decode(job.spec.fields)) if job.task is None else job.task
+            task.id, task.attempt, task.submitter, task.mesh = job.id, job.attempt, self._mesh.name, self._mesh
+            called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
+            if inspect.isawaitable(called):
+                await called
+        except Exception:
+            logger.exception("The hook of the %s job %r failed", job.kind, job.id)
+        if self.is_open and self.jobs.get(job.id) is job:
+            del self.jobs[job.id]
+            self.store.save(job.record(is_settled=True))
+
+    # -- the store
+
+    def save(self, job: JobState) -> asyncio.Future[bool]:
+        """As `JobStore.save`."""
+        self._unsaved.discard(job)
+        return self.store.save(job.record(is_settled=job.status in FINAL and not job.spec.has_hooks))
+
+    def _save_changes(self) -> None:
+        for job in list(self._unsaved):
+            self.save(job)
+
+    def _round(self) -> None:
+        self._save_changes()
+        if next(self._rounds) % _ROUNDS_PER_CHECK == 0:
+            self.dispatcher.check()
+            if self._timer and not self.unfinished:
+                self._timer.cancel()
+                self._timer = None
+
+
+def accepted_by(where: Callable[[Member], object], *members: Member) -> frozenset[str]:
+    """Return the ids of the members for which a function is true. An exception, as for a missing label, is a no."""
+    accepted = set()
+    for member in members:
+        try:
+            if where(member):
+                accepted.add(member.peer_id)
+        except Exception as error:
+            if not isinstance(error, KeyError) and _where_errors.admit() is not None:
+                logger.exception("A job's where= failed for the member %s", member.name)
+    return frozenset(accepted)

@@ -1,0 +1,292 @@
+"""`Mesh.tasks`, and the jobs that it returns."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import inspect
+import os
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from contextlib import AsyncExitStack
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.options import check_int, check_seconds, check_text
+from peercore.mesh.member_list import Member
+from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
+from peercore.mesh.tasks.room import read_names, read_needs
+from peercore.mesh.tasks.store import JobStore
+from peercore.mesh.tasks.submitter import Submitter, accepted_by
+from peercore.mesh.tasks.task import Task, fields_of, has_hooks, route_of
+from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, Wire, encode_within
+from peercore.mesh.tasks.worker import Service, Worker
+from peercore.node.errors import NodeClosed
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+_COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
+_MAX_CONCURRENCY = 100_000
+
+
+class Job:
+    """A submitted task. It goes on whether or not this object is kept."""
+
+    def __init__(self, tasks: Tasks, submitter: Submitter, state: JobState) -> None:
+        self._tasks, self._submitter, self._state = tasks, submitter, state
+
+    @property
+    def id(self) -> str:
+        """What `Tasks.get` finds it by."""
+        return self._state.id
+
+    @property
+    def status(self) -> str:
+        """One of "waiting", "running", "done", "failed" and "cancelled". The last three are on disk."""
+        if self._state.status in FINAL and not self._state.is_final:
+            return "running" if self._state.attempt else "waiting"
+        return self._state.status
+
+    @property
+    def progress(self) -> float:
+        """What the current attempt has last reported, from 0 to 1. It is 1 when the job is done."""
+        return 1.0 if self.status == "done" else self._state.progress or 0.0
+
+    async def result(self) -> Any:
+        """Wait for the result. Cancelling the wait leaves the job alone.
+
+        Raises
+        ------
+        TaskFailed, TaskCancelled
+            The job has no result.
+        NodeClosed
+            The mesh has stopped. The job goes on after the next start.
+        """
+        await self._wait()
+        if self._state.status != "done":
+            raise self._state.error()
+        return self._state.result()
+
+    async def cancel(self) -> bool:
+        """End the job and its running attempt. Return whether it is cancelled, once that is on disk."""
+        state = await self._current()
+        if self._submitter.jobs.get(self.id) is state:
+            self._submitter.cancel(state)
+        elif not state.is_final:
+            await self._submitter.store.request(self.id, "cancel")
+        await self._wait()
+        return self.status == "cancelled"
+
+    async def _current(self) -> JobState:
+        """Return the job's state, which is a new object after each start of the mesh."""
+        if not self._state.is_final and self._tasks._running() is not self._submitter:
+            again = await self._tasks.get(self.id)
+            self._submitter, self._state = again._submitter, again._state
+        return self._state
+
+    async def _wait(self) -> None:
+        while not (state := await self._current()).is_final:
+            await state.changed()
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id} of {self._state.kind}, {self.status}>"
+
+
+class Tasks:
+    """Submits tasks to the mesh, and works on those of others. It belongs to the mesh's event loop."""
+
+    def __init__(self, mesh: Mesh, store: JobStore, mesh_id: Callable[[], bytes]) -> None:
+        self._mesh, self._store, self._mesh_id = mesh, store, mesh_id
+        self._wire = Wire(mesh.node, mesh.members)
+        self._services: dict[str, Service] = {}
+        self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
+        self._submitter: Submitter | None = None
+        self._worker: Worker | None = None
+        self._exit = AsyncExitStack()
+
+    async def start(self) -> None:
+        """Load the stored jobs. The mesh calls this."""
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self._wire)
+            submitter = Submitter(self._mesh, self._wire, self._store, self._counters)
+            stack.push_async_callback(submitter.stop)
+            await self._store.open(self._mesh_id(), self._mesh.node.peer_id, submitter.recovery)
+            submitter.dispatcher.start()
+            self._submitter, self._worker, self._exit = submitter, None, stack.pop_all()
+        if self._services:
+            self._announce()
+
+    async def stop(self) -> None:
+        """Finish or hand back the running tasks, and close the store. The mesh calls this."""
+        await self._exit.aclose()
+
+    def serve(
+        self,
+        cls: type[Task],
+        *,
+        concurrency: int = 1,
+        allow: Iterable[str] | Callable[[str], object] | None = None,
+        grace: float = 30,
+    ) -> None:
+        """Work on the tasks of a class whenever the mesh runs. Another call for its name replaces this one.
+
+        Parameters
+        ----------
+        concurrency
+            How many of them run here at once.
+        allow
+            Who may submit besides this member: names, ids, or a function of the name. None: every member.
+        grace
+            Seconds that running tasks get when the mesh stops.
+        """
+        if not isinstance(cls, type) or not issubclass(cls, Task) or cls.process is Task.process:
+            raise TypeError(f"serve takes a subclass of Task with a process method, not {cls!r:.100}")
+        concurrency = min(check_int("concurrency", concurrency), _MAX_CONCURRENCY)
+        grace = check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
+        self._services[route_of(cls.__name__)] = Service(cls, concurrency, self._read_allow(allow), grace)
+        if self._submitter and self._submitter.is_open:
+            self._announce()
+
+    async def submit(
+        self,
+        task: Task,
+        *,
+        id: str | None = None,
+        priority: int = 5,
+        retries: int = 0,
+        timeout: float | None = None,
+        delay: float = 0,
+        needs: Mapping[str, float] | None = None,
+        where: Callable[[Member], object] | Iterable[str] | None = None,
+        after: Iterable[Job] = (),
+    ) -> Job:
+        """Return the task's job once it is on disk. If this call is cancelled, the job may run all the same.
+
+        Parameters
+        ----------
+        id
+            1 to 200 printable characters. If a job has this id, that job is returned.
+        priority
+            A lower number starts first.
+        retries
+            How often an attempt that raises or times out is repeated.
+        timeout, delay
+            The seconds that an attempt may take, and those before the first may start.
+        needs
+            Amounts of a worker's labels that each attempt reserves.
+        where
+            Who may work: names, or a function of the member. Of a function, only its verdicts outlast a restart.
+        after
+            Jobs that must be done first. The task has their results as `inputs`.
+
+        Raises
+        ------
+        TypeError, ValueError
+            An argument is bad, or the fields cannot be encoded in 1 MiB.
+        OSError
+            The store has failed.
+        """
+        submitter = self._running()
+        if not isinstance(task, Task):
+            raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
+        inputs = [await self._read_input(each) for each in after]
+        spec = Spec(
+            encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES),
+            check_int("priority", priority, minimum=0),
+            check_int("retries", retries, minimum=0),
+            None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
+            dict(read_needs(needs)) or None,
+            tuple(each.id for each in inputs),
+            has_hooks(type(task)),
+        )
+        job = JobState(os.urandom(12).hex() if id is None else _check_id(id), type(task).__name__, spec)
+        job.inputs, job.task = tuple(inputs), copy.copy(task) if spec.has_hooks else None
+        if check_seconds("delay", delay, allow_zero=True):
+            job.postpone(delay)
+        if callable(where) and not inspect.iscoroutinefunction(where):
+            job.where, job.allowed = where, accepted_by(where, *self._mesh.members.values())
+        elif where is not None:
+            job.allowed = read_names("where", where)
+        return Job(self, submitter, await submitter.add(job))
+
+    async def get(self, id: str) -> Job:
+        """Return a job, until a day after its end. Raises KeyError if there is none, or OSError."""
+        submitter = self._running()
+        if not (found := await submitter.recovery.find([_check_id(id)])):
+            raise KeyError(f"there is no job {id!r}")
+        return Job(self, submitter, found[id])
+
+    async def map(self, tasks: Iterable[Task], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
+        """Submit tasks with the options of `submit`, at most `window` ahead, and yield their results in order.
+
+        The first failure is raised. That, or closing the iterator, cancels the jobs that are ahead.
+        """
+        check_int("window", window)
+        if "id" in options:
+            raise TypeError("map takes no id=, since each task is a job of its own")
+        source = iter(tasks)
+        ahead: deque[asyncio.Task[Job]] = deque()
+        try:
+            while True:
+                for task in islice(source, window - len(ahead)):
+                    ahead.append(asyncio.create_task(self.submit(task, **options)))
+                if not ahead:
+                    return
+                yield await (await asyncio.shield(ahead[0])).result()
+                ahead.popleft()
+        finally:
+            for submission in ahead:
+                submission.add_done_callback(_abandon)
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the gauges and counters of this member's jobs, and as `working` the attempts that run here."""
+        submitter, working = self._submitter, len(self._worker.working) if self._worker else 0
+        running = sum(len(each) for each in list(submitter.placed.values())) if submitter else 0
+        waiting = len(submitter.unfinished) - running if submitter else 0
+        gauges = {"waiting": waiting, "running": running, "working": working}
+        return {**gauges, **self._counters, "invalid": self._wire.invalid}
+
+    def _running(self) -> Submitter:
+        if self._submitter is None or not self._submitter.is_open:
+            raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
+        if asyncio._get_running_loop() is not self._wire.loop and self._wire.loop.is_running():
+            raise RuntimeError("mesh.tasks belongs to the mesh's event loop: use asyncio.run_coroutine_threadsafe")
+        return self._submitter
+
+    def _announce(self) -> None:
+        submitter = self._running()
+        if self._worker is None:
+            self._worker = Worker(self._mesh, self._wire, self._services)
+            self._exit.push_async_callback(self._worker.stop)
+        self._worker.announce()
+        submitter.dispatcher.refresh(self._mesh.node.peer_id)
+
+    def _read_allow(self, allow: Any) -> Callable[[Member], object]:
+        own_id = self._mesh.node.peer_id
+        if allow is None:
+            return lambda member: True
+        if callable(allow) and not inspect.iscoroutinefunction(allow):
+            return lambda member: member.peer_id == own_id or allow(member.name)
+        names = read_names("allow", allow) | {own_id}
+        return lambda member: member.name in names or member.peer_id in names
+
+    async def _read_input(self, job: Job) -> JobState:
+        if not isinstance(job, Job):
+            raise TypeError(f"after takes jobs, not {job!r:.100}")
+        try:
+            return await (job if job._tasks is self else await self.get(job.id))._current()
+        except KeyError:
+            raise ValueError(f"after takes jobs from this member's store, which has no job {job.id!r}") from None
+
+
+def _check_id(job_id: str) -> str:
+    check_text(id=job_id)
+    if not 0 < len(job_id) <= 200 or not job_id.isprintable():
+        raise ValueError(f"id must have 1 to 200 printable characters, not {job_id!r:.100}")
+    return job_id
+
+
+def _abandon(submission: asyncio.Task[Job]) -> None:
+    if not submission.cancelled() and not submission.exception() and (job := submission.result())._submitter.is_open:
+        job._submitter.cancel(job._state)

@@ -1,0 +1,167 @@
+"""Sessions between a submitter and a worker: batches of items, numbered so that a loss is noticed."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from peercore import cbor
+from peercore.mesh.member_list import MemberList, logger
+from peercore.node.errors import NodeError
+from peercore.node.node import Node
+from peercore.node.ordered import OrderedStream
+from peercore.node.protocol import Protocol
+
+SECTION = MESSAGE_TYPE = "peercore.tasks.1"
+TO_WORKER, TO_SUBMITTER = 0, 1
+RESET = -1
+"""In place of a frame's number: the worker does not have this session."""
+MAX_FIELDS_BYTES = 1 << 20
+MAX_RESULT_BYTES = 16 << 20
+MAX_INPUTS_BYTES = 56 << 20
+_MAX_FRAME_BYTES = 60 << 20
+_BATCH_BYTES = 60_000
+_ITEM_BYTES = 100
+_MAX_ERROR_CHARACTERS = 16_000
+
+Key = tuple[str, int, int]
+"""Names an attempt: the job's id, its generation, and the attempt's number."""
+
+
+class Wire(Protocol):
+    """Carries the frames of both roles, also between those of this member.
+
+    Attributes
+    ----------
+    receivers
+        For each direction, a function of the sender, the session's token, the frame's number and its items.
+    """
+
+    def __init__(self, node: Node, members: MemberList) -> None:
+        super().__init__(node)
+        self._members, self.invalid = members, 0
+        self.receivers: dict[int, Callable[[str, bytes, int, list[Any]], None]] = {}
+        self.on_linked: Callable[[str], None] = lambda peer_id: None
+        self.stream = OrderedStream(
+            self, MESSAGE_TYPE, self._on_frame, max_bytes=_MAX_FRAME_BYTES, on_invalid=self._on_invalid
+        )
+
+    def on_start(self) -> None:
+        """Begin a new run."""
+        self.loop = asyncio.get_running_loop()
+        self.stream.clear()
+
+    def on_link(self, peer_id: str, up: bool) -> None:
+        """Report a new link, before which frames may have been lost."""
+        if up:
+            self.on_linked(peer_id)
+
+    def post(self, peer_id: str, *frame: Any) -> None:
+        """Send a frame. If that fails, the number of the next one shows it."""
+        if peer_id == self.node.peer_id:
+            self.loop.call_soon(self._on_frame, peer_id, frame)
+        else:
+            with suppress(NodeError):
+                self.stream.post(peer_id, frame)
+
+    def _on_frame(self, peer_id: str, frame: Any) -> None:
+        match frame:
+            case [int(direction), bytes(token), int(number), list(items)] if len(token) <= 8:
+                if receiver := self.receivers.get(direction):
+                    receiver(peer_id, token, number, items)
+            case _:
+                raise ValueError("expected a direction, a token, a number and items")
+
+    def _on_invalid(self, peer_id: str, error: ValueError) -> None:
+        logger.debug("The peer %s has sent an invalid frame of tasks: %s", peer_id, error)
+        self.invalid += 1
+        self._members.lower_score(peer_id)
+
+
+class Session:
+    """One end of a session. The items of one turn of the loop share a frame."""
+
+    def __init__(self, wire: Wire, peer_id: str, direction: int, token: bytes) -> None:
+        self._wire, self.peer_id, self._direction, self.token = wire, peer_id, direction, token
+        self._items: deque[tuple[Sequence[Any], int]] = deque()
+        self._sent = self._received = 0
+        self.is_open = True
+
+    def send(self, *item: Any, size: int = 0) -> None:
+        """Queue an item, whose payload takes `size` bytes."""
+        if self.is_open:
+            if not self._items:
+                self._wire.loop.call_soon(self.flush)
+            self._items.append((item, size + _ITEM_BYTES))
+
+    def ping(self) -> None:
+        """Make sure that a frame follows, whose number shows whether an earlier one was lost."""
+        if not self._items:
+            self.send("ping")
+
+    def is_next(self, number: int) -> bool:
+        """Count a received frame, and return whether none before it is missing."""
+        self._received += 1
+        return number == self._received - 1
+
+    def flush(self) -> None:
+        """Send what is queued, as fast as the peer takes it."""
+        while self._items and self._wire.running:
+            if self._wire.stream.is_congested(self.peer_id):
+                self._wire.spawn(self._wire.stream.drain(self.peer_id)).add_done_callback(lambda _: self.flush())
+                return
+            batch, total = [], 0
+            while self._items and total < _BATCH_BYTES:
+                item, size = self._items.popleft()
+                batch.append(item)
+                total += size
+            self._wire.post(self.peer_id, self._direction, self.token, self._sent, batch)
+            self._sent += 1
+
+    def close(self) -> None:
+        """Send nothing more."""
+        self.is_open = False
+        self._items.clear()
+
+
+def read_key(key: Any) -> Key:
+    """Return a received key. Raises ValueError."""
+    match key:
+        case [str(job_id), int(generation), int(attempt)] if len(job_id) <= 200:
+            if 0 <= generation < 2**32 and 0 < attempt < 2**62:
+                return job_id, generation, attempt
+    raise ValueError("expected a job's id, its generation and an attempt's number")
+
+
+def encode_error(kind: str, text: str, trace: str = "") -> bytes:
+    """Return the outcome of a failure."""
+    parts = kind, text[:_MAX_ERROR_CHARACTERS], trace[-_MAX_ERROR_CHARACTERS:]
+    return cbor.encode([each.encode(errors="backslashreplace").decode() for each in parts])
+
+
+def encode_exception(error: BaseException) -> bytes:
+    """As `encode_error`, for any exception."""
+    try:
+        text = str(error)
+    except Exception:
+        text = "the exception has no text"
+    return encode_error(type(error).__name__, text, "".join(traceback.format_exception(error)))
+
+
+def read_error(outcome: bytes) -> tuple[str, str, str]:
+    """Return the type, text and traceback of a failure. Raises ValueError."""
+    match cbor.decode(outcome):
+        case [str(kind), str(text), str(trace)]:
+            return kind, text, trace
+    raise ValueError("expected an error's type, text and traceback")
+
+
+def encode_within(what: str, value: Any, limit: int) -> bytes:
+    """Return CBOR of at most `limit` bytes. Raises TypeError or ValueError."""
+    if len(encoded := cbor.encode(value)) > limit:
+        raise ValueError(f"{what} would take {len(encoded)} bytes, and the limit is {limit}")
+    return encoded

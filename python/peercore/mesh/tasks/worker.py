@@ -1,0 +1,294 @@
+"""The worker: it offers its room to one submitter at a time, and keeps each outcome until that is stored."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import os
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from peercore import cbor
+from peercore.members import Members
+from peercore.mesh.member_list import Member, logger
+from peercore.mesh.tasks.attempt import Attempt
+from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in, read_needs
+from peercore.mesh.tasks.store.table import KEEP_S
+from peercore.mesh.tasks.task import Task
+from peercore.mesh.tasks.wire import RESET, SECTION, TO_SUBMITTER, TO_WORKER, Key, Session, Wire, read_key
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+_OFFER_S = 0.25
+"""How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
+_LAST_REPORTS_S = 2.0
+_POLL_S = 0.01
+_EXPIRY_ROUND_S = 600.0
+_MAX_KEPT_BYTES = 64 << 20
+_KEPT_OVERHEAD_BYTES = 2048
+
+
+class Service(NamedTuple):
+    """The arguments of `Tasks.serve`."""
+
+    cls: type[Task]
+    concurrency: int
+    allows: Callable[[Member], object]
+    grace: float
+
+
+class _Client(Session):
+    """The session with a submitter."""
+
+    member: Member
+    scope: tuple[str, str]
+    wants = False  # it has jobs for this worker
+    has_offer = False  # and has yet to respond
+    has_seen_room = False  # so another offer would be of no use
+
+
+class Worker:
+    """One run of a member as a worker."""
+
+    def __init__(self, mesh: Mesh, wire: Wire, services: dict[str, Service]) -> None:
+        self._mesh, self._wire, self._services = mesh, wire, services
+        self._run, self._context = os.urandom(8), contextvars.copy_context()
+        self._clients: dict[str, _Client] = {}  # in the order of their turns
+        self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
+        self._held: dict[tuple[tuple[str, str], Key], Attempt] = {}
+        self._charges: dict[Attempt, tuple[str, int]] = {}
+        self._kept_bytes: Counter[str] = Counter()
+        self.working: dict[Attempt, asyncio.Task[None]] = {}
+        self._demands: Counter[Demand] = Counter()
+        self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
+        self._is_stopping = self._has_new_room = False
+        self._unwatch = mesh.members.watch(self._on_member)
+        wire.receivers[TO_WORKER] = self._on_frame
+        wire.every(_EXPIRY_ROUND_S, self._expire)
+
+    def announce(self) -> None:
+        """Tell the mesh what is served."""
+        membership = Members.of(self._mesh.node)
+        membership.set_section(SECTION, [self._run, sorted(self._services)])
+        membership.announce()
+        self._on_new_room()
+
+    async def stop(self) -> None:
+        """Let the attempts finish within their grace periods, and hand back the rest."""
+        self._is_stopping, loop = True, self._wire.loop
+        try:
+            for attempt in self.working:
+                self._wire.call_later(self._services[attempt.demand.route].grace, attempt.abort)
+            while any(each.status == "running" for each in self.working):
+                await asyncio.sleep(_POLL_S)
+            deadline = loop.time() + _LAST_REPORTS_S
+            while (self.working or self._awaits_confirmation()) and loop.time() < deadline:
+                await asyncio.sleep(_POLL_S)
+        finally:
+            for attempt, task in self.working.items():
+                attempt.abort()
+                task.cancel()
+            for client in list(self._clients.values()):
+                client.flush()
+                self._close(client)
+            self._unwatch()
+            del self._wire.receivers[TO_WORKER]
+
+    def _awaits_confirmation(self) -> bool:
+        return any(each.is_open for attempt in self._held.values() for each in attempt.watchers.values())
+
+    # -- sessions
+
+    def _on_member(self, member: Member) -> None:
+        client = self._clients.get(member.peer_id)
+        if member.is_removed:
+            for scope, key in [each for each in self._held if each[0] == ("member", member.peer_id)]:
+                self._drop(scope, key)
+        if client and not member.is_living:
+            self._close(client)
+            self._offer()
+        elif not client and member.is_living and any(member.peer_id in each.watchers for each in self._held.values()):
+            self._wire.post(member.peer_id, TO_SUBMITTER, b"", RESET, [])  # it may have no other reason to ask
+
+    def _on_frame(self, peer_id: str, token: bytes, number: int, items: list[Any]) -> None:
+        if number == 0 and items and not self._greet(peer_id, token, items.pop(0)):
+            return
+        client = self._clients.get(peer_id)
+        if client is None or client.token != token or not client.is_next(number):
+            self._wire.post(peer_id, TO_SUBMITTER, token, RESET, [])
+            return
+        for item in items:
+            self._on_item(client, item)
+        if not self._has_new_room:
+            self._offer()
+
+    def _greet(self, peer_id: str, token: bytes, hello: Any) -> bool:
+        match hello:
+            case ["hello", bytes(run), str(shared)] if len(shared) <= 200:
+                if run != self._run or (member := self._mesh.members.acting(peer_id)) is None:
+                    return False
+            case _:
+                raise ValueError("a session must begin with a hello")
+        if earlier := self._clients.get(peer_id):
+            self._close(earlier)
+        client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
+        client.member, client.scope = member, ("shared", shared) if shared else ("member", peer_id)
+        for (scope, key), attempt in self._held.items():
+            if scope == client.scope:
+                client.send("held", key, attempt.status == "done")
+        client.send("ready")
+        return True
+
+    def _close(self, client: _Client) -> None:
+        client.close()
+        del self._clients[client.peer_id]
+        self._end_turn(client, False)
+
+    def _on_item(self, client: _Client, item: Any) -> None:
+        match item:
+            case ["run", key, str(route), dict(needs), bool(alone), float() | None as limit, bytes(data), list(inputs)]:
+                if limit is not None and not limit > 0:
+                    raise ValueError("a timeout must be above zero")
+                self._start(client, read_key(key), Demand(route, read_needs(needs), alone), limit, data, inputs)
+            case ["drop", key]:
+                self._drop(client.scope, read_key(key), client)
+            case ["want"]:
+                client.wants, client.has_seen_room = True, False
+            case ["pass", bool(wants), claim] if _is_claim(claim):
+                client.wants, client.has_offer = wants, False
+                self._end_turn(client, claim)
+            case ["watch", key]:
+                self._watch(client, read_key(key))
+            case ["ping"]:
+                client.ping()
+            case _:
+                raise ValueError("unknown or malformed item for a worker")
+
+    # -- offers
+
+    def _room_for(self, client: _Client) -> Room:
+        if self._is_stopping or self._kept_bytes[client.member.peer_id] > _MAX_KEPT_BYTES:
+            return Room({}, {})
+        room = Room({}, amounts_in(self._mesh.members.own.labels))
+        for route, service in self._services.items():
+            try:
+                if service.allows(client.member):
+                    room.slots[route] = service.concurrency
+            except Exception:
+                logger.exception("The allow function of %s failed, so %s is refused", route, client.member.name)
+        for demand, count in self._demands.items():
+            room.take(demand, count)
+        return room
+
+    def _offer(self) -> None:
+        if self._turn:
+            return
+        if not self._mesh.running and not self._is_stopping:  # a task may use the mesh at once
+            self._wire.call_later(_POLL_S, self._offer)
+            return
+        claimant = next(iter(self._claims), None)
+        for client in self._clients.values():
+            if client.wants and not client.has_offer and not client.has_seen_room:
+                room, client.has_seen_room = self._room_for(client), True
+                if claimant and claimant is not client:
+                    room.withhold(self._claims[claimant])
+                if client is claimant or any(free > 0 for free in room.slots.values()):
+                    self._begin_turn(client, room)
+                    return
+
+    def _begin_turn(self, client: _Client, room: Room) -> None:
+        client.has_offer = True
+        client.send("offer", room.slots, room.amounts, room.is_idle)
+        client.flush()
+        timeout = _OFFER_S + 2 * (client.member.rtt or 0)
+        self._turn = client, self._wire.loop.call_later(timeout, self._skip_turn, client)
+
+    def _skip_turn(self, client: _Client) -> None:
+        self._end_turn(client, False)
+        self._offer()
+
+    def _end_turn(self, client: _Client, claim: Claim) -> None:
+        if self._turn and self._turn[0] is client:
+            self._turn[1].cancel()
+            self._turn = None
+        if self._claims.get(client, claim) != claim:
+            del self._claims[client]
+            self._on_new_room()
+        if claim:
+            self._claims[client] = claim
+
+    def _on_new_room(self) -> None:
+        if not self._has_new_room and not self._is_stopping:
+            self._has_new_room = True
+            self._wire.loop.call_soon(self._offer_new_room)
+
+    def _offer_new_room(self) -> None:
+        self._has_new_room = False
+        for client in self._clients.values():
+            client.has_seen_room = False
+        self._offer()
+
+    # -- attempts
+
+    def _start(
+        self, client: _Client, key: Key, demand: Demand, timeout: float | None, fields: bytes, inputs: list[bytes]
+    ) -> None:
+        if (client.scope, key) in self._held:
+            self._watch(client, key)
+        elif not self._room_for(client).fits(demand):
+            client.send("report", key, "refused", None, b"")
+        else:
+            self._clients[client.peer_id] = self._clients.pop(client.peer_id)
+            attempt = self._held[client.scope, key] = Attempt(key, demand, client)
+            self._demands[demand] += 1
+            build = partial(self._build, attempt, client.member.name, fields, inputs)
+            work = self._work(client, attempt, build, timeout)
+            self.working[attempt] = self._context.run(self._wire.loop.create_task, work)
+
+    def _build(self, attempt: Attempt, submitter: str, fields: bytes, inputs: list[bytes]) -> Task:
+        task = self._services[attempt.demand.route].cls(**cbor.decode(fields))
+        task.id, _, task.attempt = attempt.key
+        task.submitter, task.mesh, task.inputs = submitter, self._mesh, [cbor.decode(each) for each in inputs]
+        return task
+
+    async def _work(self, client: _Client, attempt: Attempt, build: Callable[[], Task], timeout: float | None) -> None:
+        await attempt.run(build, timeout)
+        del self.working[attempt]
+        self._demands[attempt.demand] -= 1
+        if not self._demands[attempt.demand]:
+            del self._demands[attempt.demand]
+        if self._held.get((client.scope, attempt.key)) is attempt:
+            payer, size = self._charges[attempt] = client.member.peer_id, len(attempt.outcome) + _KEPT_OVERHEAD_BYTES
+            self._kept_bytes[payer] += size
+        self._on_new_room()
+
+    def _watch(self, client: _Client, key: Key) -> None:
+        if attempt := self._held.get((client.scope, key)):
+            attempt.watchers[client.peer_id] = client
+            attempt.report(client)
+        else:
+            client.send("report", key, "returned", None, b"")
+
+    def _drop(self, scope: tuple[str, str], key: Key, asker: _Client | None = None) -> None:
+        if (attempt := self._held.pop((scope, key), None)) is None:
+            return
+        if asker:
+            attempt.watchers.pop(asker.peer_id, None)
+        attempt.abort()
+        payer, size = self._charges.pop(attempt, ("", 0))
+        if self._kept_bytes[payer] > _MAX_KEPT_BYTES:
+            self._on_new_room()
+        self._kept_bytes[payer] -= size
+
+    def _expire(self) -> None:
+        oldest = self._wire.loop.time() - KEEP_S
+        for scope, key in [name for name, attempt in self._held.items() if attempt.ended_at < oldest]:
+            self._drop(scope, key)
+        self._kept_bytes = +self._kept_bytes
+
+
+def _is_claim(claim: object) -> bool:
+    return isinstance(claim, bool) or (isinstance(claim, list) and all(isinstance(each, str) for each in claim))
