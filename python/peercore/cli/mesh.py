@@ -20,6 +20,7 @@ from peercore.base.logs import printable
 from peercore.cli import PROGRAM, agent, mesh_space
 from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
+from peercore.cli.mesh_http import Http, Origins, serving_http
 from peercore.cli.mesh_options import (
     Home,
     Join,
@@ -97,6 +98,8 @@ def up(
     hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
     region: Annotated[Text, option("TEXT", "Callers prefer the providers of their own region.")] = None,
     roots: agent.PassRoots = None,
+    http: Http = None,
+    origin: Origins = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
@@ -112,7 +115,8 @@ def up(
     async def run() -> None:
         for agent_name, command in servers.items():
             mesh.register_agent(agent_name, command, roots=roots)
-        await run_until(termination(), stay_up(mesh))
+        async with serving_http(mesh, http, origin) as link:
+            await run_until(termination(), stay_up(mesh, **link))
 
     run_async(run())
 

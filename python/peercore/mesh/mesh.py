@@ -20,6 +20,7 @@ from peercore.groups import Groups
 from peercore.mesh.coupling import Coupling
 from peercore.mesh.door import Door
 from peercore.mesh.folder import Folder
+from peercore.mesh.gateway.gateways import Gateways
 from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
@@ -84,6 +85,8 @@ class Mesh(Participant):
         Opens a `peercore.spaces.Space`: shared state and an event log.
     tasks
         Submits and serves tasks.
+    asgi_app
+        Returns the gateway for HTTP clients.
     has_founded
         Whether this object has founded the mesh.
 
@@ -137,6 +140,8 @@ class Mesh(Participant):
         self._presence: dict[str, Any] = {}
         self.tasks = Tasks(self, JobStore(home.path, tasks_url), lambda: self._roster.mesh_id)
         self._parts.append(self.tasks)  # it stops first, since running tasks may use all the others
+        self._parts.append(gateways := Gateways(self, home.path))
+        self.asgi_app = gateways.asgi_app
         self.has_founded = False
         agents = self.agents
         self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent

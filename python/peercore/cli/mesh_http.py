@@ -1,0 +1,41 @@
+"""The options of ``mesh up`` that open the gateway."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Annotated
+
+import typer
+
+from peercore.base.extras import needs_extra
+from peercore.cli.failures import reported
+from peercore.cli.mesh_options import Text, Texts, option
+from peercore.mesh.mesh import Mesh
+
+Http = Annotated[Text, option("HOST:PORT", "Serve MCP, A2A, topics, metrics and the page. Callers act as this member.")]
+Origins = Annotated[Texts, option("URL", "A web application that may call --http, or a name that it is reached by.")]
+
+
+@asynccontextmanager
+async def serving_http(mesh: Mesh, address: str | None, origins: list[str] | None) -> AsyncIterator[dict[str, str]]:
+    """Serve the gateway if there is an address, and yield what it adds to the ready line.
+
+    Enter it before the mesh starts, so that a port in use costs no ticket.
+    """
+    if address is None:
+        if origins:
+            raise typer.BadParameter("it needs --http", param_hint="--origin")
+        yield {}
+        return
+    with reported("", ModuleNotFoundError), needs_extra("gateway", "--http"):
+        from peercore.mesh.gateway.guard import TOKEN_VARIABLE
+        from peercore.mesh.gateway.server import read_address, serving
+    try:
+        (host, port), gateway = read_address(address), mesh.asgi_app(origins=origins or ())
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+    os.environ.pop(TOKEN_VARIABLE, None)  # so that no server inherits it
+    async with serving(gateway, host, port) as url:
+        yield {"url": url}

@@ -1,0 +1,1 @@
+"""The gateway: the mesh for programs that speak MCP, A2A or plain HTTP."""

@@ -1,0 +1,143 @@
+"""The gateway as an ASGI application: its paths, and the order of its checks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING
+
+from starlette.exceptions import HTTPException
+from starlette.middleware.cors import CORSMiddleware
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route, Router
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from peercore.agents import rpc
+from peercore.agents.rpc import RpcError
+from peercore.agents.stream import Stream
+from peercore.base.task_group import TaskGroup
+from peercore.mesh.gateway.a2a_http import CARD_PATH, A2aEndpoint
+from peercore.mesh.gateway.guard import Guard
+from peercore.mesh.gateway.mcp_http import SESSION_HEADER, McpEndpoint, Target
+from peercore.mesh.gateway.responses import MAX_REPLIES, Replies, error_response
+from peercore.mesh.gateway.topics_http import TopicsEndpoint
+from peercore.metrics import Monitor
+from peercore.metrics.health import UNHEALTHY
+from peercore.node.errors import NodeError
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+_METHODS = ["GET", "POST", "DELETE"]
+_MAX_REQUESTS = 2 * MAX_REPLIES  # so that open streams leave room for what ends them
+
+
+class Gateway:
+    """What `Mesh.asgi_app` returns. `token` is what its callers must send. `outage` says why it cannot serve."""
+
+    def __init__(self, mesh: Mesh, token: str, origins: str | Iterable[str], outage: Callable[[], str | None]) -> None:
+        self.token, self.guard = token, Guard(token, origins)
+        self._mesh, self._replies, self._tasks = mesh, Replies(), TaskGroup()
+        self._outage, self._requests = outage, 0
+        self._mcp = McpEndpoint(self._open_session, self._replies, self._tasks)
+        self._monitor = Monitor(mesh=mesh)
+        self._router = Router(self._routes(), lifespan=self._lifespan)
+        self._inner: ASGIApp = partial(_reporting_errors, self._route)  # within CORS, so that a page can read them
+        if self.guard.origins:
+            self._inner = CORSMiddleware(
+                self._inner,
+                allow_origins=self.guard.origins,
+                allow_methods=_METHODS,
+                allow_headers=["*"],
+                allow_private_network=True,
+                expose_headers=[SESSION_HEADER, "www-authenticate"],
+            )
+
+    def _routes(self) -> list[Route]:
+        a2a = A2aEndpoint(self._mesh.agents, self._replies, self._tasks)
+        topics = TopicsEndpoint(self._mesh, self._replies)
+        return [
+            Route("/mcp", self._mcp.handle, methods=_METHODS),
+            Route("/mcp/{member}/{agent}", self._mcp.handle, methods=_METHODS),
+            Route("/a2a/{member}/{agent}", a2a.post, methods=["POST"]),
+            Route("/a2a/{member}/{agent}" + CARD_PATH, a2a.card),
+            Route("/topics", topics.subscribe),
+            Route("/topics/{name:path}", topics.publish, methods=["POST"]),
+            Route("/metrics", self._monitor.asgi_app()),
+            Route("/health", self._health),
+        ]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request, on the mesh's event loop."""
+        if scope["type"] == "http":
+            await _reporting_errors(self._admit, scope, receive, send)
+        elif scope["type"] == "lifespan":
+            await self._router(scope, receive, send)
+        else:
+            await send({"type": "websocket.close"})
+
+    async def disconnect(self) -> None:
+        """End all sessions, calls and streams. An ASGI server waits for those before it stops."""
+        self._mcp.close("the gateway has stopped")
+        await self._tasks.stop()
+        for reply in self._replies.open:
+            reply.finish()
+
+    @asynccontextmanager
+    async def _lifespan(self, _: object) -> AsyncIterator[None]:
+        async with nullcontext() if self._mesh.running else self._mesh:
+            try:
+                yield
+            finally:
+                await self.disconnect()
+
+    async def _admit(self, scope: Scope, receive: Receive, send: Send) -> None:
+        self.guard.check_source(scope)
+        await self._inner(scope, receive, send)
+
+    async def _route(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if _is_public(scope):
+            return await self._router(scope, receive, send)
+        if not self.guard.has_token(scope):
+            message = "the gateway's token is missing or wrong: send `Authorization: Bearer TOKEN`"
+            raise HTTPException(401, message, {"www-authenticate": 'Bearer realm="peercore"'})
+        if reason := self._outage():
+            raise HTTPException(503, reason)
+        if self._requests >= _MAX_REQUESTS:
+            raise HTTPException(503, f"the gateway has {_MAX_REQUESTS} requests running: wait for one to end")
+        self._requests += 1
+        try:
+            await self._router(scope, receive, send)
+        finally:
+            self._requests -= 1
+
+    async def _health(self, request: Request) -> Response:
+        """Without the token, respond only with the status: the reasons may name peers and files."""
+        health = await asyncio.to_thread(self._monitor.health)
+        shown = health if self.guard.has_token(request.scope) else {"status": health["status"]}
+        return JSONResponse(shown, 503 if health["status"] == UNHEALTHY else 200)
+
+    async def _open_session(self, target: Target) -> Stream:
+        return await self._mesh.agents.open_session(":".join(target))
+
+
+def _is_public(scope: Scope) -> bool:
+    path = scope["path"].removeprefix(scope.get("root_path", ""))
+    return scope["method"] in ("GET", "HEAD") and (path in ("", "/", "/health") or path.startswith("/page/"))
+
+
+async def _reporting_errors(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    try:
+        return await app(scope, receive, send)
+    except HTTPException as error:
+        code = rpc.INVALID_REQUEST if error.status_code < 500 else rpc.INTERNAL_ERROR
+        response = error_response(error.status_code, RpcError(code, error.detail))
+        response.headers.update(error.headers or {})
+    except NodeError as error:
+        response = error_response(503, RpcError(rpc.INTERNAL_ERROR, str(error)))
+    except ClientDisconnect:
+        return
+    await response(scope, receive, send)

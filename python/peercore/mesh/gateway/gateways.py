@@ -1,0 +1,66 @@
+"""The gateways of one member. Only making one needs the extra `gateway`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING
+from weakref import WeakSet
+
+from peercore.base.extras import needs_extra
+
+if TYPE_CHECKING:
+    from peercore.mesh.gateway.app import Gateway
+    from peercore.mesh.mesh import Mesh
+
+
+class Gateways:
+    """Makes the gateways, and ends their streams when the member stops."""
+
+    def __init__(self, mesh: Mesh, folder: Path | None) -> None:
+        self._mesh, self._folder = mesh, folder
+        self._made: WeakSet[Gateway] = WeakSet()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def start(self) -> None:
+        """Let the gateways take requests."""
+        self._loop = asyncio.get_running_loop()
+
+    async def stop(self) -> None:
+        """Refuse new requests, and end the open ones."""
+        self._loop = None
+        for gateway in list(self._made):
+            await gateway.disconnect()
+
+    def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
+        """Return an ASGI application with MCP, A2A, topics, metrics and the page. Its callers act as this member.
+
+        It must run on the mesh's event loop. If the mesh does not run yet, the ASGI lifespan starts and stops it.
+
+        Parameters
+        ----------
+        token
+            What callers send as ``Authorization: Bearer``. By default ``PEERCORE_HTTP_TOKEN``, or else one that is made
+            and kept in the folder. The application has it as `token`.
+        origins
+            Web applications that may call it, such as ``"https://app.example"``. Their hosts are admitted as `Host`.
+
+        Raises
+        ------
+        TypeError, ValueError, OSError
+            An argument is bad, or the token's file cannot be read or made.
+        """
+        with needs_extra("gateway", "the gateway"):
+            from peercore.mesh.gateway.app import Gateway
+            from peercore.mesh.gateway.guard import find_token
+
+        self._made.add(gateway := Gateway(self._mesh, find_token(token, self._folder), origins or (), self._outage))
+        return gateway
+
+    def _outage(self) -> str | None:
+        if self._loop is None or not self._mesh.running:
+            return "the mesh is not running"
+        if self._loop is not asyncio.get_running_loop():
+            return "the ASGI server must run on the mesh's event loop"
+        return "this member was removed from the mesh" if self._mesh.is_removed else None

@@ -1,0 +1,93 @@
+"""Who may use the gateway: its token, and the hosts and origins that it admits."""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+import os
+import re
+import secrets
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+from starlette.datastructures import Headers
+from starlette.exceptions import HTTPException
+from starlette.types import Scope
+
+from peercore.base.atomic_file import atomic_write
+from peercore.base.variables import unquoted
+
+TOKEN_VARIABLE = "PEERCORE_HTTP_TOKEN"
+AUTHORITY = re.compile(r"(?P<host>\[[0-9a-f:.]+\]|[a-z0-9_.-]+)(?::(?P<port>[0-9]{1,5}))?")
+_ORIGIN = re.compile(rf"(?P<scheme>[a-z][a-z0-9+.-]*)://{AUTHORITY.pattern}/?")
+_DEFAULT_PORTS = {"http": "80", "https": "443"}
+
+
+def find_token(given: str | None, folder: Path | None) -> str:
+    """Return the given token, the environment's or the folder's, which is made once. Raises ValueError, OSError."""
+    if given is not None:
+        return _checked("token", given)
+    if token := unquoted(os.environ.get(TOKEN_VARIABLE, "")).strip():
+        return _checked(TOKEN_VARIABLE, token)
+    token = secrets.token_hex(24)
+    if folder is None:
+        return token
+    if not (path := folder / "http_token").exists():
+        with suppress(FileExistsError), atomic_write(path, mode=0o600, overwrite=False) as file:
+            file.write(f"{token}\n".encode())
+    return _checked(f"the token in {path}", path.read_text("utf-8-sig", "replace").strip())
+
+
+def _checked(name: str, token: object) -> str:
+    if not isinstance(token, str):
+        raise TypeError(f"{name} must be a str, not {type(token).__name__}")
+    if not re.fullmatch("[!-~]+", token):
+        raise ValueError(f"{name} must be one or more ASCII letters, digits or punctuation marks")
+    return token
+
+
+def read_origin(text: str) -> str:
+    """Return an origin as browsers write it. Raises ValueError."""
+    if not isinstance(text, str) or not (found := _ORIGIN.fullmatch(text.lower())):
+        raise ValueError(f"an origin is like https://app.example:8443, without a path or wildcard, not {text!r:.100}")
+    port = "" if found["port"] in (None, _DEFAULT_PORTS.get(found["scheme"])) else f":{found['port']}"
+    return f"{found['scheme']}://{found['host']}{port}"
+
+
+class Guard:
+    """Checks a request's headers. `hosts` are admitted besides loopback and the address that a request came to."""
+
+    def __init__(self, token: str, origins: str | Iterable[str]) -> None:
+        self._token = token.encode()
+        self.origins = [read_origin(each) for each in ([origins] if isinstance(origins, str) else origins)]
+        self.hosts = {_host_in(each.partition("://")[2]) for each in self.origins}
+
+    def check_source(self, scope: Scope) -> None:
+        """Keep out other sites' pages, also those whose name now resolves to this machine. Raises HTTPException."""
+        headers = Headers(scope=scope)
+        authority = ",".join(headers.getlist("host")).lower()
+        host, (local_address, *_) = _host_in(authority), scope.get("server") or ("",)
+        if not host or not (_is_loopback(host) or host in self.hosts or host == local_address.removeprefix("::ffff:")):
+            raise HTTPException(421, f"the host {authority!r:.100} is not this gateway's: admit it with --origin")
+        for origin in headers.getlist("origin"):
+            if origin not in self.origins and origin != f"{scope.get('scheme', 'http')}://{authority}":
+                raise HTTPException(403, f"the origin {origin!r:.100} is foreign: admit it with --origin")
+
+    def has_token(self, scope: Scope) -> bool:
+        """Return whether a request has the token."""
+        scheme, _, token = Headers(scope=scope).get("authorization", "").partition(" ")
+        return scheme.lower() == "bearer" and hmac.compare_digest(token.strip().encode(), self._token)
+
+
+def _host_in(authority: str) -> str:
+    return found["host"].strip("[]") if (found := AUTHORITY.fullmatch(authority)) else ""
+
+
+@lru_cache(16)
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,121 @@
+"""MCP's Streamable HTTP transport in front of the mesh's sessions."""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from peercore.agents import rpc
+from peercore.agents.rpc import RpcError
+from peercore.agents.stream import Stream
+from peercore.base.task_group import TaskGroup
+from peercore.mesh.gateway.mcp_channel import Json, SessionChannel
+from peercore.mesh.gateway.mcp_stateless import SharedChannel, check_request
+from peercore.mesh.gateway.responses import Replies, accepts_events, error_response, read_body
+
+SESSION_HEADER, _VERSION_HEADER = "mcp-session-id", "mcp-protocol-version"
+MAX_SESSIONS = 80
+"""With one member. That member admits 100 of a peer, and A2A's streams and the shared channels need some too."""
+_HANDSHAKE_VERSIONS = (None, "2024-10-07", "2024-11-05", "2025-03-26", "2025-06-18", "2025-11-25")
+
+
+class Target(NamedTuple):
+    """What a path names. Both are empty for the server that stands for the whole mesh."""
+
+    member: str = ""
+    agent: str = ""
+
+
+class McpEndpoint:
+    """Serves ``/mcp`` and the paths below it. `open_session` raises RpcError."""
+
+    def __init__(self, open_session: Callable[[Target], Awaitable[Stream]], replies: Replies, tasks: TaskGroup) -> None:
+        self._open_session, self._replies, self._tasks = open_session, replies, tasks
+        self._sessions: dict[tuple[Target, str], SessionChannel] = {}
+        self._shared: dict[Target, SharedChannel] = {}
+
+    def close(self, reason: str) -> None:
+        """End all sessions and calls."""
+        for channel in [*self._sessions.values(), *self._shared.values()]:
+            channel.close(reason)
+
+    async def handle(self, request: Request) -> Response:
+        """Respond to a POST, GET or DELETE."""
+        target = Target(request.path_params.get("member", ""), request.path_params.get("agent", ""))
+        if request.method == "POST":
+            return await self._post(request, target)
+        if request.method == "HEAD" or SESSION_HEADER not in request.headers:
+            raise HTTPException(405, "without a session, MCP's Streamable HTTP takes only POST", {"allow": "POST"})
+        session = self._session_of(request, target)
+        if request.method == "DELETE":
+            session.close()
+            return Response()
+        if not accepts_events(request):
+            raise HTTPException(406, "a GET must accept text/event-stream")
+        session.listen(reply := self._replies.new())
+        return reply
+
+    async def _post(self, request: Request, target: Target) -> Response:
+        data = await read_body(request)
+        if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
+            raise HTTPException(415, "the Content-Type must be application/json")
+        try:
+            message = rpc.read_message(data)
+            if message.get("jsonrpc") != "2.0" or not isinstance(message.get("params"), dict | None):
+                raise RpcError(rpc.INVALID_REQUEST, 'a message has "jsonrpc": "2.0", and its params are an object')
+            if request.headers.get(_VERSION_HEADER) in _HANDSHAKE_VERSIONS:
+                return await self._post_in_session(request, target, message, data)
+            return self._post_stateless(request, target, message)
+        except RpcError as error:
+            return error_response(404 if error.code == rpc.METHOD_NOT_FOUND else 400, error, rpc.request_id_in(data))
+
+    async def _post_in_session(self, request: Request, target: Target, message: Json, data: bytes) -> Response:
+        if "method" not in message or "id" not in message:
+            await self._session_of(request, target).notify(message, data)
+            return Response(status_code=202)
+        if message["method"] == "initialize":
+            self._make_room(target.member)
+            reply, key = self._replies.new(can_stream=accepts_events(request)), (target, secrets.token_hex(16))
+            session = SessionChannel(partial(self._open_session, target), self._tasks, partial(self._sessions.pop, key))
+            self._sessions[key], reply.headers[SESSION_HEADER] = session, key[1]
+        else:
+            session, reply = self._session_of(request, target), self._replies.new(can_stream=accepts_events(request))
+        session.request(message, data, reply)
+        return reply
+
+    def _post_stateless(self, request: Request, target: Target, message: Json) -> Response:
+        if "method" not in message:
+            raise RpcError(rpc.INVALID_REQUEST, "a client sends no responses in this protocol version")
+        if "id" not in message:  # this version defines none, and a cancellation would hit another client's call
+            return Response(status_code=202)
+        check_request(message, request.headers)
+        if message["method"] == "subscriptions/listen" and not accepts_events(request):
+            raise HTTPException(406, "subscriptions/listen must accept text/event-stream")
+        reply = self._replies.new(can_stream=accepts_events(request))
+        if target not in self._shared:
+            forget = partial(self._shared.pop, target)
+            self._shared[target] = SharedChannel(partial(self._open_session, target), self._tasks, forget)
+        self._shared[target].request(message, request.headers, reply)
+        return reply
+
+    def _session_of(self, request: Request, target: Target) -> SessionChannel:
+        if (session_id := request.headers.get(SESSION_HEADER)) is None:
+            raise HTTPException(400, "the header Mcp-Session-Id is missing: begin with initialize")
+        if (session := self._sessions.get((target, session_id))) is None:
+            raise HTTPException(404, "the session has ended: begin a new one with initialize")
+        return session
+
+    def _make_room(self, member: str) -> None:
+        """End the session that would expire next, so that clients which have gone keep nobody out."""
+        sessions = [session for (target, _), session in self._sessions.items() if target.member == member]
+        if len(sessions) >= MAX_SESSIONS:
+            if (oldest := min(sessions, key=lambda session: session.expires_at)).expires_at == math.inf:
+                raise HTTPException(503, f"{MAX_SESSIONS} sessions are in use: wait for one to end")
+            oldest.close()

@@ -1,0 +1,123 @@
+"""MCP from version 2026-07-28 on, which has no sessions: all clients' requests share one channel to the server."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from starlette.datastructures import Headers
+
+from peercore.agents import rpc
+from peercore.agents.rpc import RpcError
+from peercore.base.task_group import TaskGroup
+from peercore.mesh.gateway.mcp_channel import CANCELLED, IDLE_S, Call, Channel, Json, OpenSession, object_at
+from peercore.mesh.gateway.responses import Reply, error_json
+
+try:
+    from mcp.shared import inbound
+    from mcp_types import HEADER_MISMATCH
+except ImportError:  # the SDK is not installed on Python 3.10
+    _HAS_SDK = False
+else:
+    _HAS_SDK = True
+
+_SUBSCRIPTION_ID, _LOG_LEVEL = "io.modelcontextprotocol/subscriptionId", "io.modelcontextprotocol/logLevel"
+_MAX_SCHEMAS = 1000
+
+
+def check_request(request: Json, headers: Headers) -> None:
+    """Raise RpcError unless a request has its envelope, and headers that agree with it."""
+    if not _HAS_SDK:
+        raise RpcError(rpc.INVALID_REQUEST, "this protocol version needs a gateway on Python 3.11: send initialize")
+    if name := inbound.find_duplicated_routing_header(headers.items()):
+        raise RpcError(HEADER_MISMATCH, f"the header {name} is given twice")
+    if isinstance(
+        verdict := inbound.classify_inbound_request(request, headers=headers), inbound.InboundLadderRejection
+    ):
+        raise RpcError(verdict.code, verdict.message, verdict.data)
+    if request["method"] == "initialize":  # it would switch the shared server to the other protocol
+        raise RpcError(rpc.METHOD_NOT_FOUND, "this protocol version has no initialize")
+
+
+class SharedChannel(Channel):
+    """Clients choose the same ids and progress tokens, so the server gets the call's number for both."""
+
+    def __init__(self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object]) -> None:
+        super().__init__(open_session, tasks, on_close)
+        self._numbers = itertools.count(1)
+        self._schemas: dict[str, Any] = {}  # of the listed tools that have arguments repeated in headers
+
+    def request(self, request: Json, headers: Headers, reply: Reply) -> None:
+        """Begin a checked call, which a lost connection cancels."""
+        number, params = next(self._numbers), request["params"]
+        if "progressToken" in params["_meta"]:
+            params = params | {"_meta": params["_meta"] | {"progressToken": number}}
+        on_close = partial(self._on_reply_closed, number, reply)
+        try:
+            self._check_arguments(request, headers)
+            data = rpc.encode(request | {"id": number, "params": params})
+        except (RpcError, ValueError) as error:
+            refusal = error if isinstance(error, RpcError) else RpcError(rpc.INVALID_PARAMS, str(error))
+            self._attach(reply, on_close)
+            return reply.finish(error_json(request["id"], refusal), 400)
+        self._begin(number, request, data, reply, on_close)
+
+    def _check_arguments(self, request: Json, headers: Headers) -> None:
+        params = request["params"]
+        schema = self._schemas.get(str(params.get("name"))) if request["method"] == "tools/call" else None
+        if schema and (verdict := inbound.validate_mcp_param_headers(schema, object_at(params, "arguments"), headers)):
+            raise RpcError(verdict.code, verdict.message)
+
+    def _on_reply_closed(self, number: int, reply: Reply) -> None:
+        if call := self._calls.pop(number, None):
+            self._has_succeeded |= call.method != "server/discover"  # which an older server may never respond to
+            self._tasks.spawn(
+                self.send(_json({"jsonrpc": "2.0", "method": CANCELLED, "params": {"requestId": number}}))
+            )
+        self._detach(reply, IDLE_S)
+
+    def _on_response(self, call: Call, response: Json, data: bytes) -> None:
+        if _SUBSCRIPTION_ID in (meta := object_at(response, "result", "_meta")):
+            meta[_SUBSCRIPTION_ID] = call.id
+        if call.method == "tools/list" and isinstance(tools := object_at(response, "result").get("tools"), list):
+            for tool in map(object_at, tools):
+                self._schemas.pop(name := str(tool.get("name")), None)
+                if inbound.x_mcp_header_map(tool.get("inputSchema")) and len(self._schemas) < _MAX_SCHEMAS:
+                    self._schemas[name] = tool["inputSchema"]
+        call.reply.finish(_json(response | {"id": call.id}), _status_of(object_at(response, "error").get("code")))
+
+    async def _on_message(self, message: Json, data: bytes) -> None:
+        params, meta = object_at(message, "params"), object_at(message, "params", "_meta")
+        if "id" in message:
+            refusal = RpcError(rpc.METHOD_NOT_FOUND, "a server sends no requests in this protocol version")
+            await self.send(error_json(message["id"], refusal))
+        elif call := self._find(meta.get(_SUBSCRIPTION_ID)):
+            meta[_SUBSCRIPTION_ID] = call.id
+            call.reply.push(_json(message))
+        elif call := self._find(params.get("progressToken")):
+            params["progressToken"] = call.meta.get("progressToken")
+            call.reply.push(_json(message))
+        elif message["method"] == CANCELLED and (call := self._find(params.get("requestId"))):
+            call.reply.finish()
+        elif message["method"] == "notifications/message":  # it names no call, and must not reach another client
+            calls = [each for each in self._calls.values() if each.method != "subscriptions/listen"]
+            if len(asking := [each for each in calls if _LOG_LEVEL in each.meta]) == 1:
+                asking[0].reply.push(data)
+
+    def _find(self, number: object) -> Call | None:
+        return self._calls.get(rpc.find_id(number, self._calls))
+
+
+def _status_of(code: object) -> int:
+    """Return the HTTP status for a server's error code. The general ones are ordinary failures of its handlers."""
+    if not isinstance(code, int) or code in (rpc.PARSE_ERROR, rpc.INVALID_REQUEST, rpc.INVALID_PARAMS):
+        return 200
+    return inbound.ERROR_CODE_HTTP_STATUS.get(code, 200)
+
+
+def _json(message: Json) -> bytes:
+    """Unlike `rpc.encode`, this takes all that could be read."""
+    return json.dumps(message, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")

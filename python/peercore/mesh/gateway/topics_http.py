@@ -1,0 +1,75 @@
+"""Topics over HTTP: a POST publishes, and a GET subscribes."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from peercore.agents import rpc
+from peercore.base.json_form import as_json
+from peercore.base.task_group import TaskGroup
+from peercore.mesh.gateway.responses import Replies, read_body
+from peercore.node.errors import MessageTooLarge
+from peercore.topics import TopicMessage
+from peercore.topics.names import check_filter
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+
+class TopicsEndpoint:
+    """Serves ``/topics`` and the paths below it."""
+
+    def __init__(self, mesh: Mesh, replies: Replies) -> None:
+        self._mesh, self._replies, self._cancelling = mesh, replies, TaskGroup()
+
+    async def publish(self, request: Request) -> Response:
+        """Publish the JSON body."""
+        try:
+            payload = rpc.decode(await read_body(request))
+        except ValueError as error:
+            raise HTTPException(400, f"the body is not JSON: {error}") from None
+        try:
+            await self._mesh.topics.publish(request.path_params["name"], payload)
+        except (MessageTooLarge, ValueError) as error:
+            raise HTTPException(413 if isinstance(error, MessageTooLarge) else 400, str(error)) from None
+        return Response(status_code=204)
+
+    async def subscribe(self, request: Request) -> Response:
+        """Stream the messages that match the filter, or all."""
+        wanted = _filter_of(request)
+        if request.method == "HEAD":
+            return Response(media_type="text/event-stream")
+        reply = self._replies.new()
+        try:
+            subscription = await self._mesh.topics.subscribe(wanted, lambda message: reply.push(self._event(message)))
+        except BaseException:
+            reply.close()
+            raise
+        reply.on_close = lambda: self._cancelling.spawn(subscription.cancel())
+        reply.begin_stream()
+        return reply
+
+    def _event(self, message: TopicMessage) -> bytes:
+        sender = self._mesh.members.acting(message.sender)
+        event = {"topic": message.topic, "payload": None, "sender": sender.name if sender else message.sender}
+        try:
+            return json.dumps(event | {"payload": as_json(message.payload, allow_nan=False)}).encode()
+        except (TypeError, ValueError, RecursionError) as error:
+            return json.dumps(event | {"error": f"the payload has no JSON form: {error}"}).encode()
+
+
+def _filter_of(request: Request) -> str:
+    given, *others = request.query_params.getlist("filter") or ["#"]
+    if others:
+        raise HTTPException(400, "a stream has one filter")
+    wanted = "/".join("+" if level == " " else level for level in given.split("/"))  # a query's + reads as a space
+    try:
+        check_filter(wanted)
+    except ValueError as error:
+        raise HTTPException(400, f"{error} (in a URL, # is written %23)") from None
+    return wanted
