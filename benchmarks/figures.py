@@ -90,7 +90,7 @@ RECORDED = {
     _HOPS: ("send_message, 200 B, queued",),
     "node": ("over TCP", "requests", "one way", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),
-    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces"), ()),
+    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces", "tasks"), ()),
 }
 """What `record` measures: component -> its parts, or none for all."""
 _INTRODUCTION = """# Measurements
@@ -120,6 +120,14 @@ memory. serf runs with encryption and its LAN profile, at the same time as ours.
 - Calls go one at a time over a veth pair. Both ends of the other side run release 0.6.0.
 
 `python -m benchmarks.mesh [killed] [frozen] [paused] [idle] [call]` measures these rows. It needs root.""",
+    "tasks": """The submitter and each worker are processes, linked by TCP on loopback. Ours syncs each job and each
+result to disk, and has 100 submits in flight. dramatiq runs on Redis without persistence, and its blocking `send` is
+called from one thread. Each worker runs up to 100 tasks at a time.
+
+- dramatiq's worker polls for tasks, and waits longer the longer it has been idle. One task wakes it before each sample.
+- The backlog's row times the first 1,000 tasks that a new worker takes.
+
+`python -m peercore bench tasks` measures these rows.""",
     "spaces": """Two members with folders link over TCP between network namespaces. JetStream has file storage and
 runs on the reader's host, through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
 

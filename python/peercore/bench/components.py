@@ -26,7 +26,8 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-COMPONENTS = (*SERVICES, "node", "cbor", "onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces")
+_ONLY_IN_CHECKOUT = ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces", "tasks")
+COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
 Announce = Callable[[str], object]
 
 
@@ -80,10 +81,7 @@ def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
 def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
-    # A checkout's parts include the package's. These have none in the package.
-    in_checkout = (
-        name in ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces") or baseline.checkout()
-    )
+    in_checkout = name in _ONLY_IN_CHECKOUT or baseline.checkout()  # a checkout's parts include the package's
     module = (
         baseline.from_checkout(f"{name}.parts") if in_checkout else importlib.import_module(f"peercore.bench.{name}")
     )

@@ -21,6 +21,7 @@ PACKAGES = (
     "aiolimiter",
     "rust-py-rate-limit",
     "persist-queue",
+    "dramatiq",
     "aiosqlite",
     "litequeue",
     "aiohttp",

@@ -1,0 +1,130 @@
+"""Tasks beside dramatiq on Redis, after a worker's death, and with a long backlog. Each worker is a process."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import statistics
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from subprocess import PIPE
+from tempfile import mkdtemp
+from typing import Any
+
+from benchmarks import servers
+from benchmarks.tasks import member, rival
+from peercore import Mesh
+from peercore.bench.child_environment import without_leak_check
+from peercore.bench.harness import PEERCORE, Bench, Parts, installed
+from peercore.bench.queue_disk import on_disk
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, Side, interleave
+
+_DRAMATIQ = "dramatiq"
+
+
+class TasksBench(Bench):
+    """The submitter runs in this process."""
+
+    @property
+    def rounds(self) -> int:
+        """Few, because some take many seconds."""
+        return self.scale.pick(5, 1)
+
+
+class _Cluster:
+    """A submitter with a folder on disk, and the processes that end with it."""
+
+    def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
+        self.stack, self.folder = stack, folder
+        self.mesh = Mesh(folder / "submitter", create=True, **member.OVER_TCP)
+
+    async def add_worker(self) -> None:
+        await self.spawn(member.__name__, mkdtemp(dir=self.folder), await self.mesh.invite())
+
+    async def spawn(self, *words: str) -> None:
+        command = sys.executable, "-m", *words
+        child = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, env=without_leak_check())
+        self.stack.push_async_callback(child.communicate, b"\n")  # without input, stdin would stay open
+        if not child.stdout or not await child.stdout.readline():
+            raise ResultsDiffer(f"a worker has exited with {await child.wait()}")
+
+
+@asynccontextmanager
+async def _cluster(bench: Bench) -> AsyncIterator[_Cluster]:
+    async with AsyncExitStack() as stack:
+        cluster = _Cluster(stack, stack.enter_context(on_disk(memory_allowed=bench.scale.quick)).folder)
+        await stack.enter_async_context(cluster.mesh)
+        yield cluster
+
+
+async def _beside_dramatiq(
+    bench: Bench, name: str, ours: Callable[[Mesh], Any], theirs: Callable[[Any], float]
+) -> list[Row]:
+    """The rounds run on a thread, so that our member stays responsive while dramatiq's calls block."""
+    async with _cluster(bench) as cluster:
+        await cluster.add_worker()
+        sides = [Side(PEERCORE, lambda: asyncio.run_coroutine_threadsafe(ours(cluster.mesh), bench.loop).result())]
+        if installed(_DRAMATIQ) and shutil.which("redis-server"):
+            url = cluster.stack.enter_context(servers.redis()).url
+            await cluster.spawn(rival.__name__, url)
+            actor = rival.echo_actor(url)
+            # Its idle worker polls ever more rarely, so one task wakes it before the time is taken.
+            sides.append(Side(_DRAMATIQ, partial(theirs, actor), prepare=partial(rival.single, actor, 1)))
+        return [compared(name, _DRAMATIQ, await asyncio.to_thread(interleave, sides, bench.rounds), unit="µs")]
+
+
+async def _many_rows(bench: Bench) -> list[Row]:
+    count = bench.scale.pick(5000, 50)
+    name = f"{count:,} empty tasks with their results, per task"
+    return await _beside_dramatiq(bench, name, partial(member.many, count=count), partial(rival.many, count=count))
+
+
+async def _single_rows(bench: Bench) -> list[Row]:
+    name, count = "one task, from submit to its result, p50", bench.scale.pick(200, 3)
+    return await _beside_dramatiq(bench, name, partial(member.single, count=count), partial(rival.single, count=count))
+
+
+async def _killed_rows(bench: Bench) -> list[Row]:
+    seconds = []
+    async with _cluster(bench) as cluster:
+        await cluster.add_worker()
+        for _ in range(bench.rounds):
+            await cluster.add_worker()
+            job = await cluster.mesh.tasks.submit(member.Crash(str(cluster.folder / "killed")))
+            seconds.append(await job.result())
+    return [Row("from kill -9 of a worker until its task runs elsewhere", "s", ours=statistics.median(seconds))]
+
+
+async def _drain_us(bench: Bench, waiting: int, count: int) -> float:
+    """Return the µs for each of the first tasks that a new worker takes from a backlog."""
+    async with _cluster(bench) as cluster:
+        jobs = (await member.submit_all(cluster.mesh, waiting))[:count]
+        await cluster.add_worker()
+        await jobs[0].result()
+        begun, left = time.perf_counter(), sum(job.status != "done" for job in jobs)
+        member.check([await job.result() for job in jobs], count)
+        return (time.perf_counter() - begun) / max(left, 1) * 1e6
+
+
+async def _backlog_rows(bench: Bench) -> list[Row]:
+    short, long = bench.scale.pick((1000, 100_000), (20, 200))
+    sizes = {PEERCORE: long, (other := f"ours with {short:,}"): short}
+    samples: dict[str, list[float]] = {side: [] for side in sizes}
+    for _ in range(bench.rounds):
+        for side, waiting in sizes.items():
+            samples[side].append(await _drain_us(bench, waiting, short))
+    return [compared(f"a task with {long:,} waiting", other, samples, unit="µs")]
+
+
+def _run(part: Callable[[Bench], Awaitable[list[Row]]], bench: Bench) -> list[Row]:
+    return bench.loop.run_until_complete(part(bench))
+
+
+_PARTS = {"many": _many_rows, "single": _single_rows, "killed": _killed_rows, "backlog": _backlog_rows}
+BENCH = TasksBench
+PARTS: Parts = {name: partial(_run, part) for name, part in _PARTS.items()}
