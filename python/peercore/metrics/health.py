@@ -327,7 +327,7 @@ def _spaces_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 @_rule(DEGRADED, "mesh")
 def _invalid_data(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """members recently sent malformed or forged data"""
-    if invalid := sum(growth.of(f"{part}_invalid", figures) for part in ("members", "mail", "spaces")):
+    if invalid := sum(growth.of(f"{part}_invalid", figures) for part in ("members", "mail", "spaces", "tasks")):
         yield f"{invalid} messages were malformed or forged {growth.span}"
 
 

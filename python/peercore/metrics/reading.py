@@ -194,7 +194,8 @@ def agents(owner: Any) -> Figures:
 def mesh(mesh: Any) -> Figures:
     """Of a Mesh, without the parts that are components of their own."""
     own = {name: n for name, n in protocol(mesh).items() if not name.startswith(("agents_", "topics_", "groups_"))}
-    return {**own, "removed": mesh.is_removed}
+    seconds = {f"tasks_{each}_s": own.pop(f"tasks_{each}_ms") / 1000 for each in ("wait", "run")}
+    return {**own, **seconds, "removed": mesh.is_removed}
 
 
 def mailbox(mailbox: Any) -> Figures:

@@ -9,6 +9,12 @@ from waiting import until
 
 from peercore import metrics
 from peercore.metrics.health import Growth, reasons
+from peercore.tasks import Task
+
+
+class Doze(Task):
+    async def process(self):
+        await asyncio.sleep(0.02)
 
 
 async def test_one_name_covers_members_calls_and_every_protocol(meshes):
@@ -33,6 +39,20 @@ async def test_one_name_covers_members_calls_and_every_protocol(meshes):
         assert await asyncio.to_thread(registry.get_sample_value, f"peercore_{name}", labels) == value, name
     await server.stop()
     assert registry.get_sample_value("peercore_up", {"component": "mesh", "name": "x"}) == 0
+
+
+async def test_jobs_are_counted_and_timed(meshes):
+    server, registry = await meshes.found(), CollectorRegistry()
+    metrics.register(registry, x=server)
+    server.tasks.serve(Doze)
+    await server.tasks.submit(Doze(), needs={"gpu": 1})
+    await (await server.tasks.submit(Doze())).result()
+
+    def value(name, **labels):
+        return registry.get_sample_value(f"peercore_mesh_{name}", {"mesh": "x", **labels})
+
+    assert (value("jobs", status="waiting"), value("jobs_ended_total", outcome="done")) == (1, 1)
+    assert 0.015 < value("task_seconds_total", phase="running") < 15
 
 
 async def test_a_removed_member_is_unhealthy(meshes):
