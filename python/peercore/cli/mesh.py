@@ -17,7 +17,7 @@ from peercore.agents import RpcError, rpc
 from peercore.agents.bridge import Bridge
 from peercore.agents.host import check_agent_name
 from peercore.base.logs import printable
-from peercore.cli import PROGRAM, agent, mesh_space
+from peercore.cli import PROGRAM, agent, mesh_jobs, mesh_space, mesh_worker
 from peercore.cli.commands import new_app
 from peercore.cli.failures import reported
 from peercore.cli.mesh_http import Http, Origins, serving_http
@@ -249,6 +249,10 @@ def connect(
             raise typer.Exit(1)  # the mesh has logged the removal
 
     run_async(run())
+
+
+app.command()(mesh_worker.worker)
+app.command()(mesh_jobs.jobs)
 
 
 def _servers_in(given: list[str]) -> dict[str, list[str]]:

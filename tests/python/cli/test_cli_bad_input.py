@@ -213,6 +213,17 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         ([*FOUND, "--serve", "a=/no/such/program"], 2, "/no/such/program"),
         ([*FOUND, "--serve", "a=cat", "--serve", "a=cat"], 2, "twice"),
     ],
+    "mesh worker": [
+        (["nonsense", *NO_MESH], 2, "no module"),
+        (["json", *NO_MESH], 2, "no subclass of Task"),
+        (["json", "--label", "gpu", *NO_MESH], 2, "KEY=VALUE"),
+    ],
+    "mesh jobs": [
+        (NO_MESH, 1, "no mesh"),
+        (["nonsense", *NO_MESH], 2, "nonsense"),
+        (["cancel", *NO_MESH], 2, "needs an ID"),
+        (["--status", "nonsense", *NO_MESH], 2, "nonsense"),
+    ],
     "queue": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "queue export": each(NO_QUEUE, "FILE"),
     "queue import": [

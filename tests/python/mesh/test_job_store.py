@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import sqlite3
+from pathlib import Path
 
 import pytest
 from queue_servers import pgbouncer, sql
@@ -10,6 +11,8 @@ from waiting import until
 
 from peercore.mesh.tasks.store import JobStore, Record, store, table, takeover
 from peercore.node.errors import NodeClosed
+
+SAMPLES = Path(__file__).parents[2] / "data/jobs"
 
 
 class Owner:
@@ -164,6 +167,20 @@ async def test_a_failing_disk_refuses_new_jobs_and_delays_changes(local, caplog)
     await until(lambda: "is tried again" in caplog.text)
     await opened._backend.run(("PRAGMA max_page_count = 1000", ()))
     assert await saved
+
+
+async def test_the_sample_of_version_1_opens(stores):
+    if stores.url:
+        for statement in (SAMPLES / "postgres_1.sql").read_text().split(";")[:-1]:
+            sql(stores.url, statement)
+    else:
+        with contextlib.closing(sqlite3.connect(stores.folder / "jobs.db")) as db:
+            db.executescript((SAMPLES / "sqlite_1.sql").read_text())
+    opened, owner = await stores.open()
+    assert owner.jobs["second"]._replace(submitted_at=0) == job("second", state=b"state", owner="a")
+    assert (await opened.add(job("first"))).outcome == b"3"
+    assert await opened.add(job("third"), after=["second"]) is None
+    assert await opened.save(settled("second"))
 
 
 async def test_a_later_version_is_refused(stores):

@@ -1,0 +1,131 @@
+"""``python -m peercore mesh jobs``. It works on the store alone, so it needs neither a network nor a running member."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+import time
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from peercore.base.logs import printable
+from peercore.base.variables import unquoted
+from peercore.cli.mesh_options import Home, Text, Texts, argument, default_home, option, run_until, table_of
+from peercore.cli.node import print_json, run_async, termination
+from peercore.mesh.folder import Folder
+from peercore.mesh.member_list import logger
+from peercore.mesh.roster import Roster
+from peercore.mesh.tasks.job_state import describe
+from peercore.mesh.tasks.store.table import REQUESTS, SUMMARY, JobTable, Record, backend_for
+
+_STATUSES = ("running", "waiting", "failed", "cancelled", "done")
+_WATCH_S, _POLL_S, _OWNER_TIMEOUT_S = 0.5, 0.05, 2.0
+_BAR_WIDTH = 20
+_CLEAR = "\x1b[H\x1b[J"
+
+
+def jobs(
+    action: Annotated[str, argument("[list|show|cancel|repeat]", "Default: list.")] = "list",
+    ids: Annotated[Texts, argument("[ID]...", "The jobs to show, cancel or repeat.")] = None,
+    status: Annotated[Texts, option("STATUS", f"List only these: {', '.join(_STATUSES)}.")] = None,
+    limit: Annotated[int, typer.Option(min=1, max=10**9, metavar="N", help="List at most this many.")] = 100,
+    watch: Annotated[bool, typer.Option("--watch", help="List again after each change, until Ctrl-C.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print a list of objects.")] = False,
+    tasks_url: Annotated[Text, option("URL", "The member's tasks_url. Default: PEERCORE_TASKS_URL.")] = None,
+    home: Home = None,
+) -> None:
+    """List, show, cancel or repeat the jobs that this member has submitted."""
+    _check_usage(action, ids or [], status or [], watch)
+
+    async def run() -> None:
+        async with _opened(home, tasks_url) as table:
+            if not ids:
+                statuses = [each for each in _STATUSES if not status or each in status]
+                await run_until(termination(), _list(table, statuses, limit, as_json, watch))
+            elif action == "show":
+                for record in await _find(table, ids):
+                    print_json({field: getattr(record, field) for field in SUMMARY} | describe(record))
+            else:
+                await _request(table, ids, action)
+
+    run_async(run())
+
+
+def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool) -> None:
+    if action not in ("list", "show", *REQUESTS):
+        raise typer.BadParameter(f"expected list, show, cancel or repeat, not {action!r}")
+    if (action == "list") == bool(ids):
+        raise typer.BadParameter("list takes no ID" if ids else f"{action} needs an ID")
+    if ids and (statuses or watch):
+        raise typer.BadParameter(f"{action} takes neither --status nor --watch")
+    if unknown := set(statuses).difference(_STATUSES):
+        raise typer.BadParameter(f"expected {', '.join(_STATUSES)}, not {min(unknown)!r}", param_hint="--status")
+
+
+@asynccontextmanager
+async def _opened(home: Path | None, url: str | None) -> AsyncIterator[JobTable]:
+    with closing(Folder(home or default_home(), may_be_new=False)) as folder:
+        await folder.open(is_exclusive=False)
+        if "proof" not in (settings := await folder.settings()):
+            raise folder.without_mesh()
+    peer_id = folder.identity.peer_id
+    backend = backend_for(folder.path, url or unquoted(os.environ.get("PEERCORE_TASKS_URL", "")) or None)
+    try:
+        yield JobTable(backend, Roster().read_proof(peer_id, settings["proof"])[0].id, peer_id)
+    finally:
+        await backend.close()
+
+
+async def _find(table: JobTable, ids: list[str]) -> list[Record]:
+    found = await table.get(ids)
+    if missing := [each for each in ids if each not in found]:
+        raise ValueError(f"there is no job {missing[0]!r}")
+    return [found[each] for each in ids]
+
+
+async def _request(table: JobTable, ids: list[str], request: str) -> None:
+    await _find(table, ids)
+    refused = [each for each in dict.fromkeys(ids) if not await table.request(each, request)]
+    give_up = time.monotonic() + _OWNER_TIMEOUT_S
+    while any(each.request for each in (await table.get(ids)).values()):
+        if time.monotonic() > give_up:
+            logger.warning("The request is stored. It takes effect when the job's submitter runs.")
+            break
+        await asyncio.sleep(_POLL_S)
+    if refused:
+        reasons = [f"{each.id!r}, whose status is {each.status}" for each in await _find(table, refused)]
+        raise ValueError(f"cannot {request} {'; '.join(reasons)}")
+
+
+async def _list(table: JobTable, statuses: Sequence[str], limit: int, as_json: bool, watch: bool) -> None:
+    shown, redraws = None, watch and not as_json and sys.stdout.isatty()
+    while True:
+        room = max(shutil.get_terminal_size().lines - 3, 1) if redraws else limit
+        listed, counts = await table.summaries(statuses, min(limit, room)), await table.counts()
+        if (listed, counts) != shown:
+            shown = listed, counts
+            if as_json:
+                print_json(listed)
+            else:
+                typer.echo((_CLEAR if redraws else "") + _as_text(listed, counts))
+        if not watch:
+            return
+        await asyncio.sleep(_WATCH_S)
+
+
+def _as_text(listed: list[dict[str, Any]], counts: dict[str, int]) -> str:
+    rows = [["ID", "TASK", "STATUS", "ATTEMPT", "WORKER", "PROGRESS"]]
+    for job in listed:
+        cells = [printable(str(job[field] or "-")) for field in ("id", "kind", "status", "attempt", "worker")]
+        rows.append([*cells, _bar(job["progress"] or 0.0) if job["status"] == "running" else "-"])
+    return table_of(rows) + "\n" + ", ".join(f"{counts.get(each, 0)} {each}" for each in _STATUSES)
+
+
+def _bar(progress: float) -> str:
+    return f"[{'#' * round(progress * _BAR_WIDTH):.<{_BAR_WIDTH}}] {progress:4.0%}"

@@ -1,0 +1,93 @@
+"""``peercore mesh worker`` and ``peercore mesh jobs``, in real processes."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+from agent_mesh import next_json
+from mesh_commands import ending, error_of, output_of, own_folders, run, started  # noqa: F401
+from waiting import SAFETY_S, until
+
+from peercore.errors import TaskCancelled, TaskFailed
+from peercore.tasks import Task
+
+MODULE = """
+import asyncio
+from elsewhere import Imported
+from peercore.tasks import Task
+
+class Base(Task):
+    path: str
+
+class ReadFile(Base):
+    async def process(self):
+        await self.progress(0.5)
+        await asyncio.sleep(0.2)
+        return self.path.upper()
+"""
+
+
+class ReadFile(Task):
+    path: str
+
+    async def process(self):
+        if not self.path:
+            await self.progress(0.5)
+            await asyncio.Event().wait()
+        return await asyncio.to_thread(Path(self.path).read_text)
+
+
+async def test_a_worker_serves_its_module_and_finishes_before_it_stops(meshes, tmp_path):
+    (tmp_path / "work.py").write_text(MODULE)
+    (tmp_path / "elsewhere.py").write_text(
+        "from peercore.tasks import Task\nclass Imported(Task):\n  def process(self): ..."
+    )
+    server = await meshes.found()
+    line = f"worker work --listen tcp://127.0.0.1:0 --label gpu=2 --label os=linux --join {await server.invite('w')}"
+    async with started(line) as worker:
+        assert (await next_json(worker))["tasks"] == ["ReadFile"]
+        job = await server.tasks.submit(ReadFile("a"), needs={"gpu": 1})
+        await until(lambda: job.progress)
+        worker.terminate()
+        assert await ending(worker) == (0, "", "")
+    assert await asyncio.wait_for(job.result(), SAFETY_S) == "A"
+    assert server.members["w"].labels == {"gpu": 2, "os": "linux"}
+
+
+@pytest.mark.parametrize("is_shared", [False, pytest.param(True, marks=pytest.mark.soak)])
+async def test_jobs_are_watched_shown_cancelled_and_repeated(meshes, monkeypatch, request, tmp_path, is_shared):
+    url = request.getfixturevalue("queue_url") if is_shared else None
+    monkeypatch.setenv("PEERCORE_TASKS_URL", url or "")
+    monkeypatch.setenv("PEERCORE_HOME", "server")
+    server = await meshes.found(tasks_url=url)
+    server.tasks.serve(ReadFile, concurrency=2, grace=0)
+    endless = await server.tasks.submit(ReadFile(""), id="endless")
+    with pytest.raises(TaskFailed):
+        await (await server.tasks.submit(ReadFile("later"), id="read")).result()
+
+    async with started("jobs --watch") as watch:
+        await asyncio.wait_for(watch.stdout.readuntil(b"server  [##########..........]  50%\nread "), SAFETY_S)
+    shown = json.loads(await output_of("jobs show read"))
+    assert (shown["fields"], shown["error"]["type"]) == ({"path": "later"}, "FileNotFoundError")
+
+    assert "cannot cancel 'read', whose status is failed" in await error_of("jobs cancel read endless")
+    with pytest.raises(TaskCancelled):
+        await endless.result()
+    (tmp_path / "later").write_text("there")
+    await output_of("jobs repeat read")
+    assert await (await server.tasks.get("read")).result() == "there"
+
+
+@pytest.mark.slow
+async def test_a_request_waits_for_a_member_that_is_not_running(meshes):
+    server = await meshes.found()
+    await server.tasks.submit(ReadFile(""), id="x")
+    await server.stop()
+    assert "no job 'y'" in await error_of("jobs cancel x y --home server")
+    code, _, errors = await run("jobs cancel x --home server")
+    assert (code, "is stored" in errors) == (0, True)
+    [listed] = json.loads(await output_of("jobs --json --status waiting --home server"))
+    assert (listed["id"], listed["request"]) == ("x", "cancel")
+    with pytest.raises(TaskCancelled):
+        await (await (await meshes.start("server")).tasks.get("x")).result()
