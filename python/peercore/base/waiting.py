@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -29,6 +29,14 @@ async def is_set_within(event: asyncio.Event, timeout: float | None) -> bool:
         with suppress(asyncio.TimeoutError):
             await wait_for(event.wait(), timeout)
     return event.is_set()
+
+
+async def poll_until(condition: Callable[[], object], timeout: float = float("inf"), interval: float = 0.01) -> None:
+    """Wait for a condition that no event announces, for at most `timeout` seconds."""
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + timeout
+    while not condition() and clock() < deadline:  # noqa: ASYNC110
+        await asyncio.sleep(interval)
 
 
 if sys.version_info >= (3, 12):

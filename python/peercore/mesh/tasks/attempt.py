@@ -42,22 +42,32 @@ class Attempt:
         timer = None if timeout is None else self._loop.call_later(timeout, self._time_out, timeout)
         try:
             if self.status == "running":
-                self._end("done", encode_within("the result", await self._process(build()), MAX_RESULT_BYTES))
+                self.end("done", encode_within("the result", await self._process(build()), MAX_RESULT_BYTES))
         except (KeyboardInterrupt, GeneratorExit):
             raise
+        except asyncio.CancelledError as error:
+            self._interruptible = None
+            await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
+            self.end("failed", encode_exception(error))
         except BaseException as error:  # a task's sys.exit() must not end the worker
-            self._end("returned" if _is_cancelled_from_outside(error) else "failed", encode_exception(error))
+            self.end("failed", encode_exception(error))
         finally:
             self._task = self._interruptible = None
             if timer:
                 timer.cancel()
 
+    def end(self, status: str, outcome: bytes = b"") -> None:
+        """Report the outcome, unless there is one already."""
+        if self.status == "running":
+            self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
+            if self._task is not None:
+                self._task.cancelled = status != "done"
+            self.report(*self.watchers.values())
+
     def abort(self, status: str = "returned", outcome: bytes = b"") -> None:
         """End the attempt now if it runs, and ask its code to stop."""
         if self.status == "running":
-            self._end(status, outcome)
-            if self._task is not None:
-                self._task.cancelled = True
+            self.end(status, outcome)
             if self._interruptible:
                 self._interruptible.cancel()
 
@@ -80,11 +90,6 @@ class Attempt:
     def _time_out(self, timeout: float) -> None:
         self.abort("failed", encode_error("TimeoutError", f"the attempt took more than {timeout:g} s"))
 
-    def _end(self, status: str, outcome: bytes) -> None:
-        if self.status == "running":
-            self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
-            self.report(*self.watchers.values())
-
     def _set_progress(self, fraction: float) -> None:
         self._progress = fraction
         if not self._is_reporting:
@@ -98,11 +103,6 @@ class Attempt:
             self._is_reporting = True
             self.report(*self.watchers.values())
             self._loop.call_later(_PROGRESS_S, self._report_progress, fraction)
-
-
-def _is_cancelled_from_outside(error: BaseException) -> bool:
-    """Tell the end of `asyncio.run`, which cancels all tasks, from a task that has awaited something cancelled."""
-    return isinstance(error, asyncio.CancelledError) and getattr(asyncio.current_task(), "cancelling", int)() > 0
 
 
 async def _in_thread(work: Callable[[], Any]) -> concurrent.futures.Future[Any]:

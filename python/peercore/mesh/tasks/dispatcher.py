@@ -54,7 +54,7 @@ class Dispatcher:
         self._unwatch: list[Any] = []
 
     def start(self) -> None:
-        """Begin to receive. All stored jobs must be loaded, since attempts of unknown ones are dropped."""
+        """Begin to receive, now that the store is open."""
         self._wire.receivers[TO_SUBMITTER], self._wire.on_linked = self._on_frame, self._on_linked
 
     def stop(self) -> None:

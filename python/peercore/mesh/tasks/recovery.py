@@ -8,12 +8,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
+from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.job_state import FINAL, JobState
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.task import CLASSES
-from peercore.mesh.tasks.wire import Key, Wire, encode_error
+from peercore.mesh.tasks.wire import SECTION, Key, Wire, encode_error
 from peercore.node.errors import NodeClosed
 
 if TYPE_CHECKING:
@@ -116,16 +117,14 @@ class Recovery:
 
     async def _resume(self) -> None:
         """Queue adopted jobs once the workers have listed what they hold, since the store may not know of that."""
-        while not self._mesh.running:
-            await asyncio.sleep(_POLL_S / 10)
+        await poll_until(lambda: self._mesh.running)
         jobs, self._adopted = self._adopted, []
         workers, clock = self._dispatcher.workers, self._wire.loop.time
         self._dispatcher.reopen(*workers)
         self._dispatcher.activate()
         deadline = clock() + _ROLL_CALL_S
         await asyncio.sleep(_POLL_S)
-        while clock() < deadline and not all(each.is_ready for each in workers.values()):
-            await asyncio.sleep(_POLL_S)
+        await poll_until(self._have_workers_reported, _ROLL_CALL_S, _POLL_S)
         with suppress(NodeClosed):
             for job in jobs:
                 await self._connect(job)
@@ -133,6 +132,11 @@ class Recovery:
             for job in jobs:
                 self._check_absent_worker(job, is_late=clock() > deadline)
             await asyncio.sleep(_POLL_S)
+
+    def _have_workers_reported(self) -> bool:
+        silent = (each for each in Members.of(self._mesh.node).all() if each.status == "dead" and not each.is_gone)
+        may_yet_dial = any(SECTION in each.sections and not each.addresses for each in silent)
+        return not may_yet_dial and all(each.is_ready for each in self._dispatcher.workers.values())
 
     def _check_absent_worker(self, job: JobState, is_late: bool) -> None:
         if job.placement and self._submitter.is_open:

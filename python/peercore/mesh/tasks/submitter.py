@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import itertools
+import os
 from collections import Counter
 from collections.abc import Callable
 from functools import cache, partial
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING
 from peercore import cbor
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
+from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks.dispatcher import Dispatcher
 from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
@@ -50,6 +52,8 @@ class Submitter:
         self._unsaved: set[JobState] = set()  # changes that may be lost, and are saved in the next round
         self._hooks: set[asyncio.Task[None]] = set()
         self._numbers, self._rounds = itertools.count(1), itertools.count(1)
+        prefix = os.urandom(8).hex()
+        self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
         self._timer: Timer | None = None
         self.is_open = True
         self.dispatcher = Dispatcher(self, wire, mesh.members)
@@ -299,8 +303,8 @@ class Submitter:
             del self.jobs[job.id]
 
     async def _run_hook(self, job: JobState) -> None:
-        while not self._mesh.running or (job.task is None and job.kind not in CLASSES):
-            await asyncio.sleep(_ROUND_S)  # the application may import the class later
+        # After a restart, the application may import the class later.
+        await poll_until(lambda: self._mesh.running and job.kind in CLASSES, interval=_ROUND_S)
         try:
             task = CLASSES[job.kind](**cbor.decode(job.spec.fields)) if job.task is None else job.task
             task.id, task.attempt, task.submitter, task.mesh = job.id, job.attempt, self._mesh.name, self._mesh

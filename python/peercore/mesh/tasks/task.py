@@ -54,13 +54,13 @@ class Task:
     cancelled: bool = False
     _on_progress: Callable[[float], None] | None = None
 
-    def __init_subclass__(cls, **options: Any) -> None:
+    def __init_subclass__(cls, kw_only: bool = False, **options: Any) -> None:
         super().__init_subclass__(**options)
         if taken := inspect.get_annotations(cls).keys() & {*inspect.get_annotations(Task), *vars(Task)}:
             raise TypeError(f"{cls.__name__} cannot have a field {min(taken)!r}, because Task uses that name")
         declared = {name: each for name, each in vars(cls).items() if isinstance(each, dataclasses.Field)}
         if "__dataclass_fields__" not in vars(cls):
-            dataclasses.dataclass(cls)
+            dataclasses.dataclass(kw_only=kw_only)(cls)
         for name in declared.keys() - vars(cls).keys():
             setattr(cls, name, declared[name])  # an explicit @dataclass comes next, and needs the default factories
         CLASSES[cls.__name__] = cls

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import copy
 import inspect
-import os
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
@@ -200,7 +199,7 @@ class Tasks:
             tuple(each.id for each in inputs),
             has_hooks(type(task)),
         )
-        job = JobState(os.urandom(12).hex() if id is None else _check_id(id), type(task).__name__, spec)
+        job = JobState(next(submitter.new_ids) if id is None else _check_id(id), type(task).__name__, spec)
         job.inputs, job.task = tuple(inputs), copy.copy(task) if spec.has_hooks else None
         if check_seconds("delay", delay, allow_zero=True):
             job.postpone(delay)

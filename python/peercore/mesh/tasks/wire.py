@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import cbor
+from peercore.members import Members
 from peercore.mesh.member_list import MemberList, logger
 from peercore.node.errors import NodeError
 from peercore.node.node import Node
@@ -43,7 +44,7 @@ class Wire(Protocol):
 
     def __init__(self, node: Node, members: MemberList) -> None:
         super().__init__(node)
-        self._members, self.invalid = members, 0
+        self._members, self._membership, self.invalid = members, Members.of(node), 0
         self.receivers: dict[int, Callable[[str, bytes, int, list[Any]], None]] = {}
         self.on_linked: Callable[[str], None] = lambda peer_id: None
         self.stream = OrderedStream(
@@ -64,7 +65,7 @@ class Wire(Protocol):
         """Send a frame. If that fails, the number of the next one shows it."""
         if peer_id == self.node.peer_id:
             self.loop.call_soon(self._on_frame, peer_id, frame)
-        else:
+        elif not self._membership.is_standing_by:
             with suppress(NodeError):
                 self.stream.post(peer_id, frame)
 

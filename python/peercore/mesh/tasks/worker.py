@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import os
+import random
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import cbor
+from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks.attempt import Attempt
@@ -29,6 +31,7 @@ _POLL_S = 0.01
 _EXPIRY_ROUND_S = 600.0
 _MAX_KEPT_BYTES = 64 << 20
 _KEPT_OVERHEAD_BYTES = 2048
+_random = random.Random()  # a task may have seeded the shared one
 
 
 class Service(NamedTuple):
@@ -56,7 +59,7 @@ class Worker:
     def __init__(self, mesh: Mesh, wire: Wire, services: dict[str, Service]) -> None:
         self._mesh, self._wire, self._services = mesh, wire, services
         self._run, self._context = os.urandom(8), contextvars.copy_context()
-        self._clients: dict[str, _Client] = {}  # in the order of their turns
+        self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
         self._held: dict[tuple[tuple[str, str], Key], Attempt] = {}
         self._charges: dict[Attempt, tuple[str, int]] = {}
@@ -67,7 +70,7 @@ class Worker:
         self._is_stopping = self._has_new_room = False
         self._unwatch = mesh.members.watch(self._on_member)
         wire.receivers[TO_WORKER] = self._on_frame
-        wire.every(_EXPIRY_ROUND_S, self._expire)
+        wire.spawn(self._expire_outcomes())
 
     def announce(self) -> None:
         """Tell the mesh what is served."""
@@ -78,15 +81,12 @@ class Worker:
 
     async def stop(self) -> None:
         """Let the attempts finish within their grace periods, and hand back the rest."""
-        self._is_stopping, loop = True, self._wire.loop
+        self._is_stopping = True
         try:
             for attempt in self.working:
                 self._wire.call_later(self._services[attempt.demand.route].grace, attempt.abort)
-            while any(each.status == "running" for each in self.working):
-                await asyncio.sleep(_POLL_S)
-            deadline = loop.time() + _LAST_REPORTS_S
-            while (self.working or self._awaits_confirmation()) and loop.time() < deadline:
-                await asyncio.sleep(_POLL_S)
+            await poll_until(lambda: all(each.status != "running" for each in self.working))
+            await poll_until(lambda: not self.working and not self._awaits_confirmation(), _LAST_REPORTS_S)
         finally:
             for attempt, task in self.working.items():
                 attempt.abort()
@@ -190,14 +190,15 @@ class Worker:
             self._wire.call_later(_POLL_S, self._offer)
             return
         claimant = next(iter(self._claims), None)
-        for client in self._clients.values():
-            if client.wants and not client.has_offer and not client.has_seen_room:
-                room, client.has_seen_room = self._room_for(client), True
-                if claimant and claimant is not client:
-                    room.withhold(self._claims[claimant])
-                if client is claimant or any(free > 0 for free in room.slots.values()):
-                    self._begin_turn(client, room)
-                    return
+        waiting = [each for each in self._clients.values() if each.wants and not (each.has_offer or each.has_seen_room)]
+        _random.shuffle(waiting)  # in a rotation, a submitter's turns for one class would use up those for another
+        for client in waiting:
+            room, client.has_seen_room = self._room_for(client), True
+            if claimant and claimant is not client:
+                room.withhold(self._claims[claimant])
+            if client is claimant or any(free > 0 for free in room.slots.values()):
+                self._begin_turn(client, room)
+                return
 
     def _begin_turn(self, client: _Client, room: Room) -> None:
         client.has_offer = True
@@ -241,7 +242,6 @@ class Worker:
         elif not self._room_for(client).fits(demand):
             client.send("report", key, "refused", None, b"")
         else:
-            self._clients[client.peer_id] = self._clients.pop(client.peer_id)
             attempt = self._held[client.scope, key] = Attempt(key, demand, client)
             self._demands[demand] += 1
             build = partial(self._build, attempt, client.member.name, fields, inputs)
@@ -282,6 +282,18 @@ class Worker:
         if self._kept_bytes[payer] > _MAX_KEPT_BYTES:
             self._on_new_room()
         self._kept_bytes[payer] -= size
+
+    async def _expire_outcomes(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(_EXPIRY_ROUND_S)
+                self._expire()
+        except asyncio.CancelledError:
+            # The end of `asyncio.run` cancels all tasks, also the attempts. That is no failure of theirs.
+            self._is_stopping = True
+            for attempt in self.working:
+                attempt.end("returned")
+            raise
 
     def _expire(self) -> None:
         oldest = self._wire.loop.time() - KEEP_S
