@@ -131,7 +131,7 @@ LAYERS = [
     {"discovery", "http_dht", "onion"},
     {"agents", "routing"},
     {"mesh", "overlay", "services"},
-    {"errors", "metrics", "spaces"},
+    {"errors", "metrics", "spaces", "tasks"},
     {"bench"},
     {"demo"},
     {"cli"},

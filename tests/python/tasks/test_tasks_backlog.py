@@ -1,0 +1,68 @@
+"""Which jobs a worker gets, and how a job is stored."""
+
+import random
+
+import pytest
+
+from peercore.mesh.tasks.backlog import Backlog
+from peercore.mesh.tasks.job_state import JobState, Placement, Spec
+from peercore.mesh.tasks.room import Room
+from peercore.mesh.tasks.store import Record
+
+CAPACITY = Room({"A.process": 1, "B.process": 1}, {"gpu": 2})
+
+
+def queue(backlog, number, kind="A", **options):
+    job = JobState(str(number), kind, Spec(b"\xa0", **options))
+    job.number = number
+    backlog.add(job)
+    return job
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_choices_are_those_of_a_sorted_list(seed):
+    rng, backlog, model = random.Random(seed), Backlog(), []
+    for number in range(300):
+        options = {"priority": rng.randint(1, 3), "needs": {"gpu": rng.choice((0, 1, 3))}}
+        model.append(queue(backlog, number, rng.choice("ABC"), **options))
+        assert backlog.discard(job := rng.choice(model))
+        (backlog.add if rng.random() < 0.7 else model.remove)(job)
+        if number % 10 == 0:
+            free, expected = {name: rng.randint(0, 2) for name in ("A", "B", "gpu")}, []
+            room = Room({"A.process": free["A"], "B.process": free["B"]}, {"gpu": free["gpu"]})
+            for job in sorted(model, key=lambda job: (job.spec.priority, job.number)):
+                if free.get(job.kind) and job.spec.needs["gpu"] <= free["gpu"]:
+                    free[job.kind] -= 1
+                    free["gpu"] -= job.spec.needs["gpu"]
+                    expected.append(job)
+                    model.remove(job)
+            assert backlog.choose(["worker"], CAPACITY, room, 99, 0).jobs == expected
+
+
+def test_a_large_job_claims_room_for_ever_longer_but_never_for_good():
+    backlog, claimed_at = Backlog(), []
+    queue(backlog, 0, needs={"gpu": 2})
+    for now in range(60):
+        queue(backlog, now + 1, needs={"gpu": 1})
+        choice = backlog.choose(["worker"], CAPACITY, Room({"A.process": 5}, {"gpu": 1}, False), 99, now)
+        assert bool(choice.jobs) != (choice.claim == ["gpu"])
+        claimed_at += [now] * (not choice.jobs)
+    assert claimed_at == [*range(3), *range(10, 15), *range(30, 40)]
+
+
+def test_a_clock_that_was_set_back_adds_at_most_the_delay():
+    job = queue(Backlog(), 0)
+    job.postpone(5)
+    job.due_at += 86400
+    assert job.remaining_delay() == 5
+
+
+def test_a_job_of_format_1_is_read_and_written():
+    spec = bytes.fromhex("88 01 41a0 05 03 f6 a16367707501 816161 f5")
+    state = bytes.fromhex("88 07 01 01 8102 00 00 816177 836170417203")
+    job = JobState.read(Record("b", "A", spec, "running", state))
+    assert job.spec == Spec(b"\xa0", 5, 3, None, {"gpu": 1}, ["a"], True)
+    assert (job.key(), job.deaths, job.allowed, job.placement) == (("b", 7, 3), [2], {"w"}, Placement("p", b"r", 3))
+    assert (job.spec.encode(), job.record().state) == (spec, state)
+    with pytest.raises(ValueError, match="format 2"):
+        JobState.read(Record("b", "A", b"\x81\x02"))

@@ -1,0 +1,142 @@
+"""Tasks while members stop, seem dead, or lose and damage frames."""
+
+import asyncio
+import random
+from contextlib import suppress
+
+import pytest
+from task_steps import Step
+from waiting import until
+
+from peercore import cbor
+from peercore.errors import NodeClosed, TaskFailed
+
+
+async def test_a_stopping_worker_finishes_what_it_can_and_hands_back_the_rest(team):
+    first = await team.worker("first", concurrency=2, grace=0.2)
+    short, long = await team.submit("short", waits=True), await team.submit("long", waits=True)
+    await until(lambda: len(team.running) == 2)
+    asyncio.get_running_loop().call_soon(team.gates["short"].set)
+    await first.stop()
+    assert (short.status, long.status) == ("done", "waiting")
+    team.gates["long"].set()
+    await first.start()
+    assert await long.result() == ["long", "first", 2]
+
+
+async def test_a_restarted_submitter_computes_nothing_again(team):
+    await team.worker(concurrency=2)
+    jobs = [await team.submit(name, waits=True) for name in "ab"]
+    last = await team.submit("c", after=jobs, where=lambda member: member.name == "worker")
+    waiter = asyncio.create_task(last.result())
+    await until(lambda: len(team.running) == 2)
+    team.tasks._submitter._unsaved.clear()  # as after a crash
+    await team.boss.stop()
+    with pytest.raises(NodeClosed):
+        await waiter
+    team.gates["a"].set()
+    team.tasks.serve(Step)
+    await team.boss.start()
+    await (await team.tasks.get(jobs[0].id)).result()
+    team.gates["b"].set()
+    assert await last.result() == ["c", "worker", 1, ["a", "worker", 1], ["b", "worker", 1]]
+    assert team.starts == ["a", "b", "c"]
+    await until(lambda: len(team.hooks) == 3)
+
+
+async def test_a_hook_that_hangs_holds_up_nothing_and_runs_again_after_a_restart(team, monkeypatch):
+    monkeypatch.setattr("peercore.mesh.tasks.submitter._HOOKS_GRACE_S", 0.01)
+    team.tasks.serve(Step)
+    with monkeypatch.context() as patch:
+        patch.setattr(Step, "success", lambda self, result: asyncio.Event().wait())
+        await team.run("a")
+        await team.boss.stop()
+    await team.boss.start()
+    await until(lambda: team.hooks == [("a", "success")])
+
+
+async def test_a_returning_worker_keeps_what_has_not_moved_and_gives_up_what_has(team):
+    await team.worker("first")
+    job = await team.submit("a", waits=True)
+    await until(lambda: team.running)
+    for _ in range(4):
+        team.set_status("first", "dead")
+        assert job.status == "waiting"
+        team.set_status("first", "alive")
+        await until(lambda: job.status == "running")
+    await team.worker("second")
+    await team.run("b")
+    team.set_status("first", "dead")
+    await until(lambda: len(team.running) == 2)
+    team.set_status("first", "alive")
+    await until(lambda: team.running == [("a", "second")])
+    team.gates["a"].set()
+    assert await job.result() == ["a", "second", 2]
+
+
+async def test_after_two_deaths_a_task_runs_alone_and_the_third_fails_it(team):
+    for name in "xyz":
+        await team.worker(name, concurrency=2)
+        await team.run("hello", where=name)
+    job = await team.submit("poison", waits=True, retries=9)
+    for count in (1, 2, 3):
+        await until(lambda count=count: len(team.running) == count)
+        if count == 3:
+            other = await team.submit("other")
+            await asyncio.sleep(0.05)
+            assert other.status == "waiting"
+        team.set_status(team.running[-1][1], "dead")
+    with pytest.raises(TaskFailed, match="WorkerDied"):
+        await job.result()
+
+
+async def test_removal_moves_a_workers_tasks_and_ends_a_submitters(team):
+    gone = await team.worker("gone")
+    await team.submit("ours", waits=True)
+    await until(lambda: team.running)
+    team.tasks.serve(Step, grace=0)
+    await gone.tasks.submit(Step("theirs", True))
+    await until(lambda: ("theirs", "boss") in team.running)
+    await team.boss.remove("gone")
+    await until(lambda: ("ours", "boss") in team.running)
+
+
+async def test_a_submitter_that_ignores_an_offer_holds_up_nobody(team, monkeypatch):
+    worker, offers = await team.worker(), []
+    monkeypatch.setattr(team.tasks._submitter.dispatcher, "_on_offer", lambda *offer: offers.append(offer))
+    await team.submit("stuck")
+    await until(lambda: offers)
+    assert len([each async for each in worker.tasks.map(map(Step, range(10)))]) == 10
+    assert len(offers) == 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_lost_and_repeated_frames_neither_lose_nor_repeat_a_task(team, seed, monkeypatch):
+    rng, workers = random.Random(seed), [await team.worker(name, concurrency=3) for name in "xy"]
+
+    def unreliable(post):
+        return lambda *frame: [post(*frame) for _ in range(rng.choices((0, 1, 2), (1, 18, 1))[0])]
+
+    for mesh in (team.boss, *workers):
+        monkeypatch.setattr(mesh.tasks._wire, "post", unreliable(mesh.tasks._wire.post))
+    await asyncio.gather(*map(team.run, range(60)))
+    assert sorted(team.starts) == list(range(60))
+    monkeypatch.setattr("peercore.mesh.tasks.worker._LAST_REPORTS_S", 0)
+
+
+async def test_damaged_items_raise_only_value_error(team):
+    worker = (await team.worker()).tasks._worker
+    await team.run("before")
+    dispatcher, key, rng = team.tasks._submitter.dispatcher, ["id", 1, 1], random.Random(0)
+    items = [["run", key, "Step.process", {"gpu": 0}, False, 1.0, b"\xa0", [b"\0"]], ["drop", key], ["watch", key]]
+    items += [["pass", True, ["gpu"]], ["report", key, "failed", 0.5, b"\x80"], ["held", key, True], ["ready"]]
+    items += [["offer", {"Step.process": 1}, {"gpu": 1}, True]]
+    odd = [None, -1, 10**5000, float("nan"), "", b"", [], [[]], {1: 2}, {"gpu": 10**5000}, {"gpu": []}, ["", [], 1]]
+    for _ in range(3000):
+        item = list(rng.choice(items))
+        item[rng.randrange(len(item))] = rng.choice(odd + item)
+        for side, sessions in ((worker, worker._clients), (dispatcher, dispatcher.workers)):
+            with suppress(ValueError):
+                side._on_item(*sessions.values(), cbor.decode(cbor.encode(item)))
+    dispatcher.reopen(*dispatcher.workers)
+    await team.run("after")
