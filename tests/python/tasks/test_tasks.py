@@ -64,11 +64,14 @@ async def test_needs_hold_across_classes_and_submitters(team):
 
 
 async def test_allow_and_where(team):
-    await team.worker("closed", allow=["somebody"])
+    guests = set()
+    await team.worker("closed", allow=guests.__contains__)
     await team.worker("open", allow=["boss"])
     refused = await team.submit("refused", where=["closed"])
     assert {(await team.run(n))[1] for n in range(5)} == {"open"}
     assert refused.status == "waiting"
+    guests.add("boss")
+    await refused.result()
 
 
 async def test_retries_and_steps(team):

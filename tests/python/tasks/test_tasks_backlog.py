@@ -25,7 +25,7 @@ def test_choices_are_those_of_a_sorted_list(seed):
     for number in range(300):
         options = {"priority": rng.randint(1, 3), "needs": {"gpu": rng.choice((0, 1, 3))}}
         model.append(queue(backlog, number, rng.choice("ABC"), **options))
-        assert backlog.discard(job := rng.choice(model))
+        backlog.discard(job := rng.choice(model))
         (backlog.add if rng.random() < 0.7 else model.remove)(job)
         if number % 10 == 0:
             free, expected = {name: rng.randint(0, 2) for name in ("A", "B", "gpu")}, []

@@ -9,7 +9,7 @@ from task_steps import Step
 from waiting import until
 
 from peercore import cbor
-from peercore.errors import NodeClosed, TaskFailed
+from peercore.errors import NodeClosed, NotPermitted, TaskFailed
 
 
 async def test_a_stopping_worker_finishes_what_it_can_and_hands_back_the_rest(team):
@@ -98,7 +98,9 @@ async def test_removal_moves_a_workers_tasks_and_ends_a_submitters(team):
     await gone.tasks.submit(Step("theirs", True))
     await until(lambda: ("theirs", "boss") in team.running)
     await team.boss.remove("gone")
-    await until(lambda: ("ours", "boss") in team.running)
+    await until(lambda: ("ours", "boss") in team.running and gone.is_removed)
+    with pytest.raises(NotPermitted):
+        await gone.tasks.submit(Step("more"))
 
 
 async def test_a_submitter_that_ignores_an_offer_holds_up_nobody(team, monkeypatch):
@@ -112,15 +114,15 @@ async def test_a_submitter_that_ignores_an_offer_holds_up_nobody(team, monkeypat
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_lost_and_repeated_frames_neither_lose_nor_repeat_a_task(team, seed, monkeypatch):
-    rng, workers = random.Random(seed), [await team.worker(name, concurrency=3) for name in "xy"]
+    rng, workers = random.Random(seed), [await team.worker(name, concurrency=3, labels={"gpu": 2}) for name in "xy"]
 
     def unreliable(post):
         return lambda *frame: [post(*frame) for _ in range(rng.choices((0, 1, 2), (1, 18, 1))[0])]
 
     for mesh in (team.boss, *workers):
         monkeypatch.setattr(mesh.tasks._wire, "post", unreliable(mesh.tasks._wire.post))
-    await asyncio.gather(*map(team.run, range(60)))
-    assert sorted(team.starts) == list(range(60))
+    await asyncio.gather(*(team.run(n, needs={"gpu": n % 3}) for n in range(40)))
+    assert sorted(team.starts) == list(range(40))
     monkeypatch.setattr("peercore.mesh.tasks.worker._LAST_REPORTS_S", 0)
 
 

@@ -25,19 +25,10 @@ class Lane(NamedTuple):
 
 
 class Choice(NamedTuple):
-    """The response to an offer.
-
-    Attributes
-    ----------
-    has_more
-        Other jobs suit the worker.
-    is_blocked
-        One of them lacks more than a slot, so `claim` changes with time.
-    """
+    """The response to an offer. `has_more` says that other jobs suit the worker."""
 
     jobs: list[JobState]
     has_more: bool
-    is_blocked: bool
     claim: Claim
 
 
@@ -71,7 +62,6 @@ class Backlog:
         heapq.heapify(heads)
         jobs: list[JobState] = []
         claim: Claim = False
-        is_blocked = False
         while heads and len(jobs) < limit:
             (_, number), lane = heapq.heappop(heads)
             job, demand = self._jobs[number][0], lane.demand
@@ -81,13 +71,13 @@ class Backlog:
                 job.blocked_since = None
                 if head := self._head(lane):
                     heapq.heappush(heads, (head, lane))
-            elif room.slots.get(demand.route, 0) >= 1:
-                is_blocked = True
-                if not claim and _may_claim(job, now):
-                    # A label that is used up needs no claim yet, and one would take the other submitters' turns.
-                    short = [label for label, need in demand.needs if 0 < room.amounts.get(label, 0) < need]
-                    room.withhold(claim := demand.is_alone or short or False)
-        return Choice(jobs, any(lane in self.lanes for lane in suitable), is_blocked, claim)
+            elif not claim and room.slots.get(demand.route, 0) >= 1:
+                # A label that is used up needs no claim yet, and one would take the other submitters' turns.
+                short = [label for label, need in demand.needs if 0 < room.amounts.get(label, 0) < need]
+                if (demand.is_alone or short) and _may_claim(job, now):
+                    claim = demand.is_alone or short
+                    room.withhold(claim)
+        return Choice(jobs, any(lane in self.lanes for lane in suitable), claim)
 
     def _head(self, lane: Lane) -> tuple[int, int] | None:
         heap = self.lanes.get(lane)

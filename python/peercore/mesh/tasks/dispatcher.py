@@ -40,7 +40,6 @@ class _Remote(Session):
     held: dict[Key, bool]  # what it has listed so far, and whether each is done
     is_ready = False  # it has listed all
     is_wanted = False
-    is_blocked = False
 
 
 class Dispatcher:
@@ -111,10 +110,8 @@ class Dispatcher:
     def check(self) -> None:
         """Look for lost frames, and renew claims."""
         for worker in self.workers.values():
-            if worker.is_blocked:
-                worker.send("want")
-            elif worker.is_wanted or not worker.is_ready or self._submitter.running_at(worker.peer_id):
-                worker.ping()
+            if worker.is_wanted or not worker.is_ready or worker.peer_id in self._submitter.placed:
+                worker.send("ping")
 
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, os.urandom(8))
@@ -194,7 +191,7 @@ class Dispatcher:
                 terms = demand.route, spec.needs or {}, demand.is_alone, spec.timeout
                 size = len(spec.fields) + sum(map(len, inputs))
                 worker.send("run", job.key(), *terms, spec.fields, inputs, size=size)
-        worker.is_wanted, worker.is_blocked = choice.has_more, choice.is_blocked
+        worker.is_wanted = choice.has_more
         worker.send("pass", choice.has_more, choice.claim)
         if ask_again:
             self._ask(worker, *self.backlog.lanes)

@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from peercore import cbor
@@ -108,7 +109,7 @@ class JobState:
 
     def demand(self) -> Demand:
         """Return what its next attempt takes of a worker."""
-        return Demand(route_of(self.kind), read_needs(self.spec.needs), len(self.deaths) >= DEATHS_UNTIL_ALONE)
+        return _demand(self.kind, read_needs(self.spec.needs), len(self.deaths) >= DEATHS_UNTIL_ALONE)
 
     def key(self) -> Key:
         """Return the name of its current attempt."""
@@ -150,6 +151,11 @@ class JobState:
     def error(self) -> TaskFailed:
         """Return the error of a job that has failed or was cancelled."""
         return (TaskCancelled if self.status == "cancelled" else TaskFailed)(*read_error(self.outcome or b""))
+
+
+@lru_cache(maxsize=256)
+def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> Demand:
+    return Demand(route_of(kind), needs, is_alone)
 
 
 def describe(record: Record) -> dict[str, Any]:

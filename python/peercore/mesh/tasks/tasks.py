@@ -6,12 +6,13 @@ import asyncio
 import copy
 import inspect
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.options import check_int, check_seconds, check_text
+from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import Member
 from peercore.mesh.tasks.job_state import FINAL, JobState, Spec
 from peercore.mesh.tasks.room import read_names, read_needs
@@ -183,10 +184,12 @@ class Tasks:
         ------
         TypeError, ValueError
             An argument is bad, or the fields cannot be encoded in 1 MiB.
-        OSError
-            The store has failed.
+        OSError, NotPermitted
+            The store has failed, or this member was removed.
         """
         submitter = self._running()
+        if self._mesh.is_removed:
+            raise NotPermitted("this member was removed from the mesh")
         if not isinstance(task, Task):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
         inputs = [await self._read_input(each) for each in after]
@@ -225,6 +228,7 @@ class Tasks:
         if "id" in options:
             raise TypeError("map takes no id=, since each task is a job of its own")
         source = iter(tasks)
+        options = {name: list(each) if isinstance(each, Iterator) else each for name, each in options.items()}
         ahead: deque[asyncio.Task[Job]] = deque()
         try:
             while True:

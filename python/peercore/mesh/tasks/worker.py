@@ -48,6 +48,7 @@ class _Client(Session):
 
     member: Member
     scope: tuple[str, str]
+    room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
     has_offer = False  # and has yet to respond
     has_seen_room = False  # so another offer would be of no use
@@ -120,6 +121,7 @@ class Worker:
         if client is None or client.token != token or not client.is_next(number):
             self._wire.post(peer_id, TO_SUBMITTER, token, RESET, [])
             return
+        client.room = None
         for item in items:
             self._on_item(client, item)
         if not self._has_new_room:
@@ -163,6 +165,7 @@ class Worker:
             case ["watch", key]:
                 self._watch(client, read_key(key))
             case ["ping"]:
+                client.has_seen_room = False  # claims and the verdicts of `allow` change with time
                 client.ping()
             case _:
                 raise ValueError("unknown or malformed item for a worker")
@@ -237,13 +240,15 @@ class Worker:
     def _start(
         self, client: _Client, key: Key, demand: Demand, timeout: float | None, fields: bytes, inputs: list[bytes]
     ) -> None:
+        client.room = client.room or self._room_for(client)
         if (client.scope, key) in self._held:
             self._watch(client, key)
-        elif not self._room_for(client).fits(demand):
+        elif not client.room.fits(demand):
             client.send("report", key, "refused", None, b"")
         else:
             attempt = self._held[client.scope, key] = Attempt(key, demand, client)
             self._demands[demand] += 1
+            client.room.take(demand)
             build = partial(self._build, attempt, client.member.name, fields, inputs)
             work = self._work(client, attempt, build, timeout)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, work)
