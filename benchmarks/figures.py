@@ -90,7 +90,7 @@ RECORDED = {
     _HOPS: ("send_message, 200 B, queued",),
     "node": ("over TCP", "requests", "one way", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),
-    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces", "tasks"), ()),
+    **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "gateway", "spaces", "tasks"), ()),
 }
 """What `record` measures: component -> its parts, or none for all."""
 _INTRODUCTION = """# Measurements
@@ -128,6 +128,9 @@ called from one thread. Each worker runs up to 100 tasks at a time.
 - The backlog's row times the first 1,000 tasks that a new worker takes.
 
 `python -m peercore bench tasks` measures these rows.""",
+    "gateway": """The official client, with sessions, calls one stdio server that all sessions share. Ours has two
+members on one host, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with httptools. The CPU time is without the
+clients' and the stdio server's.""",
     "spaces": """Two members with folders link over TCP between network namespaces. JetStream has file storage and
 runs on the reader's host, through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
 

@@ -61,6 +61,12 @@ class Server:
                 raise RuntimeError(f"{self.command[0]} did not start:\n{log.read_text(errors='replace')}")
             time.sleep(0.01)
 
+    @property
+    def process_id(self) -> int:
+        """Of the running server."""
+        assert self._process is not None
+        return self._process.pid
+
     def freeze(self) -> None:
         """Make it silent, with its connections open."""
         self._signal(signal.SIGSTOP)

@@ -26,7 +26,7 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-_ONLY_IN_CHECKOUT = ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "spaces", "tasks")
+_ONLY_IN_CHECKOUT = ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "gateway", "spaces", "tasks")
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
 Announce = Callable[[str], object]
 
