@@ -116,7 +116,7 @@ endef
 
 .PHONY: help demo test test-cpp test-python test-slow test-all released soak bench sanitize sanitize-address \
         sanitize-thread sanitize-python coverage fuzz lint format deps-build deps deps-bench deps-check package \
-        cpp-tests dist clean FORCE
+        cpp-tests test-outside dist clean FORCE
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 14
@@ -145,9 +145,27 @@ test-slow: package deps cpp-tests released  ## what test leaves out: released no
 	$(call step,Slow Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) -m "slow and not soak" $(PYTEST_ARGS)
 
-test-all:  ## test, test-slow, then the Python tests under sanitizers
+test-outside: package build/outside/installed  ## the gateway with Node's MCP programs, and its page in Chromium
+	@$(call install_debian,chromium)
+	$(call step,Tests with Node and Chromium)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest tests/python/gateway -m outside $(PYTEST_ARGS)
+
+# The conformance suite needs Node 22. If the machine's is older, conda-forge's is installed.
+build/outside/installed: tests/python/gateway/outside/package.json
+	$(call step,Node and its MCP programs)
+	@rm -rf $(@D)
+	@if node -e 'process.exit(+(parseInt(process.versions.node) < 22))' 2>/dev/null; then \
+	  mkdir -p $(@D)/bin && ln -s "$$(command -v node)" $(@D)/bin/node; \
+	elif command -v micromamba >/dev/null; then \
+	  micromamba create -q -y -p $(CURDIR)/$(@D) -c conda-forge nodejs=22; \
+	else echo "Install Node 22 or later, or micromamba"; exit 1; fi
+	cp $< $(@D) && cd $(@D) && PATH="$$PWD/bin:$$PATH" npm install --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+test-all:  ## test, test-slow, test-outside, then the Python tests under sanitizers
 	@$(MAKE) test
 	@$(MAKE) test-slow
+	@$(MAKE) test-outside
 	@$(MAKE) sanitize-python
 
 released: $(RELEASES:%=build/released/%/peercore)
@@ -223,6 +241,12 @@ $(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | $(STAMPS)/package
 	build/bench/venv/bin/python -m pip install --disable-pip-version-check "peercore[bench]"
 	@touch $@
 
+# It needs an older MCP SDK than ours.
+build/mcp-proxy/bin/mcp-proxy:
+	$(PYTHON) -m venv build/mcp-proxy
+	build/mcp-proxy/bin/pip install -q --disable-pip-version-check mcp-proxy==0.13.0 httptools
+
+bench: build/mcp-proxy/bin/mcp-proxy
 bench: deps-bench released $(STAMPS)/package $(STAMPS)/bench-venv  ## the benchmark; its reports in build/bench/
 	$(call step,Building the C++ benchmarks)
 	@$(call cmake_configure,build/bench,-DPEERCORE_PYTHON=OFF -DPEERCORE_TESTS=OFF -DPEERCORE_BENCHMARKS=ON)
@@ -259,7 +283,7 @@ sanitize-address: | deps-check
 # Left out: tests that measure memory, because a sanitizer's own memory would be measured with it; the one that uses up
 # all file descriptors, because UBSAN needs a pipe to check a vtable; and, below, the tests with other packages' keys,
 # because cffi and pyo3 leave memory behind at the end of the process.
-NOT_SANITIZED := -m "not rss and not slow and not soak" -k "not no_file_descriptor_left"
+NOT_SANITIZED := -m "not rss and not slow and not soak and not outside" -k "not no_file_descriptor_left"
 # A process for every few files, as many at once as there are cores: leaks are looked for at the end of a process, and
 # the workers of pytest-xdist do not live to see theirs. $(1): the tests of find for the files. $(2): options of ASAN.
 sanitized_pytest = find $(SANITIZED) -name 'test_*.py' -not -name test_identity_interop.py $(1) | sort \
@@ -301,7 +325,8 @@ coverage: $(STAMPS)/coverage-package $(STAMPS)/extra-coverage  ## lines that no 
 	$(call ctest_run,build/coverage/unit)
 	$(call step,Python tests)
 	COVERAGE_FILE=build/coverage/.coverage build/coverage/venv/bin/python -m pytest $(WORKERS) \
-	  -m "not rss and not soak" --cov peercore --cov-report html:build/coverage/python.html --cov-report term:skip-covered \
+	  -m "not rss and not soak and not outside" \
+	  --cov peercore --cov-report html:build/coverage/python.html --cov-report term:skip-covered \
 	  $(PYTEST_ARGS)
 	$(call step,Lines of C++ that no test runs)
 	@mkdir -p build/coverage/cpp.html

@@ -1,7 +1,9 @@
 """MCP over HTTP, through the gateway and one link."""
 
 import asyncio
+import json
 import os
+import random
 import sys
 
 import pytest
@@ -9,6 +11,7 @@ from gateways import events_of, mcp_client, serving
 from waiting import until
 
 from peercore.agents import RpcError
+from peercore.agents.stream import Stream
 from peercore.mesh.gateway import mcp_channel, mcp_http, responses
 
 types, mcp_example = pytest.importorskip("mcp_types"), pytest.importorskip("mcp_example")
@@ -167,3 +170,34 @@ async def test_only_idle_sessions_make_room_and_abandoned_ones_end(http, far, mo
         assert (await http.post(PATH, json=request("initialize", **HELLO))).status_code == 503
         assert (await anext(events_of(stream)))["method"] == "notifications/tools/list_changed"
     await until(lambda: not sessions_of(far))
+
+
+@pytest.mark.parametrize("call", [{"json": request("initialize", **HELLO)}, stateless("tools/list")])
+async def test_a_servers_random_messages_break_no_call(far, call, monkeypatch):
+    keys = ["id", "method", "params", "result", "error", "_meta", "progressToken", "requestId", "name", "inputSchema"]
+    leaves = [
+        None,
+        True,
+        2.5,
+        [],
+        "\ud800",
+        *(f"notifications/{each}" for each in ("progress", "message", "cancelled")),
+    ]
+    chance, (near_end, far_end) = random.Random(0), Stream.pair()
+
+    def junk(depth):
+        if not depth or chance.random() < 0.4:
+            return chance.choice(leaves)
+        return {key: junk(depth - 1) for key in chance.sample(keys, 4)}
+
+    async def open_session(_):
+        return near_end
+
+    monkeypatch.setattr(far.agents, "open_session", open_session)
+    async with serving(far) as http:
+        calling = asyncio.create_task(http.post(PATH, **call))
+        await far_end.receive()
+        for _ in range(2000):
+            await far_end.send(json.dumps(junk(3), indent=1).encode()[: chance.choice([9, None, None])])
+        await far_end.send(json.dumps({"id": 1, "result": {"tools": [junk(3) for _ in range(99)], "end": 1}}).encode())
+        assert '"end"' in (await calling).text

@@ -166,7 +166,7 @@ class SessionChannel(Channel):
 
     async def notify(self, message: Json, data: bytes) -> None:
         """Pass on a notification or response of the client's."""
-        await self._tasks.spawn(self.send(data))  # as a task, so that it does not overtake a request
+        await asyncio.wait([self._tasks.spawn(self.send(data))])  # as a task, so that it does not overtake a request
         if message.get("method") == CANCELLED:
             key = rpc.find_id(object_at(message, "params").get("requestId"), self._calls)
             if call := self._calls.pop(key, None):

@@ -87,6 +87,8 @@ class McpEndpoint:
             self._sessions[key], reply.headers[SESSION_HEADER] = session, key[1]
         else:
             session, reply = self._session_of(request, target), self._replies.new(can_stream=accepts_events(request))
+            if request.headers.get("accept", "").startswith("text/event-stream"):  # the client's first choice
+                reply.begin_stream()
         session.request(message, data, reply)
         return reply
 
