@@ -244,7 +244,7 @@ $(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | $(STAMPS)/package
 # It needs an older MCP SDK than ours.
 build/mcp-proxy/bin/mcp-proxy:
 	$(PYTHON) -m venv build/mcp-proxy
-	build/mcp-proxy/bin/pip install -q --disable-pip-version-check mcp-proxy==0.13.0 httptools
+	build/mcp-proxy/bin/pip install -q --disable-pip-version-check mcp-proxy==0.13.0
 
 bench: build/mcp-proxy/bin/mcp-proxy
 bench: deps-bench released $(STAMPS)/package $(STAMPS)/bench-venv  ## the benchmark; its reports in build/bench/

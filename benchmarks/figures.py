@@ -129,7 +129,7 @@ called from one thread. Each worker runs up to 100 tasks at a time.
 
 `python -m peercore bench tasks` measures these rows.""",
     "gateway": """The official client, with sessions, calls one stdio server that all sessions share. Ours has two
-members on one host, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with httptools. The CPU time is without the
+members on one host, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with h11. The CPU time is without the
 clients' and the stdio server's.""",
     "spaces": """Two members with folders link over TCP between network namespaces. JetStream has file storage and
 runs on the reader's host, through nats-py. It neither signs nor encrypts, and does not sync an append to disk.

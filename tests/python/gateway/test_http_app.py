@@ -14,7 +14,7 @@ from starlette.routing import Mount
 from waiting import until
 
 from peercore import Mesh
-from peercore.mesh.gateway import responses
+from peercore.mesh.gateway import responses, server
 
 ORIGIN = "https://app.example"
 
@@ -82,6 +82,15 @@ async def test_bodies_and_streams_are_bounded(http, monkeypatch):
     monkeypatch.setattr(responses, "MAX_REPLIES", 1)
     async with http.stream("GET", "/topics"):
         assert (await http.get("/topics")).status_code == 503
+
+
+async def test_silent_connections_keep_nobody_out_and_end_no_stream(http, monkeypatch):
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 2)
+    async with http.stream("GET", "/topics") as stream:
+        silent, writer = await asyncio.open_connection("127.0.0.1", http.base_url.port)
+        await http.post("/topics/a", json=1)
+        assert (await silent.read(), (await anext(events_of(stream)))["payload"]) == (b"", 1)
+        writer.close()
 
 
 def test_only_the_slowest_reader_is_dropped(monkeypatch):

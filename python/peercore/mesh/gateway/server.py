@@ -6,13 +6,17 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from time import monotonic
 from urllib.parse import quote
 
 import uvicorn
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from peercore.mesh.gateway.app import Gateway
 from peercore.mesh.gateway.guard import AUTHORITY
 
+MAX_CONNECTIONS = 640
+"""More than the open replies, and fewer than the 1,024 files that a process may usually have."""
 _KEEP_ALIVE_S = 120  # longer than clients and proxies keep a connection, so that no request meets its closing
 _GRACE_S = 1.0
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -24,6 +28,30 @@ def read_address(text: str) -> tuple[str, int]:
     if not (found := AUTHORITY.fullmatch(authority)) or not found["port"] or int(found["port"]) > 65535:
         raise ValueError(f"expected HOST:PORT, such as 127.0.0.1:8080, not {text!r:.100}")
     return found["host"].strip("[]"), int(found["port"])
+
+
+class _Connection(H11Protocol):
+    """Makes room by closing the idle connection that has waited longest, which may never have shown a token.
+
+    uvicorn's other parser, httptools, is faster. But it reads headers of any size.
+    """
+
+    _idle_since = 0.0
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(transport)
+        self._idle_since = monotonic()
+        if len(self.connections) > MAX_CONNECTIONS:
+            idle = [each for each in self.connections if isinstance(each, _Connection) and each._is_idle()]
+            self.connections.remove(oldest := min(idle, key=lambda each: each._idle_since))
+            oldest.transport.abort()
+
+    def on_response_complete(self) -> None:
+        self._idle_since = monotonic()
+        super().on_response_complete()
+
+    def _is_idle(self) -> bool:
+        return not self.cycle or self.cycle.response_complete
 
 
 class _Server(uvicorn.Server):
@@ -42,9 +70,16 @@ class _Server(uvicorn.Server):
 async def serving(gateway: Gateway, host: str, port: int) -> AsyncIterator[str]:
     """Serve a gateway, and yield the link that signs a browser in. Raises OSError."""
     config = uvicorn.Config(
-        gateway, lifespan="off", ws="none", log_config=None, log_level="error", access_log=False, server_header=False
+        gateway,
+        http=_Connection,
+        lifespan="off",
+        timeout_keep_alive=_KEEP_ALIVE_S,
+        ws="none",
+        log_config=None,
+        log_level="error",
+        access_log=False,
+        server_header=False,
     )
-    config.timeout_keep_alive = _KEEP_ALIVE_S
     gateway.guard.hosts.add(host)
     with socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET) as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio sets it only on sockets of its own
