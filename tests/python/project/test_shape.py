@@ -140,6 +140,7 @@ EXPORTED = {"Identity": "identity", "Mesh": "mesh", "Message": "node", "Node": "
 # Released names that lead upwards: `node.onion`, and v1.2's module attributes, which callers patch.
 UPWARDS = {("node/node.py", "onion"), ("ratelimit/dependency.py", "services"), ("routing/stack.py", "services")}
 UPWARDS |= {("base/monitored.py", "metrics")}  # only below `run --metrics`
+UPWARDS |= {("mesh/gateway/app.py", "metrics")}  # only from `mesh.asgi_app`
 
 
 def imported_packages(path: Path) -> set[str]:
