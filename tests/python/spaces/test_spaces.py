@@ -108,8 +108,8 @@ async def test_an_outsider_neither_reads_nor_writes_a_private_space(meshes):
     for request in (["hello", *replica.definition], [replica.tag, "summary", 0]):
         with pytest.raises(Gone):
             await cat._spaces._run.channel.request(ann.node.peer_id, *request)
-    Members.of(cat.node).set_section(SECTION, replica.tag)
-    await until(lambda: Members.of(ann.node).get(cat.node.peer_id).sections[SECTION] == replica.tag)
+    Members.of(cat.node).set_section(SECTION, claim := bytes(8) + replica.tag)
+    await until(lambda: Members.of(ann.node).get(cat.node.peer_id).sections[SECTION] == claim)
     assert replica.exchange.partners == {ben.node.peer_id}
     assert replica.name_of(cat.node.identity.public_key) is None
 

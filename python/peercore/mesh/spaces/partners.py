@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
@@ -16,6 +17,7 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 
 SECTION = "spaces"
+_RUN_BYTES = 8
 _FEW = 7
 _SUCCESSORS, _SHORTCUTS, _MAX_TRIED = 3, 3, 16
 _RING = 1 << 256
@@ -44,6 +46,7 @@ class Partners(Protocol):
     def __init__(self, node: Node, members: MemberList, channel: Channel, replicas: Mapping[bytes, Replica]) -> None:
         super().__init__(node)
         self._membership, self._members, self._channel, self._replicas = Members.of(node), members, channel, replicas
+        self._run = os.urandom(_RUN_BYTES)  # a command's spaces stop and start while its node runs on
         self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
         self._linked: set[str] = set()
         self._unreachable: set[str] = set()
@@ -74,7 +77,7 @@ class Partners(Protocol):
 
     def announce(self, new: list[Replica]) -> None:
         """Put the replicas into this node's record, and find the holders of the new ones."""
-        self._membership.set_section(SECTION, b"".join(self._replicas))
+        self._membership.set_section(SECTION, self._run + b"".join(self._replicas))
         for entry in self._membership.all():
             self._refresh(entry.peer_id, new)
 
@@ -106,10 +109,11 @@ class Partners(Protocol):
             if peer_id in self._runs or peer_id not in self._linked:
                 self._forget(peer_id)
             return
-        if self._runs.get(peer_id, entry.run) != entry.run:
+        run = section[:_RUN_BYTES]
+        if self._runs.get(peer_id, run) != run:
             self._forget(peer_id)
-        self._runs[peer_id] = entry.run
-        tags = {section[start : start + TAG_BYTES] for start in range(0, len(section), TAG_BYTES)}
+        self._runs[peer_id] = run
+        tags = {section[start : start + TAG_BYTES] for start in range(_RUN_BYTES, len(section), TAG_BYTES)}
         for replica in self._replicas.values() if replicas is None else replicas:
             if not self.may_hold(peer_id, replica):
                 _drop(peer_id, replica)
