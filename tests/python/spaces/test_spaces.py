@@ -227,8 +227,10 @@ async def test_an_opening_may_be_cancelled_or_meet_a_stop(meshes):
         await asyncio.sleep(step / 2000)
         opening.cancel()
         await write(await ann.space(f"plan {step}"), "ann")
-    outcome, _ = await asyncio.gather(ann.space("last"), ann.stop(), return_exceptions=True)
-    assert isinstance(outcome, NodeClosed)
+    opening = asyncio.create_task(ann.space("last"))
+    await ann.stop()
+    with pytest.raises(NodeClosed):
+        await (await opening).flush()
     await ann.start()
     assert [contents(await ann.space(f"plan {step}")) for step in range(8)] == [written_by("ann")] * 8
 

@@ -87,7 +87,7 @@ class Network:
         self.copies = {each.id: each for each in self.all}
 
     async def pause(self, seconds=0.0):
-        for _ in range(int(seconds * 50) + self.rng.randrange(5)):
+        for _ in range(int(seconds * 50) + self.rng.randint(1, 4)):
             await asyncio.sleep(0)
 
     def link(self, pairs, up=True):
@@ -133,6 +133,18 @@ async def test_among_few_nothing_is_sent_twice():
     network.link((newcomer, each) for each in others)
     await network.quiet()
     assert (network.counts["news"], network.counts["pulls"], newcomer.items) == (6, 1, {b"x"})
+
+
+async def test_steady_writes_cause_few_comparisons():
+    network = Network(0, 6)
+    network.link(itertools.combinations(network.all, 2))
+    await network.quiet()
+    for step in range(250):  # five seconds
+        for number, each in enumerate(network.all):
+            each.write(bytes([step, number]))
+        await asyncio.sleep(0)
+    assert network.counts["digests"] <= 6 * 5 + 2 * 6 * 5  # at the meeting, and one with its reply for each second
+    await network.quiet()
 
 
 @pytest.mark.parametrize("size", [2, 9, 200])

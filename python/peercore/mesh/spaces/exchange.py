@@ -41,7 +41,7 @@ class Exchange:
         self._turns = [asyncio.Lock() for _ in self._parts]
         self._followed: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
         self._to_compare: set[str] = set()
-        self._is_audit_due = False
+        self._news_count, self._is_audit_due, self._must_audit_all = 0, False, False
         self._waves: deque[bytes] = deque(maxlen=1024)
 
     def set_partner(self, peer_id: str, is_partner: bool) -> None:
@@ -55,6 +55,7 @@ class Exchange:
 
     def publish(self, part: int, news: bytes, told: Iterable[str] = ()) -> None:
         """Send news to the partners that were not `told`. Those that lag behind get a digest, and pull later."""
+        self._news_count += 1
         receivers, now_told = self._remaining(told)
         size = len(news) + _NEWS_OVERHEAD_BYTES + _DIGITS * len(now_told)
         for peer_id in receivers:
@@ -149,11 +150,26 @@ class Exchange:
         """Compare after a while, because news may have reached only some of those whom it lists as told."""
         if not self._is_audit_due:
             self._is_audit_due = True
-            self._replica.call_later(_AUDIT_DELAY_S, self._audit)
+            self._replica.call_later(_AUDIT_DELAY_S, partial(self._audit, self._news_count))
 
-    def _audit(self) -> None:
+    def _audit(self, news_count: int) -> None:
+        """While news flows, digests always differ, and each comparison costs two pulls. So most wait for a pause."""
         self._is_audit_due = False
-        self._compare_soon(random.sample(sorted(self.partners), min(len(self.partners), _AUDITED)))
+        if self._news_count != news_count:
+            count = 1
+            self._audit_soon()
+        else:
+            count = len(self.partners) if self._must_audit_all else _AUDITED
+            self._must_audit_all = False
+        self._compare_soon(random.sample(sorted(self.partners), min(len(self.partners), count)))
+
+    def _pass_on(self, source: str, news_count: int) -> None:
+        """Tell the others that a part has changed during a pull. If news came meanwhile, that may be all it was."""
+        if self._news_count == news_count:
+            self._compare_soon(self.partners - {source})
+        else:
+            self._must_audit_all = True
+            self._audit_soon()
 
     # -- pulls
 
@@ -188,7 +204,7 @@ class Exchange:
         with ExitStack() as turn:
             await self._turns[part].acquire()
             turn.callback(self._turns[part].release)
-            before = self._digests()[part]
+            before, news_count = self._digests()[part], self._news_count
             try:
                 if self._parts[part].lacks(summary):
                     self._replica.count("pulls")
@@ -197,7 +213,7 @@ class Exchange:
                 self._channel.on_invalid(peer_id, error)
             finally:
                 if self._replica.is_open and self._digests()[part] != before:
-                    self._compare_soon(self.partners - {peer_id})
+                    self._pass_on(peer_id, news_count)
 
 
 class _HasPrunedToo(Exception):

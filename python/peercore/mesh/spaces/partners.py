@@ -48,6 +48,7 @@ class Partners(Protocol):
         self._membership, self._members, self._channel, self._replicas = Members.of(node), members, channel, replicas
         self._run = os.urandom(_RUN_BYTES)  # a command's spaces stop and start while its node runs on
         self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
+        self._hubs: set[str] = set()
         self._linked: set[str] = set()
         self._unreachable: set[str] = set()
         self._missing: dict[str, list[Replica]] = {}  # the peers that ought to be partners, and in which spaces
@@ -113,9 +114,11 @@ class Partners(Protocol):
         if self._runs.get(peer_id, run) != run:
             self._forget(peer_id)
         self._runs[peer_id] = run
+        if (member := self._members.acting(peer_id)) and member.is_hub and member.peer_id == peer_id:
+            self._hubs.add(peer_id)
         tags = {section[start : start + TAG_BYTES] for start in range(_RUN_BYTES, len(section), TAG_BYTES)}
         for replica in self._replicas.values() if replicas is None else replicas:
-            if not self.may_hold(peer_id, replica):
+            if member is None or not replica.definition.is_open_to(member.name):
                 _drop(peer_id, replica)
             elif replica.tag in tags or peer_id in replica.holders:
                 self.add_holder(peer_id, replica)
@@ -123,6 +126,7 @@ class Partners(Protocol):
 
     def _forget(self, peer_id: str) -> None:
         self._runs.pop(peer_id, None)
+        self._hubs.discard(peer_id)
         self._unreachable.discard(peer_id)
         self._channel.forget(peer_id)
         if dialling := self._dialling.pop(peer_id, None):
@@ -133,8 +137,7 @@ class Partners(Protocol):
 
     def _wanted(self, replica: Replica) -> set[str]:
         """Return the chosen holders, and the hubs that have yet to take a copy."""
-        others = (self._members.get(each) for each in self._runs.keys() - replica.holders)
-        hubs = {each.peer_id for each in others if each and each.is_hub and replica.definition.is_open_to(each.name)}
+        hubs = {each for each in self._hubs - replica.holders if self.may_hold(each, replica)}
         return choose(self.node.peer_id, replica.holders, self._unreachable) | hubs
 
     def _review_soon(self) -> None:
