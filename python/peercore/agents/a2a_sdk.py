@@ -86,6 +86,8 @@ class _PeerUser(User):
 class A2aAgent(Agent):
     """A `DefaultRequestHandler`, with the methods of A2A's JSON-RPC binding. A session carries one streaming call."""
 
+    kind = "a2a"
+
     def __init__(self, name: str, handler: Any, node_name: Callable[[], str]) -> None:
         super().__init__(name)
         self._handler, self._node_name = handler, node_name  # a member gets its name only when it joins

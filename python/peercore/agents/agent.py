@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
+from peercore.agents.records import MAX_FAILURE_CHARS, Details
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stream import Stream, StreamClosed
@@ -18,11 +20,15 @@ from peercore.agents.stream import Stream, StreamClosed
 class Agent:
     """Base of the kinds of agents."""
 
+    kind = "function"
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.capabilities: list[str] = []
         self.allow: Callable[[str], bool] | None = None
         self.tools: list[str] = []
+        self.spread, self.failure = False, ""
+        self._revision = secrets.randbits(30)  # so that it differs from that of a predecessor with this name
         self.started = asyncio.Event()
         """Set once `tools` is known, or the start has failed."""
         self.on_change: Callable[[], object] = lambda: None
@@ -39,7 +45,16 @@ class Agent:
         if tools != self.tools or not self.started.is_set():
             self.started.set()
             self.tools = tools
-            self.on_change()
+            self.note_change()
+
+    def note_change(self) -> None:
+        """Tell the other nodes that the agent's lists or its failure have changed."""
+        self._revision += 1
+        self.on_change()
+
+    def details(self) -> Details:
+        """Return what the node's record says of the agent."""
+        return Details(self.kind, self.spread, self.failure[:MAX_FAILURE_CHARS], self._revision)
 
     async def call(self, method: str, params: Any) -> Any:
         """Return the result of a request outside a session. Raises RpcError."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
-from peercore.agents.records import SECTION, Offers, Peer, read_section
+from peercore.agents.records import SECTION, Details, Offers, Peer, read_details, read_section
 from peercore.members import Entry, Members
 from peercore.node.errors import NodeError
 from peercore.node.node import Node
@@ -28,6 +28,10 @@ class Directory(Protocol):
         super().__init__(node)
         self.offers: dict[str, Offers] = {}
         """By node id, with this node's own."""
+        self.details: dict[str, dict[str, Details]] = {}
+        """By node id and name, for each agent in `offers`."""
+        self.watchers: set[Callable[[], object]] = set()
+        """Are called when either may have changed."""
         self.starting: set[str] = set()
         """The nodes with an agent that has yet to name its tools."""
         self._index: dict[str, set[tuple[str, str]]] = {}  # by capability or agent's name
@@ -56,7 +60,9 @@ class Directory(Protocol):
         found = [each for each in self.find(capability) if not self._members.is_disconnected(each[0])]
         return [(node_id, name) for node_id, name in found if name != capability or name in self.offers[node_id][name]]
 
-    def put(self, node_id: str, offers: Offers | None, is_starting: bool = False) -> None:
+    def put(
+        self, node_id: str, offers: Offers | None, is_starting: bool = False, details: dict[str, Details] | None = None
+    ) -> None:
         """Replace what a node offers. None removes the node."""
         for name, capabilities in self.offers.pop(node_id, {}).items():
             for key in {name, *capabilities}:
@@ -64,11 +70,15 @@ class Directory(Protocol):
                 if not self._index[key]:
                     del self._index[key]
         (self.starting.add if is_starting else self.starting.discard)(node_id)
+        self.details.pop(node_id, None)
         if offers is not None:
+            self.details[node_id] = {name: (details or {}).get(name, Details()) for name in offers}
             self.offers[node_id] = offers
             for name, capabilities in offers.items():
                 for key in (name, *capabilities):
                     self._index.setdefault(key, set()).add((node_id, name))
+        for watcher in list(self.watchers):
+            watcher()
 
     def _on_member(self, entry: Entry) -> None:
         if not entry.is_living or SECTION not in entry.sections:
@@ -82,11 +92,11 @@ class Directory(Protocol):
             before = self.offers.get(entry.peer_id, {})
             kept = {name: before[name] for name in offers.keys() & before if set(offers[name]) <= set(before[name])}
             offers = offers | kept
-        self.put(entry.peer_id, offers, is_starting)
+        self.put(entry.peer_id, offers, is_starting, read_details(entry.sections[SECTION]))
 
     def on_stop(self) -> None:
         """Forget all nodes."""
-        for table in (self.offers, self.starting, self._index):
+        for table in (self.offers, self.details, self.starting, self._index):
             table.clear()
 
     def on_link(self, peer_id: str, up: bool) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 from peercore.agents.access import logger
 from peercore.agents.agent import Agent, FunctionAgent
 from peercore.agents.directory import Directory, wait_until
-from peercore.agents.records import SECTION, Offers, is_agent_name
+from peercore.agents.records import SECTION, Details, Offers, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
@@ -140,15 +140,19 @@ class Host(Protocol):
         agents = [self._agents[name] for name in self.names()] if self._server.is_open else []
         offers = {agent.name: list(dict.fromkeys(agent.capabilities + agent.tools)) for agent in agents}
         own_id, is_starting = self.node.peer_id, self._is_starting()
-        if (offers, is_starting) != (self._directory.offers.get(own_id), own_id in self._directory.starting):
-            self._directory.put(own_id, offers, is_starting)
-            self._publish(dict(offers), is_starting)
+        details, known = {agent.name: agent.details() for agent in agents}, self._directory
+        before = (known.offers.get(own_id), own_id in known.starting, known.details.get(own_id))
+        if (offers, is_starting, details) != before:
+            self._directory.put(own_id, offers, is_starting, details)
+            self._publish(dict(offers), is_starting, details)
 
-    def _publish(self, offers: Offers, is_starting: bool) -> None:
+    def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:
         """Put the agents into the node's record, without the largest if they do not all fit."""
         while True:
             try:
-                self._members.set_section(SECTION, [offers, is_starting])
+                self._members.set_section(
+                    SECTION, [offers, is_starting, {name: list(details[name]) for name in offers}]
+                )
                 return self._members.announce()
             except ValueError as error:
                 if not offers:

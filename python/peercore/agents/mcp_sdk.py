@@ -90,6 +90,7 @@ _lifespans: WeakValueDictionary[object, _Lifespan] = WeakValueDictionary()  # by
 class McpAgent(Agent):
     """An `MCPServer` in this process. Its calls and sessions share one run of its lifespan."""
 
+    kind = "mcp"
     _lifespan: _Lifespan
     _threads: anyio.CapacityLimiter
 

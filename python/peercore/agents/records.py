@@ -3,11 +3,26 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 SECTION = "agents"
+MAX_FAILURE_CHARS = 1000
 
 Offers = dict[str, list[str]]
 """The names of agents, each with its capabilities."""
+
+
+class Details(NamedTuple):
+    """What a record says of an agent besides its capabilities. The defaults are for a record that says nothing."""
+
+    kind: str = ""
+    """One of "mcp", "a2a" and "function"."""
+    spread: bool = False
+    """Agents with this name and these tools are interchangeable."""
+    failure: str = ""
+    """Why it cannot start."""
+    revision: int = 0
+    """Differs when its tools, prompts or resources may."""
 
 
 @dataclass
@@ -31,6 +46,18 @@ def read_section(section: object) -> tuple[Offers, bool]:
             if all(is_agent_name(name) and _is_texts(capabilities) for name, capabilities in offers.items()):
                 return offers, is_starting
     raise ValueError("expected the names of agents, each with a list of capabilities")
+
+
+def read_details(section: object) -> dict[str, Details]:
+    """Return the details of a node's agents, without those that are malformed."""
+    found = {}
+    match section:
+        case [_, _, dict(given), *_]:
+            for name, fields in given.items():
+                match fields:
+                    case [str(kind), bool(spread), str(failure), int(revision), *_]:
+                        found[name] = Details(kind, spread, failure[:MAX_FAILURE_CHARS], revision)
+    return found
 
 
 def _is_texts(value: object) -> bool:

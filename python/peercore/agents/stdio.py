@@ -39,6 +39,8 @@ class StdioAgent(Agent):
     gives way to a session, and a process starts only when those that are ending have ended.
     """
 
+    kind = "mcp"
+
     def __init__(self, name: str, command: list[str], roots: Roots) -> None:
         super().__init__(name)
         self._command, self._roots = [user_path("the command", command[0]), *command[1:]], roots

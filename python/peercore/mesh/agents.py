@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.agents import rpc
 from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
+from peercore.agents.records import Details
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
 from peercore.base.monitored import monitored
@@ -97,6 +98,16 @@ class MeshAgents:
             for peer_id, offers in self._core.directory.offers.items()
             if offers and (member := self._members.get(peer_id))
         }
+
+    def details(self) -> dict[str, dict[str, Details]]:
+        """Return the agents as `offers` does, each with its details."""
+        known = self._core.directory.details
+        return {member.name: each for peer_id, each in known.items() if each and (member := self._members.get(peer_id))}
+
+    def watch(self, callback: Callable[[], object]) -> Callable[[], None]:
+        """Call back whenever `offers` or `details` may have changed. Return the function that ends this."""
+        self._core.directory.watchers.add(callback)
+        return partial(self._core.directory.watchers.discard, callback)
 
     async def find_agents(self, capability: str) -> list[str]:
         """Return the agents with a capability or name, this member's too, as sorted targets: ``"member:agent"``."""
