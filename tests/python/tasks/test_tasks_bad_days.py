@@ -8,8 +8,9 @@ import pytest
 from task_steps import Step
 from waiting import until
 
-from peercore import cbor
+from peercore import Mesh, cbor
 from peercore.errors import NodeClosed, NotPermitted, TaskFailed
+from peercore.tasks import Task
 
 
 async def test_a_stopping_worker_finishes_what_it_can_and_hands_back_the_rest(team):
@@ -22,6 +23,26 @@ async def test_a_stopping_worker_finishes_what_it_can_and_hands_back_the_rest(te
     team.gates["long"].set()
     await first.start()
     assert await long.result() == ["long", "first", 2]
+
+
+async def test_the_end_of_a_workers_loop_costs_no_retry(team):
+    class Endless(Task):
+        async def process(self):
+            await self.progress(0.5)
+            await asyncio.Event().wait()
+
+    async def serve():
+        async with Mesh(None, join=ticket, listen=None) as worker:
+            worker.tasks.serve(Endless)
+            await asyncio.Event().wait()
+
+    async def main():
+        serving = asyncio.create_task(serve())
+        await until(lambda: job.progress or serving.done())
+
+    ticket, job = await team.boss.invite(), await team.tasks.submit(Endless())
+    await asyncio.to_thread(asyncio.run, main())
+    assert (job.status, team.tasks.get_stats()["attempts"]) == ("waiting", 1)
 
 
 async def test_a_restarted_submitter_computes_nothing_again(team):

@@ -73,7 +73,7 @@ def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
     return tuple(sorted(needs.items()))
 
 
-def read_names(option: str, given: object) -> frozenset[str]:
+def read_names(option: str, given: Any) -> frozenset[str]:
     """Return one member's name or id, or several, as a set. Raises TypeError."""
     names = list(given) if isinstance(given, Iterable) and not isinstance(given, str | Mapping) else [given]
     if not all(isinstance(name, str) for name in names):

@@ -269,7 +269,12 @@ class Submitter:
 
     def _drop_when_saved(self, job: JobState, peer_id: str, key: Key) -> None:
         """Have a worker forget an attempt. The write also shows that no other member has taken the job over."""
-        self.save(job).add_done_callback(lambda saved: saved.result() and self.dispatcher.send(peer_id, "drop", key))
+
+        def drop(saved: asyncio.Future[bool]) -> None:
+            if saved.result():
+                self.dispatcher.send(peer_id, "drop", key)
+
+        self.save(job).add_done_callback(drop)
 
     # -- the end
 
