@@ -39,6 +39,7 @@ from peercore.cli.mesh_options import (
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import ADDRESSES, NetworkKey, checked_by
 from peercore.mesh.delegated import DelegatedMesh
+from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.mesh import Mesh
 from peercore.mesh.names import check_name
@@ -233,15 +234,20 @@ def call(
 
 @app.command()
 def connect(
-    target: Target, join: Join = None, name: Name = None, home: Home = None, network_key: NetworkKey = None
+    target: Annotated[Text, argument("[TARGET]", "One agent, as for `call`. Default: all MCP servers as one.")] = None,
+    join: Join = None,
+    name: Name = None,
+    home: Home = None,
+    network_key: NetworkKey = None,
 ) -> None:
-    """Be an agent's MCP server on stdin and stdout.
+    """Be the MCP server of the whole mesh, or of one agent, on stdin and stdout.
 
     This is the command for an MCP host's configuration file. It connects again after each loss of the agent, and ends
     once its input has ended and all requests have a response.
     """
     mesh = open_mesh(DelegatedMesh, home, join, network_key, name=name)
-    bridge, removed = Bridge(partial(mesh.agents.open_session, target)), asyncio.Event()
+    open_session = Catalog(mesh.agents).open_session if target is None else partial(mesh.agents.open_session, target)
+    bridge, removed = Bridge(open_session), asyncio.Event()
     mesh.members.watch(lambda _: removed.set() if mesh.running and mesh.is_removed else None)
 
     async def run() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -109,11 +109,15 @@ class MeshAgents:
         self._core.directory.watchers.add(callback)
         return partial(self._core.directory.watchers.discard, callback)
 
+    async def until_joined(self) -> None:
+        """Wait while this member makes its first attempts to reach the others."""
+        if self._core.members.is_joining:
+            await self._core.wait_for_news(lambda: not self._core.members.is_joining)
+
     async def find_agents(self, capability: str) -> list[str]:
         """Return the agents with a capability or name, this member's too, as sorted targets: ``"member:agent"``."""
         await self._core.host.settled()
-        if self._core.members.is_joining:
-            await self._core.wait_for_news(lambda: not self._core.members.is_joining)
+        await self.until_joined()
         return sorted(f"{self._name_of(peer_id)}:{name}" for peer_id, name in self._providers(capability, None))
 
     async def call(
@@ -160,6 +164,27 @@ class MeshAgents:
         if len(choices) == 1:
             return await self._core.open(*choices[0])
         return await self._core.balancer.call(target, choices, self._core.open, self._rank)
+
+    async def spread(self, agent: str, members: list[str], request: Callable[[str], Awaitable[Any]]) -> Any:
+        """Return ``request(target)`` for the agent of one of the members, chosen and counted as in `call`."""
+        core = self._core
+
+        async def ask(peer_id: str, name: str) -> Any:
+            core.balancer.add_load(peer_id, 1)
+            try:
+                return await request(f"{peer_id}:{name}")
+            finally:
+                core.balancer.add_load(peer_id, -1)
+
+        choices = [(self._members[name].peer_id if name in self._members else name, agent) for name in members]
+        core.calls_made += 1
+        try:
+            return await (
+                ask(*choices[0]) if len(choices) == 1 else core.balancer.call(agent, choices, ask, self._rank)
+            )
+        except RpcError:
+            core.calls_made_failed += 1
+            raise
 
     def mcp_transport(self, target: str) -> AbstractAsyncContextManager[tuple[Any, Any]]:
         """Return a transport for ``mcp.Client``: one session with an agent. Entering may raise MCPError."""

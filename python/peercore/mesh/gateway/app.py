@@ -20,8 +20,10 @@ from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.gateway.a2a_http import CARD_PATH, A2aEndpoint
+from peercore.mesh.gateway.catalog import Catalog
 from peercore.mesh.gateway.guard import Guard
 from peercore.mesh.gateway.mcp_http import SESSION_HEADER, McpEndpoint, Target
+from peercore.mesh.gateway.page import Page
 from peercore.mesh.gateway.responses import MAX_REPLIES, Replies, error_response
 from peercore.mesh.gateway.topics_http import TopicsEndpoint
 from peercore.metrics import Monitor
@@ -42,6 +44,7 @@ class Gateway:
         self.token, self.guard = token, Guard(token, origins)
         self._mesh, self._replies, self._tasks = mesh, Replies(), TaskGroup()
         self._outage, self._requests = outage, 0
+        self._catalog = Catalog(mesh.agents)
         self._mcp = McpEndpoint(self._open_session, self._replies, self._tasks)
         self._monitor = Monitor(mesh=mesh)
         self._router = Router(self._routes(), lifespan=self._lifespan)
@@ -68,6 +71,7 @@ class Gateway:
             Route("/topics/{name:path}", topics.publish, methods=["POST"]),
             Route("/metrics", self._monitor.asgi_app()),
             Route("/health", self._health),
+            *Page(self._mesh).routes(),
         ]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -121,6 +125,8 @@ class Gateway:
         return JSONResponse(shown, 503 if health["status"] == UNHEALTHY else 200)
 
     async def _open_session(self, target: Target) -> Stream:
+        if not target.member:
+            return await self._catalog.open_session()
         return await self._mesh.agents.open_session(":".join(target))
 
 

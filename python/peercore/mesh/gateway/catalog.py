@@ -1,0 +1,153 @@
+"""One MCP server with the tools, prompts and resources of a whole mesh."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from time import monotonic
+
+from peercore.agents import rpc
+from peercore.agents.rpc import Refused, RpcError
+from peercore.agents.stream import Stream
+from peercore.base.attempts import Attempts
+from peercore.base.task_group import TaskGroup
+from peercore.base.waiting import is_set_within
+from peercore.mesh.agents import MeshAgents
+from peercore.mesh.gateway.catalog_index import Index
+from peercore.mesh.gateway.catalog_session import CatalogSession
+from peercore.mesh.gateway.listing import LISTS, Listing, read_list
+from peercore.mesh.member_list import logger
+
+_LIST_TIMEOUT_S = _MAX_RETRY_DELAY_S = 60.0
+_MAX_ABSENT = 1000
+
+
+@dataclass
+class _Reading:
+    """Fills a listing, for one `version` of the agent's record."""
+
+    version: object
+    began: float = field(default_factory=monotonic)
+    tried: dict[str, asyncio.Event] = field(default_factory=lambda: {kind: asyncio.Event() for kind in LISTS})
+    tasks: TaskGroup = field(default_factory=TaskGroup)
+
+
+class Catalog:
+    """Follows the lists of the mesh's MCP servers while it has a session, and does nothing otherwise."""
+
+    def __init__(self, agents: MeshAgents) -> None:
+        self.agents = agents
+        self._listings: dict[tuple[str, str], Listing] = {}  # by member and agent
+        self._readings: dict[tuple[str, str], _Reading] = {}
+        self._index: Index | None = None
+        self._watchers: set[Callable[[], object]] = set()
+        self._news, self._following, self._sessions = asyncio.Event(), TaskGroup(), TaskGroup()
+
+    async def open_session(self) -> Stream:
+        """Return a session in either protocol version. Closing it ends its sessions with the agents."""
+        near, far = Stream.pair()
+        self._sessions.spawn(CatalogSession(self, far).run())
+        return near
+
+    @property
+    def index(self) -> Index:
+        """What is known now."""
+        self._index = self._index or Index(self._listings.values())
+        return self._index
+
+    @contextmanager
+    def watched(self, on_change: Callable[[], object]) -> Iterator[None]:
+        """Keep `index` up to date, and report when it may have changed."""
+        if not self._watchers:
+            self._news = asyncio.Event()
+            self._news.set()
+            self._following.spawn(self._follow())
+        self._watchers.add(on_change)
+        try:
+            yield
+        finally:
+            self._watchers.remove(on_change)
+            if not self._watchers:
+                self._following.cancel()
+                for reading in self._readings.values():
+                    reading.tasks.cancel()
+                    reading.version = None
+
+    async def settle(self, kind: str, timeout: float) -> None:
+        """Wait for the lists of a kind that are being read, each until `timeout` seconds after it was asked for."""
+        await self.agents.until_joined()
+        self._update()
+        for reading in list(self._readings.values()):
+            if not reading.tried[kind].is_set():
+                await is_set_within(reading.tried[kind], max(reading.began + timeout - monotonic(), 0))
+
+    async def _follow(self) -> None:
+        unwatch = self.agents.watch(self._news.set)
+        try:
+            while await self._news.wait():
+                self._news.clear()
+                self._update()
+        finally:
+            unwatch()
+
+    def _update(self) -> None:
+        offered = self._offered()
+        for key in self._readings.keys() - offered:
+            reading = self._readings.pop(key)
+            reading.tasks.cancel()
+            for tried in reading.tried.values():
+                tried.set()
+            self._listings[key].is_present = False
+            self._changed()
+        for key in [key for key in self._listings if key not in offered][:-_MAX_ABSENT]:
+            del self._listings[key]
+        for key, (listing, version) in offered.items():
+            if key not in self._readings or self._readings[key].version != version:
+                self._begin_reading(key, listing, _Reading(version))
+
+    def _offered(self) -> dict[tuple[str, str], tuple[Listing, object]]:
+        """Return an empty listing for each MCP server, and a value that changes with its lists."""
+        offers = self.agents.offers()
+        return {
+            (member, name): (Listing(member, name, details.spread), (details, offers[member][name]))
+            for member, agents in self.agents.details().items()
+            for name, details in agents.items()
+            if details.kind in ("mcp", "")  # an older member does not say, so its agents are asked
+        }
+
+    def _begin_reading(self, key: tuple[str, str], listing: Listing, reading: _Reading) -> None:
+        if (former := self._readings.get(key)) is not None:
+            former.tasks.cancel()
+            if pending := {kind: tried for kind, tried in former.tried.items() if not tried.is_set()}:
+                reading.tried |= pending  # `settle` may wait for them
+                reading.began = former.began
+        if key in self._listings:
+            listing.lists = self._listings[key].lists
+        self._listings[key], self._readings[key] = listing, reading
+        for kind, tried in reading.tried.items():
+            reading.tasks.spawn(self._read(listing, kind, tried))
+        self._changed()
+
+    async def _read(self, listing: Listing, kind: str, tried: asyncio.Event) -> None:
+        call = partial(self.agents.call, f"{listing.member}:{listing.agent}", timeout=_LIST_TIMEOUT_S)
+        async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
+            try:
+                listing.lists[kind] = await read_list(call, kind)
+            except RpcError as error:
+                if isinstance(error, Refused) and error.code == rpc.INVALID_REQUEST:  # this member is not allowed
+                    if listing.lists.pop(kind, None):
+                        self._changed()
+                elif kind == "tools" and not tried.is_set():
+                    logger.warning("Cannot list the tools of %s:%s: %.300r", listing.member, listing.agent, str(error))
+                tried.set()
+            else:
+                tried.set()
+                return self._changed()
+
+    def _changed(self) -> None:
+        self._index = None
+        for watcher in self._watchers:
+            watcher()

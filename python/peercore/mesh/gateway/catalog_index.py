@@ -1,0 +1,151 @@
+"""The names under which a host sees the tools, prompts and resources of many agents. No sockets or clocks."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote
+
+from peercore.agents import rpc
+from peercore.agents.rpc import Refused
+from peercore.mesh.gateway.listing import LISTS, Json, Listing
+
+_MAX_NAME = 64
+_FORBIDDEN = re.compile(r"[^A-Za-z0-9_-]")
+_ALIAS = re.compile(r"peercore://[^/]*/[^/]*/")
+_RESOURCE_NOT_FOUND = -32002
+
+
+@dataclass(eq=False)
+class Source:
+    """One agent, or the equal ones over which calls are spread. `label` begins its tools' names."""
+
+    label: str
+    listings: list[Listing]
+
+    @property
+    def first(self) -> Listing:
+        """The listing that stands for all."""
+        return self.listings[0]
+
+
+class Index:
+    """The merged lists, and the way back from each name in them.
+
+    An absent agent is not listed, but its names stay taken. Otherwise a host's next call could reach another disk.
+    """
+
+    def __init__(self, listings: Iterable[Listing]) -> None:
+        self.lists: dict[str, list[Json]] = {kind: [] for kind in LISTS}
+        self._sources = _group(listings)
+        self._names: dict[tuple[str, str], tuple[Source, str]] = {}
+        self._aliases = {_alias(each): source for source in self._sources for each in source.listings}
+        self._uris: dict[str, set[Source]] = defaultdict(set)
+        self._prefixes: dict[str, set[Source]] = defaultdict(set)  # of the templates, up to their first variable
+        for source, resource in self._items("resources"):
+            self._uris[resource["uri"]].add(source)
+        for source, template in self._items("resourceTemplates"):
+            self._prefixes[template["uriTemplate"].partition("{")[0]].add(source)
+        self._prefix_lengths = sorted({len(prefix) for prefix in self._prefixes if prefix})
+        for kind in ("tools", "prompts"):
+            self._add_names(kind)
+        for kind, key in (("resources", "uri"), ("resourceTemplates", "uriTemplate")):
+            present = [(source, item) for source, item in self._items(kind) if source.first.is_present]
+            self.lists[kind] = [item | {key: self._public_uri(source.first, item[key])} for source, item in present]
+
+    def route(self, method: str, params: Json) -> tuple[Source, Json]:
+        """Return who gets a request, and its params in that agent's own names. Raises Refused."""
+        match method, params:
+            case (("tools/call" | "prompts/get"), {"name": str(name)}):
+                kind = method.partition("/")[0]
+                if (kind, name) not in self._names:
+                    raise Refused(rpc.INVALID_PARAMS, f"the mesh has no {kind[:-1]} {name!r:.200}: see {kind}/list")
+                source, name = self._names[kind, name]
+                if not source.first.is_present:
+                    raise Refused(rpc.INVALID_PARAMS, f"the agent {source.first.member}:{source.first.agent} is away")
+                return source, params | {"name": name}
+            case "resources/read", {"uri": str(uri)}:
+                if (alias := _ALIAS.match(uri)) and alias[0] in self._aliases:
+                    return self._aliases[alias[0]], params | {"uri": uri[alias.end() :]}
+                if len(owners := self._owners(uri)) != 1:
+                    problem = "several agents have" if owners else "no agent has"
+                    raise Refused(_RESOURCE_NOT_FOUND, f"{problem} the resource {uri!r:.200}: see resources/list")
+                return next(iter(owners)), params
+            case "completion/complete", {"ref": dict(reference)}:
+                source, reference = self.route("resources/read" if "uri" in reference else "prompts/get", reference)
+                return source, params | {"ref": reference}
+        raise Refused(rpc.INVALID_PARAMS, f"the params of {method} name no tool, prompt or resource")
+
+    def rename_uris(self, listing: Listing, result: Json) -> None:
+        """Change the URIs in an agent's result, in place, to those that lead back to it."""
+        resources = _objects(result.get("contents"))
+        in_messages = [message.get("content") for message in _objects(result.get("messages"))]
+        for block in _objects(result.get("content")) + _objects(in_messages):
+            match block:
+                case {"type": "resource_link", "uri": str(uri)}:
+                    if self._owners(uri) or not uri.startswith(("http:", "https:")):  # which a host fetches itself
+                        resources.append(block)
+                case {"type": "resource", "resource": {"uri": str(uri)}} if self._owners(uri):
+                    resources.append(block["resource"])
+        for resource in resources:
+            if isinstance(resource.get("uri"), str):
+                resource["uri"] = self._public_uri(listing, resource["uri"])
+
+    def _items(self, kind: str) -> list[tuple[Source, Json]]:
+        return [(source, item) for source in self._sources for item in source.first.lists.get(kind, ())]
+
+    def _add_names(self, kind: str) -> None:
+        wanted = [(f"{source.label}_{item['name']}", source, item) for source, item in self._items(kind)]
+        counts = Counter(name for name, _, _ in wanted)
+        for plain, source, item in wanted:
+            name = plain
+            if counts[name] > 1 or len(name) > _MAX_NAME or _FORBIDDEN.search(name):
+                while name in counts or (kind, name) in self._names:
+                    name = _with_suffix(name, source.first.agent, item["name"])
+            self._names[kind, name] = source, item["name"]
+            if source.first.is_present:
+                self.lists[kind].append(item | {"name": name})
+
+    def _owners(self, uri: str) -> set[Source]:
+        """Return who has a URI. The widest template wins, since a host may fill in anything."""
+        for length in self._prefix_lengths:
+            if owners := self._prefixes.get(uri[:length]):
+                return owners
+        return self._uris.get(uri, set())
+
+    def _public_uri(self, listing: Listing, uri: str) -> str:
+        alias = _alias(listing)
+        return uri if self._owners(uri) == {self._aliases.get(alias)} and not _ALIAS.match(uri) else alias + uri
+
+
+def _group(listings: Iterable[Listing]) -> list[Source]:
+    groups: dict[tuple[str, str], list[Listing]] = defaultdict(list)
+    for each in sorted(listings, key=lambda each: (each.agent, each.member)):
+        if not each.spread:
+            groups[each.agent, each.member].append(each)
+        elif each.is_present and "tools" in each.lists:
+            tools = sorted(each.lists["tools"], key=lambda tool: tool["name"])
+            groups[each.agent, json.dumps(tools, sort_keys=True)].append(each)
+    counts = Counter(agent for agent, _ in groups)
+    return [
+        Source(agent if counts[agent] == 1 else f"{group[0].member}_{agent}", group)
+        for (agent, _), group in groups.items()
+    ]
+
+
+def _with_suffix(name: str, *origin: str) -> str:
+    suffix = "_" + hashlib.sha256(json.dumps([name, *origin]).encode()).hexdigest()[:8]
+    return _FORBIDDEN.sub("_", name[: _MAX_NAME - len(suffix)]) + suffix
+
+
+def _alias(listing: Listing) -> str:
+    return f"peercore://{quote(listing.member, safe='')}/{quote(listing.agent, safe='')}/"
+
+
+def _objects(value: Any) -> list[Json]:
+    return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []

@@ -1,0 +1,201 @@
+"""One host's session with the catalog, in either version of MCP."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from peercore import __version__
+from peercore.agents import rpc
+from peercore.agents.mcp_versions import (
+    HANDSHAKE_VERSIONS,
+    STATELESS_VERSION,
+    UNSUPPORTED_VERSION,
+    VERSION_KEY,
+    as_stateless,
+)
+from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.stream import Stream, StreamClosed
+from peercore.base.task_group import TaskGroup
+from peercore.mesh.gateway.catalog_index import Source
+from peercore.mesh.gateway.listing import LISTS, MAX_LIST_BYTES, Json
+from peercore.mesh.gateway.upstream import Upstream, meta_of
+
+if TYPE_CHECKING:
+    from peercore.mesh.gateway.catalog import Catalog
+
+_FIRST_LIST_WAIT_S, _LIST_WAIT_S = 10.0, 1.0
+_GATHER_S = 0.05  # so that a member with many agents causes one notification
+_MAX_REQUESTS = 1000
+_SERVER = {"name": "peercore", "version": __version__}
+_CHANGES = {"tools": ["tools"], "prompts": ["prompts"], "resources": ["resources", "resourceTemplates"]}
+_CAPABILITIES = {**{name: {"listChanged": True} for name in _CHANGES}, "completions": {}}
+_LISTED = {method: kind for kind, method in LISTS.items()}
+_ROUTED = {
+    "tools/call": _CHANGES["tools"],
+    "prompts/get": _CHANGES["prompts"],
+    "resources/read": _CHANGES["resources"],
+    "completion/complete": ["prompts", "resourceTemplates"],
+}
+
+
+class CatalogSession:
+    """Responds to lists itself, and passes other requests to a session with their agent, opened at the first."""
+
+    def __init__(self, catalog: Catalog, stream: Stream) -> None:
+        self._catalog, self._stream = catalog, stream
+        self._handshake: Json | None = None
+        self._upstreams: dict[str, Upstream] = {}  # by target
+        self._running: dict[Any, asyncio.Task[None]] = {}
+        self._listed: set[str] = set()
+        self._tasks, self._question_ids = TaskGroup(), count(1)
+
+    async def run(self) -> None:
+        """Serve the host until it closes the stream."""
+        try:
+            with suppress(StreamClosed), self._catalog.watched(lambda: None):
+                while True:
+                    data = await self._stream.receive()
+                    try:
+                        self._on_message(rpc.read_message(data))
+                    except Refused as refusal:
+                        await self._send(rpc.error_response(rpc.request_id_in(data), refusal))
+        finally:
+            self._stream.close()
+            await self._tasks.stop()
+
+    def _on_message(self, message: Json) -> None:
+        match message:
+            case {"method": method, "id": request_id}:
+                if request_id in self._running:
+                    raise Refused(rpc.INVALID_REQUEST, f"a request with the id {request_id!r:.100} is running already")
+                if len(self._running) >= _MAX_REQUESTS:
+                    raise Refused(rpc.INTERNAL_ERROR, f"{_MAX_REQUESTS} requests are running: wait for one to end")
+                params = rpc.mcp_params(message.get("params") or {})
+                self._running[request_id] = self._tasks.spawn(self._respond(request_id, method, params))
+            case {"method": "notifications/cancelled", "params": {"requestId": given}}:
+                if task := self._running.pop(rpc.find_id(given, self._running), None):
+                    task.cancel()
+            case _:
+                for upstream in self._upstreams.values():
+                    upstream.from_host(message)
+
+    async def _respond(self, request_id: Any, method: str, params: Json) -> None:
+        try:
+            if (version := meta_of(params).get(VERSION_KEY)) not in (None, STATELESS_VERSION):
+                versions = {"supported": [STATELESS_VERSION], "requested": version}
+                raise RpcError(UNSUPPORTED_VERSION, f"unsupported protocol version {version!r:.100}", versions)
+            result = await self._result(request_id, method, params)
+            response = rpc.result_response(request_id, as_stateless(method, result, _SERVER) if version else result)
+        except RpcError as error:
+            response = rpc.error_response(request_id, error)
+        try:
+            await self._send(response)
+        except ValueError as error:
+            await self._send(rpc.error_response(request_id, Interrupted(f"the response cannot be sent: {error}")))
+        finally:
+            self._running.pop(request_id, None)
+
+    async def _result(self, request_id: Any, method: str, params: Json) -> Any:
+        if method in _ROUTED:
+            return await self._forward(method, params)
+        if method in _LISTED:
+            return await self._list(_LISTED[method], params.get("cursor") or "0")
+        match method, params:
+            case "ping", _:
+                return {}
+            case "initialize", _:
+                return self._initialize(params)
+            case "server/discover", _:
+                return {"supportedVersions": [STATELESS_VERSION], "capabilities": _CAPABILITIES}
+            case "subscriptions/listen", {"notifications": dict(wanted)}:
+                return await self._listen(request_id, wanted)
+        raise Refused(rpc.METHOD_NOT_FOUND, f"the mesh's MCP server has no method {method!r:.100}")
+
+    def _initialize(self, params: Json) -> Json:
+        if self._handshake is None:
+            self._tasks.spawn(self._report_changes(list(_CHANGES), {}))
+        wanted = params.get("protocolVersion")
+        version = {"protocolVersion": wanted if wanted in HANDSHAKE_VERSIONS else HANDSHAKE_VERSIONS[0]}
+        self._handshake = params | version
+        return version | {"capabilities": _CAPABILITIES, "serverInfo": _SERVER}
+
+    # -- lists
+
+    async def _list(self, kind: str, cursor: object) -> Json:
+        if not (isinstance(cursor, str) and cursor.isdecimal() and len(cursor) < 10):
+            raise Refused(rpc.INVALID_PARAMS, f"the cursor {cursor!r:.100} is not one of this server's")
+        await self._catalog.settle(kind, _LIST_WAIT_S if kind in self._listed else _FIRST_LIST_WAIT_S)
+        self._listed.add(kind)
+        items, size = self._catalog.index.lists[kind][int(cursor) :], 0
+        for number, item in enumerate(items):  # as few pages as possible, since many hosts read only the first
+            size += len(rpc.encode(item))
+            if number and size > MAX_LIST_BYTES:
+                return {kind: items[:number], "nextCursor": str(int(cursor) + number)}
+        return {kind: items}
+
+    async def _listen(self, request_id: Any, wanted: Json) -> None:
+        names = [name for name in _CHANGES if wanted.get(f"{name}ListChanged") is True]
+        params: Json = {"_meta": {"io.modelcontextprotocol/subscriptionId": request_id}}
+        granted = {"notifications": {f"{name}ListChanged": True for name in names}}
+        await self._send({"method": "notifications/subscriptions/acknowledged", "params": params | granted})
+        await self._report_changes(names, params)
+
+    async def _report_changes(self, names: list[str], params: Json) -> None:
+        changed, lists = asyncio.Event(), self._catalog.index.lists
+        with self._catalog.watched(changed.set):
+            while await changed.wait():
+                await asyncio.sleep(_GATHER_S)
+                changed.clear()
+                before, lists = lists, self._catalog.index.lists
+                for name in names:
+                    if any(before[kind] != lists[kind] for kind in _CHANGES[name]):
+                        await self._send({"method": f"notifications/{name}/list_changed", "params": params})
+
+    # -- requests to agents
+
+    async def _forward(self, method: str, params: Json) -> Any:
+        source, params = await self._route(method, params)
+        members = [each.member for each in source.listings]
+        try:
+            result = await self._catalog.agents.spread(
+                source.first.agent, members, partial(self._request, method, params)
+            )
+        except RpcError as error:
+            if method != "completion/complete" or error.code != rpc.METHOD_NOT_FOUND:
+                raise
+            return {"completion": {"values": []}}  # the catalog has promised completions for all
+        if isinstance(result, dict):
+            self._catalog.index.rename_uris(source.first, result)
+        return result
+
+    async def _route(self, method: str, params: Json) -> tuple[Source, Json]:
+        """Wait for lists only while the name is unknown: a host may call what it remembers from an earlier session."""
+        with suppress(Refused):
+            return self._catalog.index.route(method, params)
+        changed = asyncio.Event()
+        settling = asyncio.gather(
+            *(self._catalog.settle(kind, _FIRST_LIST_WAIT_S) for kind in _ROUTED[method]), return_exceptions=True
+        )
+        settling.add_done_callback(lambda _: changed.set())
+        with self._catalog.watched(changed.set):
+            while await changed.wait() and not settling.done():
+                changed.clear()
+                with suppress(Refused):
+                    return self._catalog.index.route(method, params)
+        return self._catalog.index.route(method, params)
+
+    async def _request(self, method: str, params: Json, target: str) -> Any:
+        upstream = self._upstreams.get(target)
+        if upstream is None or upstream.has_ended:
+            self._upstreams = {key: each for key, each in self._upstreams.items() if not each.has_ended}
+            upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks)
+            upstream.start(partial(self._catalog.agents.open_session, target), self._handshake)
+        return await upstream.request(method, params)
+
+    async def _send(self, message: Json) -> None:
+        with suppress(StreamClosed):  # `run` ends then
+            await self._stream.send(rpc.encode({"jsonrpc": "2.0"} | message))

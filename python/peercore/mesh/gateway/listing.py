@@ -1,0 +1,83 @@
+"""Reads what one MCP server offers. Its responses are untrusted."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.rpc import RpcError
+
+Json = dict[str, Any]
+
+LISTS = {
+    "tools": "tools/list",
+    "prompts": "prompts/list",
+    "resources": "resources/list",
+    "resourceTemplates": "resources/templates/list",
+}
+"""The key of each list in a result, and the method that returns it."""
+MAX_LIST_BYTES = 8 << 20
+
+_MAX_PAGES = 1000
+_KEYS = {"tools": "name", "prompts": "name", "resources": "uri", "resourceTemplates": "uriTemplate"}
+_TYPES: dict[str, type] = {
+    **dict.fromkeys(("title", "description", "mimeType"), str),
+    **dict.fromkeys(("inputSchema", "outputSchema", "annotations", "execution", "_meta"), dict),
+    **dict.fromkeys(("arguments", "icons"), list),
+    "size": int,
+}
+
+
+@dataclass
+class Listing:
+    """An agent, with those of its `LISTS` that have been read."""
+
+    member: str
+    agent: str
+    spread: bool = False
+    is_present: bool = True
+    lists: dict[str, list[Json]] = field(default_factory=dict)
+
+
+async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str) -> list[Json]:
+    """Return the usable items on all pages of a list; none if the server lacks the method. Raises RpcError."""
+    items: dict[str, Json] = {}
+    params: Json = {}
+    size = 0
+    for _ in range(_MAX_PAGES):
+        try:
+            page = await call(LISTS[kind], params)
+            size += len(rpc.encode(page))
+        except ValueError as error:
+            raise RpcError(rpc.INTERNAL_ERROR, f"its list cannot be passed on: {error}") from None
+        except RpcError as error:
+            if error.code != rpc.METHOD_NOT_FOUND or isinstance(error, rpc.Refused):
+                raise
+            page = None
+        if size > MAX_LIST_BYTES:
+            break
+        if not isinstance(page, dict) or not isinstance(page.get(kind), list):
+            return list(items.values())
+        items |= {item[_KEYS[kind]]: item for each in page[kind] if (item := _repaired(kind, each))}
+        if not page.get("nextCursor") or page["nextCursor"] == params.get("cursor"):
+            return list(items.values())
+        params = {"cursor": page["nextCursor"]}
+    raise RpcError(rpc.INTERNAL_ERROR, f"its list exceeds {_MAX_PAGES} pages or {MAX_LIST_BYTES >> 20} MiB")
+
+
+def _repaired(kind: str, item: Any) -> Json | None:
+    """Return an item without its malformed members. For one of those, a client refuses the list of the whole mesh."""
+    if not isinstance(item, dict) or not all(isinstance(item.get(key), str) for key in ("name", _KEYS[kind])):
+        return None
+    repaired: Json = {key: value for key, value in item.items() if isinstance(value, _TYPES.get(key, object))}
+    if kind == "tools":
+        schema = repaired.get("inputSchema", {}) | {"type": "object"}
+        types = {"properties": dict, "required": list}
+        repaired["inputSchema"] = {
+            key: each for key, each in schema.items() if isinstance(each, types.get(key, object))
+        }
+        if repaired.get("outputSchema", {}).get("type") != "object":
+            repaired.pop("outputSchema", None)
+    return repaired

@@ -1,0 +1,101 @@
+"""The mesh's page: its files, which are public, and its data, which needs the token."""
+
+from __future__ import annotations
+
+from importlib.resources import files
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from peercore.agents import rpc
+from peercore.agents.rpc import RpcError
+from peercore.mesh.gateway.responses import error_json, read_body
+
+if TYPE_CHECKING:
+    from peercore.mesh.mesh import Mesh
+
+_CALL_TIMEOUT_S = 60.0
+_MEMBER_FIELDS = ("name", "peer_id", "status", "region", "is_admin", "is_hub")
+_MEDIA_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_FILE_HEADERS = {
+    # With trusted types, the browser refuses to turn any text into markup.
+    "content-security-policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'",
+    "x-content-type-options": "nosniff",
+    "cache-control": "no-cache",
+}
+
+
+class Page:
+    """Serves the page of one member."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+        self._files = {each.name: each.read_bytes() for each in (files("peercore.mesh.gateway") / "static").iterdir()}
+
+    def routes(self) -> list[Route]:
+        """Return the routes of the files and of the data."""
+        return [
+            Route("/", self._file),
+            Route("/page/{name}", self._file),
+            Route("/api/state", self._state),
+            Route("/api/call", self._call, methods=["POST"]),
+        ]
+
+    async def _file(self, request: Request) -> Response:
+        name = request.path_params.get("name", "index.html")
+        if name not in self._files:
+            raise HTTPException(404, f"the page has no file {name!r:.100}")
+        return Response(self._files[name], headers=_FILE_HEADERS, media_type=_MEDIA_TYPES.get(name.rpartition(".")[2]))
+
+    async def _state(self, request: Request) -> Response:
+        state = {"name": self._mesh.name, "members": self._members(), "agents": self._agents()}
+        return _json(rpc.encode(state | {"time": monotonic(), "counters": self._counters()}))
+
+    def _members(self) -> list[dict[str, Any]]:
+        transports, round_trips = self._mesh.node.transports, self._mesh.node.links
+        return [
+            {field: getattr(each, field) for field in _MEMBER_FIELDS}
+            | {"transport": transports.get(each.peer_id), "rtt": round_trips.get(each.peer_id) or each.rtt}
+            for each in self._mesh.members.values()
+        ]
+
+    def _agents(self) -> list[dict[str, Any]]:
+        offers = self._mesh.agents.offers()
+        return [
+            {"member": member, "name": name, "capabilities": offers[member][name], **details._asdict()}
+            for member, agents in sorted(self._mesh.agents.details().items())
+            for name, details in sorted(agents.items())
+        ]
+
+    def _counters(self) -> dict[str, int]:
+        calls, node = self._mesh.agents.get_stats(), self._mesh.node.get_stats()
+        failed = calls["calls_failed"] + calls["calls_refused"]
+        return {
+            "made": calls["calls_made"],
+            "served": calls["calls_succeeded"] + calls["calls_cancelled"] + failed,
+            "made_failed": calls["calls_made_failed"],
+            "served_failed": failed,
+            "sent": node["bytes_sent"],
+            "received": node["bytes_received"],
+        }
+
+    async def _call(self, request: Request) -> Response:
+        match rpc.salvage(await read_body(request)):
+            case {"target": str(target), "method": str(method), "params": params}:
+                try:
+                    result = await self._mesh.call(target, method, params, timeout=_CALL_TIMEOUT_S)
+                    return _json(rpc.encode(rpc.result_response(0, result)))
+                except RpcError as error:
+                    return _json(error_json(0, error))
+                except ValueError as error:
+                    raise HTTPException(502, f"the result cannot be passed on: {error}") from None
+        raise HTTPException(400, 'expected a JSON object with "target", "method" and "params"')
+
+
+def _json(body: bytes) -> Response:
+    return Response(body, headers={"cache-control": "no-store"}, media_type="application/json")

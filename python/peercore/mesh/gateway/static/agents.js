@@ -1,0 +1,112 @@
+// The list of agents, and the form that calls one.
+
+import { call } from "./api.js";
+import { byId, duration, html, show } from "./dom.js";
+
+const MAX_CHIPS = 12, MAX_PAGES = 100, MAX_RESULT_CHARS = 200_000;
+const EXAMPLES = { string: "", integer: 0, number: 0, boolean: false, array: [], object: {} };
+let chosen = { target: "", tools: [], requests: new AbortController() };
+
+export function showAgents(agents) {
+  byId("agent-count").textContent = agents.length;
+  show(byId("agents"), agents.length ? agents.map(row) : [html("p", {}, "No agents to show.")]);
+}
+
+function row({ member, name, kind, capabilities, failure }) {
+  const chips = capabilities.slice(0, MAX_CHIPS).map((tool) => html("button", { class: "chip", value: tool }, tool));
+  const more = capabilities.length - chips.length;
+  if (more) chips.push(html("button", { class: "chip" }, `${more} more`));
+  return html(
+    "article",
+    { "data-target": `${member}:${name}`, "data-kind": kind ?? "" },
+    html("button", { class: "plain" }, html("small", {}, `${member}:`), html("b", {}, name)),
+    kind ? html("span", { class: "tag" }, kind) : "",
+    html("div", {}, ...chips),
+    failure ? html("pre", { class: "failed" }, failure) : "",
+  );
+}
+
+async function choose({ target, kind }, toolName) {
+  chosen.requests.abort();
+  const choice = (chosen = { target, tools: [], requests: new AbortController() });
+  byId("target").textContent = target;
+  byId("description").textContent = "Reading its tools…";
+  byId("call").hidden = true;
+  showResult("");
+  try {
+    if (kind === "mcp" || !kind) await readTools(choice);
+  } catch (error) {
+    if (choice === chosen) showResult(error.message, true);
+  }
+  if (choice !== chosen) return;
+  byId("tool").replaceChildren(...choice.tools.map(({ name }) => new Option(name, name, false, name === toolName)));
+  showForm();
+}
+
+async function readTools({ target, tools, requests }) {
+  let cursor;
+  for (let pages = 0; pages < MAX_PAGES; pages++) {
+    const page = await call(target, "tools/list", JSON.stringify({ cursor }), requests.signal);
+    tools.push(...page.tools.filter((tool) => typeof tool?.name === "string"));
+    cursor = page.nextCursor;
+    if (!cursor) return;
+  }
+}
+
+function showForm() {
+  const tool = chosen.tools[byId("tool").selectedIndex];
+  const properties = Object.entries(tool?.inputSchema?.properties ?? {});
+  const required = properties.filter(([name]) => [tool.inputSchema.required].flat().includes(name));
+  const example = required.map(([name, schema]) => [name, schema?.enum?.[0] ?? EXAMPLES[schema?.type] ?? null]);
+  byId("description").textContent = tool?.description ?? "";
+  byId("arguments").value = JSON.stringify(Object.fromEntries(example), null, 2);
+  show(byId("parameters"), properties.map(parameter));
+  byId("tool-field").hidden = !tool;
+  byId("method-field").hidden = Boolean(tool);
+  byId("call").hidden = false;
+  byId("call").scrollIntoView({ block: "nearest" });
+}
+
+function parameter([name, schema]) {
+  return html("li", {}, html("code", {}, name), " ", [schema?.type, schema?.description].filter(Boolean).join(" · "));
+}
+
+function send({ target, tools, requests }) {
+  const text = byId("arguments").value.trim() || "{}";
+  JSON.parse(text); // its error says where the mistake is
+  if (!tools.length) return call(target, byId("method").value, text, requests.signal);
+  const params = `{"name": ${JSON.stringify(byId("tool").value)}, "arguments": ${text}}`;
+  return call(target, "tools/call", params, requests.signal);
+}
+
+function textOf(result) {
+  const blocks = Array.isArray(result?.content) ? result.content : [];
+  const isText = blocks.length && blocks.every((block) => block?.type === "text");
+  return isText ? blocks.map((block) => block.text).join("\n") : JSON.stringify(result, null, 2);
+}
+
+function showResult(text, hasFailed = false, took = "") {
+  byId("result").textContent = text.length > MAX_RESULT_CHARS ? `${text.slice(0, MAX_RESULT_CHARS)}… (cut)` : text;
+  byId("result").classList.toggle("failed", hasFailed);
+  byId("took").textContent = took;
+  byId("send").disabled = false;
+}
+
+byId("agents").addEventListener("click", (event) => {
+  const button = event.target.closest("button");
+  if (button) choose(button.closest("article").dataset, button.value);
+});
+byId("tool").addEventListener("change", showForm);
+byId("call").addEventListener("submit", async (event) => {
+  event.preventDefault();
+  const choice = chosen, began = performance.now();
+  showResult("", false, "Waiting…");
+  byId("send").disabled = true;
+  try {
+    const result = await send(choice);
+    const took = duration((performance.now() - began) / 1000);
+    if (choice === chosen) showResult(textOf(result), result?.isError === true, took);
+  } catch (error) {
+    if (choice === chosen) showResult(error.message, true);
+  }
+});

@@ -1,0 +1,73 @@
+// Reads the mesh's state every second while the tab is visible, and shows it.
+
+import { showAgents } from "./agents.js";
+import { SignedOut, readState, signIn, takeTokenFromLink } from "./api.js";
+import { byId } from "./dom.js";
+import { showMembers } from "./members.js";
+import { addSample } from "./plots.js";
+
+const INTERVAL_MS = 1000;
+const main = document.querySelector("main");
+let state = null;
+
+function render() {
+  if (!state) return;
+  const wanted = byId("filter").value.trim().toLowerCase();
+  const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(wanted));
+  const found = state.members.filter((each) => matches(each.name, each.status, each.region, each.transport));
+  const names = new Set(found.map((member) => member.name));
+  const agents = state.agents.filter((each) => names.has(each.member) || matches(each.name, ...each.capabilities));
+  for (const agent of agents) names.add(agent.member);
+  document.title = `${state.name} · peercore`;
+  byId("own").textContent = state.name;
+  showMembers(state, names);
+  showAgents(agents);
+}
+
+function showConnection(status, text) {
+  byId("connection").className = `status ${status}`;
+  if (byId("connection").textContent !== text) byId("connection").textContent = text;
+  main.classList.toggle("faded", status !== "alive");
+  main.hidden = byId("filter").hidden = !state;
+}
+
+async function refresh() {
+  try {
+    state = await readState();
+  } catch (error) {
+    if (!(error instanceof SignedOut)) return showConnection("dead", `Reconnecting: ${error.message}`);
+    state = null;
+    byId("sign-in").hidden = false;
+    return showConnection("left", error.message);
+  }
+  byId("sign-in").hidden = true;
+  showConnection("alive", "Live");
+  addSample(state);
+  render();
+}
+
+async function keepRefreshing() {
+  try {
+    if (!document.hidden && byId("sign-in").hidden) await refresh();
+  } finally {
+    setTimeout(keepRefreshing, INTERVAL_MS);
+  }
+}
+
+byId("filter").addEventListener("input", render);
+byId("picture").addEventListener("click", (event) => {
+  byId("filter").value = event.target.closest("[data-name]")?.dataset.name ?? "";
+  render();
+});
+byId("sign-in").addEventListener("submit", (event) => {
+  event.preventDefault();
+  signIn(byId("token").value.trim());
+  event.target.reset();
+  refresh();
+});
+addEventListener("hashchange", () => {
+  takeTokenFromLink();
+  refresh();
+});
+takeTokenFromLink();
+keepRefreshing();

@@ -1,0 +1,90 @@
+// The members as a table, and as a picture: this one in the middle, and the others around it by region.
+
+import { byId, duration, html, show, svg } from "./dom.js";
+
+const STATUSES = ["alive", "suspect", "dead", "left"];
+const RADIUS_X = 235, RADIUS_Y = 140;
+const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
+
+/** Shows the members. Those that are not in `names` are left out of the table, and faded in the picture. */
+export function showMembers({ name, members }, names) {
+  const counts = STATUSES.map((status) => [status, members.filter((each) => each.status === status).length]);
+  show(byId("statuses"), counts.filter(([, n]) => n).map(([status, n]) => statusOf(status, `${n} ${status}`)));
+  show(byId("members"), members.filter((each) => names.has(each.name)).map((each) => row(each, name)));
+  byId("link-count").textContent = `${name} is linked to ${members.filter((each) => each.transport).length}`;
+  show(byId("picture"), picture(members, name, names));
+}
+
+const statusOf = (status, text) => html("span", { class: `status ${status}` }, text);
+const shorten = (text) => (text.length > 16 ? `${text.slice(0, 15)}…` : text);
+const linkText = (member) => `${member.transport} · ${duration(member.rtt)}`;
+
+function row(member, ownName) {
+  const roles = [member.name === ownName && "here", member.is_admin && "admin", member.is_hub && "hub"];
+  const tags = roles.filter(Boolean).map((role) => html("span", { class: "tag" }, role));
+  const cells = [statusOf(member.status, member.status), member.region, member.transport, duration(member.rtt)];
+  const name = html("td", { title: `${member.name}\n${member.peer_id}` }, html("b", {}, member.name), ...tags);
+  return html("tr", {}, name, ...cells.map((cell) => html("td", {}, cell ?? "–")));
+}
+
+function picture(members, ownName, names) {
+  const isCrowded = members.length > MAX_LABELS;
+  const { places, regions } = layOut(members.filter((each) => each.name !== ownName), isCrowded);
+  const own = members.filter((each) => each.name === ownName).map((member) => ({ member, x: 0, y: 0 }));
+  const looks = ({ member }) => ({
+    fade: names.has(member.name) ? "" : "faded",
+    hasLabel: names.size <= MAX_LABELS && names.has(member.name),
+    radius: isCrowded ? 5 : 10,
+  });
+  return [
+    ...(isCrowded && regions.length <= MAX_LABELS ? regions.map(regionLabel) : []),
+    ...places.filter((place) => place.member.transport).map((place) => link(place, looks(place))),
+    ...places.map((place) => dot(place, looks(place))),
+    ...own.map((place) => dot(place, { fade: "own", hasLabel: true, radius: 14 })),
+  ];
+}
+
+/** Gives each region a sector. The order is by name, so that nobody moves when a status changes. */
+function layOut(members, hasGaps) {
+  const rings = Math.min(Math.ceil(members.length / MEMBERS_PER_RING), MAX_RINGS);
+  const names = [...new Set(members.map((each) => each.region))].sort();
+  const groups = names.map((name) => members.filter((each) => each.region === name));
+  const gap = hasGaps && names.length > 1 && names.length <= MAX_LABELS ? 1 : 0;
+  const spokes = groups.reduce((sum, group) => sum + Math.ceil(group.length / rings) + gap, 0);
+  const point = (spoke, scale) => {
+    const angle = (2 * Math.PI * spoke) / spokes;
+    return { x: -RADIUS_X * scale * Math.cos(angle), y: -RADIUS_Y * scale * Math.sin(angle) };
+  };
+  const places = [], regions = [];
+  let first = 0;
+  for (const group of groups) {
+    const width = Math.ceil(group.length / rings);
+    group.forEach((member, n) => places.push({ member, ...point(first + Math.floor(n / rings), 1 - (n % rings) / 9) }));
+    regions.push({ name: group[0].region ?? "", ...point(first + (width - 1) / 2, 1.2) });
+    first += width + gap;
+  }
+  return { places, regions };
+}
+
+const regionLabel = ({ name, x, y }) => svg("text", { x, y, class: "name" }, shorten(name));
+
+function link({ member, x, y }, { fade, hasLabel }) {
+  const label = hasLabel ? svg("text", { x: x * 0.6, y: y * 0.6 }, linkText(member)) : "";
+  return svg("g", { class: fade }, svg("line", { x2: x, y2: y }), label);
+}
+
+function dot({ member, x, y }, { fade, hasLabel, radius }) {
+  const facts = [member.name, member.status, member.region, member.transport && linkText(member)];
+  const top = y < -1 ? -radius - 26 : radius + 14;
+  const labels = [
+    svg("text", { y: top, class: "name" }, shorten(member.name)),
+    svg("text", { y: top + 13 }, shorten(member.region ?? "")),
+  ];
+  return svg(
+    "g",
+    { class: `${member.status} ${fade}`, transform: `translate(${x} ${y})`, "data-name": member.name },
+    svg("title", {}, facts.filter(Boolean).join("\n")),
+    svg("circle", { r: radius, "stroke-width": radius * 0.8 }),
+    ...(hasLabel ? labels : []),
+  );
+}
