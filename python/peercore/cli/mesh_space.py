@@ -68,7 +68,7 @@ def get(
     _run(context, act)
 
 
-@app.command("set")
+@app.command("set", context_settings={"ignore_unknown_options": True})  # so that -5 is a value
 def set_(
     context: typer.Context,
     map_name: Map,

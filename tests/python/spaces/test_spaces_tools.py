@@ -109,7 +109,7 @@ async def test_a_watch_goes_on_while_the_member_starts_and_stops(meshes):
         shared["c"] = 2
         assert await next_json(watch) == {"name": "m", "key": "c", "value": 2, "deleted": False, "author": "ann"}
         await ann.stop()
-        await run(home, "set m d 3")
+        await run(home, "set m d -3")
         assert (await next_json(watch))["key"] == "d"
         watch.terminate()
         assert await watch.communicate() == (b"", b"")
