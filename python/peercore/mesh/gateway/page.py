@@ -60,7 +60,10 @@ class Page:
         transports, round_trips = self._mesh.node.transports, self._mesh.node.links
         return [
             {field: getattr(each, field) for field in _MEMBER_FIELDS}
-            | {"transport": transports.get(each.peer_id), "rtt": round_trips.get(each.peer_id) or each.rtt}
+            | {
+                "transport": transports.get(each.peer_id),
+                "rtt": (round_trips.get(each.peer_id) or each.rtt) if each.is_living else None,
+            }
             for each in self._mesh.members.values()
         ]
 
