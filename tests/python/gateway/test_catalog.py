@@ -114,7 +114,8 @@ async def test_the_host_is_told_as_a_member_comes_and_goes(meshes, mode):
             changes.put_nowait(message)
 
     async with (
-        host_of(server, mode=mode, message_handler=on_message) as host,
+        serving(server) as http,
+        mcp_client(f"{http.url}/mcp", mode=mode, message_handler=on_message) as host,
         nullcontext() if mode == "legacy" else host.listen(tools_list_changed=True) as events,
     ):
         next_change = changes.get if events is None else events.__anext__
@@ -124,6 +125,18 @@ async def test_the_host_is_told_as_a_member_comes_and_goes(meshes, mode):
                 await next_change()
                 assert (await tools_of(host), await text_of(host, "disk_where")) == (["disk_where"], "laptop")
             await next_change()
+
+
+async def test_a_later_session_gets_what_has_changed_meanwhile(meshes):
+    a, b = await two_disks(meshes)
+    catalog = Catalog(a.agents)
+    async with mcp.Client(transport(catalog.open_session)) as host:
+        assert await tools_of(host) == ["a_disk_where", "b_disk_where"]
+    await b.stop()
+    a.register_agent("new", disk("new"))
+    await until(lambda: list(a.agents.offers()) == ["a"] and "new" in a.agents.offers()["a"])
+    async with mcp.Client(transport(catalog.open_session)) as host:
+        assert (await text_of(host, "a_disk_where"), await tools_of(host)) == ("a", ["a_disk_where", "new_where"])
 
 
 async def test_progress_questions_and_cancelling_pass_through(meshes):

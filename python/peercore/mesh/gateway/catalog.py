@@ -72,14 +72,14 @@ class Catalog:
             self._watchers.remove(on_change)
             if not self._watchers:
                 self._following.cancel()
-                for reading in self._readings.values():
-                    reading.tasks.cancel()
-                    reading.version = None
+                for key in list(self._readings):
+                    self._end_reading(key)
 
     async def settle(self, kind: str, timeout: float) -> None:
         """Wait for the lists of a kind that are being read, each until `timeout` seconds after it was asked for."""
         await self.agents.until_joined()
-        self._update()
+        if self._watchers:
+            self._update()
         for reading in list(self._readings.values()):
             if not reading.tried[kind].is_set():
                 await is_set_within(reading.tried[kind], max(reading.began + timeout - monotonic(), 0))
@@ -96,12 +96,7 @@ class Catalog:
     def _update(self) -> None:
         offered = self._offered()
         for key in self._readings.keys() - offered:
-            reading = self._readings.pop(key)
-            reading.tasks.cancel()
-            for tried in reading.tried.values():
-                tried.set()
-            self._listings[key].is_present = False
-            self._changed()
+            self._end_reading(key)
         for key in [key for key in self._listings if key not in offered][:-_MAX_ABSENT]:
             del self._listings[key]
         for key, (listing, version) in offered.items():
@@ -112,7 +107,10 @@ class Catalog:
         """Return an empty listing for each MCP server, and a value that changes with its lists."""
         offers = self.agents.offers()
         return {
-            (member, name): (Listing(member, name, details.spread), (details, offers[member][name]))
+            (member, name): (
+                Listing(member, name, details.spread, bool(details.failure)),
+                (details, offers[member][name]),
+            )
             for member, agents in self.agents.details().items()
             for name, details in agents.items()
             if details.kind in ("mcp", "")  # an older member does not say, so its agents are asked
@@ -129,6 +127,16 @@ class Catalog:
         self._listings[key], self._readings[key] = listing, reading
         for kind, tried in reading.tried.items():
             reading.tasks.spawn(self._read(listing, kind, tried))
+            if listing.has_failed:  # its next start may hang too
+                tried.set()
+        self._changed()
+
+    def _end_reading(self, key: tuple[str, str]) -> None:
+        reading = self._readings.pop(key)
+        reading.tasks.cancel()
+        for tried in reading.tried.values():
+            tried.set()
+        self._listings[key].is_present = False
         self._changed()
 
     async def _read(self, listing: Listing, kind: str, tried: asyncio.Event) -> None:

@@ -37,6 +37,7 @@ class Listing:
     member: str
     agent: str
     spread: bool = False
+    has_failed: bool = False
     is_present: bool = True
     lists: dict[str, list[Json]] = field(default_factory=dict)
 
