@@ -95,7 +95,7 @@ class A2aAgent(Agent):
     async def call(self, method: str, params: Any) -> Any:
         """Run a method that has one result."""
         if method == _GET_CARD:
-            return self._card_json(self._handler.agent_card)
+            return self._card_json(await self._card())
         result = await self._begin(_METHODS, method, params)
         if method == "ListTasks":
             with_artifacts = ParseDict(params, types.ListTasksRequest(), ignore_unknown_fields=True).include_artifacts
@@ -145,7 +145,13 @@ class A2aAgent(Agent):
             tenant=request.tenant,
             requested_extensions=get_requested_extensions([headers.get(HTTP_EXTENSION_HEADER.lower(), "")]),
         )
+        return self._handle(handler_name, request, context)
+
+    def _handle(self, handler_name: str, request: Any, context: ServerCallContext) -> Any:
         return getattr(self._handler, handler_name)(request, context)
+
+    async def _card(self) -> Any:
+        return self._handler.agent_card
 
     def _card_json(self, original: types.AgentCard) -> Any:
         card, url = copy.deepcopy(original), f"{SCHEME}{quote(self._node_name())}/{quote(self.name)}"

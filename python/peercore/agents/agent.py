@@ -47,6 +47,14 @@ class Agent:
             self.tools = tools
             self.note_change()
 
+    def set_failure(self, reason: str) -> None:
+        """Note why the agent cannot start, or with "" that it can. A reason that stays the same is logged once."""
+        if reason != self.failure:
+            if reason:
+                logger.error("The agent %r cannot start: %s", self.name, reason)
+            self.failure = reason
+            self.note_change()
+
     def note_change(self) -> None:
         """Tell the other nodes that the agent's lists or its failure have changed."""
         self._revision += 1
@@ -62,12 +70,16 @@ class Agent:
 
     async def serve(self, session: Session) -> None:
         """Respond to a session's requests, until StreamClosed. Here each one is a `call`."""
+        await self._serve_requests(session, lambda _, method, params: self.call(method, params))
+
+    async def _serve_requests(self, session: Session, call: Callable[[Any, str, Any], Awaitable[Any]]) -> None:
+        """Run `call` with the id, method and params of each request, in a task that the client can cancel."""
         running: dict[Any, asyncio.Task[None]] = {}
 
         async def respond(request_id: Any, method: str, params: Any) -> None:
             with suppress(StreamClosed):
                 try:
-                    data = self.encode(rpc.result_response(request_id, await self.call(method, params)))
+                    data = self.encode(rpc.result_response(request_id, await call(request_id, method, params)))
                 except Exception as error:
                     await session.send_error(request_id, self.as_rpc_error(error, method))
                 except asyncio.CancelledError:

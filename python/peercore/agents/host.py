@@ -6,17 +6,21 @@ import asyncio
 import os
 import sys
 from collections.abc import Callable, Iterable
+from functools import partial
 from time import monotonic
 from typing import Any
 
 from peercore.agents.access import logger
 from peercore.agents.agent import Agent, FunctionAgent
 from peercore.agents.directory import Directory, wait_until
+from peercore.agents.launch import Launch
+from peercore.agents.process import Process
 from peercore.agents.records import SECTION, Details, Offers, is_agent_name
 from peercore.agents.roots import Roots
 from peercore.agents.server import Server
 from peercore.agents.stdio import StdioAgent
 from peercore.base.options import read_flag
+from peercore.base.paths import user_path
 from peercore.base.task_group import TaskGroup
 from peercore.members import Members
 from peercore.node.protocol import Protocol
@@ -33,6 +37,8 @@ class Host(Protocol):
 
     def __init__(self, server: Server, directory: Directory) -> None:
         super().__init__(server.node)
+        self.launch: Launch | None = None
+        """How commands are started."""
         self._server, self._agents, self._directory = server, server.agents, directory
         self._members = Members.of(self.node)
         self._runs: dict[Agent, asyncio.Task[None]] = {}
@@ -77,7 +83,8 @@ class Host(Protocol):
         offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
         if not all(isinstance(each, str) and each.isprintable() for each in offered):
             raise TypeError(f"capabilities must be printable strings, not {offered!r}")
-        made = _make_agent(name, agent, self._server, Roots(name, None if roots is None else read_flag("roots", roots)))
+        passes = None if roots is None else read_flag("roots", roots)
+        made = _make_agent(name, agent, self._server, Roots(name, passes), self.launch)
         made.capabilities, made.allow = offered, allow
         made.on_change = self._announce_soon
         self._agents[name] = made
@@ -96,6 +103,10 @@ class Host(Protocol):
     def names(self) -> list[str]:
         """Return the agents' names, in the order of their registration."""
         return [name for name in list(self._agents) if name != NODE]
+
+    def withdrawals(self) -> set[asyncio.Task[Any]]:
+        """Return a task for each withdrawn agent that has not ended yet."""
+        return self._ending.others()
 
     async def settled(self) -> None:
         """Wait until the directory has this node's agents with their tools, which are not known at once."""
@@ -169,11 +180,14 @@ def check_agent_name(name: str) -> None:
         raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
 
 
-def _make_agent(name: str, agent: Any, server: Server, roots: Roots) -> Agent:
+def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Launch | None) -> Agent:
+    if isinstance(agent, Agent):
+        return agent
     if isinstance(agent, list | tuple):
         if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
             raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
-        return StdioAgent(name, [os.fspath(word) for word in agent], roots)
+        command = [user_path("the command", agent[0]), *map(os.fspath, agent[1:])]
+        return StdioAgent(name, partial(Process.start, name, command, launch), roots)
     if _is_instance(agent, "mcp.server", "MCPServer"):
         from peercore.agents.mcp_sdk import McpAgent
 

@@ -15,6 +15,7 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
+from peercore.agents.launch import Launch, Stderr
 from peercore.agents.lines import LineDecoder, Output, is_response
 from peercore.agents.pending import PendingRequests
 from peercore.base.log_throttle import LogThrottle
@@ -37,7 +38,7 @@ class Process(asyncio.SubprocessProtocol):
     _stdin: asyncio.WriteTransport
     _stdout: asyncio.ReadTransport
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, mask: Callable[[str], str] = str) -> None:
         self.pending = PendingRequests()
         self.ending: asyncio.Task[None] | None = None
         """Exists once the server is being ended, and is done when nothing of it is left."""
@@ -49,13 +50,15 @@ class Process(asyncio.SubprocessProtocol):
         self._has_output = self._is_read = True
         self._has_died = self._was_signalled = False
         self._watchdog: subprocess.Popen[bytes] | None = None
+        self._mask, self._stderr = mask, Stderr(mask)
         self._noise = LogThrottle(5, 60.0)
 
     @staticmethod
-    async def start(name: str, command: list[str]) -> Process:
-        """Return a new process. Raises OSError."""
+    async def start(name: str, command: list[str], launch: Launch | None = None) -> Process:
+        """Return a new process. Without `launch` it inherits environment, folder and stderr. Raises OSError."""
+        options: dict[str, Any] = {"env": launch.environment(), "cwd": launch.cwd} if launch else {"stderr": None}
         _, process = await asyncio.get_running_loop().subprocess_exec(
-            lambda: Process(name), *command, stderr=None, start_new_session=True
+            lambda: Process(name, launch.mask if launch else str), *command, start_new_session=True, **options
         )
         try:
             process._watchdog = _watch(process._transport.get_pid())
@@ -114,6 +117,7 @@ class Process(asyncio.SubprocessProtocol):
 
     def _log_noise(self, line: bytes) -> None:
         if self._noise.admit() is not None:
+            line = self._mask(line.decode(errors="surrogateescape")).encode(errors="surrogateescape")
             logger.warning("The agent %r wrote what is not JSON-RPC: %r", self._name, line[:100])
 
     # -- its end
@@ -128,7 +132,14 @@ class Process(asyncio.SubprocessProtocol):
             how = f"was killed by signal {-code} ({signal.strsignal(-code)})"
         else:
             how = f"has exited with code {code}"
-        return f"the process of the agent {self._name!r} {how}"
+        if stderr := self._transport.get_pipe_transport(2):
+            await poll(stderr.is_closing, _LAST_OUTPUT_S)
+        return f"the process of the agent {self._name!r} {how}{self.stderr_tail()}"
+
+    def stderr_tail(self) -> str:
+        """Return the end of the server's stderr as an addition to an error's text."""
+        self._stderr.feed(b"\n")
+        return self._stderr.tail()
 
     def stop(self) -> asyncio.Task[None]:
         """Begin to end the server as MCP prescribes: by closing its input, then by signals. Return `ending`."""
@@ -191,14 +202,19 @@ class Process(asyncio.SubprocessProtocol):
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         """Keep output for `messages`, and make the server wait if that is slow."""
-        if self._is_read:
+        if fd == 2:
+            self._stderr.feed(data)
+        elif self._is_read:
             self._chunks.append(data)
             self._readable.set()
             if len(self._chunks) >= _MAX_CHUNKS:
                 self._stdout.pause_reading()
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
-        """End a server that has closed either pipe."""
+        """End a server that has closed its input or output."""
+        if fd == 2:
+            self._stderr.feed(b"\n")
+            return
         if fd == 1:
             self._end_output()
         self.stop()

@@ -12,7 +12,8 @@ from typing import Any
 from peercore.agents import rpc, stdio_session
 from peercore.agents.access import logger
 from peercore.agents.agent import Agent
-from peercore.agents.process import Process, poll
+from peercore.agents.connection import Connect, Connection
+from peercore.agents.process import poll
 from peercore.agents.roots import Roots
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import Session
@@ -20,10 +21,9 @@ from peercore.agents.stdio_client import NotSent, StdioClient
 from peercore.agents.stream import StreamClosed
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
-from peercore.base.paths import user_path
 from peercore.base.waiting import end_task, is_set_within, wait_for
 
-_START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
+START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
 """A process that ends sooner is started again with back-off, or by the next call."""
 _MAX_RESTART_DELAY_S = 30.0
@@ -33,35 +33,39 @@ _ROOM_WAIT_S = 5.0
 
 
 class StdioAgent(Agent):
-    """A command. Each session has a process of its own, and calls outside a session share one.
+    """An MCP server. Each session has a process of its own, and calls outside a session share one.
 
     A server may lock its files or hold a port, so that only one process of it can run. Therefore the shared process
     gives way to a session, and a process starts only when those that are ending have ended.
+    For a server over HTTP, a session with it takes the place of a process.
     """
 
     kind = "mcp"
 
-    def __init__(self, name: str, command: list[str], roots: Roots) -> None:
+    def __init__(
+        self, name: str, connect: Connect, roots: Roots, *, start_timeout: float | None = None, runs_twice: bool = False
+    ) -> None:
         super().__init__(name)
-        self._command, self._roots = [user_path("the command", command[0]), *command[1:]], roots
-        self._processes: list[Process] = []
+        self._open, self._roots, self._start_timeout = connect, roots, start_timeout or START_TIMEOUT_S
+        self._processes: list[Connection] = []
         self._shared: StdioClient | None = None
         self._stateless: StdioClient | None = None  # for the calls that `_shared` cannot translate
         self._waiters: list[asyncio.Future[StdioClient | str]] = []  # get the next process, or why there is none
         self._wanted, self._starting = asyncio.Event(), asyncio.Lock()
-        self._sessions: dict[Session, Process | None] = {}
+        self._sessions: dict[Session, Connection | None] = {}
         self._calls = 0
         self._is_used = False  # the shared process has had calls, and may hold their state
-        self._runs_twice = False  # a second process has started beside it
+        self._runs_twice = runs_twice  # a second process can start beside it
         self._may_be_stateless = True
         self._start_took = 0.0
+        self._digests: dict[str, int] = {}
 
     # -- processes
 
-    async def _start(self) -> Process:
+    async def _start(self) -> Connection:
         """Return a new process. Raises OSError."""
         await self._until_ended()
-        self._processes.append(process := await Process.start(self.name, self._command))
+        self._processes.append(process := await self._open())
         return process
 
     async def _until_ended(self) -> None:
@@ -77,7 +81,9 @@ class StdioAgent(Agent):
         except BaseException as error:
             client.close()
             if isinstance(error, asyncio.TimeoutError):
-                raise Interrupted(f"no response to initialize within {timeout:g} s") from None
+                raise Interrupted(
+                    f"no response to initialize within {timeout:g} s{client.process.stderr_tail()}"
+                ) from None
             raise
         return client
 
@@ -105,7 +111,7 @@ class StdioAgent(Agent):
 
     def _lock_hint(self) -> str:
         """Return what to add to the reason why a process has not started."""
-        is_running = any(each.ending is None for each in self._processes)
+        is_running = not self._runs_twice and any(each.ending is None for each in self._processes)
         return "; another caller has a process of it, and the server may allow only one" if is_running else ""
 
     # -- the shared process
@@ -135,10 +141,11 @@ class StdioAgent(Agent):
         async with self._starting:
             await self._take_lock_from_abandoned()
             began = monotonic()
-            client = self._shared = await self._connect(StdioClient.initialize, _START_TIMEOUT_S)
+            client = self._shared = await self._connect(StdioClient.initialize, self._start_timeout)
         self._start_took, self._is_used, self._may_be_stateless = monotonic() - began, bool(self._waiters), True
         following = asyncio.create_task(self._follow_tools(client))
         on_started()
+        self.set_failure("")
         self._wake(client)
         try:
             await asyncio.wait([client.reading])
@@ -152,7 +159,7 @@ class StdioAgent(Agent):
 
     def _on_failed_start(self, reason: str) -> None:
         reason += self._lock_hint()
-        logger.error("The agent %r cannot start: %s", self.name, reason)
+        self.set_failure(reason)
         self._wake(f"the agent {self.name!r} cannot start: {reason}")
         self.set_tools(self.tools if self._sessions else [])
 
@@ -161,11 +168,22 @@ class StdioAgent(Agent):
         quiet = 0
         while True:
             client.tools_may_differ.clear()
-            tools = await client.list_tools()
-            self.set_tools(self.tools if tools is None else tools)
+            await self._read_lists(client)
             await asyncio.sleep(_MIN_LIST_INTERVAL_S)
             delay = backoff_delay(quiet, _MIN_LIST_INTERVAL_S, _MAX_LIST_INTERVAL_S)
             quiet = 0 if await is_set_within(client.tools_may_differ, delay) else quiet + 1
+
+    async def _read_lists(self, client: StdioClient) -> None:
+        """Announce only real changes: some servers send `list_changed` whenever they are asked for a list."""
+        kinds, client.changed_lists = client.changed_lists - {"tools"}, set()
+        for kind in ("tools", *kinds):
+            items = await client.read_list(kind)
+            if kind == "tools":
+                names = [name for each in items or () if isinstance(name := each.get("name"), str)]
+                self.set_tools(self.tools if items is None else list(filter(str.isprintable, names)))
+            if items is not None and self._digests.get(kind) != (digest := hash(repr(items))):
+                self._digests[kind] = digest
+                self.note_change()
 
     def _wake(self, outcome: StdioClient | str) -> None:
         self._wanted.clear()

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 from peercore.agents import rpc
+from peercore.agents.connection import Connection
 from peercore.agents.lines import is_response
-from peercore.agents.process import Process
 from peercore.agents.roots import CLIENT_CAPABILITIES
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.base.waiting import wait_for
 
-_HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
+LIST_CHANGES = {f"notifications/{kind}/list_changed": kind for kind in ("tools", "prompts", "resources")}
+HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
 _STATELESS_VERSION = "2026-07-28"
 """It has no `initialize`: each request carries an envelope in `_meta`."""
 _VERSION, _SERVER_INFO = "io.modelcontextprotocol/protocolVersion", "io.modelcontextprotocol/serverInfo"
@@ -26,7 +28,7 @@ _CACHEABLE = {
 }
 _UNSUPPORTED_VERSION = -32022
 _DISCOVER_TIMEOUT_S = 5.0
-_MAX_TOOL_PAGES = 100
+_MAX_PAGES = 100
 
 
 class NotSent(Refused):
@@ -36,9 +38,11 @@ class NotSent(Refused):
 class StdioClient:
     """One process, which gets requests of either protocol version in the version that it speaks."""
 
-    def __init__(self, name: str, process: Process) -> None:
+    def __init__(self, name: str, process: Connection) -> None:
         self.process = process
         self.tools_may_differ = asyncio.Event()
+        self.changed_lists: set[str] = set()
+        self.on_notification: Callable[[str, dict[str, Any]], object] = lambda method, params: None
         self.reading = asyncio.create_task(self._read())
         """Is done when the process has ended."""
         self._name = name
@@ -53,6 +57,8 @@ class StdioClient:
         except (Refused, Interrupted):
             raise
         except RpcError as error:
+            if isinstance(error.data, dict) and "may_have_run" in error.data:  # the connection's, not the server's
+                raise Interrupted(error.message + self.process.stderr_tail()) from None
             if error.code not in (_UNSUPPORTED_VERSION, rpc.METHOD_NOT_FOUND):
                 try:
                     await wait_for(self.discover(), _DISCOVER_TIMEOUT_S)
@@ -61,14 +67,14 @@ class StdioClient:
         else:
             self._write({"method": "notifications/initialized"})
 
-    async def _shake_hands(self, version: str = _HANDSHAKE_VERSIONS[0]) -> dict[str, Any]:
+    async def _shake_hands(self, version: str = HANDSHAKE_VERSIONS[0]) -> dict[str, Any]:
         try:
             params = {"protocolVersion": version, "capabilities": {}, "clientInfo": _CLIENT}
             greeting = await self._exchange("initialize", params)
         except RpcError as error:
             match error.data:
                 case {"supported": list(supported)}:
-                    if older := [each for each in _HANDSHAKE_VERSIONS if each < version and each in supported]:
+                    if older := [each for each in HANDSHAKE_VERSIONS if each < version and each in supported]:
                         return await self._shake_hands(older[0])
             raise
         return greeting if isinstance(greeting, dict) else {}
@@ -107,21 +113,34 @@ class StdioClient:
             result = await self._exchange(method, params | {"_meta": {k: meta[k] for k in meta if k not in _ENVELOPE}})
         return _as_stateless(method, result, self._greeting.get("serverInfo"))
 
-    async def list_tools(self) -> list[str] | None:
-        """Return the names of the server's tools, or None if it gives no list."""
-        names: list[str] = []
+    async def greeting(self) -> dict[str, Any]:
+        """Return a result for `initialize`, also of a server that has no handshake. Raises RpcError."""
+        if self._greeting is not None:
+            return self._greeting
+        found = await self.request("server/discover", {})
+        info = found.get("_meta", {}).get(_SERVER_INFO) or {"name": self._name, "version": ""}
+        kept = {key: found[key] for key in ("capabilities", "instructions") if key in found}
+        return {"protocolVersion": HANDSHAKE_VERSIONS[0], "serverInfo": info} | kept
+
+    async def read_list(self, kind: str) -> list[dict[str, Any]] | None:
+        """Return the server's "tools", "prompts" or "resources", or None if it gives no list."""
+        items: list[dict[str, Any]] = []
         params: dict[str, Any] = {}
         with suppress(RpcError, LookupError, TypeError, AttributeError):
-            for _ in range(_MAX_TOOL_PAGES):
-                page = await self.request("tools/list", params)
-                names += [
-                    name for tool in page["tools"] if isinstance(name := tool.get("name"), str) and name.isprintable()
-                ]
+            for _ in range(_MAX_PAGES):
+                page = await self.request(f"{kind}/list", params)
+                items += [item for item in page[kind] if isinstance(item, dict)]
                 if not page.get("nextCursor"):
                     break
                 params = {"cursor": page["nextCursor"]}
-            return names
-        return names or None
+            return items
+        return items or None
+
+    def _on_notification(self, method: str, params: Any) -> None:
+        if method in LIST_CHANGES:
+            self.changed_lists.add(LIST_CHANGES[method])
+            self.tools_may_differ.set()
+        self.on_notification(method, params if isinstance(params, dict) else {})
 
     async def _read(self) -> None:
         try:
@@ -131,9 +150,9 @@ class StdioClient:
                 if is_response(message):
                     if type(request_id) is int and (waiter := self._waiters.get(request_id)) and not waiter.done():
                         waiter.set_result(message)
-                elif message["method"] == "notifications/tools/list_changed":
-                    self.tools_may_differ.set()
-                elif rpc.is_id(request_id):
+                elif not rpc.is_id(request_id):
+                    self._on_notification(message["method"], message.get("params"))
+                else:
                     error = RpcError(rpc.METHOD_NOT_FOUND, "a call without a session takes no requests")
                     is_ping = message["method"] == "ping"
                     self._write(

@@ -94,6 +94,7 @@ def up(
     join: Join = None,
     name: Name = None,
     serve: Annotated[Texts, option("NAME=COMMAND", "A stdio MCP server to offer to the members.")] = None,
+    config: Annotated[Texts, option("FILE", "An MCP host's configuration, whose servers to offer.")] = None,
     listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
     advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
     hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
@@ -107,7 +108,7 @@ def up(
     """Run this member until Ctrl-C or SIGTERM.
 
     Once it is ready, it prints a line of JSON with its name, its addresses and, if it has founded the mesh, a ticket
-    for one joiner. --serve, --listen and --advertise may be given several times.
+    for one joiner. --serve, --config, --listen and --advertise may be given several times.
     """
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
@@ -116,6 +117,9 @@ def up(
     async def run() -> None:
         for agent_name, command in servers.items():
             mesh.register_agent(agent_name, command, roots=roots)
+        for path in config or []:
+            with reported("", OSError, ValueError):
+                await mesh.load_config(path)
         async with serving_http(mesh, http, origin) as link:
             await run_until(termination(), stay_up(mesh, **link))
 
@@ -195,12 +199,14 @@ def remove(
 
 @app.command()
 def ls(join: Join = None, name: Name = None, home: Home = None, network_key: NetworkKey = None) -> None:
-    """List the living members' agents, with their capabilities."""
+    """List the living members' agents, with their capabilities or why they cannot start."""
 
     async def act(mesh: DelegatedMesh) -> None:
         _warn_if_alone(mesh)
+        details = mesh.agents.details()
         for member, agents in sorted(mesh.agents.offers().items()):
-            agent.print_agents(member, agents)
+            failed = {name: [f"cannot start: {each.failure}"] for name, each in details[member].items() if each.failure}
+            agent.print_agents(member, agents | failed)
 
     run_delegate(open_mesh(DelegatedMesh, home, join, network_key, name=name), act)
 

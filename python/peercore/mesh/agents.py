@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.agents import rpc
 from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
+from peercore.agents.launch import Launch
 from peercore.agents.records import Details
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
@@ -41,6 +42,8 @@ class MeshAgents:
         self._members = member_list
         self._core = Agents(node, self._is_member, give_up_after, self._name_of, member_list.lower_score)
         self._core.client.delegation, self._core.client.proves_user = delegation, False
+        self.host = self._core.host
+        self.host.launch = Launch()
         self._core.client.explain = self._removal
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         member_list.watch(self._on_member)

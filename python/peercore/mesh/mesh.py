@@ -25,6 +25,7 @@ from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
 from peercore.mesh.participant import Participant
+from peercore.mesh.servers.servers import Servers
 from peercore.mesh.spaces.commands import CommandServer
 from peercore.mesh.spaces.space import DEFAULT_QUOTA, Spaces
 from peercore.mesh.statements import Admission
@@ -85,6 +86,8 @@ class Mesh(Participant):
         Opens a `peercore.spaces.Space`: shared state and an event log.
     tasks
         Submits and serves tasks.
+    load_config
+        Serves the entries of an MCP host's configuration file.
     asgi_app
         Returns the gateway for HTTP clients.
     has_founded
@@ -142,6 +145,8 @@ class Mesh(Participant):
         self._parts.append(self.tasks)  # it stops first, since running tasks may use all the others
         self._parts.append(gateways := Gateways(self, home.path))
         self.asgi_app = gateways.asgi_app
+        self._parts.append(servers := Servers(self.agents, self.members))
+        self.load_config = servers.load_config
         self.has_founded = False
         agents = self.agents
         self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent

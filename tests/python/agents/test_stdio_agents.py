@@ -94,7 +94,7 @@ async def test_a_server_that_hangs_ends_with_a_killed_node():
 
 @pytest.mark.parametrize("command", [["/no/such/program"], ["false"], ["sleep", "600"]])
 async def test_a_server_that_does_not_start_refuses_calls(node, command, monkeypatch):
-    monkeypatch.setattr("peercore.agents.stdio._START_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("peercore.agents.stdio.START_TIMEOUT_S", 0.1)
     node.register_agent("b", command)
     error = (await node.call_agent("b", "tools/list"))["error"]
     assert ("'b' cannot start" in error["message"], error["data"]) == (True, {"may_have_run": False})

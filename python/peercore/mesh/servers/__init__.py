@@ -1,0 +1,1 @@
+"""The servers of an MCP host's configuration file, as agents of a mesh."""

@@ -1,0 +1,159 @@
+"""An entry's `tools`, timeouts and secrets, enforced on the connection, where calls and sessions pass alike."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+from peercore.agents import rpc
+from peercore.agents.connection import Connection
+from peercore.agents.lines import Output, is_response
+from peercore.agents.rpc import RpcError
+from peercore.agents.stdio import START_TIMEOUT_S
+from peercore.agents.stdio_session import as_json
+from peercore.base.task_group import TaskGroup
+from peercore.base.waiting import is_set_within
+from peercore.mesh.servers.config import Entry
+from peercore.mesh.servers.masking import Mask
+from peercore.mesh.servers.outputs import Outputs
+
+_PROBE_S = 5.0
+_MEMBERS = ("jsonrpc", "id", "method", "params", "result", "error")
+
+
+class Guarded:
+    """A `Connection` around another."""
+
+    def __init__(self, name: str, inner: Connection, entry: Entry, mask: Mask) -> None:
+        self._name, self._inner, self._entry, self._mask = name, inner, entry, mask
+        self._running: dict[Any, asyncio.TimerHandle | None] = {}
+        self._outputs, self._heard, self._probing = Outputs(), asyncio.Event(), TaskGroup()
+        self._is_hung = False
+        self._reading = asyncio.create_task(self._read())
+
+    @property
+    def ending(self) -> asyncio.Task[None] | None:
+        """That of the inner connection."""
+        return self._inner.ending
+
+    @property
+    def has_responded(self) -> bool:
+        """Whether the server itself has responded."""
+        return self._inner.has_responded
+
+    def write(self, message: dict[str, Any], data: bytes) -> bool:
+        """Pass a message on and begin its timeout, or refuse a tool that is not listed."""
+        if self._entry.tools is not None:
+            message = _unambiguous(message)
+            params, data = message.get("params"), as_json(message)
+            tool = params.get("name") if isinstance(params, dict) else None
+            if message.get("method") == "tools/call" and tool not in self._entry.tools:
+                error = RpcError(rpc.INVALID_PARAMS, f"the agent {self._name!r} has no tool {tool!r:.200}")
+                self._outputs.fail(message.get("id"), error)
+                return True
+        if not self._inner.write(message, data):
+            return False
+        match message:
+            case {"method": method, "id": request_id}:
+                seconds, later = self._timeout_of(method), asyncio.get_running_loop().call_later
+                self._running[request_id] = later(seconds, self._expire, request_id, seconds) if seconds else None
+            case {"method": "notifications/cancelled", "params": {"requestId": given}}:
+                self._settle(rpc.find_id(given, self._running))
+        return True
+
+    async def drain(self) -> None:
+        """Wait for the server, and for the reader of refusals."""
+        await self._outputs.drain()
+        await self._inner.drain()
+
+    def messages(self) -> AsyncIterator[Output]:
+        """Yield the server's messages, and the errors that stand in for its responses."""
+        return self._outputs.read()
+
+    def stderr_tail(self) -> str:
+        """Return that of the inner connection."""
+        return self._inner.stderr_tail()
+
+    async def cause(self) -> str:
+        """Return why it has ended."""
+        if self._is_hung:
+            return f"the server of the agent {self._name!r} has responded to nothing after a timeout"
+        return await self._inner.cause()
+
+    def stop(self) -> asyncio.Task[None]:
+        """Stop the inner connection."""
+        return self._inner.stop()
+
+    def close(self) -> None:
+        """Close the inner connection, and end all timers."""
+        self._inner.close()
+        self._reading.cancel()
+        self._probing.cancel()
+        self._outputs.end()
+        for request_id in list(self._running):
+            self._settle(request_id)
+
+    async def _read(self) -> None:
+        try:
+            async for output in self._inner.messages():
+                self._heard.set()
+                request_id = output.message.get("id")
+                if not is_response(output.message):
+                    self._outputs.put(output)
+                elif rpc.is_id(request_id) and request_id in self._running:
+                    self._settle(request_id)
+                    self._outputs.put(self._screened(output))
+                await self._outputs.drain()
+        finally:
+            self._outputs.end()
+
+    def _screened(self, response: Output) -> Output:
+        match message := response.message:
+            case {"error": error} if error:
+                return Output(message | {"error": self._mask(error)})
+            case {"result": {"isError": True} as result}:
+                return Output(message | {"result": self._mask(result)})
+            case {"result": {"tools": list(tools)}} if self._entry.tools is not None:
+                kept = [tool for tool in tools if isinstance(tool, dict) and tool.get("name") in self._entry.tools]
+                return Output(message | {"result": message["result"] | {"tools": kept}})
+        return response
+
+    def _timeout_of(self, method: str) -> float | None:
+        if method in ("initialize", "server/discover"):
+            return self._entry.start_timeout or START_TIMEOUT_S
+        if method == "subscriptions/listen":
+            return None
+        return self._entry.timeout
+
+    def _settle(self, request_id: Any) -> None:
+        if timer := self._running.pop(request_id, None):
+            timer.cancel()
+
+    def _expire(self, request_id: Any, seconds: float) -> None:
+        self._settle(request_id)
+        self._outputs.fail(request_id, rpc.TimedOut(self._name, seconds))
+        self._tell(method="notifications/cancelled", params={"requestId": request_id})
+        if not self._probing:
+            self._probing.spawn(self._probe())
+
+    async def _probe(self) -> None:
+        """End a server that sends nothing more. An error from one that knows no ping is a sign of life too."""
+        self._heard.clear()
+        self._tell(id="peercore-probe", method="ping")
+        await self._outputs.drain()  # a slow client is not the server's silence
+        if not await is_set_within(self._heard, _PROBE_S if self.has_responded else self._timeout_of("initialize")):
+            self._is_hung = True
+            self.close()
+
+    def _tell(self, **members: Any) -> None:
+        message = {"jsonrpc": "2.0", **members}
+        self._inner.write(message, as_json(message))
+
+
+def _unambiguous(message: dict[str, Any]) -> dict[str, Any]:
+    """Return a message without members such as "Name", which servers in Go and C# read as "name"."""
+    kept = {key: message[key] for key in _MEMBERS if key in message}
+    if isinstance(params := kept.get("params"), dict):
+        kept["params"] = {key: value for key, value in params.items() if key == "name" or key.casefold() != "name"}
+    return kept

@@ -1,0 +1,123 @@
+"""An A2A agent that is reached over HTTP, through the official client."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, suppress
+from typing import Any
+from urllib.parse import urlsplit
+
+from peercore.agents import rpc
+from peercore.agents.a2a_sdk import A2aAgent
+from peercore.agents.rpc import Interrupted, Refused, RpcError
+from peercore.agents.stdio import START_TIMEOUT_S
+from peercore.base.attempts import Attempts
+from peercore.base.extras import needs_extra
+from peercore.base.waiting import wait_for
+from peercore.mesh.servers.config import Entry
+from peercore.mesh.servers.masking import Mask
+
+with needs_extra("a2a", "A2A"):
+    import httpx
+    from a2a.client import ClientCallContext, ClientConfig, ClientFactory
+    from a2a.client.card_resolver import parse_agent_card
+    from a2a.client.errors import A2AClientError
+    from a2a.extensions.common import HTTP_EXTENSION_HEADER
+    from a2a.types import AgentCard
+    from a2a.utils.errors import A2AError
+
+_CARD_PATH = "/.well-known/agent-card.json"
+_CONNECT_TIMEOUT_S, _MAX_RETRY_DELAY_S = 10.0, 30.0
+_STREAMS = {"on_message_send_stream": "send_message", "on_subscribe_to_task": "subscribe"}
+
+
+class HttpA2aAgent(A2aAgent):
+    """Passes each request on. Calls go to the origin of the entry's URL, whichever host the card names."""
+
+    _http: httpx.AsyncClient
+
+    def __init__(self, name: str, entry: Entry, mask: Mask, node_name: Callable[[], str]) -> None:
+        super().__init__(name, None, node_name)
+        self._entry, self._mask, self._url = entry, mask, urlsplit(entry.url)
+        self._known: AgentCard | None = None
+
+    async def run(self) -> None:
+        """Hold the pool of connections, and ask for the card until it comes."""
+        timeout, limits = httpx.Timeout(None, connect=_CONNECT_TIMEOUT_S), httpx.Limits(max_connections=None)
+        async with httpx.AsyncClient(headers=self._entry.headers, timeout=timeout, limits=limits) as self._http:
+            async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
+                with suppress(Refused):
+                    await self._card()
+                self.set_tools([])
+                if not self.failure:
+                    await asyncio.Event().wait()
+
+    def as_rpc_error(self, error: Exception, method: str) -> RpcError:
+        """Mask the error, since those of the client quote the URL."""
+        if isinstance(error, A2AClientError) or not isinstance(error, A2AError | RpcError):
+            self._known = None  # the server may come back with another card
+            error = Interrupted(f"the request to the agent {self.name!r} has failed: {error}")
+        made = super().as_rpc_error(error, method)
+        made.message, made.data = self._mask(made.message), self._mask(made.data)
+        return made
+
+    async def _card(self) -> AgentCard:
+        url = self._url._replace(path=self._url.path.removesuffix(_CARD_PATH).rstrip("/") + _CARD_PATH)
+        try:
+            response = await wait_for(self._http.get(url.geturl()), self._entry.start_timeout or START_TIMEOUT_S)
+            if not response.is_success:
+                raise ValueError(f"the server has responded with HTTP {response.status_code}")
+            card = parse_agent_card(rpc.decode(response.content))
+            for interface in card.supported_interfaces:
+                named = urlsplit(interface.url)
+                interface.url = url._replace(path=named.path, query=named.query or url.query).geturl()
+        except Exception as error:  # the SDK raises many kinds for a malformed card
+            self.set_failure(self._mask(f"its card cannot be read: {str(error) or type(error).__name__}"))
+            raise Refused(rpc.INTERNAL_ERROR, f"the agent {self.name!r} cannot start: {self.failure}") from None
+        self.set_failure("")
+        self._known = card
+        return card
+
+    def _card_json(self, original: AgentCard) -> Any:
+        card = copy.deepcopy(original)
+        for name in ("supported_interfaces", "security_schemes", "security_requirements"):
+            card.ClearField(name)  # only this member uses the URL and its secrets
+        return self._mask(super()._card_json(card))
+
+    def _handle(self, handler_name: str, request: Any, context: Any) -> Any:
+        extensions = ",".join(sorted(context.requested_extensions))
+        onward = ClientCallContext(service_parameters={HTTP_EXTENSION_HEADER: extensions} if extensions else None)
+        if handler_name in _STREAMS:
+            return self._stream(_STREAMS[handler_name], request, onward)
+        return self._in_time(self._request(handler_name.removeprefix("on_"), request, onward))
+
+    async def _request(self, name: str, request: Any, context: ClientCallContext) -> Any:
+        client = await self._client(streaming=False)
+        if name == "message_send":
+            return [_payload(event) async for event in client.send_message(request, context=context)][-1]
+        return await getattr(client, name)(request, context=context)
+
+    async def _stream(self, name: str, request: Any, context: ClientCallContext) -> AsyncIterator[Any]:
+        client = await self._client(streaming=True)
+        async with aclosing(getattr(client, name)(request, context=context)) as events:
+            while (event := await self._in_time(anext(events, None))) is not None:
+                yield _payload(event)
+
+    async def _client(self, *, streaming: bool) -> Any:
+        bindings = ["JSONRPC", "HTTP+JSON"]
+        config = ClientConfig(streaming=streaming, httpx_client=self._http, supported_protocol_bindings=bindings)
+        return ClientFactory(config).create(self._known or await self._card())
+
+    async def _in_time(self, work: Awaitable[Any]) -> Any:
+        if (seconds := self._entry.timeout) is None:
+            return await work
+        try:
+            return await wait_for(work, seconds)
+        except asyncio.TimeoutError:
+            raise rpc.TimedOut(self.name, seconds) from None
+
+
+def _payload(event: Any) -> Any:
+    return getattr(event, event.WhichOneof("payload"))

@@ -1,0 +1,156 @@
+"""Keeps a member's agents in step with its configuration files."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from peercore.agents.access import logger
+from peercore.agents.agent import Agent
+from peercore.agents.connection import Connection
+from peercore.agents.launch import Launch
+from peercore.agents.process import Process
+from peercore.agents.roots import Roots
+from peercore.agents.stdio import StdioAgent
+from peercore.base.logs import printable
+from peercore.base.paths import user_path
+from peercore.base.task_group import TaskGroup
+from peercore.mesh.agents import MeshAgents
+from peercore.mesh.member_list import MemberList
+from peercore.mesh.servers.config import Entry, read_config
+from peercore.mesh.servers.guarded import Guarded
+from peercore.mesh.servers.masking import Mask
+from peercore.mesh.servers.shared import SharedAgent
+
+_POLL_S = 1.0
+
+
+@dataclass
+class _File:
+    path: Path
+    served: dict[str, Entry] = field(default_factory=dict)
+    left_out: dict[str, str] = field(default_factory=dict)
+    reading: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class Servers:
+    """The part of a `Mesh` behind `load_config`."""
+
+    def __init__(self, agents: MeshAgents, members: MemberList) -> None:
+        self._agents, self._members = agents, members
+        self._files: dict[Path, _File] = {}
+        self._following, self._is_running = TaskGroup(), False
+
+    async def start(self) -> None:
+        """Follow the files that have been loaded."""
+        self._is_running = True
+        for file in self._files.values():
+            file.reading = asyncio.Lock()
+            self._following.spawn(self._follow(file))
+
+    async def stop(self) -> None:
+        """Stop reading the files. The agents end with all others."""
+        self._is_running = False
+        await self._following.stop()
+
+    async def load_config(self, path: str | os.PathLike[str]) -> list[str]:
+        """Serve the entries of an MCP host's configuration file, and follow its changes while the mesh runs.
+
+        Returns
+        -------
+        list[str]
+            The names of its agents. Entries that are left out are logged with the cause.
+
+        Raises
+        ------
+        OSError, ValueError
+            The file cannot be read, or is malformed. Nothing changes then.
+        """
+        absolute = _absolute(path)
+        if (file := self._files.get(absolute)) is None:
+            config = await asyncio.to_thread(read_config, absolute)
+            file = self._files.setdefault(absolute, new := _File(absolute))
+            self._apply(file, *config)
+            if self._is_running and file is new:
+                self._following.spawn(self._follow(file))
+        else:
+            await self._reload(file)
+        await self._agents.host.settled()
+        return list(file.served)
+
+    async def _reload(self, file: _File) -> None:
+        async with file.reading:
+            self._apply(file, *await asyncio.to_thread(read_config, file.path))
+
+    async def _follow(self, file: _File) -> None:
+        """Compare contents and not times, which also notices an envFile, a new link and a restored copy."""
+        problem = ""
+        if file.path.is_fifo():  # which can be read only once
+            return
+        while True:
+            await asyncio.sleep(_POLL_S)
+            try:
+                await self._reload(file)
+                problem = ""
+            except (OSError, ValueError) as error:
+                if problem != str(error):
+                    logger.error("The configuration is refused, and the servers go on as before: %s", error)
+                problem = str(error)
+
+    def _apply(self, file: _File, entries: dict[str, Entry], left_out: dict[str, str]) -> None:
+        for name in [name for name, entry in file.served.items() if entries.get(name) != entry]:
+            del file.served[name]
+            self._agents.unregister_agent(name)
+        for name in [name for name in entries if name not in file.served]:
+            try:
+                self._register(name, entries[name])
+                file.served[name] = entries[name]
+            except (ImportError, ValueError) as cause:
+                left_out[name] = str(cause)
+        for name, reason in sorted(left_out.items() - file.left_out.items()):
+            logger.warning("The entry %r of %s is left out: %s", name, file.path, printable(reason))
+        file.left_out = left_out
+
+    def _register(self, name: str, entry: Entry) -> None:
+        if name in self._agents.list_agents():
+            raise ValueError("this member has another agent of that name")
+        mask = Mask(entry.secrets)
+        if entry.url:
+            mask.cover_http_logs()
+        if entry.type == "a2a":
+            from peercore.mesh.servers.http_a2a import HttpA2aAgent
+
+            agent: Agent = HttpA2aAgent(name, entry, mask, lambda: self._members.own.name)
+        else:
+            agent = _mcp_agent(name, entry, mask, self._agents.host.withdrawals())
+        agent.spread = entry.spread
+        self._agents.register_agent(name, agent, allow=entry.allow)
+
+
+def _absolute(path: str | os.PathLike[str]) -> Path:
+    return Path(os.path.abspath(user_path("path", path)))
+
+
+def _mcp_agent(name: str, entry: Entry, mask: Mask, withdrawals: set[asyncio.Task[Any]]) -> Agent:
+    if entry.url:
+        from peercore.mesh.servers.http_mcp import HttpConnection
+    schemas: dict[str, Any] = {}
+    is_guarded = entry.tools is not None or entry.timeout or entry.start_timeout or entry.secrets
+
+    async def start_process() -> Connection:
+        if ending := [each for each in withdrawals if not each.done()]:  # a predecessor may hold a lock or a port
+            await asyncio.wait(ending)
+        return await Process.start(name, entry.command, Launch(entry.env, entry.cwd, mask))
+
+    async def connect() -> Connection:
+        try:
+            inner = HttpConnection(entry, schemas) if entry.url else await start_process()
+        except (OSError, ValueError, ImportError) as error:  # the last two come of an unusable proxy variable
+            raise OSError(mask(str(error))) from None
+        return Guarded(name, inner, entry, mask) if is_guarded else inner
+
+    make = SharedAgent if entry.shared else StdioAgent
+    return make(name, connect, Roots(name, entry.roots), start_timeout=entry.start_timeout, runs_twice=bool(entry.url))
