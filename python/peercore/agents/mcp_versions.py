@@ -10,7 +10,7 @@ from peercore.agents.roots import CLIENT_CAPABILITIES
 HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
 STATELESS_VERSION = "2026-07-28"
 """It has no `initialize`: each request carries an envelope in `_meta`."""
-VERSION_KEY, _SERVER_INFO = "io.modelcontextprotocol/protocolVersion", "io.modelcontextprotocol/serverInfo"
+VERSION_KEY, SERVER_INFO = "io.modelcontextprotocol/protocolVersion", "io.modelcontextprotocol/serverInfo"
 CLIENT = {"name": "peercore", "version": str(rpc.VERSION)}
 ENVELOPE = {VERSION_KEY: STATELESS_VERSION, CLIENT_CAPABILITIES: {}, "io.modelcontextprotocol/clientInfo": CLIENT}
 _CACHEABLE = {
@@ -28,5 +28,5 @@ def as_stateless(method: str, result: Any, server_info: Any) -> Any:
     if method in _CACHEABLE:
         added |= {"ttlMs": 0, "cacheScope": "private"}
     if server_info and isinstance(meta := result.get("_meta") or {}, dict):
-        result = result | {"_meta": {_SERVER_INFO: server_info} | meta}
+        result = result | {"_meta": {SERVER_INFO: server_info} | meta}
     return added | result

@@ -11,22 +11,21 @@ from typing import Any
 from peercore.agents import rpc
 from peercore.agents.connection import Connection
 from peercore.agents.lines import is_response
+from peercore.agents.mcp_versions import (
+    CLIENT,
+    ENVELOPE,
+    HANDSHAKE_VERSIONS,
+    SERVER_INFO,
+    STATELESS_VERSION,
+    UNSUPPORTED_VERSION,
+    VERSION_KEY,
+    as_stateless,
+)
 from peercore.agents.roots import CLIENT_CAPABILITIES
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.base.waiting import wait_for
 
 LIST_CHANGES = {f"notifications/{kind}/list_changed": kind for kind in ("tools", "prompts", "resources")}
-HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
-_STATELESS_VERSION = "2026-07-28"
-"""It has no `initialize`: each request carries an envelope in `_meta`."""
-_VERSION, _SERVER_INFO = "io.modelcontextprotocol/protocolVersion", "io.modelcontextprotocol/serverInfo"
-_CLIENT = {"name": "peercore", "version": str(rpc.VERSION)}
-_ENVELOPE = {_VERSION: _STATELESS_VERSION, CLIENT_CAPABILITIES: {}, "io.modelcontextprotocol/clientInfo": _CLIENT}
-_CACHEABLE = {
-    *("server/discover", "tools/list", "prompts/list"),
-    *("resources/list", "resources/read", "resources/templates/list"),
-}
-_UNSUPPORTED_VERSION = -32022
 _DISCOVER_TIMEOUT_S = 5.0
 _MAX_PAGES = 100
 
@@ -59,7 +58,7 @@ class StdioClient:
         except RpcError as error:
             if isinstance(error.data, dict) and "may_have_run" in error.data:  # the connection's, not the server's
                 raise Interrupted(error.message + self.process.stderr_tail()) from None
-            if error.code not in (_UNSUPPORTED_VERSION, rpc.METHOD_NOT_FOUND):
+            if error.code not in (UNSUPPORTED_VERSION, rpc.METHOD_NOT_FOUND):
                 try:
                     await wait_for(self.discover(), _DISCOVER_TIMEOUT_S)
                 except (RpcError, asyncio.TimeoutError):
@@ -69,7 +68,7 @@ class StdioClient:
 
     async def _shake_hands(self, version: str = HANDSHAKE_VERSIONS[0]) -> dict[str, Any]:
         try:
-            params = {"protocolVersion": version, "capabilities": {}, "clientInfo": _CLIENT}
+            params = {"protocolVersion": version, "capabilities": {}, "clientInfo": CLIENT}
             greeting = await self._exchange("initialize", params)
         except RpcError as error:
             match error.data:
@@ -82,9 +81,9 @@ class StdioClient:
     async def discover(self) -> None:
         """Begin without a handshake. Raises RpcError unless the server speaks the stateless protocol."""
         match await self.request("server/discover", {}):
-            case {"supportedVersions": list(versions)} if _STATELESS_VERSION in versions:
+            case {"supportedVersions": list(versions)} if STATELESS_VERSION in versions:
                 return
-        raise RpcError(_UNSUPPORTED_VERSION, f"it does not speak MCP {_STATELESS_VERSION}")
+        raise RpcError(UNSUPPORTED_VERSION, f"it does not speak MCP {STATELESS_VERSION}")
 
     def close(self) -> None:
         """End the process, and the requests that it has."""
@@ -100,25 +99,25 @@ class StdioClient:
         """Return the server's result. Raises RpcError."""
         meta = params["_meta"] if isinstance(params.get("_meta"), dict) else {}
         if self._greeting is None:
-            return await self._exchange(method, params | {"_meta": _ENVELOPE | meta})
+            return await self._exchange(method, params | {"_meta": ENVELOPE | meta})
         if method == "initialize":
             return self._greeting
-        if _VERSION not in meta:
+        if VERSION_KEY not in meta:
             return await self._exchange(method, params)
         # After the handshake a server refuses envelopes, and this process holds the other calls' state.
         if method == "server/discover":
-            result: dict[str, Any] = {"supportedVersions": [_STATELESS_VERSION]}
+            result: dict[str, Any] = {"supportedVersions": [STATELESS_VERSION]}
             result |= {key: self._greeting[key] for key in ("capabilities", "instructions") if key in self._greeting}
         else:
-            result = await self._exchange(method, params | {"_meta": {k: meta[k] for k in meta if k not in _ENVELOPE}})
-        return _as_stateless(method, result, self._greeting.get("serverInfo"))
+            result = await self._exchange(method, params | {"_meta": {k: meta[k] for k in meta if k not in ENVELOPE}})
+        return as_stateless(method, result, self._greeting.get("serverInfo"))
 
     async def greeting(self) -> dict[str, Any]:
         """Return a result for `initialize`, also of a server that has no handshake. Raises RpcError."""
         if self._greeting is not None:
             return self._greeting
         found = await self.request("server/discover", {})
-        info = found.get("_meta", {}).get(_SERVER_INFO) or {"name": self._name, "version": ""}
+        info = found.get("_meta", {}).get(SERVER_INFO) or {"name": self._name, "version": ""}
         kept = {key: found[key] for key in ("capabilities", "instructions") if key in found}
         return {"protocolVersion": HANDSHAKE_VERSIONS[0], "serverInfo": info} | kept
 
@@ -193,15 +192,3 @@ class StdioClient:
     def _write(self, message: dict[str, Any]) -> bool:
         message = {"jsonrpc": "2.0"} | message
         return self.process.write(message, rpc.encode(message))
-
-
-def _as_stateless(method: str, result: Any, server_info: Any) -> Any:
-    """Return a result with the members that the stateless protocol adds."""
-    if not isinstance(result, dict):
-        return result
-    added: dict[str, Any] = {"resultType": "complete"}
-    if method in _CACHEABLE:
-        added |= {"ttlMs": 0, "cacheScope": "private"}
-    if server_info and isinstance(meta := result.get("_meta") or {}, dict):
-        result = result | {"_meta": {_SERVER_INFO: server_info} | meta}
-    return added | result

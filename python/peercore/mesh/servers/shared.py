@@ -10,11 +10,12 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.connection import Connect
+from peercore.agents.mcp_versions import HANDSHAKE_VERSIONS
 from peercore.agents.roots import CLIENT_CAPABILITIES, Roots
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.session import Session
 from peercore.agents.stdio import StdioAgent
-from peercore.agents.stdio_client import HANDSHAKE_VERSIONS, LIST_CHANGES, StdioClient
+from peercore.agents.stdio_client import LIST_CHANGES, StdioClient
 from peercore.agents.stdio_session import as_json
 from peercore.agents.stream import StreamClosed
 
