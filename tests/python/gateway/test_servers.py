@@ -1,0 +1,151 @@
+"""The stdio servers of a configuration file, on a mesh."""
+
+import asyncio
+import json
+import sys
+
+import mcp_example
+import plain_server
+import pytest
+from mcp import Client
+from mesh_commands import error_of, output_of, own_folders, started  # noqa: F401
+from waiting import until
+
+from peercore.agents import RpcError, rpc
+
+PLAIN = {"command": sys.executable, "args": ["-S", plain_server.__file__]}
+BROKEN = {"command": "sh", "args": ["-c", 'printf "bad key $KEY" >&2; exit 3'], "env": {"KEY": "hunter2"}}
+HELLO = {"protocolVersion": "2025-06-18", "capabilities": {"roots": {}}}
+
+
+@pytest.fixture
+def write(tmp_path):
+    def write(**entries):
+        (path := tmp_path / "mcp.json").write_text(json.dumps({"mcpServers": entries}))
+        return path
+
+    return write
+
+
+@pytest.fixture
+async def mesh(meshes, monkeypatch):
+    monkeypatch.setattr("peercore.mesh.servers.servers._POLL_S", 0.02)
+    monkeypatch.setattr("peercore.agents.stdio._MIN_LIST_INTERVAL_S", 0.05)
+    return await meshes.found()
+
+
+def tool(mesh, agent, name="tell"):
+    return mesh.call(f"server:{agent}", "tools/call", {"name": name})
+
+
+async def ask(session, method, **params):
+    await session.send(rpc.encode({"jsonrpc": "2.0", "id": method, "method": method, "params": params}))
+    return rpc.decode(await session.receive())
+
+
+async def test_a_server_gets_only_its_own_variables(mesh, write, monkeypatch):
+    monkeypatch.setenv("OPERATOR", "secret")
+    mesh.register_agent("b", [PLAIN["command"], *PLAIN["args"]])
+    assert await mesh.load_config(write(a=PLAIN | {"env": {"N": 1}, "cwd": "/"}, b=PLAIN)) == ["a"]
+    told = await tool(mesh, "a")
+    assert (told["env"]["N"], told["cwd"], "PATH" in told["env"]) == ("1", "/", True)
+    assert "OPERATOR" not in told["env"] | (await tool(mesh, "b"))["env"]
+
+
+@pytest.mark.parametrize("shared", [False, True])
+async def test_allow_tools_and_roots_hold(meshes, mesh, write, shared):
+    await mesh.load_config(write(a=PLAIN | {"tools": ["tell"], "allow": [], "shared": shared}))
+    with pytest.raises(rpc.Refused):
+        await tool(await meshes.join(mesh, "other"), "a")
+    with pytest.raises(RpcError, match="no tool"):
+        await tool(mesh, "a", "change")
+    session = await mesh.agents.open_session("a")
+    await ask(session, "initialize", **HELLO)
+    assert (await ask(session, "tools/list"))["result"] == {"tools": [{"name": "tell"}]}
+    assert "error" in await ask(session, "tools/call", name="change")
+    seen = str((await ask(session, "tools/call", name="tell", Name="change"))["result"]["seen"])
+    assert ("change" in seen, "roots" in seen) == (False, False)
+
+
+@pytest.mark.slow
+async def test_a_timeout_restarts_only_a_silent_server(mesh, write, monkeypatch, caplog):
+    monkeypatch.setattr("peercore.mesh.servers.guarded._PROBE_S", 0.5)
+    monkeypatch.setattr("peercore.agents.process._EXIT_GRACE_S", 0.1)
+    await mesh.load_config(write(a=PLAIN | {"timeout": 0.6}))
+    for _ in range(2):
+        with pytest.raises(RpcError, match="timed out"):
+            await tool(mesh, "a", "ignore")
+    before = await tool(mesh, "a")
+    assert str(before["seen"]).count("cancelled") == 2
+    with pytest.raises(RpcError, match="timed out"):
+        await tool(mesh, "a", "freeze")
+    await until(lambda: "responded to nothing" in caplog.text)
+    assert (await tool(mesh, "a"))["pid"] != before["pid"]
+
+
+async def test_a_failed_start_is_shown_without_secrets(mesh, write, caplog, capfd):
+    mute = {"command": "sh", "args": ["-c", "cat >/dev/null; :"], "start_timeout": 0.1}
+    await mesh.load_config(write(a=PLAIN, broken=BROKEN, mute=mute))
+    details = mesh.agents.details()["server"]
+    assert details["broken"].failure.endswith("code 3; its stderr ends with: bad key ***")
+    assert "0.1 s" in details["mute"].failure
+    assert "hunter2" not in caplog.text + capfd.readouterr().err
+    await tool(mesh, "a")
+
+
+async def test_a_changed_file_is_followed_and_a_bad_one_refused(mesh, write, caplog):
+    await mesh.load_config(path := write(same=PLAIN, changed=PLAIN, gone=PLAIN))
+    pid = (await tool(mesh, "same"))["pid"]
+    path.write_text("{\n?")
+    await until(lambda: "line 2" in caplog.text)
+    write(same=PLAIN, changed=PLAIN | {"cwd": "/"}, new=PLAIN)
+    await until(lambda: mesh.list_agents() == ["same", "changed", "new"])
+    assert ((await tool(mesh, "same"))["pid"], (await tool(mesh, "changed"))["cwd"]) == (pid, "/")
+    await mesh.stop()
+    await mesh.start()
+    write()
+    await until(lambda: not mesh.list_agents())
+
+
+async def test_a_shared_server_notifies_each_session_as_it_has_asked(mesh, write):
+    await mesh.load_config(write(a=PLAIN | {"shared": True, "spread": True}))
+    before = mesh.agents.details()["server"]["a"]
+    assert (before.kind, before.spread) == ("mcp", True)
+    old, new = [await mesh.agents.open_session("a") for _ in range(2)]
+    await ask(old, "initialize", **HELLO)
+    await ask(new, "subscriptions/listen", notifications={"resourceSubscriptions": ["a://b"]})
+    await tool(mesh, "a", "change")
+    assert b"prompts/list_changed" in await old.receive()
+    assert b"resources/updated" in await new.receive()
+    await until(lambda: mesh.agents.details()["server"]["a"] != before)
+
+
+@pytest.mark.slow
+async def test_official_clients_of_both_versions_share_a_process(mesh, write):
+    await mesh.load_config(write(a={"command": sys.executable, "args": [mcp_example.__file__], "shared": True}))
+
+    async def use(mode):
+        steps = []
+
+        async def on_progress(step, *_):
+            steps.append(step)
+
+        async with Client(mesh.mcp_transport("a"), mode=mode) as client:
+            await client.call_tool("count", progress_callback=on_progress)
+            who = await client.call_tool("who")
+        assert steps == [0, 1, 2]
+        return who.content[0].text
+
+    assert len(set(await asyncio.gather(*map(use, ["legacy", "auto"] * 2)))) == 1
+
+
+@pytest.mark.slow
+async def test_up_serves_a_file_and_ls_shows_a_failure(write):
+    write(a=PLAIN, broken=BROKEN)
+    up = "up --create --name server --listen tcp://127.0.0.1:0 --config"
+    assert "none.json" in await error_of(f"{up} none.json")
+    async with started(up, "mcp.json") as child:
+        await child.stdout.readline()
+        good, bad = (await output_of("ls")).splitlines()
+    assert good.startswith("server:a  tell")
+    assert bad.endswith("code 3; its stderr ends with: bad key ***")
