@@ -52,11 +52,13 @@ class Agent:
         if reason != self.failure:
             if reason:
                 logger.error("The agent %r cannot start: %s", self.name, reason)
+            # Another wording is no new revision: a reader of lists would ask again, and so cause the next start.
+            self._revision += bool(reason) != bool(self.failure)
             self.failure = reason
-            self.note_change()
+            self.on_change()
 
     def note_change(self) -> None:
-        """Tell the other nodes that the agent's lists or its failure have changed."""
+        """Tell the other nodes that the agent's lists have changed."""
         self._revision += 1
         self.on_change()
 

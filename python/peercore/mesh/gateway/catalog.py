@@ -109,7 +109,7 @@ class Catalog:
         return {
             (member, name): (
                 Listing(member, name, details.spread, bool(details.failure)),
-                (details, offers[member][name]),
+                (details.revision, offers[member][name]),
             )
             for member, agents in self.agents.details().items()
             for name, details in agents.items()
