@@ -174,7 +174,7 @@ class P2PNode:
 
         A call to this node's agents ends in `calls_succeeded`, `calls_failed`, `calls_refused` or `calls_cancelled`.
         `calls_made` are this node's own, and `calls_made_failed` those that gave an error. The requests within a
-        session are not counted. `callers_denied` counts the greetings of peers that may not call.
+        session count only where they are served. `callers_denied` counts the greetings of peers that may not call.
         """
         return self._core.get_stats() | {"peers": len(self.peer_registry.list_peers())}
 

@@ -278,7 +278,9 @@ class Server(Protocol):
         agent = self._find(caller, name)
         if not caller.quota.free_sessions:
             raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_SESSIONS} sessions on this node: close one")
-        session = Session(stream, caller.quota, partial(self._find, caller, name), lambda: caller.deadline is not None)
+        session = Session(
+            stream, caller.quota, partial(self._find, caller, name), lambda: caller.deadline is not None, self.counts
+        )
 
         async def serve() -> None:
             current_caller.set(caller.peer_id)

@@ -56,11 +56,19 @@ class Session:
     """JSON-RPC messages from and to one client. Its requests count as calls until their response or cancellation.
 
     `check` raises Refused once the client may not call any more. `is_away` returns whether its link is down.
+    `counts` gets the outcome of each request.
     """
 
-    def __init__(self, stream: Stream, quota: Quota, check: Callable[[], object], is_away: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        quota: Quota,
+        check: Callable[[], object],
+        is_away: Callable[[], bool],
+        counts: dict[str, int],
+    ) -> None:
         self.is_away, self.close = is_away, stream.close
-        self._stream, self._quota, self._check = stream, quota, check
+        self._stream, self._quota, self._check, self._counts = stream, quota, check, counts
         self._running: set[Any] = set()
 
     async def receive(self) -> tuple[dict[str, Any], bytes]:
@@ -77,6 +85,7 @@ class Session:
                         self._release(rpc.find_id(cancelled, self._running))
                 return message, data
             except Refused as refusal:
+                self._counts["calls_refused"] += 1
                 refused_id = rpc.request_id_in(data)
                 # The client would take a second request's refusal for that of the first with this id.
                 error = rpc.after_running(refusal) if refused_id in self._running else refusal
@@ -84,15 +93,18 @@ class Session:
 
     async def send(self, data: bytes, response_to: Any = None) -> None:
         """Send the agent's message; in place of a response above 16 MiB, an error. Raises StreamClosed, ValueError."""
+        outcome = "calls_succeeded"
         if response_to is not None:
             if len(data) > rpc.MAX_MESSAGE_BYTES:
                 return await self.send_error(response_to, Interrupted(rpc.too_large(len(data))))
-            if b'"may_have_run"' in data:
+            if b'"error"' in data:
                 match rpc.salvage(data):
                     case {"error": {"data": {"may_have_run": _}} as error}:
                         return await self.send_error(response_to, RpcError.from_json(error))
+                    case {"error": dict()}:
+                        outcome = "calls_failed"
         await self._stream.send(data)
-        self._release(response_to)
+        self._release(response_to, outcome)
 
     async def send_error(self, request_id: Any, error: RpcError, *, is_running: bool = True) -> None:
         """Respond with an error. Only a `Refused` says that the request has not run. Raises StreamClosed."""
@@ -103,7 +115,7 @@ class Session:
             data = rpc.encode(rpc.error_response(request_id, rpc.unsendable(problem)))
         await self._stream.send(data)
         if is_running:
-            self._release(request_id)
+            self._release(request_id, "calls_failed")
 
     def end(self) -> None:
         """Give back what the session's requests hold."""
@@ -118,7 +130,8 @@ class Session:
         self._quota.free_calls -= 1
         self._running.add(request_id)
 
-    def _release(self, request_id: Any) -> None:
+    def _release(self, request_id: Any, outcome: str = "calls_cancelled") -> None:
         if rpc.is_id(request_id) and request_id in self._running:
             self._running.remove(request_id)
+            self._counts[outcome] += 1
             self._quota.end_call()

@@ -551,7 +551,7 @@ COMPONENTS = {
             Metric("sessions", "Open sessions with this node's agents.", "sessions"),
             Metric(
                 "calls_total",
-                "Calls to this node's agents, outside sessions.",
+                "Calls to this node's agents, also within sessions.",
                 {f"calls_{each}": each for each in ("succeeded", "failed", "refused", "cancelled")},
                 "outcome",
             ),

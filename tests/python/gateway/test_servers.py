@@ -65,6 +65,7 @@ async def test_allow_tools_and_roots_hold(meshes, mesh, write, shared):
     assert "error" in await ask(session, "tools/call", name="change")
     seen = str((await ask(session, "tools/call", name="tell", Name="change"))["result"]["seen"])
     assert ("change" in seen, "roots" in seen) == (False, False)
+    assert mesh.agents.get_stats()["calls_failed"] == 2  # one in a session, and one outside
 
 
 @pytest.mark.slow
