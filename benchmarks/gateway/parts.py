@@ -40,7 +40,7 @@ def call_rows(bench: Bench) -> list[Row]:
     cpu: Samples = {}
     if installed("mcp") and _PROXY_PROGRAM.exists():
         with _sides() as sides:
-            latency, cpu = asyncio.run(_measure(sides, bench.scale.wall_rounds, bench.scale.pick(200, _CLIENTS)))
+            latency, cpu = asyncio.run(_measure(sides, bench.scale.wall_rounds, bench.scale.pick(100, _CLIENTS)))
     return [
         compared(f"tools/call at {ours}, {what}", _PROXY, samples, ours, "µs")
         for ours in _OURS

@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from peercore.agents import rpc
+from peercore.agents.mcp_versions import HANDSHAKE_VERSIONS
 from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
 from peercore.base.task_group import TaskGroup
@@ -23,7 +24,6 @@ from peercore.mesh.gateway.responses import Replies, accepts_events, error_respo
 SESSION_HEADER, _VERSION_HEADER = "mcp-session-id", "mcp-protocol-version"
 MAX_SESSIONS = 80
 """With one member. That member admits 100 of a peer, and A2A's streams and the shared channels need some too."""
-_HANDSHAKE_VERSIONS = (None, "2024-10-07", "2024-11-05", "2025-03-26", "2025-06-18", "2025-11-25")
 
 
 class Target(NamedTuple):
@@ -70,7 +70,7 @@ class McpEndpoint:
             message = rpc.read_message(data)
             if message.get("jsonrpc") != "2.0" or not isinstance(message.get("params"), dict | None):
                 raise RpcError(rpc.INVALID_REQUEST, 'a message has "jsonrpc": "2.0", and its params are an object')
-            if request.headers.get(_VERSION_HEADER) in _HANDSHAKE_VERSIONS:
+            if request.headers.get(_VERSION_HEADER) in (None, *HANDSHAKE_VERSIONS):
                 return await self._post_in_session(request, target, message, data)
             return self._post_stateless(request, target, message)
         except RpcError as error:
