@@ -21,6 +21,7 @@ from peercore.mesh.coupling import Coupling
 from peercore.mesh.door import Door
 from peercore.mesh.folder import Folder
 from peercore.mesh.gateway.gateways import Gateways
+from peercore.mesh.gateway.overview import Overview
 from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
 from peercore.mesh.member_list import PRESENCE, Member, logger
@@ -131,28 +132,24 @@ class Mesh(Participant):
         self.hubs = Hubs(self.node, self.members, hub)
         self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub)
         self.topics, self.groups = Topics(self.node), Groups(self.node, home.part("groups"))
-        self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail]
+        self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
         self._coupling = Coupling(self.node, self.members, home, half_life)
-        self._parts.insert(0, self._coupling)  # so that it counts the first call and the last
         self.agents.set_coupling(self._coupling)
         self.mail.inbox.on_success = self._coupling.count
-        self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
-        self._parts.insert(0, self._spaces)  # so that every agent and handler can use them
-        self._parts.insert(1, CommandServer(self.node, self.members, self._spaces))
-        self.space = self._spaces.open
-        self._presence: dict[str, Any] = {}
         self.tasks = Tasks(self, JobStore(home.path, tasks_url), lambda: self._roster.mesh_id)
-        self._parts.append(self.tasks)  # it stops first, since running tasks may use all the others
-        self._parts.append(gateways := Gateways(self, home.path))
-        self.asgi_app = gateways.asgi_app
-        self._parts.append(servers := Servers(self.agents, self.members))
-        self.load_config = servers.load_config
+        self._overview = Overview(self.node, self.members, self.tasks, self._spaces)
+        agents, gateways, servers = self.agents, Gateways(self, home.path), Servers(self.agents, self.members)
+        # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.
+        self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, agents]
+        self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail, self._overview, self.tasks]
+        self._parts += [gateways, servers]
+        self._presence: dict[str, Any] = {}
         self.has_founded = False
-        agents = self.agents
         self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent
         self.list_agents, self.find_agents = agents.list_agents, agents.find_agents
         self.mcp_transport, self.a2a_card, self.a2a_factory = agents.mcp_transport, agents.a2a_card, agents.a2a_factory
-        self.send, self.on = self.mail.send, self.mail.on
+        self.send, self.on, self.space = self.mail.send, self.mail.on, self._spaces.open
+        self.asgi_app, self.load_config = gateways.asgi_app, servers.load_config
 
     @property
     def addresses(self) -> list[str]:

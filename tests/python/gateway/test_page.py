@@ -4,8 +4,31 @@ import pytest
 from browsers import browser_tab
 from gateways import TOKEN, serving
 from mcp.server import MCPServer
+from waiting import until
+
+from peercore.tasks import Task
 
 MARKUP = "<img src=x onerror=alert(1)>"
+
+
+class Shown(Task):
+    async def process(self):
+        return None
+
+
+async def test_it_has_the_jobs_and_spaces_of_others_but_no_foreign_private_space(meshes):
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    for name, members in {"diary": [], "plan": None, "ours": ["server"]}.items():
+        await laptop.space(name, members=members)
+    laptop.tasks.serve(Shown)
+    await (await laptop.tasks.submit(Shown(), id="now")).result()
+    await laptop.tasks.submit(Shown(), id="later", delay=600)
+    await until(lambda: server._overview.read()["jobs"])
+    async with serving(server) as http:
+        state = (await http.get("/api/state")).json()
+    assert {job["id"]: job["status"] for job in state["jobs"]} == {"now": "done", "later": "waiting"}
+    assert {space["name"]: space["is_private"] for space in state["spaces"]} == {"plan": False, "ours": True}
 
 
 async def test_the_files_are_public_and_the_data_is_not(meshes):
@@ -39,6 +62,10 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             laptop = await meshes.join(server, "laptop", region=MARKUP)
             laptop.register_agent(MARKUP, tools)
             await tab.shows("#members", f"laptopalive{MARKUP}")
+            await laptop.tasks.submit(Shown(), id="first")
+            await laptop.space(MARKUP)
+            await tab.shows("#jobs", "Shownfirstwaitinglaptop")
+            await tab.shows("#spaces", MARKUP)
             await tab.shows(".chip", "echo")
             await tab.run("$('.chip').click()")
             await tab.shows("#description", MARKUP)

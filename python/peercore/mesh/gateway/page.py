@@ -53,7 +53,8 @@ class Page:
         return Response(self._files[name], headers=_FILE_HEADERS, media_type=_MEDIA_TYPES.get(name.rpartition(".")[2]))
 
     async def _state(self, request: Request) -> Response:
-        state = {"name": self._mesh.name, "members": self._members(), "agents": self._agents()}
+        state: dict[str, Any] = {"name": self._mesh.name, "members": self._members(), "agents": self._agents()}
+        state |= self._mesh._overview.read()
         return _json(rpc.encode(state | {"time": monotonic(), "counters": self._counters()}))
 
     def _members(self) -> list[dict[str, Any]]:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
 from peercore.base.attempts import Attempts
-from peercore.members import Members
+from peercore.members import Entry, Members
 from peercore.mesh.member_list import MemberList
 from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.definition import TAG_BYTES
@@ -38,6 +38,11 @@ def choose(own_id: str, holders: Collection[str], unreachable: Collection[str]) 
     for step in range(1, _SHORTCUTS + 1):
         chosen.update([each for each in ring if distance[each] >= _RING >> step][:1])
     return chosen
+
+
+def count_held(entry: Entry) -> int:
+    """Return how many spaces a peer's record lists."""
+    return len(section[_RUN_BYTES:]) // TAG_BYTES if type(section := entry.sections.get(SECTION)) is bytes else 0
 
 
 class Partners(Protocol):

@@ -105,6 +105,15 @@ class Replicas(Protocol):
         """Return the counters and gauges. Safe from any thread."""
         return {**self._counters, "held": len(self._by_tag), "bytes": self.size, "quota": self.quota}
 
+    def overview(self, peer_id: str) -> list[list[Any]]:
+        """Return the spaces that are open to a peer: name, whether private, living copies, and each part's bytes."""
+        return [
+            [each.definition.name, each.definition.members is not None, len(each.holders) + 1]
+            + [self.sizes.get((each.number, part), 0) for part in range(len(each.parts))]
+            for each in self._by_tag.values()
+            if self.partners.may_hold(peer_id, each)
+        ]
+
     async def _resume(self) -> None:
         async with self._changing:
             await self._lock.acquire(_LOCK_TIMEOUT_S)

@@ -94,6 +94,10 @@ class Spaces:
         """Return the counters and gauges of this run."""
         return self._run.get_stats()
 
+    def overview(self, peer_id: str) -> list[list[object]]:
+        """As `Replicas.overview`."""
+        return self._run.overview(peer_id)
+
     async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
         """Return a space, of which this member keeps and serves a copy from now on. `Space.sync` fills a new copy.
 

@@ -17,6 +17,7 @@ from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
     SECTION,
+    SUBMITTER_SECTION,
     TO_SUBMITTER,
     TO_WORKER,
     Key,
@@ -69,6 +70,7 @@ class Dispatcher:
     def activate(self) -> None:
         """Begin to follow the workers, unless that has begun."""
         if not self._unwatch and TO_SUBMITTER in self._wire.receivers:
+            self._membership.set_section(SUBMITTER_SECTION, True)
             sources: Any = self._members, self._membership
             self._unwatch = [each.watch(lambda changed: self.refresh(changed.peer_id)) for each in sources]
             for member in self._members.values():

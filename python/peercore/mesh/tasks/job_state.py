@@ -107,6 +107,10 @@ class JobState:
         latest = self.outcome, self.attempt, self.worker, self.progress
         return Record(self.id, self.kind, spec, self.status, state, *latest, is_settled)
 
+    def summary(self) -> list[Any]:
+        """Return what every member may know: id, class, status, worker, and progress in percent."""
+        return [self.id, self.kind, self.status, self.worker or "", round(100 * (self.progress or 0))]
+
     def demand(self) -> Demand:
         """Return what its next attempt takes of a worker."""
         return _demand(self.kind, read_needs(self.spec.needs), len(self.deaths) >= DEATHS_UNTIL_ALONE)

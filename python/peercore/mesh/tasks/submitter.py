@@ -6,10 +6,10 @@ import asyncio
 import inspect
 import itertools
 import os
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from functools import cache, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
 from peercore.base.backoff import backoff_delay
@@ -31,6 +31,7 @@ _ROUND_S = 0.25
 _ROUNDS_PER_CHECK = 4
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.25, 300.0
 _HOOKS_GRACE_S = 2.0
+_SUMMARIES_KEPT = 15
 _where_errors = LogThrottle(3, 60.0)
 
 
@@ -48,6 +49,7 @@ class Submitter:
         self.jobs: dict[str, JobState] = {}
         self.unfinished: set[JobState] = set()
         self.placed: dict[str, set[JobState]] = {}
+        self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._selective: set[JobState] = set()  # those with a function as `where`
         self._unsaved: set[JobState] = set()  # changes that may be lost, and are saved in the next round
         self._hooks: set[asyncio.Task[None]] = set()
@@ -294,6 +296,7 @@ class Submitter:
         if saved.result():
             job.is_final = True
             self._counters[job.status] += 1
+            self.last_ended.appendleft(job.summary())
             if placement:
                 self.dispatcher.send(placement.peer_id, "drop", key)
             self.settle(job)

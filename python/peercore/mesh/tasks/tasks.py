@@ -8,7 +8,7 @@ import inspect
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.options import check_int, check_seconds, check_text
@@ -249,6 +249,14 @@ class Tasks:
         waiting = len(submitter.unfinished) - running if submitter else 0
         gauges = {"waiting": waiting, "running": running, "working": working}
         return {**gauges, **self._counters, "invalid": self._wire.invalid}
+
+    def overview(self, limit: int) -> list[list[Any]]:
+        """Return the rows for the mesh's page: the jobs that have ended last, then running and waiting ones."""
+        if (submitter := self._submitter) is None:
+            return []
+        waiting = (each for each in submitter.jobs.values() if each.status == "waiting")
+        unfinished = (each.summary() for each in chain(*submitter.placed.values(), waiting))
+        return list(islice(chain(submitter.last_ended, unfinished), limit))
 
     def _running(self) -> Submitter:
         if self._submitter is None or not self._submitter.is_open:

@@ -18,6 +18,7 @@ from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
 SECTION = MESSAGE_TYPE = "peercore.tasks.1"
+SUBMITTER_SECTION = "jobs"
 TO_WORKER, TO_SUBMITTER = 0, 1
 RESET = -1
 """In place of a frame's number: the worker does not have this session."""

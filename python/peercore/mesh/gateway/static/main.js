@@ -5,6 +5,7 @@ import { SignedOut, readState, signIn, takeTokenFromLink } from "./api.js";
 import { byId } from "./dom.js";
 import { showMembers } from "./members.js";
 import { addSample } from "./plots.js";
+import { showJobs, showSpaces } from "./work.js";
 
 const INTERVAL_MS = 1000;
 const main = document.querySelector("main");
@@ -22,6 +23,8 @@ function render() {
   byId("own").textContent = state.name;
   showMembers(state, names);
   showAgents(agents);
+  showJobs(state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker)));
+  showSpaces(state.spaces.filter((space) => matches(space.name, space.member)));
 }
 
 function showConnection(status, text) {

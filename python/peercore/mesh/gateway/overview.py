@@ -1,0 +1,71 @@
+"""The jobs and spaces that the page shows. It asks other members too, since a gateway seldom has any of its own."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from peercore.members import Members
+from peercore.mesh.member_list import MemberList
+from peercore.mesh.spaces.partners import count_held
+from peercore.mesh.spaces.space import Spaces
+from peercore.mesh.tasks.tasks import Tasks
+from peercore.mesh.tasks.wire import SUBMITTER_SECTION
+from peercore.node.errors import NodeError
+from peercore.node.node import Node
+from peercore.node.protocol import Protocol
+from peercore.signed import fields
+
+_REQUEST_TYPE = "peercore.mesh.1.overview"
+_MAX_ASKED, _MAX_ROWS, _MAX_CHARACTERS = 16, 50, 255
+_TIMEOUT_S = 3.0
+_COLUMNS = {
+    "jobs": {"id": str, "task": str, "status": str, "worker": str, "percent": int},
+    "spaces": {"name": str, "is_private": bool, "copies": int, "state_bytes": int, "event_bytes": int},
+}
+
+_Tables = dict[str, list[dict[str, Any]]]
+
+
+class Overview(Protocol):
+    """It asks only while somebody reads, and a slow member delays no reader."""
+
+    def __init__(self, node: Node, members: MemberList, tasks: Tasks, spaces: Spaces) -> None:
+        super().__init__(node)
+        self._members, self._tasks, self._spaces = members, tasks, spaces
+        self._responses: list[_Tables] = []
+        self._asking: asyncio.Task[None] | None = None
+        self.claim(_REQUEST_TYPE, lambda message: self._rows_for(message.sender))
+
+    def read(self) -> _Tables:
+        """Return this member's rows and the others' latest, and ask for newer ones."""
+        if self.running and (self._asking is None or self._asking.done()):
+            self._asking = self.spawn(self._ask_all())
+        known = [_tables_in(self._rows_for(self.node.peer_id), self._members.own.name), *self._responses]
+        return {table: [row for each in known for row in each[table]] for table in _COLUMNS}
+
+    def _rows_for(self, peer_id: str) -> list[Any]:
+        return [self._tasks.overview(_MAX_ROWS), self._spaces.overview(peer_id)[:_MAX_ROWS]]
+
+    async def _ask_all(self) -> None:
+        living = [each for each in Members.of(self.node).all() if each.is_living and each.peer_id in self._members]
+        ranks = {each.peer_id: (SUBMITTER_SECTION in each.sections, count_held(each)) for each in living}
+        asked = sorted((each for each in ranks if any(ranks[each])), key=ranks.__getitem__, reverse=True)
+        responses = await asyncio.gather(*(self._ask(each, self._members[each].name) for each in asked[:_MAX_ASKED]))
+        self._responses = list(filter(None, responses))
+
+    async def _ask(self, peer_id: str, name: str) -> _Tables | None:
+        with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
+            return _tables_in(await self.node.request(peer_id, _REQUEST_TYPE, None, timeout=_TIMEOUT_S), name)
+        return None
+
+
+def _tables_in(response: Any, member: str) -> _Tables:
+    """Check a response, and name its cells. Raises ValueError."""
+    tables: _Tables = {table: [] for table in _COLUMNS}
+    for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list), strict=True):
+        for row in rows[:_MAX_ROWS]:
+            cells = [each[:_MAX_CHARACTERS] if type(each) is str else each for each in fields(row, *columns.values())]
+            tables[table].append(dict(zip(columns, cells, strict=True), member=member))
+    return tables
