@@ -163,3 +163,12 @@ async def test_damaged_items_raise_only_value_error(team):
                 side._on_item(*sessions.values(), cbor.decode(cbor.encode(item)))
     dispatcher.reopen(*dispatcher.workers)
     await team.run("after")
+
+
+async def test_a_worker_learns_no_scope_that_counts_at_another(team):
+    workers = [await team.worker(name) for name in "ab"]
+    team.tasks._store.is_shared = True
+    team.tasks._store._start_upkeep = lambda: None  # heartbeats need PostgreSQL
+    await asyncio.gather(*(team.run(name, where=name) for name in "ab"))
+    scopes = {each.tasks._worker._clients[team.boss.node.peer_id].scope[1] for each in workers}
+    assert len(scopes - {team.tasks._store.scope}) == 2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import math
 import os
 from typing import TYPE_CHECKING, Any
@@ -118,7 +119,9 @@ class Dispatcher:
     def _open(self, peer_id: str, run: bytes) -> _Remote:
         worker = self.workers[peer_id] = _Remote(self._wire, peer_id, TO_WORKER, os.urandom(8))
         worker.run, worker.held, store = run, {}, self._submitter.store
-        worker.send("hello", run, store.scope if store.is_shared else "")
+        # With the secret itself, one worker could read and drop the results that the others hold.
+        scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
+        worker.send("hello", run, scope)
         return worker
 
     def _describe(self, worker: _Remote, member: Member, routes: list[str]) -> None:
