@@ -49,9 +49,9 @@ def stateless(method, **params):
     return {"json": request(method, **params, _meta=ENVELOPE | {"progressToken": "p"}), "headers": headers}
 
 
-async def begin(http):
-    session = {"mcp-session-id": (await http.post(PATH, json=request("initialize", **HELLO))).headers["mcp-session-id"]}
-    await http.post(PATH, json={"jsonrpc": "2.0", "method": "notifications/initialized"}, headers=session)
+async def begin(http, path=PATH):
+    session = {"mcp-session-id": (await http.post(path, json=request("initialize", **HELLO))).headers["mcp-session-id"]}
+    await http.post(path, json={"jsonrpc": "2.0", "method": "notifications/initialized"}, headers=session)
     return session
 
 
@@ -170,6 +170,25 @@ async def test_only_idle_sessions_make_room_and_abandoned_ones_end(http, far, mo
         assert (await http.post(PATH, json=request("initialize", **HELLO))).status_code == 503
         assert (await anext(events_of(stream)))["method"] == "notifications/tools/list_changed"
     await until(lambda: not sessions_of(far))
+
+
+async def test_idle_sessions_of_all_paths_make_room_at_their_member(http, far, monkeypatch):
+    monkeypatch.setattr(mcp_http, "MAX_SESSIONS", 2)
+    far.register_agent("second", mcp_example.make_server([]))
+    unused, direct, whole = await begin(http, "/mcp"), await begin(http), await begin(http, "/mcp")
+    for name, status in (("example_count", 200), ("second_count", 404)):
+        assert '"result"' in (await http.post("/mcp", json=request("tools/call", name=name), headers=whole)).text
+        assert await ping(http, direct) == status
+    await begin(http)
+    assert [await ping(http, each, "/mcp") for each in (whole, unused)] == [404, 200]
+
+
+@pytest.mark.parametrize("path", ["/mcp/", f"{PATH}/"])
+async def test_a_final_slash_a_byte_order_mark_and_unicode_line_breaks_do_no_harm(http, path):
+    headers = await begin(http, path) | {"accept": "text/event-stream", "content-type": "application/json"}
+    call = request("ping") | {"id": "é\x85\u2028\u2029"}
+    response = await http.post(path, content=json.dumps(call).encode("utf-8-sig"), headers=headers)
+    assert [each["id"] async for each in events_of(response)] == [call["id"]]
 
 
 @pytest.mark.parametrize("call", [{"json": request("initialize", **HELLO)}, stateless("tools/list")])

@@ -62,10 +62,11 @@ class Gateway:
     def _routes(self) -> list[Route]:
         a2a = A2aEndpoint(self._mesh.agents, self._replies, self._tasks)
         topics = TopicsEndpoint(self._mesh, self._replies)
+        endings = ("", "/")  # some clients add a slash, and many follow no redirect
         return [
-            Route("/mcp", self._mcp.handle, methods=_METHODS),
-            Route("/mcp/{member}/{agent}", self._mcp.handle, methods=_METHODS),
-            Route("/a2a/{member}/{agent}", a2a.post, methods=["POST"]),
+            *(Route("/mcp" + each, self._mcp.handle, methods=_METHODS) for each in endings),
+            *(Route("/mcp/{member}/{agent}" + each, self._mcp.handle, methods=_METHODS) for each in endings),
+            *(Route("/a2a/{member}/{agent}" + each, a2a.post, methods=["POST"]) for each in endings),
             Route("/a2a/{member}/{agent}" + CARD_PATH, a2a.card),
             Route("/topics", topics.subscribe),
             Route("/topics/{name:path}", topics.publish, methods=["POST"]),
@@ -124,9 +125,11 @@ class Gateway:
         shown = health if self.guard.has_token(request.scope) else {"status": health["status"]}
         return JSONResponse(shown, 503 if health["status"] == UNHEALTHY else 200)
 
-    async def _open_session(self, target: Target) -> Stream:
+    async def _open_session(self, target: Target, on_agent: Callable[[str], object]) -> Stream:
         if not target.member:
-            return await self._catalog.open_session()
+            return await self._catalog.open_session(on_agent)
+        if target.member in self._mesh.members:
+            on_agent(f"{self._mesh.members[target.member].peer_id}:{target.agent}")
         return await self._mesh.agents.open_session(":".join(target))
 
 

@@ -46,10 +46,13 @@ class Catalog:
         self._watchers: set[Callable[[], object]] = set()
         self._news, self._following, self._sessions = asyncio.Event(), TaskGroup(), TaskGroup()
 
-    async def open_session(self) -> Stream:
-        """Return a session in either protocol version. Closing it ends its sessions with the agents."""
+    async def open_session(self, on_agent: Callable[[str], object] = lambda target: None) -> Stream:
+        """Return a session in either protocol version. Closing it ends its sessions with the agents.
+
+        `on_agent` is called before each of those is opened, with ``PEER_ID:AGENT``.
+        """
         near, far = Stream.pair()
-        self._sessions.spawn(CatalogSession(self, far).run())
+        self._sessions.spawn(CatalogSession(self, far, on_agent).run())
         return near
 
     @property

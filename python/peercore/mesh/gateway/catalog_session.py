@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -45,8 +46,8 @@ _ROUTED = {
 class CatalogSession:
     """Responds to lists itself, and passes other requests to a session with their agent, opened at the first."""
 
-    def __init__(self, catalog: Catalog, stream: Stream) -> None:
-        self._catalog, self._stream = catalog, stream
+    def __init__(self, catalog: Catalog, stream: Stream, on_agent: Callable[[str], object]) -> None:
+        self._catalog, self._stream, self._on_agent = catalog, stream, on_agent
         self._handshake: Json | None = None
         self._upstreams: dict[str, Upstream] = {}  # by target
         self._running: dict[Any, asyncio.Task[None]] = {}
@@ -193,6 +194,7 @@ class CatalogSession:
         if upstream is None or upstream.has_ended:
             self._upstreams = {key: each for key, each in self._upstreams.items() if not each.has_ended}
             upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks)
+            self._on_agent(target)
             upstream.start(partial(self._catalog.agents.open_session, target), self._handshake)
         return await upstream.request(method, params)
 

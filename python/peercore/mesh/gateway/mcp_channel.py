@@ -23,7 +23,7 @@ CANCELLED = "notifications/cancelled"
 _MAX_HELD, _MAX_HELD_BYTES = 100, 64 << 10
 
 Json = dict[str, Any]
-OpenSession = Callable[[], Awaitable[Stream]]
+OpenSession = Callable[["Channel"], Awaitable[Stream]]
 
 
 class Call(NamedTuple):
@@ -47,6 +47,7 @@ class Channel:
 
     def __init__(self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object]) -> None:
         self._tasks, self._on_close = tasks, on_close
+        self.agents: dict[str, set[str]] = {}  # with which it has opened sessions, by their member's peer id
         self._calls: dict[Any, Call] = {}
         self._replies: set[Reply] = set()
         self._stream: Stream | None = None
@@ -103,7 +104,7 @@ class Channel:
 
     async def _run(self, open_session: OpenSession) -> None:
         try:
-            self._stream = await open_session()
+            self._stream = await open_session(self)
             self._is_settled.set()
             while True:
                 await self._dispatch(await self._stream.receive())

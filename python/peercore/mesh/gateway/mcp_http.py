@@ -17,13 +17,13 @@ from peercore.agents.mcp_versions import HANDSHAKE_VERSIONS
 from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream
 from peercore.base.task_group import TaskGroup
-from peercore.mesh.gateway.mcp_channel import Json, SessionChannel
+from peercore.mesh.gateway.mcp_channel import Channel, Json, SessionChannel
 from peercore.mesh.gateway.mcp_stateless import SharedChannel, check_request
 from peercore.mesh.gateway.responses import Replies, accepts_events, error_response, read_body
 
 SESSION_HEADER, _VERSION_HEADER = "mcp-session-id", "mcp-protocol-version"
 MAX_SESSIONS = 80
-"""With one member. That member admits 100 of a peer, and A2A's streams and the shared channels need some too."""
+"""With one member. That member admits 100 of a peer, and A2A's streams and the member's own program need some too."""
 
 
 class Target(NamedTuple):
@@ -33,10 +33,14 @@ class Target(NamedTuple):
     agent: str = ""
 
 
-class McpEndpoint:
-    """Serves ``/mcp`` and the paths below it. `open_session` raises RpcError."""
+OpenTarget = Callable[[Target, Callable[[str], object]], Awaitable[Stream]]
+"""Opens a session, and reports each ``PEER_ID:AGENT`` that it is about to use. Raises RpcError."""
 
-    def __init__(self, open_session: Callable[[Target], Awaitable[Stream]], replies: Replies, tasks: TaskGroup) -> None:
+
+class McpEndpoint:
+    """Serves ``/mcp`` and the paths below it."""
+
+    def __init__(self, open_session: OpenTarget, replies: Replies, tasks: TaskGroup) -> None:
         self._open_session, self._replies, self._tasks = open_session, replies, tasks
         self._sessions: dict[tuple[Target, str], SessionChannel] = {}
         self._shared: dict[Target, SharedChannel] = {}
@@ -83,7 +87,7 @@ class McpEndpoint:
         if message["method"] == "initialize":
             self._make_room(target.member)
             reply, key = self._replies.new(can_stream=accepts_events(request)), (target, secrets.token_hex(16))
-            session = SessionChannel(partial(self._open_session, target), self._tasks, partial(self._sessions.pop, key))
+            session = SessionChannel(partial(self._open, target), self._tasks, partial(self._sessions.pop, key))
             self._sessions[key], reply.headers[SESSION_HEADER] = session, key[1]
         else:
             session, reply = self._session_of(request, target), self._replies.new(can_stream=accepts_events(request))
@@ -103,7 +107,7 @@ class McpEndpoint:
         reply = self._replies.new(can_stream=accepts_events(request))
         if target not in self._shared:
             forget = partial(self._shared.pop, target)
-            self._shared[target] = SharedChannel(partial(self._open_session, target), self._tasks, forget)
+            self._shared[target] = SharedChannel(partial(self._open, target), self._tasks, forget)
         self._shared[target].request(message, request.headers, reply)
         return reply
 
@@ -113,6 +117,20 @@ class McpEndpoint:
         if (session := self._sessions.get((target, session_id))) is None:
             raise HTTPException(404, "the session has ended: begin a new one with initialize")
         return session
+
+    async def _open(self, target: Target, channel: Channel) -> Stream:
+        return await self._open_session(target, partial(self._make_room_for_agent, channel))
+
+    def _make_room_for_agent(self, channel: Channel, target: str) -> None:
+        """Count all paths together: a session at ``/mcp`` holds one with each agent that it has called."""
+        peer_id, _, agent = target.partition(":")
+        channel.agents.setdefault(peer_id, set()).add(agent)
+        holders = [each for each in (*self._sessions.values(), *self._shared.values()) if peer_id in each.agents]
+        excess = sum(len(each.agents[peer_id]) for each in holders) - MAX_SESSIONS
+        for holder in sorted(holders, key=lambda each: each.expires_at):
+            if excess > 0 and holder is not channel and holder.expires_at < math.inf:
+                excess -= len(holder.agents[peer_id])
+                holder.close()
 
     def _make_room(self, member: str) -> None:
         """End the session that would expire next, so that clients which have gone keep nobody out."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -33,7 +34,7 @@ async def read_body(request: Request) -> bytes:
     async for chunk in request.stream():
         body += chunk
         _check_size(len(body))
-    return bytes(body)
+    return bytes(body).removeprefix(BOM_UTF8)  # with which PowerShell begins a file
 
 
 def _check_size(size: int) -> None:
@@ -63,6 +64,14 @@ def error_response(status: int, error: RpcError, request_id: Any = None) -> Resp
 def status_of(error: RpcError) -> int:
     """Return the HTTP status for the reason why an agent was not reached."""
     return {rpc.METHOD_NOT_FOUND: 404, rpc.INVALID_REQUEST: 403}.get(error.code, 503)
+
+
+def _as_event(message: bytes) -> bytes:
+    """Put JSON on one line, also for clients that split at Unicode's line breaks, as httpx does."""
+    if not message.isascii():
+        for line_break in "\x85\u2028\u2029":
+            message = message.replace(line_break.encode(), b"\\u%04x" % ord(line_break))
+    return b"data: %b\n\n" % message.translate(_ONE_LINE)
 
 
 class Replies:
@@ -152,7 +161,7 @@ class Reply(Response):
         self.headers.update(_STREAM_HEADERS)
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
         while self._messages or not self.is_finished:
-            event = b"data: %b\n\n" % self._take().translate(_ONE_LINE) if self._messages else b":\n\n"
+            event = _as_event(self._take()) if self._messages else b":\n\n"
             await send({"type": "http.response.body", "body": event, "more_body": True})
             if not (self._messages or self.is_finished):
                 await self._wait()
