@@ -8,10 +8,10 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any
 
-Work = Coroutine[Any, Any, None]
+Work = Coroutine[Any, Any, Any]
 
 
-def start_eagerly(work: Work) -> asyncio.Task[None]:
+def start_eagerly(work: Work) -> asyncio.Task[Any]:
     """Return a Task of `work` that has run up to where it first waits, and may be done.
 
     It is the current task meanwhile and has a copy of the context, as any other. Where the application has a task

@@ -195,3 +195,24 @@ def test_a_field_cannot_hide_what_a_task_has():
 
         class Clash(Task):
             id: int
+
+
+async def test_map_takes_each_task_as_it_was_yielded(team):
+    def steps(batch):
+        for n in range(3):
+            batch[:] = [n]
+            yield Step(batch)
+
+    team.tasks.serve(Step)
+    assert [result[0] async for result in team.tasks.map(steps([]))] == [[0], [1], [2]]
+
+
+async def test_map_leaves_no_results_in_memory(team):
+    tasks = (await team.meshes.start(None, join=await team.boss.invite())).tasks
+    team.tasks.serve(Step)
+    await (await tasks.submit(Step("kept"))).result()
+    with pytest.raises(TaskFailed):
+        async for _ in tasks.map((Step(n, fails=n == 8) for n in range(10)), window=4):
+            pass
+    await until(lambda: len(team.hooks) == 11 and not tasks._store._held and not tasks._store._unwanted)
+    assert await tasks._store._table.counts() == {"done": 1}

@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.eager_task import start_eagerly
 from peercore.base.options import check_int, check_seconds, check_text
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import Member
@@ -192,9 +193,10 @@ class Tasks:
             raise NotPermitted("this member was removed from the mesh")
         if not isinstance(task, Task):
             raise TypeError(f"submit takes an instance of a Task, not {task!r:.100}")
+        fields = encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES)
         inputs = [await self._read_input(each) for each in after]
         spec = Spec(
-            encode_within("the task's fields", fields_of(task), MAX_FIELDS_BYTES),
+            fields,
             check_int("priority", priority, minimum=0),
             check_int("retries", retries, minimum=0),
             None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
@@ -233,11 +235,12 @@ class Tasks:
         try:
             while True:
                 for task in islice(source, window - len(ahead)):
-                    ahead.append(asyncio.create_task(self.submit(task, **options)))
+                    # The fields are read at once, since the source may refill a list for its next task.
+                    ahead.append(start_eagerly(self.submit(task, **options)))
                 if not ahead:
                     return
                 yield await (await asyncio.shield(ahead[0])).result()
-                ahead.popleft()
+                self._store.forget(ahead.popleft().result().id)
         finally:
             for submission in ahead:
                 submission.add_done_callback(_abandon)
@@ -301,3 +304,4 @@ def _check_id(job_id: str) -> str:
 def _abandon(submission: asyncio.Task[Job]) -> None:
     if not submission.cancelled() and not submission.exception() and (job := submission.result())._submitter.is_open:
         job._submitter.cancel(job._state)
+        job._submitter.store.forget(job.id)

@@ -58,6 +58,8 @@ class JobStore:
 
     def __init__(self, folder: Path | None, url: str | None) -> None:
         self._backend, self.is_shared = backend_for(folder, url), url is not None
+        self._is_in_memory = folder is None and url is None
+        self._unwanted: list[str] = []
         self._additions: deque[_Addition] = deque()
         self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}
         self._held: set[str] = set()  # the unsettled jobs that the owner knows of
@@ -125,6 +127,12 @@ class JobStore:
             future.set_result(False)
         return future
 
+    def forget(self, job_id: str) -> None:
+        """Delete an ended job soon if it lies in memory. A later `save` of it succeeds, and stores nothing."""
+        if self._is_in_memory and self._is_open:
+            self._unwanted.append(job_id)
+            self._start(self._delete_unwanted)
+
     async def get(self, ids: Sequence[str]) -> dict[str, Record]:
         """Return those of the jobs that are on disk, whoever owns them. Raises OSError."""
         self._check_open()
@@ -188,6 +196,11 @@ class JobStore:
         (self._held.discard if record.is_settled else self._held.add)(record.id)
         if not future.done():
             future.set_result(True)
+
+    async def _delete_unwanted(self) -> None:
+        while self._unwanted:
+            ids, self._unwanted = self._unwanted, []
+            await self._try(self._table.delete(ids))
 
     # -- which jobs are this member's
 

@@ -139,6 +139,11 @@ class JobTable:
         clear = "UPDATE peercore_jobs SET request = NULL WHERE id = ? AND request = ? AND mesh = ? AND owner = ?"
         await self.backend.run(*((clear, (each.id, each.request, self.mesh, self.owner)) for each in records))
 
+    async def delete(self, ids: Sequence[str]) -> None:
+        """Delete jobs, whatever their age."""
+        delete = "DELETE FROM peercore_jobs WHERE id IN (%s) AND mesh = ?"
+        await self.backend.run(*_for_rows(delete, "?", [(each,) for each in ids], self.mesh))
+
     async def prune(self) -> None:
         """Delete the jobs that were settled a day ago, except for the inputs of younger ones."""
         await self.backend.run((_PRUNE_INPUTS, [KEEP_S]))
