@@ -128,8 +128,12 @@ async def test_whatever_a_task_does_ends_its_job(team):
     def raise_surrogate():
         raise OSError("\udcff" * 100_000)
 
+    def throw(error):
+        raise error
+
     acts = {"TypeError": object, "ValueError": lambda: bytes(17 << 20), "SystemExit": sys.exit}
     acts |= {"CancelledError": cancel_itself, "OSError": raise_surrogate, "RuntimeError": iter(()).__next__}
+    acts |= {"GeneratorExit": lambda: throw(GeneratorExit), "KeyboardInterrupt": lambda: throw(KeyboardInterrupt)}
 
     class Odd(Task):
         act: str

@@ -35,21 +35,23 @@ class Attempt:
         self._task: Task | None = None
         self._interruptible: asyncio.Task[Any] | None = None
         self._progress: float | None = None
-        self._is_reporting = False
+        self._is_reporting = self._has_thread_failed = False
 
     async def run(self, build: Callable[[], Task], timeout: float | None) -> None:
         """Return when the task's code has ended, whatever it raises."""
+        runner = asyncio.current_task()
         timer = None if timeout is None else self._loop.call_later(timeout, self._time_out, timeout)
         try:
             if self.status == "running":
                 self.end("done", encode_within("the result", await self._process(build()), MAX_RESULT_BYTES))
-        except (KeyboardInterrupt, GeneratorExit):
-            raise
         except asyncio.CancelledError as error:
             self._interruptible = None
             await asyncio.sleep(0)  # if all tasks were cancelled, the worker hands this one back first
             self.end("failed", encode_exception(error))
         except BaseException as error:  # a task's sys.exit() must not end the worker
+            may_be_ctrl_c = isinstance(error, KeyboardInterrupt) and not self._has_thread_failed
+            if may_be_ctrl_c or asyncio.current_task(self._loop) is not runner:  # or the coroutine is being closed
+                raise
             self.end("failed", encode_exception(error))
         finally:
             self._task = self._interruptible = None
@@ -81,7 +83,9 @@ class Attempt:
         if inspect.iscoroutinefunction(task.process):
             result = task.process()
         else:
-            result = (await _in_thread(task.process)).result()
+            outcome = await _in_thread(task.process)
+            self._has_thread_failed = outcome.exception() is not None
+            result = outcome.result()
         if inspect.isawaitable(result):  # also from an async def behind a plain decorator
             self._interruptible = asyncio.current_task()
             return await result
