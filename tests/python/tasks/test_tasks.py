@@ -220,3 +220,11 @@ async def test_map_leaves_no_results_in_memory(team):
             pass
     await until(lambda: len(team.hooks) == 11 and not tasks._store._held and not tasks._store._unwanted)
     assert await tasks._store._table.counts() == {"done": 1}
+
+
+def test_an_argument_that_would_not_travel_is_refused():
+    with pytest.raises(TypeError, match="declare 'size' as a field"):
+
+        class Resize(Task):
+            def __init__(self, size=0):
+                self.size = size

@@ -63,6 +63,7 @@ class Task:
             dataclasses.dataclass(kw_only=kw_only)(cls)
         for name in declared.keys() - vars(cls).keys():
             setattr(cls, name, declared[name])  # an explicit @dataclass comes next, and needs the default factories
+        _check_arguments(cls)
         CLASSES[cls.__name__] = cls
 
     def process(self) -> Any:
@@ -81,6 +82,13 @@ class Task:
         if self._on_progress is not None:
             self._on_progress(fraction)
         return _Pause()
+
+
+def _check_arguments(cls: Any) -> None:
+    """Refuse an `__init__` or an `InitVar` whose arguments would not reach the worker."""
+    signature = inspect.getfullargspec(cls.__init__)
+    if lost := {*signature.args[1:], *signature.kwonlyargs} - {each.name for each in dataclasses.fields(cls)}:
+        raise TypeError(f"{cls.__name__} must declare {min(lost)!r} as a field, because only fields reach the worker")
 
 
 def route_of(kind: str) -> str:
