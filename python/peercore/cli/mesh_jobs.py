@@ -26,7 +26,7 @@ from peercore.mesh.tasks.store.table import REQUESTS, SUMMARY, JobTable, Record,
 
 _STATUSES = ("running", "waiting", "failed", "cancelled", "done")
 _WATCH_S, _POLL_S, _OWNER_TIMEOUT_S = 0.5, 0.05, 2.0
-_BAR_WIDTH = 20
+_BAR_WIDTH, _MIN_CELL_WIDTH = 20, 9
 _CLEAR = "\x1b[H\x1b[J"
 
 
@@ -92,7 +92,9 @@ async def _find(table: JobTable, ids: list[str]) -> list[Record]:
 
 
 async def _request(table: JobTable, ids: list[str], request: str) -> None:
-    await _find(table, ids)
+    records = await _find(table, ids)
+    if request == "repeat":  # a step that came before its input would get that input's old outcome
+        ids = [each.id for each in sorted(records, key=lambda each: each.submitted_at)]
     refused = [each for each in dict.fromkeys(ids) if not await table.request(each, request)]
     give_up = time.monotonic() + _OWNER_TIMEOUT_S
     while any(each.request for each in (await table.get(ids)).values()):
@@ -108,25 +110,39 @@ async def _request(table: JobTable, ids: list[str], request: str) -> None:
 async def _list(table: JobTable, statuses: Sequence[str], limit: int, as_json: bool, watch: bool) -> None:
     shown, redraws = None, watch and not as_json and sys.stdout.isatty()
     while True:
-        room = max(shutil.get_terminal_size().lines - 3, 1) if redraws else limit
+        width, height = shutil.get_terminal_size() if redraws else (sys.maxsize, 0)
+        room = max(height - 3, 1) if redraws else limit
         listed, counts = await table.summaries(statuses, min(limit, room)), await table.counts()
-        if (listed, counts) != shown:
-            shown = listed, counts
+        if (listed, counts, width) != shown:
+            shown = listed, counts, width
             if as_json:
                 print_json(listed)
             else:
-                typer.echo((_CLEAR if redraws else "") + _as_text(listed, counts))
+                typer.echo((_CLEAR if redraws else "") + _as_text(listed, counts, width))
         if not watch:
             return
         await asyncio.sleep(_WATCH_S)
 
 
-def _as_text(listed: list[dict[str, Any]], counts: dict[str, int]) -> str:
+def _as_text(listed: list[dict[str, Any]], counts: dict[str, int], width: int) -> str:
     rows = [["ID", "TASK", "STATUS", "ATTEMPT", "WORKER", "PROGRESS"]]
     for job in listed:
         cells = [printable(str(job[field] or "-")) for field in ("id", "kind", "status", "attempt", "worker")]
         rows.append([*cells, _bar(job["progress"] or 0.0) if job["status"] == "running" else "-"])
-    return table_of(rows) + "\n" + ", ".join(f"{counts.get(each, 0)} {each}" for each in _STATUSES)
+    return table_of(_narrowed(rows, width)) + "\n" + ", ".join(f"{counts.get(each, 0)} {each}" for each in _STATUSES)
+
+
+def _narrowed(rows: list[list[str]], width: int) -> list[list[str]]:
+    """Shorten the longest names until no row wraps, which would push the running jobs off the screen."""
+    longest = max(len(cell) for row in rows for cell in row)
+    while longest > _MIN_CELL_WIDTH and max(map(len, table_of(rows).splitlines())) > width:
+        longest -= 1
+        rows = [[*(_shortened(cell, longest) for cell in row[:-1]), row[-1]] for row in rows]
+    return rows
+
+
+def _shortened(text: str, width: int) -> str:
+    return text if len(text) <= width else f"{text[:3]}~{text[4 - width :]}"  # ids and names differ at their ends
 
 
 def _bar(progress: float) -> str:

@@ -9,6 +9,7 @@ from agent_mesh import next_json
 from mesh_commands import ending, error_of, output_of, own_folders, run, started  # noqa: F401
 from waiting import SAFETY_S, until
 
+from peercore.cli.mesh_jobs import _as_text
 from peercore.errors import TaskCancelled, TaskFailed
 from peercore.tasks import Task
 
@@ -91,3 +92,9 @@ async def test_a_request_waits_for_a_member_that_is_not_running(meshes):
     assert (listed["id"], listed["request"]) == ("x", "cancel")
     with pytest.raises(TaskCancelled):
         await (await (await meshes.start("server")).tasks.get("x")).result()
+
+
+def test_a_watched_row_fits_the_terminal():
+    job = {"id": "0" * 22 + "1d", "kind": "Summarise", "status": "running", "attempt": 1, "worker": "w" * 63}
+    row = _as_text([job | {"progress": 0.5}], {}, 80).splitlines()[1]
+    assert row == "000~00001d  Summarise  running  1        www~wwwwww  [##########..........]  50%"
