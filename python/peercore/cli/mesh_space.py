@@ -65,7 +65,7 @@ def get(
             raise ValueError(f"{map_name!r} has no key {key!r}")
         await _print([found["value"]])
 
-    _run(context, act)
+    _run(context, act, may_create=False)
 
 
 @app.command("set", context_settings={"ignore_unknown_options": True})  # so that -5 is a value
@@ -155,7 +155,7 @@ def log(
             await asyncio.sleep(0 if page["events"] else _FOLLOW_S)
             page = await read(after=page["next"])
 
-    _run(context, act)
+    _run(context, act, may_create=follow)
 
 
 class _Shown:
@@ -184,7 +184,7 @@ class _Shown:
         return before != self._hashes.get(key) or change["author"] is not None
 
 
-def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]]) -> None:
+def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]], *, may_create: bool = True) -> None:
     """Catch up, so that a read is current and a write wins over the earlier ones, and then act."""
     assert context.parent is not None
     given, space = context.params, context.parent.params["space"]
@@ -196,6 +196,8 @@ def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]]) -> None
 
     async def visit(mesh: DelegatedMesh) -> None:
         ask = partial(client.ask, space, members)
+        if not (may_create or await ask("exists")):
+            raise ValueError(f"no reachable member has the space {space!r}: check its name and --members")
         await _sync(ask)
         await act(ask)
 

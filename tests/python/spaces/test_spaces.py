@@ -264,3 +264,10 @@ async def test_many_holders_agree_without_linking_every_pair(meshes):
     assert spaces[-1].counter("n").value == 20
     await until(lambda: all(each.counter("n").value == 20 for each in spaces))
     assert sum(len(each.node.links) for each in members) < 20 * 19
+
+
+async def test_mistyped_names_of_members_are_reported(meshes, caplog):
+    space = await (await meshes.found("ann")).space("plan", members=["bne"])
+    assert "['bne']" in caplog.text
+    with pytest.raises(ValueError, match="ann,ben"):
+        await space.append("note", to="ann,ben")

@@ -113,3 +113,13 @@ async def test_a_watch_goes_on_while_the_member_starts_and_stops(meshes):
         assert (await next_json(watch))["key"] == "d"
         watch.terminate()
         assert await watch.communicate() == (b"", b"")
+
+
+@pytest.mark.slow
+async def test_reading_commands_make_no_new_space(meshes):
+    ann, home = await meshes.found("ann"), meshes.root / "ben"
+    await (await meshes.join(ann, "ben")).stop()
+    await asyncio.gather(*(run(meshes.root / "ann", line, "no reachable member") for line in ("get m", "log")))
+    assert ann.get_stats()["spaces_held"] == 0
+    (await ann.space("plan")).map("m")["k"] = 1
+    assert await run(home, "get m k") == [1]

@@ -51,7 +51,7 @@ class _Watch:
 
 
 class CommandServer(Protocol):
-    """Runs the operations of this member's own commands: the `Tools`, "sync" and "watch"."""
+    """Runs the operations of this member's own commands: the `Tools`, "exists", "sync" and "watch"."""
 
     def __init__(self, node: Node, members: MemberList, spaces: Spaces) -> None:
         super().__init__(node)
@@ -65,6 +65,8 @@ class CommandServer(Protocol):
 
     async def run(self, peer_id: str, name: str, members: list[str] | None, operation: str, arguments: Json) -> Any:
         """Return the result of an operation."""
+        if operation == "exists":
+            return await self._spaces.exists(name, members)
         space = await self._spaces.open(name, members=members)
         if operation in Tools.NAMES:
             return await getattr(Tools(space), operation)(**arguments)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from peercore import _core, cbor
 from peercore.base.options import check_text
+from peercore.mesh.names import check_name
 from peercore.identity import Identity
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 from peercore.signed import Format, fields, id_of
@@ -150,7 +151,7 @@ def encode_item(kind: str, payload: Any, to: str | Iterable[str] | None) -> byte
     check_text(kind=kind)
     names = [to] if isinstance(to, str) else list(to or ())
     for name in names:
-        check_text(to=name)
+        check_name(name)
     item = cbor.encode([kind, names, payload])
     _check_item(item)  # an event that the others refuse would hold up all that follow it
     return item

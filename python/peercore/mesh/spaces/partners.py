@@ -91,6 +91,11 @@ class Partners(Protocol):
         """Return whether a peer is, or acts for, a member to which the space is open."""
         return (member := self._members.acting(peer_id)) is not None and replica.definition.is_open_to(member.name)
 
+    def is_announced(self, tag: bytes) -> bool:
+        """Return whether any peer's record has a space's tag."""
+        sections = (entry.sections.get(SECTION) for entry in self._membership.all())
+        return any(type(each) is bytes and tag in each for each in sections)
+
     def add_holder(self, peer_id: str, replica: Replica) -> None:
         """Take a peer's own word that it holds a space, which may be ahead of its record."""
         if self.running and self.may_hold(peer_id, replica):

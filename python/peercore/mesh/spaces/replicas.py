@@ -90,6 +90,14 @@ class Replicas(Protocol):
             await self.set_keep(replica, None)
             return replica
 
+    async def knows(self, definition: Definition) -> bool:
+        """Return whether this member or another is known to hold a space. Raises OSError."""
+        async with self._changing:
+            self._check_running()
+            await self._load()
+        tag = definition.id_in(self.roster.mesh_id)[:TAG_BYTES]
+        return tag in self._by_tag or self.partners.is_announced(tag)
+
     async def set_keep(self, replica: Replica, keep: float | None) -> None:
         """Set and store for how many seconds a space's events are kept."""
         replica.events.set_keep(keep)

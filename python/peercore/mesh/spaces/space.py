@@ -8,7 +8,7 @@ from functools import partial
 
 from peercore.base.options import check_int, check_seconds
 from peercore.mesh.folder import Folder
-from peercore.mesh.member_list import MemberList
+from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.spaces.definition import Definition
 from peercore.mesh.spaces.folder_lock import FolderLock
@@ -113,14 +113,23 @@ class Spaces:
         TypeError, ValueError, OSError, NodeClosed
             An argument is bad, the member holds 4,096 spaces, its folder cannot be used, or the mesh is not running.
         """
-        if not self.running:
-            raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
-        run, opened, definition = self._run, self._opened, Definition.checked(name, members, self._members.own.name)
+        run, opened, definition = self._run, self._opened, self._define(name, members)
         keep = None if keep is None else check_seconds("keep", keep, allow_infinite=True)
         replica = await run.hold(definition)
         if keep is not None:
             await run.set_keep(replica, None if keep == math.inf else keep)
         if definition not in opened:
+            if unknown := [each for each in definition.members or () if each not in self._members]:
+                logger.warning("The space %r lists unknown names, which a joiner could take: %s", name, unknown)
             await run.partners.introduce(replica)
         replica.check_open()
         return opened.setdefault(definition, Space(replica, self))
+
+    async def exists(self, name: str, members: Iterable[str] | None) -> bool:
+        """Return whether any member is known to hold a space, without making a copy. Raises as `open` does."""
+        return await self._run.knows(self._define(name, members))
+
+    def _define(self, name: str, members: Iterable[str] | None) -> Definition:
+        if not self.running:
+            raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
+        return Definition.checked(name, members, self._members.own.name)
