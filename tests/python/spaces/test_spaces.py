@@ -271,3 +271,9 @@ async def test_mistyped_names_of_members_are_reported(meshes, caplog):
     assert "['bne']" in caplog.text
     with pytest.raises(ValueError, match="ann,ben"):
         await space.append("note", to="ann,ben")
+
+
+async def test_many_new_spaces_all_reach_the_record(meshes):
+    ann, ben = await team(meshes, "ben")
+    spaces = [await ann.space(str(each)) for each in range(40)]
+    await until(lambda: spaces[-1]._replica.tag in Members.of(ben.node).get(ann.node.peer_id).sections[SECTION])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from peercore.base.attempts import Attempts
@@ -22,6 +22,7 @@ _FEW = 7
 _SUCCESSORS, _SHORTCUTS, _MAX_TRIED = 3, 3, 16
 _RING = 1 << 256
 _REVIEW_DELAY_S = 0.05
+_MANY_SPACES, _RECORD_DELAY_S = 32, 0.25
 _GREETING_S, _DIAL_S = 0.5, 5.0
 
 
@@ -58,7 +59,7 @@ class Partners(Protocol):
         self._unreachable: set[str] = set()
         self._missing: dict[str, list[Replica]] = {}  # the peers that ought to be partners, and in which spaces
         self._dialling: dict[str, asyncio.Task[None]] = {}
-        self._is_review_due = False
+        self._is_review_due = self._is_record_due = False
 
     def on_start(self) -> None:
         """Follow the records and the names of the members."""
@@ -83,7 +84,11 @@ class Partners(Protocol):
 
     def announce(self, new: list[Replica]) -> None:
         """Put the replicas into this node's record, and find the holders of the new ones."""
-        self._membership.set_section(SECTION, self._run + b"".join(self._replicas))
+        if len(self._replicas) - len(new) < _MANY_SPACES:
+            self._write_record()
+        elif not self._is_record_due:  # every member reads the whole list again, so later additions share a record
+            self._is_record_due = True
+            self.call_later(_RECORD_DELAY_S, self._write_record)
         for entry in self._membership.all():
             self._refresh(entry.peer_id, new)
 
@@ -107,14 +112,18 @@ class Partners(Protocol):
         nearby = {each for each in self._runs if self.may_hold(each, replica)}
         if len(nearby) > _FEW:
             nearby = (nearby & self._linked) | self._wanted(replica)
-        await self._greet_all(nearby, replica, _GREETING_S)
+        await self._greet_all(nearby - self._unreachable, replica, _GREETING_S)
 
     async def connect(self, replica: Replica) -> None:
         """Try now to reach those that ought to be partners."""
         missing = self._wanted(replica) - replica.exchange.partners
         await self._greet_all(missing, replica, _GREETING_S if missing <= self._unreachable else _DIAL_S)
 
-    def _refresh(self, peer_id: str, replicas: Iterable[Replica] | None = None) -> None:
+    def _write_record(self) -> None:
+        self._is_record_due = False
+        self._membership.set_section(SECTION, self._run + b"".join(self._replicas))
+
+    def _refresh(self, peer_id: str, replicas: list[Replica] | None = None) -> None:
         entry = self._membership.get(peer_id)
         if entry is None or not entry.is_living or type(section := entry.sections.get(SECTION)) is not bytes:
             if peer_id in self._runs or peer_id not in self._linked:
@@ -126,7 +135,7 @@ class Partners(Protocol):
         self._runs[peer_id] = run
         if (member := self._members.acting(peer_id)) and member.is_hub and member.peer_id == peer_id:
             self._hubs.add(peer_id)
-        tags = {section[start : start + TAG_BYTES] for start in range(_RUN_BYTES, len(section), TAG_BYTES)}
+        tags = section if replicas and len(replicas) == 1 else _tags_in(section)  # one search needs no index
         for replica in self._replicas.values() if replicas is None else replicas:
             if member is None or not replica.definition.is_open_to(member.name):
                 _drop(peer_id, replica)
@@ -185,6 +194,10 @@ class Partners(Protocol):
         if peer_id in self._runs and peer_id not in self._linked:
             self._unreachable.add(peer_id)
         self._review_soon()
+
+
+def _tags_in(section: bytes) -> set[bytes]:
+    return {section[start : start + TAG_BYTES] for start in range(_RUN_BYTES, len(section), TAG_BYTES)}
 
 
 def _drop(peer_id: str, replica: Replica) -> None:
