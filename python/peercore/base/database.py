@@ -44,14 +44,16 @@ class Database:
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
         self._thread: ThreadPoolExecutor | None = None
 
-    async def open(self) -> None:
-        """Open the file, or make it. Raises OSError."""
+    async def open(self, *, is_exclusive: bool = False) -> None:
+        """Open the file, or make it. `is_exclusive` keeps other processes out. Raises OSError."""
         if self.path is not None:
             with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
                 self.path.touch(0o600, exist_ok=False)
             self.path.chmod(0o600)
         try:
             self._db = sqlite3.connect(self.path or ":memory:", _BUSY_TIMEOUT_S, check_same_thread=False)
+            if is_exclusive:
+                self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
         except sqlite3.Error as error:
             raise self.unusable(error) from error
         self._thread = ThreadPoolExecutor(1, "peercore-database")

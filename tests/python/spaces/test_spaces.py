@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import resource
 import shutil
 from pathlib import Path
 
@@ -277,3 +278,18 @@ async def test_many_new_spaces_all_reach_the_record(meshes):
     ann, ben = await team(meshes, "ben")
     spaces = [await ann.space(str(each)) for each in range(40)]
     await until(lambda: spaces[-1]._replica.tag in Members.of(ben.node).get(ann.node.peer_id).sections[SECTION])
+
+
+async def test_spaces_are_read_after_a_start_on_a_full_disk(meshes):
+    ann = await meshes.found("ann")
+    event = await (await ann.space("plan")).append("note")
+    await ann.stop()
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (0, limits[1]))
+    try:
+        await ann.start()
+        space = await ann.space("plan", keep=3600)
+        assert await anext(space.events()) == event
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert (await space.append("note")).seq == 2

@@ -138,7 +138,7 @@ class Replicas(Protocol):
             return
         await self._lock.acquire(_LOCK_TIMEOUT_S)
         database, replicas = self.store.database, []
-        await database.open()
+        await self.store.open()
         with ExitStack() as undo:
             undo.callback(database.close)
             try:

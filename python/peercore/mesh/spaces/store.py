@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from peercore.base.database import Database
 
 _Result = TypeVar("_Result")
+_Rows = dict[tuple[str, object], tuple[Any, ...]]  # by table and primary key
 
 _VERSION = 1
 _TABLES = (
@@ -25,14 +26,21 @@ class Store:
 
     def __init__(self, folder: Path | None, tables: Sequence[str]) -> None:
         self.database = Database(folder and folder / "spaces.db", _VERSION, [*_TABLES, *tables])
-        self.unsaved: dict[tuple[str, object], tuple[Any, ...]] = {}  # by table and primary key
+        self.unsaved: _Rows = {}
+
+    async def open(self) -> None:
+        """Open the database, also on a full disk. Raises OSError."""
+        try:
+            await self.database.open()
+        except OSError:
+            await self.database.open(is_exclusive=True)  # SQLite then needs no file for the index of its log
 
     def exists(self) -> bool:
         """Return whether the member has ever kept a space on disk."""
         return self.database.path is not None and self.database.path.exists()
 
     def put(self, table: str, *row: object) -> None:
-        """Have a row written with each transaction, until one succeeds."""
+        """Have a row written with each transaction that writes, until one succeeds."""
         self.unsaved[table, row[0]] = row
 
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
@@ -40,20 +48,30 @@ class Store:
         if not (rows := dict(self.unsaved)):
             return self.database.transact(work)
 
+        included: _Rows = {}
+
         def write(db: sqlite3.Connection) -> _Result:
-            for (table, _), row in rows.items():
-                db.execute(f"REPLACE INTO {table} VALUES ({', '.join('?' * len(row))})", row)
-            return work(db)
+            before, result = db.total_changes, work(db)
+            included.clear()
+            if db.total_changes != before:  # a read must work on a full disk
+                _replace(rows, db)
+                included.update(rows)
+            return result
 
         written = self.database.transact(write)
-        written.add_done_callback(partial(self._on_written, rows))
+        written.add_done_callback(partial(self._on_written, included))
         return written
 
     async def save(self) -> None:
         """Write the rows that wait. Raises OSError."""
         if self.unsaved:
-            await self.transact(lambda db: None)
+            await self.transact(partial(_replace, dict(self.unsaved)))
 
-    def _on_written(self, rows: dict[Any, Any], written: asyncio.Future[Any]) -> None:
+    def _on_written(self, rows: _Rows, written: asyncio.Future[Any]) -> None:
         if not written.cancelled() and written.exception() is None:
             self.unsaved = {key: row for key, row in self.unsaved.items() if rows.get(key) is not row}
+
+
+def _replace(rows: _Rows, db: sqlite3.Connection) -> None:
+    for (table, _), row in rows.items():
+        db.execute(f"REPLACE INTO {table} VALUES ({', '.join('?' * len(row))})", row)
