@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import logging
+import math
 import sys
 from contextlib import asynccontextmanager, suppress
 
@@ -10,7 +12,7 @@ import pytest
 from agent_mesh import next_json
 from waiting import SAFETY_S
 
-from peercore import cli
+from peercore import cbor, cli
 from peercore.errors import RpcError
 
 
@@ -123,3 +125,21 @@ async def test_reading_commands_make_no_new_space(meshes):
     assert ann.get_stats()["spaces_held"] == 0
     (await ann.space("plan")).map("m")["k"] = 1
     assert await run(home, "get m k") == [1]
+
+
+async def test_values_that_json_cannot_hold_hide_no_others(meshes):
+    ann, awkward = await meshes.found("ann"), [json.loads("[" * 254 + "]" * 254), 10**5000]
+    ann.register_agent("memory", space := await ann.space("plan"))
+    for payload in [math.nan, *awkward]:
+        await space.append("note", payload)
+    async with mcp.Client(ann.mcp_transport("memory")) as client:
+        events = json.loads((await client.call_tool("read", {})).content[0].text)["events"]
+    assert [each["payload"] for each in events] == [None, *({"$cbor": cbor.encode(each).hex()} for each in awkward)]
+
+
+async def test_offering_a_space_leaves_logging_alone(meshes, monkeypatch):
+    ann = await meshes.found("ann")
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root, "handlers", [])
+        ann.register_agent("memory", await ann.space("plan"))
+        assert logging.root.handlers == []

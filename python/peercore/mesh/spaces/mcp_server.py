@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Awaitable, Callable
 from functools import wraps
 from typing import Annotated, Any
@@ -25,7 +26,10 @@ _Verbatim = Annotated[str, SkipValidation, WithJsonSchema({"anyOf": [{"type": ea
 
 def server_of(space: Space) -> MCPServer[Any]:
     """Return a server with the `Tools` of a space."""
+    # The SDK sets up the whole program's logging, unless the root logger has a handler.
+    logging.root.addHandler(placeholder := logging.NullHandler())
     server: MCPServer[Any] = MCPServer(space.name, instructions="A memory and an event log that a team shares.")
+    logging.root.removeHandler(placeholder)
     for name in Tools.NAMES:
         tool, hints = getattr(Tools(space), name), ToolAnnotations(read_only_hint=name in ("get", "list", "read"))
         server.add_tool(_explaining(tool), description=inspect.getdoc(tool), annotations=hints)

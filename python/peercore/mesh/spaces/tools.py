@@ -14,6 +14,7 @@ from peercore.mesh.spaces.space import Space
 DEFAULT_MAP = "memory"
 MAX_PAGE_ITEMS = 10_000
 _PAGE_BYTES = 1 << 20
+_MAX_DEPTH, _MAX_INTEGER_BITS = 64, 8192  # parsers of JSON refuse not much more
 
 Json = dict[str, Any]
 
@@ -28,11 +29,11 @@ def keys_of(space: Space, name: str) -> Iterable[str]:
 def look_up(space: Space, kind: str | None, name: str, key: str) -> Json:
     """Return what is under one of those keys, given the name's type."""
     if kind == "map" and key in space.map(name):
-        return {"found": True, "value": as_json(space.map(name)[key])}
+        return {"found": True, "value": _shown(space.map(name)[key])}
     if kind == "set" and key in space.set(name):
         return {"found": True, "value": True}
     if kind == "counter":
-        return {"found": True, "value": space.counter(name).value}
+        return {"found": True, "value": _shown(space.counter(name).value)}
     return {"found": False, "value": None}
 
 
@@ -97,4 +98,17 @@ class Tools:
 
 
 def _describe(event: Any) -> Json:
-    return {name: as_json(getattr(event, name)) for name in ("id", "author", "seq", "parents", "kind", "payload", "to")}
+    return {name: _shown(getattr(event, name)) for name in ("id", "author", "seq", "parents", "kind", "payload", "to")}
+
+
+def _shown(value: Any) -> Any:
+    """Return a value as JSON that clients can parse, since one that they refuse would hide its whole page."""
+    form = as_json(value, allow_nan=False)
+    return form if _fits(form, _MAX_DEPTH) else {"$cbor": cbor.encode(value).hex()}
+
+
+def _fits(form: Any, depth: int) -> bool:
+    if isinstance(form, (dict, list)):
+        items = form.values() if isinstance(form, dict) else form
+        return depth > 0 and all(_fits(each, depth - 1) for each in items)
+    return not isinstance(form, int) or form.bit_length() <= _MAX_INTEGER_BITS
