@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from peercore import _core, cbor
 from peercore.base.options import check_text
-from peercore.mesh.names import check_name
 from peercore.identity import Identity
+from peercore.mesh.names import check_name
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 from peercore.signed import Format, fields, id_of
 
