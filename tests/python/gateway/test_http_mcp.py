@@ -183,6 +183,13 @@ async def test_idle_sessions_of_all_paths_make_room_at_their_member(http, far, m
     assert [await ping(http, each, "/mcp") for each in (whole, unused)] == [404, 200]
 
 
+async def test_the_page_counts_the_calls_to_one_agent(http):
+    await http.post(PATH, json=request("no/such"), headers=await begin(http))
+    await http.post("/mcp/far/none", **stateless("tools/list"))
+    counters = (await http.get("/api/state")).json()["counters"]
+    assert (counters["made"], counters["made_failed"]) == (3, 2)
+
+
 @pytest.mark.parametrize("path", ["/mcp/", f"{PATH}/"])
 async def test_a_final_slash_a_byte_order_mark_and_unicode_line_breaks_do_no_harm(http, path):
     headers = await begin(http, path) | {"accept": "text/event-stream", "content-type": "application/json"}

@@ -49,6 +49,9 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
     def echo(number: int) -> str:
         return f"{MARKUP} {number}"
 
+    async def large_number(method, params):
+        return 9007199254740995
+
     async with browser_tab(tmp_path / "profile") as tab:
         async with serving(server) as http:
             await tab.command("Page.navigate", url=http.url)
@@ -72,6 +75,11 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             await tab.run("""$('#arguments').value = '{"number": 9007199254740993}'; $('#send').click()""")
             await tab.shows("#result", f"{MARKUP} 9007199254740993")
             assert await tab.run("['main img', 'line', 'polyline'].map((each) => $$(each).length)") == [0, 1, 6]
+
+            server.register_agent("plain", large_number)
+            await tab.shows("#agents", "plain")
+            await tab.run("$('[data-target$=plain] button').click(); $('#method').value = 'get'; $('#send').click()")
+            await tab.shows("#result", "9007199254740995")
 
             await tab.run("$('#filter').value = 'ECHO'; $('#filter').dispatchEvent(new Event('input'))")
             assert await tab.run("$$('#members b').map((each) => each.textContent)") == ["laptop"]

@@ -72,7 +72,7 @@ class Gateway:
             Route("/topics/{name:path}", topics.publish, methods=["POST"]),
             Route("/metrics", self._monitor.asgi_app()),
             Route("/health", self._health),
-            *Page(self._mesh).routes(),
+            *Page(self._mesh, self._mcp.counts).routes(),
         ]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

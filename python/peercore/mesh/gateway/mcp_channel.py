@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -43,10 +43,15 @@ def object_at(value: Any, *keys: str) -> Json:
 
 
 class Channel:
-    """What both protocol versions need: the stream to the server, its running calls, and its end when idle."""
+    """What both protocol versions need: the stream to the server, its running calls, and its end when idle.
 
-    def __init__(self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object]) -> None:
-        self._tasks, self._on_close = tasks, on_close
+    `counts` gets its calls as "made", and those with an error as "made_failed".
+    """
+
+    def __init__(
+        self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object], counts: Counter[str]
+    ) -> None:
+        self._tasks, self._on_close, self._counts = tasks, on_close, counts
         self.agents: dict[str, set[str]] = {}  # with which it has opened sessions, by their member's peer id
         self._calls: dict[Any, Call] = {}
         self._replies: set[Reply] = set()
@@ -74,6 +79,7 @@ class Channel:
 
     def _begin(self, key: Any, request: Json, data: bytes, reply: Reply, on_close: Callable[[], object]) -> None:
         self._calls[key] = Call(request["id"], request["method"], object_at(request, "params", "_meta"), reply)
+        self._counts["made"] += 1
         sending = self._tasks.spawn(self.send(data))
 
         def end() -> None:
@@ -124,6 +130,7 @@ class Channel:
             await self._on_message(message, data)
         elif call := self._calls.pop(rpc.find_id(message.get("id"), self._calls), None):
             self._has_succeeded |= "result" in message
+            self._counts["made_failed"] += bool(message.get("error"))
             self._on_response(call, message, data)
 
     def _end(self, error: RpcError, status: int) -> None:
@@ -135,6 +142,7 @@ class Channel:
         self._reading.cancel()
         if self._stream:
             self._stream.close()
+        self._counts["made_failed"] += len(self._calls)
         while self._calls:
             call = self._calls.popitem()[1]
             call.reply.finish(error_json(call.id, error), status)
@@ -153,8 +161,10 @@ class Channel:
 class SessionChannel(Channel):
     """One client's session, in the versions with a handshake. Messages pass byte for byte."""
 
-    def __init__(self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object]) -> None:
-        super().__init__(open_session, tasks, on_close)
+    def __init__(
+        self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object], counts: Counter[str]
+    ) -> None:
+        super().__init__(open_session, tasks, on_close, counts)
         self._listener: Reply | None = None
         self._held: deque[bytes] = deque(maxlen=_MAX_HELD)  # what came while the client had no stream
 

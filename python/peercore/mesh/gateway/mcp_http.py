@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 import secrets
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -33,6 +34,7 @@ class Target(NamedTuple):
     agent: str = ""
 
 
+_Channel = TypeVar("_Channel", bound=Channel)
 OpenTarget = Callable[[Target, Callable[[str], object]], Awaitable[Stream]]
 """Opens a session, and reports each ``PEER_ID:AGENT`` that it is about to use. Raises RpcError."""
 
@@ -42,6 +44,7 @@ class McpEndpoint:
 
     def __init__(self, open_session: OpenTarget, replies: Replies, tasks: TaskGroup) -> None:
         self._open_session, self._replies, self._tasks = open_session, replies, tasks
+        self.counts: Counter[str] = Counter()  # of the calls that the mesh does not count as made
         self._sessions: dict[tuple[Target, str], SessionChannel] = {}
         self._shared: dict[Target, SharedChannel] = {}
 
@@ -87,7 +90,7 @@ class McpEndpoint:
         if message["method"] == "initialize":
             self._make_room(target.member)
             reply, key = self._replies.new(can_stream=accepts_events(request)), (target, secrets.token_hex(16))
-            session = SessionChannel(partial(self._open, target), self._tasks, partial(self._sessions.pop, key))
+            session = self._new_channel(SessionChannel, target, partial(self._sessions.pop, key))
             self._sessions[key], reply.headers[SESSION_HEADER] = session, key[1]
         else:
             session, reply = self._session_of(request, target), self._replies.new(can_stream=accepts_events(request))
@@ -106,8 +109,7 @@ class McpEndpoint:
             raise HTTPException(406, "subscriptions/listen must accept text/event-stream")
         reply = self._replies.new(can_stream=accepts_events(request))
         if target not in self._shared:
-            forget = partial(self._shared.pop, target)
-            self._shared[target] = SharedChannel(partial(self._open, target), self._tasks, forget)
+            self._shared[target] = self._new_channel(SharedChannel, target, partial(self._shared.pop, target))
         self._shared[target].request(message, request.headers, reply)
         return reply
 
@@ -117,6 +119,10 @@ class McpEndpoint:
         if (session := self._sessions.get((target, session_id))) is None:
             raise HTTPException(404, "the session has ended: begin a new one with initialize")
         return session
+
+    def _new_channel(self, kind: type[_Channel], target: Target, forget: Callable[[], object]) -> _Channel:
+        counts = self.counts if target.member else Counter()  # the catalog counts what it passes on
+        return kind(partial(self._open, target), self._tasks, forget, counts)
 
     async def _open(self, target: Target, channel: Channel) -> Stream:
         return await self._open_session(target, partial(self._make_room_for_agent, channel))

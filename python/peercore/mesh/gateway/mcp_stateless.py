@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -45,8 +46,10 @@ def check_request(request: Json, headers: Headers) -> None:
 class SharedChannel(Channel):
     """Clients choose the same ids and progress tokens, so the server gets the call's number for both."""
 
-    def __init__(self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object]) -> None:
-        super().__init__(open_session, tasks, on_close)
+    def __init__(
+        self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object], counts: Counter[str]
+    ) -> None:
+        super().__init__(open_session, tasks, on_close, counts)
         self._numbers = itertools.count(1)
         self._schemas: dict[str, Any] = {}  # of the listed tools that have arguments repeated in headers
 

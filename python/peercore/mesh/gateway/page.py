@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from importlib.resources import files
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -31,10 +32,10 @@ _FILE_HEADERS = {
 
 
 class Page:
-    """Serves the page of one member."""
+    """Serves the page of one member. `passed_on` counts the gateway's calls within sessions."""
 
-    def __init__(self, mesh: Mesh) -> None:
-        self._mesh = mesh
+    def __init__(self, mesh: Mesh, passed_on: Counter[str]) -> None:
+        self._mesh, self._passed_on = mesh, passed_on
         self._files = {each.name: each.read_bytes() for each in (files("peercore.mesh.gateway") / "static").iterdir()}
 
     def routes(self) -> list[Route]:
@@ -80,9 +81,9 @@ class Page:
         calls, node = self._mesh.agents.get_stats(), self._mesh.node.get_stats()
         failed = calls["calls_failed"] + calls["calls_refused"]
         return {
-            "made": calls["calls_made"],
+            "made": calls["calls_made"] + self._passed_on["made"],
             "served": calls["calls_succeeded"] + calls["calls_cancelled"] + failed,
-            "made_failed": calls["calls_made_failed"],
+            "made_failed": calls["calls_made_failed"] + self._passed_on["made_failed"],
             "served_failed": failed,
             "sent": node["bytes_sent"],
             "received": node["bytes_received"],

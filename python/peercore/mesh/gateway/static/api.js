@@ -19,10 +19,15 @@ function headers() {
   }
 }
 
-async function request(path, options) {
+/** Keeps the digits of a large integer for `JSON.stringify`, in the browsers that can. */
+function exactly(key, value, context) {
+  return context && Number.isInteger(value) && !Number.isSafeInteger(value) ? JSON.rawJSON(context.source) : value;
+}
+
+async function request(path, options, reviver) {
   const response = await fetch(`api/${path}`, { headers: headers(), ...options });
   if (response.status === 401) throw new SignedOut(sessionStorage.getItem("token") ? "Wrong token" : "Signed out");
-  const body = await response.json();
+  const body = JSON.parse(await response.text(), reviver);
   if (body.error) throw new Error(body.error.message);
   return body;
 }
@@ -32,5 +37,5 @@ export const readState = () => request("state", { signal: AbortSignal.timeout(50
 /** Calls an agent. `params` is JSON as text, since JavaScript would round large integers. */
 export async function call(target, method, params, signal) {
   const body = `{"target": ${JSON.stringify(target)}, "method": ${JSON.stringify(method)}, "params": ${params}}`;
-  return (await request("call", { method: "POST", body, signal })).result;
+  return (await request("call", { method: "POST", body, signal }, exactly)).result;
 }
