@@ -59,6 +59,12 @@ def test_a_bad_file_is_refused_with_its_line(tmp_path, member):
         read_config(path)
 
 
+def test_an_argument_may_begin_with_the_home_folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", "/me")
+    (path := tmp_path / "c").write_text('{"servers": {"a": {"command": "x", "args": ["~/a", "~root"]}}}')
+    assert read_config(path)[0]["a"].command == ["x", "/me/a", "~root"]
+
+
 def test_damage_raises_only_value_errors(tmp_path):
     rng, path = random.Random(1), tmp_path / "c"
     for _ in range(300):

@@ -15,6 +15,13 @@ from peercore.agents import RpcError, rpc
 
 PLAIN = {"command": sys.executable, "args": ["-S", plain_server.__file__]}
 BROKEN = {"command": "sh", "args": ["-c", 'printf "bad key $KEY" >&2; exit 3'], "env": {"KEY": "hunter2"}}
+TALKATIVE = """
+import json, sys
+log = {"method": "notifications/message", "params": {"level": "warning", "data": ["key hunter2"]}}
+for request in map(json.loads, sys.stdin):
+    for message in (log, {"id": str(request["id"]), "result": {}}) if "id" in request else ():
+        print(json.dumps({"jsonrpc": "2.0"} | message))
+"""
 HELLO = {"protocolVersion": "2025-06-18", "capabilities": {"roots": {}}}
 
 
@@ -92,6 +99,14 @@ async def test_a_failed_start_is_shown_without_secrets(mesh, write, caplog, capf
     assert "0.1 s" in details["mute"].failure
     assert "hunter2" not in caplog.text + capfd.readouterr().err
     await tool(mesh, "a")
+
+
+async def test_log_messages_are_masked_and_ids_may_return_as_text(mesh, write):
+    entry = {"args": ["-uSc", TALKATIVE], "env": {"KEY": "hunter2", "LEVEL": "warning"}}
+    await mesh.load_config(write(a=PLAIN | entry))
+    assert await tool(mesh, "a") == {}
+    logged = await ask(await mesh.agents.open_session("a"), "initialize", **HELLO)
+    assert logged["params"] == {"level": "warning", "data": ["key ***"]}
 
 
 async def test_a_changed_file_is_followed_and_a_bad_one_refused(mesh, write, caplog):

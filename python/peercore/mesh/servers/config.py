@@ -153,7 +153,8 @@ class _EntryReader:
             raise ValueError('it has no "command"')
         entry.cwd = str(self._path(given.get("cwd", "")))
         is_line = " " in program and not (given.get("args") or shutil.which(os.path.join(entry.cwd, program)))
-        entry.command = shlex.split(program) if is_line else [program, *map(self._expand, given.get("args", ()))]
+        words = shlex.split(program) if is_line else [program, *map(self._expand, given.get("args", ()))]
+        entry.command = [os.path.expanduser(word) if word.startswith("~/") else word for word in words]
         if _CONNECT.search(" ".join(entry.command)):
             raise ValueError("it is `peercore mesh connect` itself")
         entry.env = (self._read_env_file() if given.get("envFile") else {}) | self._table("env")

@@ -100,7 +100,7 @@ class Guarded:
                 self._heard.set()
                 request_id = output.message.get("id")
                 if not is_response(output.message):
-                    self._outputs.put(output)
+                    self._outputs.put(self._screened(output))
                 elif rpc.is_id(request_id) and request_id in self._running:
                     self._settle(request_id)
                     self._outputs.put(self._screened(output))
@@ -108,8 +108,8 @@ class Guarded:
         finally:
             self._outputs.end()
 
-    def _screened(self, response: Output) -> Output:
-        match message := response.message:
+    def _screened(self, output: Output) -> Output:
+        match message := output.message:
             case {"error": error} if error:
                 return Output(message | {"error": self._mask(error)})
             case {"result": {"isError": True} as result}:
@@ -117,7 +117,10 @@ class Guarded:
             case {"result": {"tools": list(tools)}} if self._entry.tools is not None:
                 kept = [tool for tool in tools if isinstance(tool, dict) and tool.get("name") in self._entry.tools]
                 return Output(message | {"result": message["result"] | {"tools": kept}})
-        return response
+            case {"method": "notifications/message" | "notifications/progress", "params": dict(params)}:
+                texts = {key: self._mask(params[key]) for key in ("data", "message") if key in params}
+                return Output(message | {"params": params | texts})
+        return output
 
     def _timeout_of(self, method: str) -> float | None:
         if method in ("initialize", "server/discover"):
