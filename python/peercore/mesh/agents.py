@@ -168,18 +168,19 @@ class MeshAgents:
             return await self._core.open(*choices[0])
         return await self._core.balancer.call(target, choices, self._core.open, self._rank)
 
-    async def spread(self, agent: str, members: list[str], request: Callable[[str], Awaitable[Any]]) -> Any:
-        """Return ``request(target)`` for the agent of one of the members, chosen and counted as in `call`."""
+    async def spread(self, agent: str, members: list[str], request: Callable[[str, str], Awaitable[Any]]) -> Any:
+        """Return ``request(member, target)`` for the agent of one of the members, chosen and counted as in `call`."""
         core = self._core
 
         async def ask(peer_id: str, name: str) -> Any:
             core.balancer.add_load(peer_id, 1)
             try:
-                return await request(f"{peer_id}:{name}")
+                return await request(names[peer_id], f"{peer_id}:{name}")
             finally:
                 core.balancer.add_load(peer_id, -1)
 
-        choices = [(self._members[name].peer_id if name in self._members else name, agent) for name in members]
+        names = {self._members[name].peer_id if name in self._members else name: name for name in members}
+        choices = [(peer_id, agent) for peer_id in names]
         core.calls_made += 1
         try:
             return await (

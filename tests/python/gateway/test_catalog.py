@@ -39,6 +39,18 @@ for line in sys.stdin:
         print(json.dumps({"jsonrpc": "2.0", "id": request["id"], **outcome}), flush=True)
 """
 
+GROWING = """
+import json, sys
+tools = [{"name": "enable"}]
+for request in map(json.loads, sys.stdin):
+    if request["method"] == "tools/call":
+        tools.append({"name": "more"})
+    if request["method"].startswith("tools/"):  # also for a list, as some servers do
+        print(json.dumps({"jsonrpc": "2.0", "method": "notifications/tools/list_changed"}))
+    if "id" in request:
+        print(json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": {"tools": tools, "content": []}}))
+"""
+
 
 def disk(place):
     server = MCPServer("disk")
@@ -137,6 +149,17 @@ async def test_a_later_session_gets_what_has_changed_meanwhile(meshes):
     await until(lambda: list(a.agents.offers()) == ["a"] and "new" in a.agents.offers()["a"])
     async with mcp.Client(transport(catalog.open_session)) as host:
         assert (await text_of(host, "a_disk_where"), await tools_of(host)) == ("a", ["a_disk_where", "new_where"])
+
+
+@both_versions
+async def test_tools_that_a_call_enables_are_offered_to_that_host(meshes, mode):
+    mesh = await meshes.found()
+    mesh.register_agent("a", [sys.executable, "-uSc", GROWING])
+    session = Catalog(mesh.agents).open_session
+    async with mcp.Client(transport(session), mode=mode) as host, mcp.Client(transport(session)) as other:
+        await host.call_tool("a_enable")
+        await host.call_tool("a_more")
+        assert (await tools_of(host), await tools_of(other)) == (["a_enable", "a_more"], ["a_enable"])
 
 
 async def test_progress_questions_and_cancelling_pass_through(meshes):

@@ -68,6 +68,20 @@ def test_a_link_in_a_result_can_be_read():
     assert [link["uri"] for link in links] == ["peercore://a/disk/x:new", "https://a.test"]
 
 
+def test_a_link_from_a_spread_agent_leads_to_the_member_that_made_it():
+    index = Index(listings := [with_tools(member, "gpu", "draw", spread=True) for member in "ab"])
+    index.rename_uris(listings[1], {"content": [link := {"type": "resource_link", "uri": "x:new"}]})
+    assert index.route("resources/read", link)[0].listings == listings[1:]
+
+
+def test_the_user_interface_of_a_tool_can_be_read():
+    lists = {"tools": [{"name": "draw", "_meta": {"ui": {"resourceUri": "ui://view"}}}]}
+    index = Index(Listing(member, "app", lists=lists) for member in "ab")
+    uri = index.lists["tools"][1]["_meta"]["ui"]["resourceUri"]
+    source, params = index.route("resources/read", {"uri": uri})
+    assert (uri[:5], source.first.member, params) == ("ui://", "b", {"uri": "ui://view"})
+
+
 async def test_all_pages_are_read_unless_they_never_end():
     async def page(method, params):
         number = params.get("cursor", 0) + 1

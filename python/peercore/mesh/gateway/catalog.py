@@ -132,7 +132,7 @@ class Catalog:
             reading.tasks.spawn(self._read(listing, kind, tried))
             if listing.has_failed:  # its next start may hang too
                 tried.set()
-        self._changed()
+        self.note_change()
 
     def _end_reading(self, key: tuple[str, str]) -> None:
         reading = self._readings.pop(key)
@@ -140,7 +140,7 @@ class Catalog:
         for tried in reading.tried.values():
             tried.set()
         self._listings[key].is_present = False
-        self._changed()
+        self.note_change()
 
     async def _read(self, listing: Listing, kind: str, tried: asyncio.Event) -> None:
         call = partial(self.agents.call, f"{listing.member}:{listing.agent}", timeout=_LIST_TIMEOUT_S)
@@ -150,15 +150,16 @@ class Catalog:
             except RpcError as error:
                 if isinstance(error, Refused) and error.code == rpc.INVALID_REQUEST:  # this member is not allowed
                     if listing.lists.pop(kind, None):
-                        self._changed()
+                        self.note_change()
                 elif kind == "tools" and not tried.is_set():
                     logger.warning("Cannot list the tools of %s:%s: %.300r", listing.member, listing.agent, str(error))
                 tried.set()
             else:
                 tried.set()
-                return self._changed()
+                return self.note_change()
 
-    def _changed(self) -> None:
+    def note_change(self) -> None:
+        """Have `index` made anew, and tell the watchers."""
         self._index = None
         for watcher in self._watchers:
             watcher()

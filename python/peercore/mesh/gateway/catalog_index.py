@@ -7,7 +7,7 @@ import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import quote
 
@@ -17,7 +17,8 @@ from peercore.mesh.gateway.listing import LISTS, Json, Listing
 
 _MAX_NAME = 64
 _FORBIDDEN = re.compile(r"[^A-Za-z0-9_-]")
-_ALIAS = re.compile(r"peercore://[^/]*/[^/]*/")
+_ALIAS = re.compile(r"(?:peercore://|ui://peercore/)([^/]*/[^/]*/)")
+_UI_KEYS = ("ui/resourceUri", "openai/outputTemplate")
 _RESOURCE_NOT_FOUND = -32002
 
 
@@ -58,6 +59,14 @@ class Index:
             present = [(source, item) for source, item in self._items(kind) if source.first.is_present]
             self.lists[kind] = [item | {key: self._public_uri(source.first, item[key])} for source, item in present]
 
+    def with_lists(self, lists: dict[tuple[str, str], dict[str, list[Json]]]) -> Index:
+        """Return an index with other lists, given by member and agent. Spread agents keep theirs, to stay equal."""
+        return Index(
+            each if each.spread else replace(each, lists=each.lists | lists.get((each.member, each.agent), {}))
+            for source in self._sources
+            for each in source.listings
+        )
+
     def route(self, method: str, params: Json) -> tuple[Source, Json]:
         """Return who gets a request, and its params in that agent's own names. Raises Refused."""
         match method, params:
@@ -70,8 +79,10 @@ class Index:
                     raise Refused(rpc.INVALID_PARAMS, f"the agent {source.first.member}:{source.first.agent} is away")
                 return source, params | {"name": name}
             case "resources/read", {"uri": str(uri)}:
-                if (alias := _ALIAS.match(uri)) and alias[0] in self._aliases:
-                    return self._aliases[alias[0]], params | {"uri": uri[alias.end() :]}
+                if (alias := _ALIAS.match(uri)) and alias[1] in self._aliases:
+                    source = self._aliases[alias[1]]  # of spread agents, only the one that made a link may have it
+                    named = [each for each in source.listings if _alias(each) == alias[1]]
+                    return Source(source.label, named), params | {"uri": uri[alias.end() :]}
                 if len(owners := self._owners(uri)) != 1:
                     problem = "several agents have" if owners else "no agent has"
                     raise Refused(_RESOURCE_NOT_FOUND, f"{problem} the resource {uri!r:.200}: see resources/list")
@@ -109,7 +120,18 @@ class Index:
                     name = _with_suffix(name, source.first.agent, item["name"])
             self._names[kind, name] = source, item["name"]
             if source.first.is_present:
-                self.lists[kind].append(item | {"name": name})
+                self.lists[kind].append(self._with_public_ui(source.first, item) | {"name": name})
+
+    def _with_public_ui(self, listing: Listing, item: Json) -> Json:
+        """Return a tool with a URI at which the host finds its user interface (MCP Apps)."""
+        meta = dict(item.get("_meta", {}))
+        match meta.get("ui"):
+            case {"resourceUri": str(uri)}:
+                meta["ui"] = meta["ui"] | {"resourceUri": self._public_uri(listing, uri)}
+        for key in _UI_KEYS:
+            if isinstance(meta.get(key), str):
+                meta[key] = self._public_uri(listing, meta[key])
+        return item | {"_meta": meta} if meta else item
 
     def _owners(self, uri: str) -> set[Source]:
         """Return who has a URI. The widest template wins, since a host may fill in anything."""
@@ -120,7 +142,9 @@ class Index:
 
     def _public_uri(self, listing: Listing, uri: str) -> str:
         alias = _alias(listing)
-        return uri if self._owners(uri) == {self._aliases.get(alias)} and not _ALIAS.match(uri) else alias + uri
+        if self._owners(uri) == {self._aliases.get(alias)} and not _ALIAS.match(uri):
+            return uri
+        return ("ui://peercore/" if uri.startswith("ui://") else "peercore://") + alias + uri  # hosts check for "ui"
 
 
 def _group(listings: Iterable[Listing]) -> list[Source]:
@@ -144,7 +168,7 @@ def _with_suffix(name: str, *origin: str) -> str:
 
 
 def _alias(listing: Listing) -> str:
-    return f"peercore://{quote(listing.member, safe='')}/{quote(listing.agent, safe='')}/"
+    return f"{quote(listing.member, safe='')}/{quote(listing.agent, safe='')}/"
 
 
 def _objects(value: Any) -> list[Json]:

@@ -21,8 +21,9 @@ from peercore.agents.mcp_versions import (
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
-from peercore.mesh.gateway.catalog_index import Source
-from peercore.mesh.gateway.listing import LISTS, MAX_LIST_BYTES, Json
+from peercore.mesh.gateway.catalog_index import Index, Source
+from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, Json
+from peercore.mesh.gateway.session_lists import SessionLists
 from peercore.mesh.gateway.upstream import Upstream, meta_of
 
 if TYPE_CHECKING:
@@ -32,13 +33,12 @@ _FIRST_LIST_WAIT_S, _LIST_WAIT_S = 10.0, 1.0
 _GATHER_S = 0.05  # so that a member with many agents causes one notification
 _MAX_REQUESTS = 1000
 _SERVER = {"name": "peercore", "version": __version__}
-_CHANGES = {"tools": ["tools"], "prompts": ["prompts"], "resources": ["resources", "resourceTemplates"]}
-_CAPABILITIES = {**{name: {"listChanged": True} for name in _CHANGES}, "completions": {}}
+_CAPABILITIES = {**{name: {"listChanged": True} for name in CHANGES}, "completions": {}}
 _LISTED = {method: kind for kind, method in LISTS.items()}
 _ROUTED = {
-    "tools/call": _CHANGES["tools"],
-    "prompts/get": _CHANGES["prompts"],
-    "resources/read": _CHANGES["resources"],
+    "tools/call": CHANGES["tools"],
+    "prompts/get": CHANGES["prompts"],
+    "resources/read": CHANGES["resources"],
     "completion/complete": ["prompts", "resourceTemplates"],
 }
 
@@ -50,6 +50,8 @@ class CatalogSession:
         self._catalog, self._stream, self._on_agent = catalog, stream, on_agent
         self._handshake: Json | None = None
         self._upstreams: dict[str, Upstream] = {}  # by target
+        self._own_lists: dict[tuple[str, str], SessionLists] = {}  # by member and agent
+        self._indexes: tuple[Index, Index] | None = None  # the catalog's, and the one that was made of it
         self._running: dict[Any, asyncio.Task[None]] = {}
         self._listed: set[str] = set()
         self._tasks, self._question_ids = TaskGroup(), count(1)
@@ -118,7 +120,7 @@ class CatalogSession:
 
     def _initialize(self, params: Json) -> Json:
         if self._handshake is None:
-            self._tasks.spawn(self._report_changes(list(_CHANGES), {}))
+            self._tasks.spawn(self._report_changes(list(CHANGES), {}))
         wanted = params.get("protocolVersion")
         version = {"protocolVersion": wanted if wanted in HANDSHAKE_VERSIONS else HANDSHAKE_VERSIONS[0]}
         self._handshake = params | version
@@ -126,12 +128,21 @@ class CatalogSession:
 
     # -- lists
 
+    @property
+    def _index(self) -> Index:
+        """The catalog's index, with the lists that servers have changed for this host."""
+        common = self._catalog.index
+        if self._indexes is None or self._indexes[0] is not common:
+            own = {key: lists.items for key, lists in self._own_lists.items() if lists.items}
+            self._indexes = common, common.with_lists(own) if own else common
+        return self._indexes[1]
+
     async def _list(self, kind: str, cursor: object) -> Json:
         if not (isinstance(cursor, str) and cursor.isdecimal() and len(cursor) < 10):
             raise Refused(rpc.INVALID_PARAMS, f"the cursor {cursor!r:.100} is not one of this server's")
         await self._catalog.settle(kind, _LIST_WAIT_S if kind in self._listed else _FIRST_LIST_WAIT_S)
         self._listed.add(kind)
-        items, size = self._catalog.index.lists[kind][int(cursor) :], 0
+        items, size = self._index.lists[kind][int(cursor) :], 0
         for number, item in enumerate(items):  # as few pages as possible, since many hosts read only the first
             size += len(rpc.encode(item))
             if number and size > MAX_LIST_BYTES:
@@ -139,21 +150,21 @@ class CatalogSession:
         return {kind: items}
 
     async def _listen(self, request_id: Any, wanted: Json) -> None:
-        names = [name for name in _CHANGES if wanted.get(f"{name}ListChanged") is True]
+        names = [name for name in CHANGES if wanted.get(f"{name}ListChanged") is True]
         params: Json = {"_meta": {"io.modelcontextprotocol/subscriptionId": request_id}}
         granted = {"notifications": {f"{name}ListChanged": True for name in names}}
         await self._send({"method": "notifications/subscriptions/acknowledged", "params": params | granted})
         await self._report_changes(names, params)
 
     async def _report_changes(self, names: list[str], params: Json) -> None:
-        changed, lists = asyncio.Event(), self._catalog.index.lists
+        changed, lists = asyncio.Event(), self._index.lists
         with self._catalog.watched(changed.set):
             while await changed.wait():
                 await asyncio.sleep(_GATHER_S)
                 changed.clear()
-                before, lists = lists, self._catalog.index.lists
+                before, lists = lists, self._index.lists
                 for name in names:
-                    if any(before[kind] != lists[kind] for kind in _CHANGES[name]):
+                    if any(before[kind] != lists[kind] for kind in CHANGES[name]):
                         await self._send({"method": f"notifications/{name}/list_changed", "params": params})
 
     # -- requests to agents
@@ -162,21 +173,18 @@ class CatalogSession:
         source, params = await self._route(method, params)
         members = [each.member for each in source.listings]
         try:
-            result = await self._catalog.agents.spread(
-                source.first.agent, members, partial(self._request, method, params)
+            return await self._catalog.agents.spread(
+                source.first.agent, members, partial(self._request, method, params, source)
             )
         except RpcError as error:
             if method != "completion/complete" or error.code != rpc.METHOD_NOT_FOUND:
                 raise
             return {"completion": {"values": []}}  # the catalog has promised completions for all
-        if isinstance(result, dict):
-            self._catalog.index.rename_uris(source.first, result)
-        return result
 
     async def _route(self, method: str, params: Json) -> tuple[Source, Json]:
         """Wait for lists only while the name is unknown: a host may call what it remembers from an earlier session."""
         with suppress(Refused):
-            return self._catalog.index.route(method, params)
+            return self._index.route(method, params)
         changed = asyncio.Event()
         settling = asyncio.gather(
             *(self._catalog.settle(kind, _FIRST_LIST_WAIT_S) for kind in _ROUTED[method]), return_exceptions=True
@@ -186,17 +194,23 @@ class CatalogSession:
             while await changed.wait() and not settling.done():
                 changed.clear()
                 with suppress(Refused):
-                    return self._catalog.index.route(method, params)
-        return self._catalog.index.route(method, params)
+                    return self._index.route(method, params)
+        return self._index.route(method, params)
 
-    async def _request(self, method: str, params: Json, target: str) -> Any:
+    async def _request(self, method: str, params: Json, source: Source, member: str, target: str) -> Any:
+        listing = next(each for each in source.listings if each.member == member)
         upstream = self._upstreams.get(target)
         if upstream is None or upstream.has_ended:
             self._upstreams = {key: each for key, each in self._upstreams.items() if not each.has_ended}
-            upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks)
+            lists = self._own_lists[member, listing.agent] = SessionLists(self._catalog.note_change)
+            upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks, lists)
             self._on_agent(target)
             upstream.start(partial(self._catalog.agents.open_session, target), self._handshake)
-        return await upstream.request(method, params)
+        result = await upstream.request(method, params)
+        await upstream.lists.settle()
+        if isinstance(result, dict):
+            self._index.rename_uris(listing, result)
+        return result
 
     async def _send(self, message: Json) -> None:
         with suppress(StreamClosed):  # `run` ends then

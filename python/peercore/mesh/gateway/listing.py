@@ -18,6 +18,8 @@ LISTS = {
     "resourceTemplates": "resources/templates/list",
 }
 """The key of each list in a result, and the method that returns it."""
+CHANGES = {"tools": ["tools"], "prompts": ["prompts"], "resources": ["resources", "resourceTemplates"]}
+"""The lists that each `list_changed` stands for."""
 MAX_LIST_BYTES = 8 << 20
 
 _MAX_PAGES = 1000

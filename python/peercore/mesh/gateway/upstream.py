@@ -12,10 +12,12 @@ from peercore.agents import rpc
 from peercore.agents.mcp_versions import CLIENT, ENVELOPE, HANDSHAKE_VERSIONS, STATELESS_VERSION
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.session import MAX_CALLS
+from peercore.agents.stdio_client import LIST_CHANGES
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import wait_for
 from peercore.mesh.gateway.listing import Json
+from peercore.mesh.gateway.session_lists import SessionLists
 
 _DISCOVER_TIMEOUT_S, _HANDSHAKE_TIMEOUT_S = 10.0, 60.0
 _MAX_QUESTIONS = 1000
@@ -38,8 +40,13 @@ class Upstream:
     _stream: Stream
 
     def __init__(
-        self, to_host: Callable[[Json], Awaitable[None]], question_ids: Iterator[int], tasks: TaskGroup
+        self,
+        to_host: Callable[[Json], Awaitable[None]],
+        question_ids: Iterator[int],
+        tasks: TaskGroup,
+        lists: SessionLists,
     ) -> None:
+        self.lists = lists
         self._failure: str | None = None
         self._to_host, self._question_ids, self._tasks = to_host, question_ids, tasks
         self._ready, self._ids, self._slots = asyncio.Event(), count(1), asyncio.Semaphore(MAX_CALLS)
@@ -98,6 +105,8 @@ class Upstream:
         self._stream, self._failure = stream, None
         reading = self._tasks.spawn(self._read())
         reading.add_done_callback(lambda _: stream.close())  # also if it is cancelled before it runs
+        following = self._tasks.spawn(self.lists.follow(self.request))
+        reading.add_done_callback(lambda _: following.cancel())
         return reading
 
     async def _discover(self) -> bool:
@@ -179,6 +188,8 @@ class Upstream:
                     await self._to_host(message)
             case {"method": "notifications/elicitation/complete"} if self._host_takes_questions:
                 await self._to_host(message)
+            case {"method": str(method)} if method in LIST_CHANGES:
+                self.lists.report(LIST_CHANGES[method])
             case {"id": given}:
                 if (waiter := self._waiters.get(rpc.find_id(given, self._waiters))) and not waiter.done():
                     waiter.set_result(message)
