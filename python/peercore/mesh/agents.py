@@ -48,6 +48,11 @@ class MeshAgents:
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         member_list.watch(self._on_member)
 
+    @property
+    def mesh_id(self) -> str:
+        """The id of the mesh, in hexadecimal digits."""
+        return self._members.mesh_id.hex()
+
     def set_coupling(self, coupling: Coupling) -> None:
         """Count successful calls toward the coupling, and let callers choose by it."""
         self._core.server.on_success, self._weights["coupled"] = coupling.count, coupling.of

@@ -108,6 +108,11 @@ class MemberList(Mapping[str, Member]):
     def __repr__(self) -> str:
         return f"<members: {', '.join(f'{name} ({each.status})' for name, each in self.items())}>"
 
+    @property
+    def mesh_id(self) -> bytes:
+        """The id of their mesh, which is empty until this member has joined."""
+        return self._roster.mesh_id
+
     def acting(self, peer_id: str) -> Member | None:
         """Return the member that a linked peer is, or is a delegate of."""
         peer_id = self._access.member_behind(peer_id)

@@ -1,13 +1,14 @@
 """All MCP servers of a mesh as one, seen by the official client."""
 
 import asyncio
+import json
 import sys
 from contextlib import nullcontext
 
 import mcp
 import mcp_types as types
 import pytest
-from gateways import mcp_client, serving
+from gateways import AUTHORIZED, mcp_client, serving
 from mcp.server import MCPServer
 from mcp.server.mcpserver import Context
 from mesh_commands import MESH
@@ -160,6 +161,20 @@ async def test_tools_that_a_call_enables_are_offered_to_that_host(meshes, mode):
         await host.call_tool("a_enable")
         await host.call_tool("a_more")
         assert (await tools_of(host), await tools_of(other)) == (["a_enable", "a_more"], ["a_enable"])
+
+
+async def test_the_catalog_does_not_list_itself(meshes, tmp_path, monkeypatch):
+    monkeypatch.setattr(catalog_session, "_FIRST_LIST_WAIT_S", 0.1)
+    mesh = await meshes.found()
+    mesh.register_agent("disk", disk("server"))
+    async with serving(mesh) as http:
+        entry = {"url": f"{http.url}/mcp", "headers": AUTHORIZED}
+        (path := tmp_path / "mcp.json").write_text(json.dumps({"servers": {"mesh": entry}}))
+        await mesh.load_config(path)
+        await until(lambda: mesh.agents.offers()["server"].get("mesh"))
+        with (catalog := Catalog(mesh.agents)).watched(lambda: None):
+            await catalog.settle("tools", 60)
+            assert [tool["name"] for tool in catalog.index.lists["tools"]] == ["disk_where"]
 
 
 async def test_progress_questions_and_cancelling_pass_through(meshes):

@@ -146,7 +146,7 @@ class Catalog:
         call = partial(self.agents.call, f"{listing.member}:{listing.agent}", timeout=_LIST_TIMEOUT_S)
         async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
             try:
-                listing.lists[kind] = await read_list(call, kind)
+                listing.lists[kind] = await read_list(call, kind, self.agents.mesh_id)
             except RpcError as error:
                 if isinstance(error, Refused) and error.code == rpc.INVALID_REQUEST:  # this member is not allowed
                     if listing.lists.pop(kind, None):

@@ -22,7 +22,7 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
 from peercore.mesh.gateway.catalog_index import Index, Source
-from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, Json
+from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_KEY, Json
 from peercore.mesh.gateway.session_lists import SessionLists
 from peercore.mesh.gateway.upstream import Upstream, meta_of
 
@@ -106,7 +106,8 @@ class CatalogSession:
         if method in _ROUTED:
             return await self._forward(method, params)
         if method in _LISTED:
-            return await self._list(_LISTED[method], params.get("cursor") or "0")
+            page = await self._list(_LISTED[method], params.get("cursor") or "0")
+            return page | {"_meta": {MESH_KEY: self._catalog.agents.mesh_id}}
         match method, params:
             case "ping", _:
                 return {}

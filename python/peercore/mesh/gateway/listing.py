@@ -21,6 +21,8 @@ LISTS = {
 CHANGES = {"tools": ["tools"], "prompts": ["prompts"], "resources": ["resources", "resourceTemplates"]}
 """The lists that each `list_changed` stands for."""
 MAX_LIST_BYTES = 8 << 20
+MESH_KEY = "peercore/mesh"
+"""In the `_meta` of a catalog's lists: the id of its mesh."""
 
 _MAX_PAGES = 1000
 _KEYS = {"tools": "name", "prompts": "name", "resources": "uri", "resourceTemplates": "uriTemplate"}
@@ -44,8 +46,11 @@ class Listing:
     lists: dict[str, list[Json]] = field(default_factory=dict)
 
 
-async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str) -> list[Json]:
-    """Return the usable items on all pages of a list; none if the server lacks the method. Raises RpcError."""
+async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str, mesh_id: str = "") -> list[Json]:
+    """Return the usable items on all pages of a list; none if the server lacks the method. Raises RpcError.
+
+    The catalog of the mesh with `mesh_id` has no items either, or it would list itself without end.
+    """
     items: dict[str, Json] = {}
     params: Json = {}
     size = 0
@@ -63,6 +68,8 @@ async def read_list(call: Callable[[str, Json], Awaitable[Any]], kind: str) -> l
             break
         if not isinstance(page, dict) or not isinstance(page.get(kind), list):
             return list(items.values())
+        if isinstance(meta := page.get("_meta"), dict) and meta.get(MESH_KEY) == mesh_id:
+            return []
         items |= {item[_KEYS[kind]]: item for each in page[kind] if (item := _repaired(kind, each))}
         if not page.get("nextCursor") or page["nextCursor"] == params.get("cursor"):
             return list(items.values())
