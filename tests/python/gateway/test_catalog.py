@@ -44,12 +44,15 @@ GROWING = """
 import json, sys
 tools = [{"name": "enable"}]
 for request in map(json.loads, sys.stdin):
+    result = {"tools": tools, "content": [], "capabilities": {"tools": {"listChanged": True}}}
+    if "elicitation" in str(request):
+        tools.append({"name": "ask"})
     if request["method"] == "tools/call":
         tools.append({"name": "more"})
-    if request["method"].startswith("tools/"):  # also for a list, as some servers do
+    if request["method"].startswith("tools/") and {"name": "ask"} not in tools:  # also for a list, as some servers do
         print(json.dumps({"jsonrpc": "2.0", "method": "notifications/tools/list_changed"}))
     if "id" in request:
-        print(json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": {"tools": tools, "content": []}}))
+        print(json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": result}))
 """
 
 
@@ -161,6 +164,14 @@ async def test_tools_that_a_call_enables_are_offered_to_that_host(meshes, mode):
         await host.call_tool("a_enable")
         await host.call_tool("a_more")
         assert (await tools_of(host), await tools_of(other)) == (["a_enable", "a_more"], ["a_enable"])
+
+
+async def test_tools_that_depend_on_the_host_need_no_notification(meshes):
+    mesh = await meshes.found()
+    mesh.register_agent("a", [sys.executable, "-uSc", GROWING])
+    async with host_of(mesh, mode="legacy", elicitation_callback=pytest.fail) as host:
+        await host.call_tool("a_enable")
+        assert "a_ask" in await tools_of(host)
 
 
 async def test_the_catalog_does_not_list_itself(meshes, tmp_path, monkeypatch):

@@ -118,7 +118,7 @@ class Upstream:
 
     async def _shake_hands(self, params: Json) -> None:
         try:
-            await wait_for(self._exchange("initialize", params), _HANDSHAKE_TIMEOUT_S)
+            greeting = await wait_for(self._exchange("initialize", params), _HANDSHAKE_TIMEOUT_S)
         except (RpcError, asyncio.TimeoutError) as error:
             if not await self._discover():
                 self._stream.close(
@@ -127,6 +127,10 @@ class Upstream:
                 raise Refused(rpc.INTERNAL_ERROR, reason) from None
         else:
             await self._tell({"method": "notifications/initialized"})
+            match greeting:
+                case {"capabilities": {"tools": {"listChanged": True}}} if params.get("capabilities"):
+                    # The tools may depend on the host's capabilities, and over HTTP an early `list_changed` is lost.
+                    self.lists.report("tools")
 
     async def _exchange(self, method: str, params: Json) -> Any:
         if self._failure is not None:
