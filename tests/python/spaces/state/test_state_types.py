@@ -100,7 +100,7 @@ async def test_handlers_get_local_and_remote_changes(ann, ben):
     for write in (lambda: ann.set("s").add("x"), ann.set("s").clear, ann.counter("c").add, ann.counter("c").add):
         write()
         ben.take(*ann.news())
-    await until(lambda: len(remote) == 4)
+    await until(lambda: len(local) == len(remote) == 4)
     assert local == remote
     assert remote == [
         Change("set", "s", "x", True, False, "ann"),

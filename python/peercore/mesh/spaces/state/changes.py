@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from time import monotonic
 from typing import Any
 
@@ -57,7 +58,7 @@ class Subscription:
         self._frame, self.handler = frame, handler
         self._backlog: deque[EncodedChange] = deque()
         self._bytes, self._max_bytes = 0, _MAX_BACKLOG_BYTES
-        self._task: asyncio.Task[None] | None = None
+        self._is_due = self._may_be_early = self._is_awaiting = False
         self._log = LogThrottle(10, 60.0)
 
     def post(self, changes: list[EncodedChange]) -> None:
@@ -66,8 +67,12 @@ class Subscription:
         self._bytes += sum(map(_size_of, changes))
         if self._bytes > self._max_bytes:
             self._collapse()
-        if self._task is None or self._task.done():
-            self._task = self._frame.spawn(self._deliver())
+        self._deliver_soon()
+
+    def deliver_early(self) -> None:
+        """Call the handler now. This works once in each iteration of the loop, which a slow handler must not block."""
+        if self._may_be_early:
+            self._deliver()
 
     def cancel(self) -> None:
         """Drop the changes that wait. A call in progress goes on."""
@@ -82,29 +87,56 @@ class Subscription:
         self._bytes = sum(map(_size_of, self._backlog))
         self._max_bytes = max(_MAX_BACKLOG_BYTES, 2 * self._bytes)
 
-    async def _deliver(self) -> None:
-        pause_at = monotonic() + _TIME_SLICE_S
-        while self._backlog:
+    def _deliver_soon(self) -> None:
+        if self._backlog and not (self._is_due or self._is_awaiting):
+            self._is_due = self._may_be_early = True
+            asyncio.get_running_loop().call_soon(self._deliver_when_due)
+
+    def _deliver_when_due(self) -> None:
+        self._is_due = False
+        self._deliver()
+        self._deliver_soon()
+
+    def _deliver(self) -> None:
+        """Use one time slice. Only an async handler costs a task."""
+        self._may_be_early, pause_at = False, monotonic() + _TIME_SLICE_S
+        if not self._is_awaiting and (call := self._call_until(pause_at)):
+            self._is_awaiting = True
+            self._frame.spawn(self._await_calls(call, pause_at)).add_done_callback(partial(self._on_awaited, call))
+
+    def _call_until(self, pause_at: float) -> Awaitable[object] | None:
+        """Pass changes to the handler until a time, or until it returns something to await."""
+        while self._backlog and monotonic() < pause_at:
             collection, key, encoded, author = queued = self._backlog.popleft()
             self._bytes -= _size_of(queued)
             value = None if encoded is None else cbor.decode(encoded)
             change = Change(TYPE_NAMES[collection[0]], collection[1:], key, value, encoded is None, author)
             try:
-                result = self.handler(change)
-                if result is not None and inspect.isawaitable(result):
-                    await result
-            except asyncio.CancelledError:
-                # The handler may only have awaited something cancelled. At a stop the backlog is empty.
-                if self._backlog:
-                    self._task = self._frame.spawn(self._deliver())
-                raise
-            except Exception:
-                self._frame.count("change_handler_errors")
-                if self._log.admit() is not None:
-                    logger.exception("a handler of on_change failed on a change of %r", change.name)
-            if monotonic() > pause_at:
-                await asyncio.sleep(0)
-                pause_at = monotonic() + _TIME_SLICE_S
+                if (result := self.handler(change)) is not None and inspect.isawaitable(result):
+                    return result
+            except (Exception, asyncio.CancelledError) as error:
+                self._report(error)
+        return None
+
+    async def _await_calls(self, call: Awaitable[object] | None, pause_at: float) -> None:
+        while call is not None:
+            try:
+                await call
+            except Exception as error:
+                self._report(error)
+            call = self._call_until(pause_at)
+
+    def _on_awaited(self, first: Awaitable[object], task: object) -> None:
+        """Go on also after a cancellation, which may be the handler's own. At a stop the backlog is empty."""
+        if inspect.iscoroutine(first):
+            first.close()  # the task may have been cancelled before it began
+        self._is_awaiting = False
+        self._deliver_soon()
+
+    def _report(self, error: BaseException) -> None:
+        self._frame.count("change_handler_errors")
+        if self._log.admit() is not None:
+            logger.error("A handler of on_change failed", exc_info=error)
 
 
 def _size_of(change: EncodedChange) -> int:

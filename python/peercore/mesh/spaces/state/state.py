@@ -179,6 +179,8 @@ class State:
         encoding.check_batch(batch, self._frame.space_id)
         if not self._apply(batch):
             raise Behind
+        for subscription in list(self._subscriptions):
+            subscription.deliver_early()
         return True
 
     def summary(self) -> int:
