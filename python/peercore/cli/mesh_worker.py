@@ -7,7 +7,7 @@ import json
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import typer
 
@@ -77,7 +77,7 @@ def _task_classes(given: str) -> list[type[Task]]:
     kinds = [
         each
         for key, each in vars(module).items()
-        if isinstance(each, type) and Task in each.__mro__ and each.process is not Task.process
+        if isinstance(each, type) and Task in each.__mro__ and cast(type[Task], each).process is not Task.process
         if key in getattr(module, "__all__", ()) or f"{each.__module__}.".startswith(f"{name}.")
     ]
     if not kinds:
