@@ -190,7 +190,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["a", "m", "--timeout", "nan", *NO_MESH], 2, "--timeout"),
         (["a", "m", *NO_MESH], 1, "missing belongs to no mesh"),
     ],
-    "mesh connect": [([], 2, "TARGET"), (["a", *NO_MESH], 1, "no mesh")],
+    "mesh connect": [(NO_MESH, 1, "no mesh"), (["a", *NO_MESH], 1, "no mesh")],
     "mesh invite": [
         (["a:b", *NO_MESH], 2, "a:b"),
         (["--uses", "0", *NO_MESH], 2, "unlimited"),
