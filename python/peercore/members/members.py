@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
+from peercore.base.waiting import poll_until
 from peercore.members import dial_back, records
 from peercore.members.driver import FRAMES, PROBE, Driver, Subscribers
 from peercore.members.records import Entry
@@ -22,7 +23,6 @@ _MAX_FRAME_BYTES = records.MAX_RECORD_BYTES + (64 << 10)
 _PROPAGATION_S = 1.0
 """A search for addresses waits so long for a record that may be on its way."""
 _DIAL_BACK_S = 4.0
-_POLL_S = 0.01
 
 
 class _Holder(Protocol):
@@ -197,7 +197,7 @@ class Members(Protocol):
 
     async def joined(self, timeout: float) -> None:
         """Wait while `is_joining`, for at most `timeout` seconds."""
-        await _wait_while(lambda: self.is_joining, timeout)
+        await poll_until(lambda: not self.is_joining, timeout)
 
     def disconnect(self, peer_id: str) -> None:
         """Be no neighbour of a node until `reconnect`, or until either side adds the other as a seed."""
@@ -244,7 +244,7 @@ class Members(Protocol):
 
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return the addresses in the node's record. If it has none, ask it to dial, and wait for that."""
-        await _wait_while(lambda: not self.get(peer_id) and (self.neighbours or self.is_joining), _PROPAGATION_S)
+        await poll_until(lambda: self.get(peer_id) or not (self.neighbours or self.is_joining), _PROPAGATION_S)
         driver, entry = self._driver, self.get(peer_id)
         if driver is None or entry is None or self.is_standing_by:
             return []
@@ -252,7 +252,7 @@ class Members(Protocol):
         if self.own.addresses and not entry.addresses:
             self.ask_to_dial(peer_id)
             timeout = min(_DIAL_BACK_S, self.node.transport_host.connection_timeout / 2)
-            await _wait_while(lambda: not entry.addresses and driver.dial_back.lacks_link(peer_id), timeout)
+            await poll_until(lambda: entry.addresses or not driver.dial_back.lacks_link(peer_id), timeout)
         return entry.addresses
 
     def _on_frame(self, peer_id: str, frame: object) -> None:
@@ -289,10 +289,3 @@ class Members(Protocol):
         if self._driver is None:
             raise NodeClosed("the membership is not running: set a section and start its node")
         return self._driver
-
-
-async def _wait_while(condition: Callable[[], object], timeout: float) -> None:
-    now = asyncio.get_running_loop().time
-    end = now() + timeout
-    while condition() and now() < end:  # noqa: ASYNC110  # rare and short
-        await asyncio.sleep(_POLL_S)

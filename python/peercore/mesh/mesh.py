@@ -136,7 +136,7 @@ class Mesh(Participant):
         self._coupling = Coupling(self.node, self.members, home, half_life)
         self.agents.set_coupling(self._coupling)
         self.mail.inbox.on_success = self._coupling.count
-        self.tasks = Tasks(self, JobStore(home.path, tasks_url), lambda: self._roster.mesh_id)
+        self.tasks = Tasks(self, JobStore(home.path, tasks_url))
         self._overview = Overview(self.node, self.members, self.tasks, self._spaces)
         agents, gateways, servers = self.agents, Gateways(self, home.path), Servers(self.agents, self.members)
         # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.

@@ -97,8 +97,8 @@ class Job:
 class Tasks:
     """Submits tasks to the mesh, and works on those of others. It belongs to the mesh's event loop."""
 
-    def __init__(self, mesh: Mesh, store: JobStore, mesh_id: Callable[[], bytes]) -> None:
-        self._mesh, self._store, self._mesh_id = mesh, store, mesh_id
+    def __init__(self, mesh: Mesh, store: JobStore) -> None:
+        self._mesh, self._store = mesh, store
         self._wire = Wire(mesh.node, mesh.members)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
@@ -112,7 +112,7 @@ class Tasks:
             await stack.enter_async_context(self._wire)
             submitter = Submitter(self._mesh, self._wire, self._store, self._counters)
             stack.push_async_callback(submitter.stop)
-            await self._store.open(self._mesh_id(), self._mesh.node.peer_id, submitter.recovery)
+            await self._store.open(self._mesh.members.mesh_id, self._mesh.node.peer_id, submitter.recovery)
             submitter.dispatcher.start()
             self._submitter, self._worker, self._exit = submitter, None, stack.pop_all()
         if self._services:
