@@ -46,10 +46,11 @@ BUILD_TOOLS = "pip>=26.2" $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproje
 DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
   libzstd-dev zlib1g-dev libwslay-dev libsodium-dev libgtest-dev libgmock-dev
 DEBIAN_TEST := nginx-light redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server \
-  miniupnpd-nftables iproute2 nftables
+  miniupnpd-nftables iproute2 nftables coturn
 DEBIAN_BENCH := libbenchmark-dev wrk serf
 # The system services that these packages bring. Tests start servers of their own.
-SERVICES := nginx redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server epmd epmd.socket miniupnpd serf
+SERVICES := nginx redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server epmd epmd.socket miniupnpd serf \
+  coturn
 DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(DEBIAN_BENCH)
 
 step = @printf '\n==> %s\n' '$(1)'
