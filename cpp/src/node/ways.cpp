@@ -10,9 +10,17 @@
 namespace peercore::node {
 namespace {
 
-constexpr int kBrokerRank = 4;
-constexpr std::array<std::pair<std::string_view, int>, 8> kRanks{
-    {{"memory", 0}, {"pipe", 1}, {"unix", 1}, {"tcp", 2}, {"tls", 2}, {"ws", 3}, {"wss", 3}, {"relay", 5}}};
+constexpr int kBrokerRank = 6;
+constexpr std::array<std::pair<std::string_view, int>, 10> kRanks{{{"memory", 0},
+                                                                   {"pipe", 1},
+                                                                   {"unix", 1},
+                                                                   {"tcp", 2},
+                                                                   {"tls", 2},
+                                                                   {"quic", 3},
+                                                                   {"ws", 4},
+                                                                   {"wss", 4},
+                                                                   {"turn", 5},
+                                                                   {"relay", 7}}};
 
 // With a margin, so that jitter does not move a link back and forth.
 bool is_clearly_faster(Seconds one, Seconds other) noexcept { return one < other * 0.8 - Seconds{0.002}; }

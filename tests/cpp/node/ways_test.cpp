@@ -26,6 +26,14 @@ TEST(WaysTest, TriesAddedByRankThenLearnedInTheirOrderThenStartsOver) {
                                             "relay://found:1", "memory://hint", "pipe://added"));
 }
 
+TEST(WaysTest, RanksTheSchemes) {
+  EXPECT_LT(rank_of("tcp"), rank_of("quic"));
+  EXPECT_LT(rank_of("quic"), rank_of("ws"));
+  EXPECT_LT(rank_of("wss"), rank_of("turn"));
+  EXPECT_LT(rank_of("turn"), rank_of("nats"));
+  EXPECT_LT(rank_of("nats"), rank_of("relay"));
+}
+
 TEST(WaysTest, AHintCannotRemoveAnAddedAddress) {
   Ways ways;
   const Endpoint added = endpoint_at("tcp://added:1");

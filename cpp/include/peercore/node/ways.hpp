@@ -12,7 +12,8 @@
 
 namespace peercore::node {
 
-/// Lower is preferred: memory; pipes and Unix sockets; TCP and TLS; WebSockets; brokers and plug-ins; relays.
+/// Lower is preferred: memory; pipes and Unix sockets; TCP and TLS; QUIC; WebSockets; TURN; brokers and plug-ins;
+/// relays.
 [[nodiscard]] int rank_of(std::string_view scheme) noexcept;
 
 /// What a link runs over.
