@@ -5,8 +5,9 @@ from __future__ import annotations
 import ipaddress
 import re
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import Any
 from urllib.parse import unquote
 
 from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
@@ -88,6 +89,15 @@ def nearest(addresses: list[str], count: int) -> list[str]:
         return False  # a name works from anywhere, as a relay does
 
     return sorted(addresses, key=is_far)[:count]
+
+
+def source_of(client: Sequence[Any] | None) -> str:
+    """Return the key for `max_links_per_source` of a socket address: an IPv4 address or an IPv6 /64, as for TCP."""
+    try:
+        address = ipaddress.ip_address(client[0] if client else "")
+    except ValueError:
+        return ""
+    return (getattr(address, "ipv4_mapped", None) or address).packed[:8].hex()
 
 
 def _rank(address: str) -> int:

@@ -6,10 +6,14 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 from peercore import _core
 from peercore.transports.addresses import public_form
 from peercore.transports.stream import Stream
+
+if TYPE_CHECKING:
+    from peercore.transports.quic import Endpoint
 
 _MAX_EARLY = 1024
 """Accepted streams that wait for the node to finish starting."""
@@ -61,12 +65,15 @@ class Host:
     ----------
     peer_id, connection_timeout, tls_certificate
         The node's; the last is a path, or empty.
+    quic_endpoints
+        One for each ``quic://`` address that the node listens on, for STUN and hole punching.
     """
 
     def __init__(self, peer_id: str, connection_timeout: float, tls_certificate: str) -> None:
         self.peer_id = peer_id
         self.connection_timeout = connection_timeout
         self.tls_certificate = tls_certificate
+        self.quic_endpoints: list[Endpoint] = []
         self._core: _core.Node | None = None
         self._addresses: list[str] = []
         self._early: list[Callable[[], None]] | None = None  # a list while the node starts

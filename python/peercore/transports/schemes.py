@@ -26,6 +26,7 @@ NATIVE = ("tcp", "tls", "unix", "relay")
 BUILT_IN = {
     "memory": "peercore.transports.memory:MemoryTransport",
     "pipe": "peercore.transports.pipe:PipeTransport",
+    "quic": "peercore.transports.quic.transport:QuicTransport",
     "ws": "peercore.transports.websocket:WebSocketTransport",
     "wss": "peercore.transports.websocket:WebSocketTransport",
     **dict.fromkeys(REDIS_SCHEMES, "peercore.transports.brokers.redis:RedisTransport"),

@@ -86,3 +86,17 @@ class Stream(asyncio.Protocol):
             is_closed = True
         if is_closed:
             self.close()
+
+
+def respond_now(driver: _core.LoopIo, streams: list[Stream]) -> None:
+    """Let the links read what has arrived and respond, instead of in the loop's next two iterations."""
+    try:
+        driver.drain()
+    except (KeyboardInterrupt, SystemExit) as error:  # from here, uvloop would only log it
+        asyncio.get_running_loop().call_soon(_raise, error)
+    for stream in streams:
+        stream._serve()
+
+
+def _raise(error: BaseException) -> None:
+    raise error

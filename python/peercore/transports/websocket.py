@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import os
 import re
 import ssl
@@ -15,9 +14,9 @@ from peercore import _core
 from peercore.base.loop_io import io_of
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url
-from peercore.transports.addresses import public_form
+from peercore.transports.addresses import public_form, source_of
 from peercore.transports.host import Host, Transport
-from peercore.transports.stream import Stream
+from peercore.transports.stream import Stream, respond_now
 from peercore.wire import websocket_client
 from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_connection import WebSocketConnection
@@ -125,12 +124,7 @@ class _Connection(WebSocketConnection):
 
     def buffer_updated(self, nbytes: int, /) -> None:
         super().buffer_updated(nbytes)
-        # Let the link read and respond now, instead of in the loop's next two iterations.
-        try:
-            self._driver.drain()
-        except (KeyboardInterrupt, SystemExit) as error:  # from here, uvloop would only log it
-            self._loop.call_soon(_raise, error)
-        self.stream._serve()
+        respond_now(self._driver, [self.stream])
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -168,10 +162,6 @@ class _Writer:
         self._connection.owner._tasks.spawn(self._connection.close())
 
 
-def _raise(error: BaseException) -> None:
-    raise error
-
-
 def split(data: bytes) -> Iterator[bytes]:
     """Yield the messages that carry `data`."""
     for start in range(0, len(data), MAX_MESSAGE_BYTES):
@@ -183,15 +173,6 @@ def refusal(subprotocols: Sequence[str], has_origin: bool) -> str:
     if has_origin:  # else any page that the user opens could reach a node on localhost
         return "a handshake with an Origin header, as web pages send it, gets no link"
     return "" if SUBPROTOCOL in subprotocols else f"a link needs the subprotocol {SUBPROTOCOL}"
-
-
-def source_of(client: Sequence[Any] | None) -> str:
-    """Return the key for `max_links_per_source` of a socket address: an IPv4 address or an IPv6 /64, as for TCP."""
-    try:
-        address = ipaddress.ip_address(client[0] if client else "")
-    except ValueError:
-        return ""
-    return (getattr(address, "ipv4_mapped", None) or address).packed[:8].hex()
 
 
 def _server_tls(certificate: str) -> ssl.SSLContext:

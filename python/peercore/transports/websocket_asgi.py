@@ -9,9 +9,10 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.asgi import Receive, Send
+from peercore.transports.addresses import source_of
 from peercore.transports.host import Host
 from peercore.transports.stream import Stream
-from peercore.transports.websocket import SUBPROTOCOL, refusal, source_of, split
+from peercore.transports.websocket import SUBPROTOCOL, refusal, split
 
 _MAX_UNSENT_MESSAGES = 8
 

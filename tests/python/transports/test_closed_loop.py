@@ -51,7 +51,8 @@ def check_quiet(folder: Path, *addresses: str) -> None:
 def test_only_the_applications_own_tasks_are_reported(tmp_path: Path) -> None:
     with servers.redis() as redis, servers.nats() as nats:
         web = f"ws://127.0.0.1:{servers.free_port()}"
-        check_quiet(tmp_path, "pipe://tests/right", web, f"{redis.url}/right", f"{nats.url}/right")
+        quic = f"quic://127.0.0.1:{servers.free_port()}"
+        check_quiet(tmp_path, "pipe://tests/right", web, quic, f"{redis.url}/right", f"{nats.url}/right")
 
 
 @pytest.mark.slow

@@ -55,6 +55,11 @@ async def tls(folder: Path) -> AsyncIterator[str]:
 
 
 @medium
+async def quic(folder: Path) -> AsyncIterator[str]:
+    yield "quic://127.0.0.1:0"
+
+
+@medium
 async def ws(folder: Path) -> AsyncIterator[str]:
     yield "ws://127.0.0.1:0/any/path"
 

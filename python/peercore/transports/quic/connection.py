@@ -1,0 +1,347 @@
+"""One QUIC connection, on qh3's sans-I/O classes, as the transport of one `Stream`."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import ssl
+import time
+from contextlib import suppress
+from functools import cache
+from itertools import groupby
+from operator import itemgetter
+from typing import TYPE_CHECKING
+
+from qh3.quic import events
+from qh3.quic.configuration import QuicConfiguration
+from qh3.quic.connection import QuicConnection
+from qh3.quic.packet import QuicProtocolVersion, encode_quic_retry
+
+from peercore import _core
+from peercore.transports.quic import routes
+from peercore.transports.quic.admission import DATAGRAM_BYTES, ID_BYTES, Initial, destination_id
+from peercore.transports.quic.udp import Address
+from peercore.transports.stream import Stream
+
+if TYPE_CHECKING:
+    from peercore.transports.quic.endpoint import Endpoint
+
+ALPN = "peercore"
+WINDOW_BYTES = 2 << 20
+"""What the peer may send ahead. qh3 grants more as bytes arrive, whether the link reads them or not."""
+PAUSE_AT_BYTES, MAX_UNREAD_BYTES = 256 << 10, 16 << 20
+"""Arrivals for a link that does not read, at which the peer is asked to pause, and at which it is cut off."""
+KEEP_ALIVE_S = 15.0
+"""NATs forget a UDP mapping after 30 s."""
+BUSY_PING_S, PING_TIMEOUT_S = 1.0, 4.0
+"""A dialer pings this soon after it has written into silence, and then gives up."""
+
+_LINK_STREAM = 0
+_PAUSE, _RESUME = b"\1", b"\0"
+_MAX_UNSENT_BYTES = 256 << 10
+_MAX_PATHS = 4
+"""qh3 2.1 follows a peer to three further addresses, and then keeps sending to the last."""
+_IDLE_TIMEOUT_S = 60.0
+_LINGER_S = 5.0
+"""How long a closed connection waits for the peer after the last of its bytes have left."""
+
+# qh3 logs each ordinary close as a warning, and a stranger's every mistake. The stream's end has the cause.
+logging.getLogger("quic").addFilter(lambda record: not str(record.msg).startswith(("Native peer", "Native protocol")))
+
+
+def retry_packet(initial: Initial, retry_id: bytes, token: bytes) -> bytes:
+    """Return the response that asks a client to send its Initial again, with `token`."""
+    return encode_quic_retry(QuicProtocolVersion.VERSION_1, retry_id, initial.source_id, initial.destination_id, token)
+
+
+@cache
+def _configuration(is_client: bool) -> QuicConfiguration:
+    configuration = QuicConfiguration(
+        is_client=is_client,
+        alpn_protocols=[ALPN],
+        verify_mode=ssl.CERT_NONE,
+        connection_id_length=ID_BYTES,
+        idle_timeout=_IDLE_TIMEOUT_S,
+        initial_rtt=0.1,  # so a lost Initial is repeated after 0.3 s
+        max_data=WINDOW_BYTES,
+        max_stream_data=WINDOW_BYTES,
+        max_datagram_size=DATAGRAM_BYTES,
+        probe_datagram_size=False,  # a size that was found on one path would be kept on the next
+    )
+    if not is_client:
+        configuration.load_cert_chain(_core.ephemeral_certificate())
+    return configuration
+
+
+class Connection:
+    """Belongs to its endpoint's loop. `opened` gets None when the handshake is complete, or else why it has failed.
+
+    A dialer has no `ids`; a listener has the first destination id of the dialer, and that of the Retry.
+    """
+
+    def __init__(self, endpoint: Endpoint, remote: Address, local: str, ids: tuple[bytes, bytes] | None = None) -> None:
+        self._endpoint = endpoint
+        self._loop = asyncio.get_running_loop()
+        self.is_dialer = ids is None
+        self.remote = remote
+        self.stream = Stream()
+        self.opened: asyncio.Future[Exception | None] = self._loop.create_future()
+        self.ids: set[bytes] = set()
+        self.minds_refusals = True
+        self._local = local  # a listener sends from the address that was dialled; a dialer only watches its own
+        self._source = remote  # of the last datagram, which qh3 may not have believed
+        self._paths = {remote}
+        self._sent_id = b""
+        self._is_open = self._is_closing = self._has_ended = False
+        self._is_writing, self._is_held = True, False
+        self._unread: int | None = None  # a number while the link does not read
+        self._has_asked_to_pause = self._has_written = False
+        self._heard_at, self._pinged_at = time.monotonic(), 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        self._watchdog: asyncio.TimerHandle | None = None
+        self._quic = QuicConnection(
+            configuration=_configuration(self.is_dialer),
+            original_destination_connection_id=ids and ids[0],
+            retry_source_connection_id=ids and ids[1],
+        )
+        self._add_id(self._quic.host_cid)
+        if ids is None:
+            self._quic.connect(remote, self._heard_at)
+        else:
+            self._add_id(ids[1])
+            self._watch_in(endpoint.host.connection_timeout)
+
+    # -- called by the endpoint
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the handshake is complete, and the loop still runs."""
+        return self._is_open and not self._loop.is_closed()
+
+    def receive(self, datagrams: list[bytes], source: Address) -> None:
+        """Take datagrams, and pass their bytes to the stream. `transmit` must follow."""
+        if self._has_ended:
+            return
+        now = time.monotonic()
+        if source == self.remote:
+            self._heard_at = now
+        try:
+            # A listener cannot migrate, but it can say from its new address that it closes.
+            self._quic.receive_many_datagrams(datagrams, self.remote if self.is_dialer else source, now)
+            if source != self._source and self._is_open and not self.is_dialer:
+                self._follow(source)
+            self._handle_events()
+        except Exception as error:  # qh3 raises many kinds for a malformed handshake
+            self.end(ConnectionError(f"QUIC has failed: {type(error).__name__}: {error}"))
+
+    def transmit(self) -> None:
+        """Send what is due, and set the timer."""
+        if self._has_ended:
+            return
+        now = time.monotonic()
+        try:
+            self._send(now)
+            is_writing = not self._is_held and self._quic.get_send_buffer_size() <= _MAX_UNSENT_BYTES
+        except Exception as error:
+            self.end(ConnectionError(f"QUIC has failed: {error}"))
+            return
+        due = self._quic.get_timer()
+        if due is not None and (self._timer is None or due < self._timer_at):  # an early one is set again
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_later(due - now, self._on_timer), due
+        if is_writing != self._is_writing:
+            self._is_writing = is_writing
+            (self.stream.resume_writing if is_writing else self.stream.pause_writing)()
+
+    def on_refused(self, quoted: bytes) -> None:
+        """Nothing listens at `remote`, says ICMP. Only somebody on the path can quote the connection id."""
+        if self.is_dialer and self.minds_refusals and destination_id(quoted) == self._sent_id:
+            self.end(ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED)))
+
+    def on_routes_changed(self) -> None:
+        """Migrate if this side dialled from a wildcard address; else end if its address is gone."""
+        if self.is_dialer and self._endpoint.is_wildcard:
+            with suppress(OSError):  # no route, until the next change
+                before, self._local = self._local, ""
+                self._local = routes.source_toward(self.remote[0])
+                if self._local != before and self._is_open:
+                    self._ping()
+        elif routes.is_gone(self._local or self._endpoint.address[0]):
+            self._local = ""
+            self.end(ConnectionError("this host's address has changed"))
+
+    def end(self, error: Exception | None) -> None:
+        """Tell the peer once, and release everything."""
+        if self._has_ended:
+            return
+        self._has_ended = True
+        self._endpoint.forget(self)
+        if self._loop.is_closed():
+            return
+        with suppress(Exception):  # qh3 may be what has failed
+            self._quic.close()
+            last = [datagram for datagram, _ in self._quic.datagrams_to_send(time.monotonic())]
+            for address in {self.remote, self._source}:
+                self._endpoint.send_all(last, address, "" if self.is_dialer else self._local)
+        for timer in (self._timer, self._watchdog):
+            if timer is not None:
+                timer.cancel()
+        if not self.opened.done():
+            self.opened.set_result(error or ConnectionError("the connection was closed during its handshake"))
+        self.stream.connection_lost(error)
+
+    # -- called by the stream
+
+    def write(self, data: bytes) -> None:
+        """Send bytes of the link."""
+        self._put(_LINK_STREAM, data)
+        if self.is_dialer and not self._has_written and not self._has_ended:
+            self._has_written = True
+            if self._pinged_at <= self._heard_at:
+                self._watch_in(BUSY_PING_S)
+
+    def close(self) -> None:
+        """End the stream. QUIC's own close discards what is on its way, so that is left to the peer."""
+        if not self._has_ended:
+            self._is_closing = True
+            self._watch_in(_LINGER_S)
+            self._put(_LINK_STREAM, b"", is_last=True)
+
+    def abort(self) -> None:
+        """End the connection, and discard what has not left."""
+        self.end(None)
+
+    def pause_reading(self) -> None:
+        """Count what arrives from now on."""
+        self._unread = 0
+
+    def resume_reading(self) -> None:
+        """Undo `pause_reading`."""
+        self._unread = None
+        self._ask_to_pause(False)
+
+    # -- private
+
+    def _put(self, stream_id: int, data: bytes, is_last: bool = False) -> None:
+        if self._has_ended:
+            return
+        try:
+            self._quic.send_stream_data(stream_id, data, is_last)
+        except Exception as error:  # the peer has closed, which qh3 reports only three timeouts later
+            self.end(ConnectionError(f"QUIC has failed: {error}"))
+        if not self._endpoint.is_receiving(self):
+            self.transmit()
+
+    def _send(self, now: float) -> None:
+        for address, group in groupby(self._quic.datagrams_to_send(now), itemgetter(1)):
+            datagrams = [datagram for datagram, _ in group]
+            if self.is_dialer:
+                self._sent_id = destination_id(datagrams[-1])
+                self._endpoint.send_all(datagrams, self.remote)
+            else:
+                self.remote = address[:2]
+                self._paths.add(self.remote)
+                self._endpoint.send_all(datagrams, self.remote, self._local)
+
+    def _follow(self, source: Address) -> None:
+        self._source = source
+        if source not in self._paths and len(self._paths) >= _MAX_PATHS:
+            self.end(ConnectionError("the peer has changed its address too often for one connection"))
+        else:
+            self._quic.send_ping(
+                0
+            )  # qh3 repeats what went to the old address only once something newer is acknowledged
+
+    def _handle_events(self) -> None:
+        arrived, has_finished = [], False
+        while (event := self._quic.next_event()) is not None and not self._has_ended:
+            if isinstance(event, events.StreamDataReceived):
+                if event.stream_id == _LINK_STREAM:
+                    arrived.append(event.data)
+                    has_finished = event.end_stream
+                elif event.stream_id == (3 if self.is_dialer else 2) and event.data:
+                    self._is_held = event.data.endswith(_PAUSE)
+            elif isinstance(event, events.HandshakeCompleted):
+                self._on_handshake(event.alpn_protocol)
+            elif isinstance(event, events.ConnectionIdIssued):
+                self._add_id(event.connection_id)
+            elif isinstance(event, events.ConnectionIdRetired):
+                self.ids.discard(event.connection_id)
+                self._endpoint.by_id.pop(event.connection_id, None)
+            elif isinstance(event, events.ConnectionTerminated | events.StreamReset | events.StopSendingReceived):
+                self._deliver(b"".join(arrived))
+                reason = getattr(event, "reason_phrase", "")[:100]
+                self.end(ConnectionError(f"QUIC has ended with code {event.error_code:#x} {reason!r}"))
+        if arrived:
+            self._deliver(b"".join(arrived))
+        if has_finished:
+            self.end(None)
+
+    def _on_handshake(self, protocol: str | None) -> None:
+        if protocol != ALPN or self.opened.done():
+            self.end(ConnectionError(f"the QUIC server there is no node: it did not choose the protocol {ALPN}"))
+            return
+        self._is_open = self.minds_refusals = True
+        self._watch_in(KEEP_ALIVE_S if self.is_dialer else None)
+        self.stream.connection_made(self)
+        self.opened.set_result(None)
+        self._endpoint.on_open(self)
+
+    def _deliver(self, data: bytes) -> None:
+        self.stream.data_received(data)
+        if self._unread is not None:
+            self._unread += len(data)
+            if self._unread > MAX_UNREAD_BYTES:
+                self._endpoint.counts["quic_overruns"] += 1
+                self.end(ConnectionError(f"the peer did not pause within {MAX_UNREAD_BYTES} bytes"))
+            elif self._unread > PAUSE_AT_BYTES:
+                self._ask_to_pause(True)
+
+    def _ask_to_pause(self, pause: bool) -> None:
+        if pause != self._has_asked_to_pause:
+            self._has_asked_to_pause = pause
+            self._put(2 if self.is_dialer else 3, _PAUSE if pause else _RESUME)
+
+    def _add_id(self, connection_id: bytes) -> None:
+        self.ids.add(connection_id)
+        self._endpoint.by_id[connection_id] = self
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        try:
+            self._quic.handle_timer(time.monotonic())
+            self._handle_events()
+        except Exception as error:
+            self.end(ConnectionError(f"QUIC has failed: {error}"))
+        self.transmit()
+
+    def _ping(self) -> None:
+        try:
+            self._quic.send_ping(0)
+        except Exception as error:
+            self.end(ConnectionError(f"QUIC has failed: {error}"))
+            return
+        self._pinged_at, self._has_written = time.monotonic(), False
+        self._watch_in(PING_TIMEOUT_S)
+        self.transmit()
+
+    def _watch_in(self, delay: float | None) -> None:
+        if self._watchdog is not None:
+            self._watchdog.cancel()
+        self._watchdog = None if delay is None else self._loop.call_later(delay, self._watch)
+
+    def _watch(self) -> None:
+        """UDP has no reset, so a dialer finds out by silence that the listener has moved or restarted."""
+        quiet = time.monotonic() - self._heard_at
+        if self._is_closing and quiet < BUSY_PING_S and self._quic.get_send_buffer_size():
+            self._watch_in(_LINGER_S)
+        elif self._is_closing or not self._is_open or self._pinged_at > self._heard_at:
+            self.end(TimeoutError("the peer is silent"))
+        elif (left := (BUSY_PING_S if self._has_written else KEEP_ALIVE_S) - quiet) > 0:
+            self._watch_in(left)
+        else:
+            self._ping()

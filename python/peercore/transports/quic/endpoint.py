@@ -1,0 +1,261 @@
+"""One UDP port with its QUIC connections, which STUN and hole punching may share."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.logs import get_logger
+from peercore.base.loop_io import io_of
+from peercore.transports.addresses import source_of
+from peercore.transports.quic import admission, routes
+from peercore.transports.quic.udp import Address, Arrival, UdpSocket
+from peercore.transports.stream import Stream, respond_now
+
+if TYPE_CHECKING:
+    from peercore.transports.host import Host
+    from peercore.transports.quic.connection import Connection
+
+logger = get_logger("peercore.transports")
+
+Handler = Callable[[bytes, Address], bool]
+
+MAX_HANDSHAKES = 256
+"""Incoming ones in progress. A further one displaces the oldest of the source that has most."""
+_FIRST_QUIC_BYTE = b"\x40"
+
+
+class Endpoint(asyncio.DatagramProtocol):
+    """Accepts and dials QUIC connections through one socket. Belongs to the node's event loop.
+
+    `Host.quic_endpoints` lists those that listen, from before the node's protocols start until the node has stopped.
+    Accepted connections go to ``host.accept`` by themselves, under `scheme`.
+
+    Attributes
+    ----------
+    address
+        Where the socket is bound, perhaps ``0.0.0.0``, or ``::``, which serves IPv4 too.
+    """
+
+    def __init__(self, host: Host, counts: Counter[str], scheme: str = "quic", *, listens: bool = True) -> None:
+        self.host = host
+        self.counts = counts
+        self.scheme = scheme
+        self.address: Address = ("", 0)
+        self.by_id: dict[bytes, Connection] = {}
+        self.connections: set[Connection] = set()
+        self._tokens = admission.Tokens() if listens else None
+        self._handshakes: dict[Connection, str] = {}  # to their sources, the oldest first
+        self._handlers: list[Handler] = []
+        self._socket: UdpSocket | None = None
+        self._carrier: Any = None  # in place of the socket
+        self._watch: routes.RouteWatch | None = None
+        self._receiving: dict[Connection, None] = {}
+        self._asked: tuple[Address, str] | None = None  # while a handler runs: the source, and the local address
+
+    # -- for the node's protocols
+
+    def send(self, datagram: bytes, address: Address) -> None:
+        """Send one datagram from this socket to an IP address. It never raises: the datagram may be lost."""
+        is_response = self._asked is not None and self._asked[0] == address
+        self.send_all([datagram], address, self._asked[1] if self._asked and is_response else "")
+
+    def add_handler(self, handler: Handler) -> None:
+        """Call ``handler(datagram, source)`` for datagrams whose first byte is below 64, such as STUN's (RFC 9443).
+
+        It returns whether the datagram was its own. One that no handler takes is counted as stray.
+        """
+        self._handlers.append(handler)
+
+    def remove_handler(self, handler: Handler) -> None:
+        """Undo `add_handler`, if it was called."""
+        with suppress(ValueError):
+            self._handlers.remove(handler)
+
+    async def dial(self, address: Address, *, punching: bool = True) -> Stream:
+        """Open a connection from this socket to an IP address, and return its stream, as for ``host.connect``.
+
+        The first packet is repeated after 0.3 s, and then at doubling intervals. The caller sets the timeout.
+
+        Parameters
+        ----------
+        punching
+            Go on after ICMP's "port unreachable", which a NAT may send until its side has punched.
+
+        Raises
+        ------
+        OSError
+            There is no route, the endpoint is closed, or the handshake has failed.
+        """
+        from peercore.transports.quic.connection import Connection
+
+        if self._socket is None and self._carrier is None:
+            raise ConnectionError(f"the {self.scheme} endpoint is closed")
+        connection = Connection(self, address, routes.source_toward(address[0]) if self.is_wildcard else "")
+        connection.minds_refusals = not punching
+        self.connections.add(connection)
+        try:
+            connection.transmit()
+            if (failure := await connection.opened) is not None:
+                raise failure
+        except BaseException:
+            connection.end(None)
+            raise
+        return connection.stream
+
+    def sibling(self, scheme: str) -> Endpoint:
+        """Return a new endpoint of this node, as the protocol for another datagram transport. The caller closes it.
+
+        For TURN: ``await aioice.turn.create_turn_endpoint(lambda: endpoint.sibling("turn"), ...)``. The transport needs
+        `sendto`, `close` and ``get_extra_info("sockname")``.
+        """
+        return Endpoint(self.host, self.counts, scheme)
+
+    def close(self) -> None:
+        """End the connections, and close the socket or the transport."""
+        for connection in list(self.connections):
+            connection.end(ConnectionError("the endpoint was closed"))
+        parts = self._socket, self._carrier
+        self._socket = self._carrier = None
+        for part in filter(None, parts):
+            part.close()
+
+    # -- over another transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Begin to send through `transport`."""
+        self._carrier, self.address = transport, transport.get_extra_info("sockname")[:2]
+
+    def datagram_received(self, data: bytes, addr: Address) -> None:
+        """Take a datagram from the transport."""
+        self._on_arrivals([([data], addr[:2], "")])
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End the connections, since the transport has gone."""
+        self._carrier = None
+        self.close()
+
+    # -- for the transport and the connections
+
+    def bind(self, address: Address) -> None:
+        """Open the socket. Raises OSError."""
+        self._socket = UdpSocket(address, self._on_arrivals, self._on_refused)
+        self.address = self._socket.address
+
+    @property
+    def is_wildcard(self) -> bool:
+        """Whether the socket sends from whichever address the route has."""
+        return self.address[0] in ("0.0.0.0", "::")
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a connection may still have bytes to deliver."""
+        return any(each.is_open for each in self.connections)
+
+    def send_all(self, datagrams: list[bytes], address: Address, local: str = "") -> None:
+        """Send datagrams, from the IP address `local` if that is given."""
+        if self._socket is not None:
+            self._socket.send(datagrams, address, local)
+        elif self._carrier is not None:
+            for datagram in datagrams:
+                self._carrier.sendto(datagram, address)
+
+    def is_receiving(self, connection: Connection) -> bool:
+        """Return whether the connection is about to be told to transmit."""
+        return connection in self._receiving
+
+    def on_open(self, connection: Connection) -> None:
+        """A handshake is complete."""
+        if self._watch is None and self._socket is not None:
+            with suppress(OSError):  # then the next ping finds a new address
+                self._watch = routes.RouteWatch(self._on_routes_changed)
+        if (source := self._handshakes.pop(connection, None)) is not None:
+            self.host.accept(connection.stream, self.scheme, source)
+
+    def forget(self, connection: Connection) -> None:
+        """A connection has ended."""
+        self.connections.discard(connection)
+        self._handshakes.pop(connection, None)
+        for connection_id in connection.ids:
+            self.by_id.pop(connection_id, None)
+        if self._watch is not None and not self.connections:
+            self._watch.close()
+            self._watch = None
+
+    # -- private
+
+    def _on_arrivals(self, arrivals: list[Arrival]) -> None:
+        receiving = self._receiving
+        try:
+            for datagrams, source, local in arrivals:
+                for connection_id, group in groupby(datagrams, admission.destination_id):
+                    if (connection := self.by_id.get(connection_id)) is not None:
+                        receiving[connection] = None
+                        connection.receive(list(group), source)
+                    else:
+                        for datagram in group:
+                            self._on_unknown(datagram, source, local)
+            if receiving:
+                # Let the links respond now, so that QUIC's acknowledgements travel with the responses.
+                respond_now(io_of(asyncio.get_running_loop()), [each.stream for each in receiving])
+        finally:
+            self._receiving = {}
+            for connection in receiving:
+                connection.transmit()
+
+    def _on_unknown(self, datagram: bytes, source: Address, local: str) -> None:
+        if datagram < _FIRST_QUIC_BYTE:
+            is_taken = bool(datagram) and self._ask_handlers(datagram, source, local)
+        else:
+            is_taken = self._admit(datagram, source, local)
+        if not is_taken:
+            self.counts["quic_stray_datagrams"] += 1
+
+    def _ask_handlers(self, datagram: bytes, source: Address, local: str) -> bool:
+        self._asked = source, local
+        try:
+            return any(handler(datagram, source) for handler in list(self._handlers))
+        except Exception:
+            logger.exception("A handler of datagrams failed")
+            return False
+        finally:
+            self._asked = None
+
+    def _admit(self, datagram: bytes, source: Address, local: str) -> bool:
+        """Respond to an Initial: with a Retry, which costs no memory, until the source has proved its address."""
+        if self._tokens is None or (initial := admission.read_initial(datagram)) is None:
+            return False
+        from peercore.transports.quic.connection import Connection, retry_packet
+
+        now = time.monotonic()
+        if (first_id := self._tokens.first_id(source, initial, now)) is None:
+            retry = retry_packet(initial, *self._tokens.issue(source, initial.destination_id, now))
+            self.send_all([retry], source, local)
+            return True
+        if (connection := self.by_id.get(initial.destination_id)) is None:
+            if len(self._handshakes) >= MAX_HANDSHAKES:
+                self._displace_handshake()
+            connection = Connection(self, source, local, (first_id, initial.destination_id))
+            self.connections.add(connection)
+            self._handshakes[connection] = source_of(source)
+        self._receiving[connection] = None
+        connection.receive([datagram], source)
+        return True
+
+    def _displace_handshake(self) -> None:
+        busiest = Counter(self._handshakes.values()).most_common(1)[0][0]
+        self.counts["quic_displaced_handshakes"] += 1
+        next(each for each, source in self._handshakes.items() if source == busiest).end(None)
+
+    def _on_refused(self, address: Address, quoted: bytes) -> None:
+        for connection in [each for each in self.connections if each.remote == address]:
+            connection.on_refused(quoted)
+
+    def _on_routes_changed(self) -> None:
+        for connection in list(self.connections):
+            connection.on_routes_changed()

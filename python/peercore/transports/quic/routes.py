@@ -1,0 +1,75 @@
+"""Which of the host's addresses leads where, and when that changes."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+
+_GROUPS = 0x1 | 0x10 | 0x40 | 0x100 | 0x400
+"""Of rtnetlink(7): devices, and the addresses and routes of IPv4 and IPv6."""
+_SETTLE_S = 0.005
+"""One change of network is a burst of notices."""
+
+
+def source_toward(ip: str) -> str:
+    """Return the address from which the host would now send to `ip`. Sends nothing. Raises OSError without a route."""
+    with _probe(ip) as probe:
+        probe.connect(socket.getaddrinfo(ip, 9, flags=socket.AI_NUMERICHOST)[0][4])
+        return str(probe.getsockname()[0])
+
+
+def is_gone(ip: str) -> bool:
+    """Return whether the host no longer has this address."""
+    try:
+        with _probe(ip) as probe:
+            probe.bind((ip, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
+
+
+def _probe(ip: str) -> socket.socket:
+    return socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, socket.SOCK_DGRAM)
+
+
+class RouteWatch:
+    """Calls `on_change` on the running loop when addresses or routes have changed. It never wakes otherwise.
+
+    Raises OSError where netlink is forbidden.
+    """
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._on_change = on_change
+        self._timer: asyncio.TimerHandle | None = None
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+        try:
+            self._socket.bind((0, _GROUPS))
+        except OSError:
+            self._socket.close()
+            raise
+        with suppress(OSError):  # SOL_NETLINK, NETLINK_NO_ENOBUFS: notices may be lost, since none is parsed
+            self._socket.setsockopt(270, 5, 1)
+        self._loop.add_reader(self._socket.fileno(), self._read)
+
+    def close(self) -> None:
+        """Stop watching."""
+        if not self._loop.is_closed():
+            self._loop.remove_reader(self._socket.fileno())
+            if self._timer is not None:
+                self._timer.cancel()
+        self._socket.close()
+
+    def _read(self) -> None:
+        with suppress(OSError):
+            while self._socket.recv(1):
+                pass
+        if self._timer is None:
+            self._timer = self._loop.call_later(_SETTLE_S, self._report)
+
+    def _report(self) -> None:
+        self._timer = None
+        self._on_change()

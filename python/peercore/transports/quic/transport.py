@@ -1,0 +1,112 @@
+"""The scheme ``quic://``: its addresses, and the endpoints of one node."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+import ipaddress
+import re
+import socket
+from collections import Counter
+from contextlib import suppress
+
+from peercore.base.extras import needs_extra
+from peercore.base.url import parse_url
+from peercore.base.waiting import poll_until, wait_for
+from peercore.transports.addresses import public_form
+from peercore.transports.host import Host, Transport
+from peercore.transports.quic import routes
+from peercore.transports.quic.endpoint import Endpoint
+from peercore.transports.quic.udp import Address
+from peercore.transports.stream import Stream
+
+_CLOSE_TIMEOUT_S = 1.0
+_COUNTERS = ("quic_stray_datagrams", "quic_displaced_handshakes", "quic_overruns")
+
+
+def is_installed() -> bool:
+    """Return whether the extra ``quic`` is there, without importing it."""
+    return importlib.util.find_spec("qh3") is not None
+
+
+class QuicTransport(Transport):
+    """Dials from a listening socket if one leads to the peer. No certificate is verified: the link authenticates."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
+        if not is_installed():
+            with needs_extra("quic", "quic://"):
+                raise ModuleNotFoundError(name="qh3")
+        self._counts = Counter(dict.fromkeys(_COUNTERS, 0))
+        self._dial_only: dict[str, Endpoint] = {}  # by their wildcard address
+
+    def check(self, address: str) -> None:
+        _split(address)
+
+    def may_dial_learned(self, address: str) -> bool:
+        return True
+
+    async def listen(self, address: str) -> str:
+        endpoint = Endpoint(self.host, self._counts)
+        try:
+            endpoint.bind((await _resolve(address))[0])
+        except OSError as error:
+            raise OSError(error.errno, f"cannot listen on {address}: {error.strerror}") from None
+        self.host.quic_endpoints.append(endpoint)
+        ip, port = endpoint.address
+        return f"quic://[{ip}]:{port}" if ":" in ip else f"quic://{ip}:{port}"
+
+    async def dial(self, address: str, peer_id: str) -> Stream:
+        *others, last = targets = await _resolve(address)
+        for target in others:
+            with suppress(OSError, asyncio.TimeoutError):
+                return await wait_for(self._dial(target), self.host.connection_timeout / len(targets))
+        return await self._dial(last)
+
+    def stats(self) -> dict[str, int]:
+        return dict(self._counts)
+
+    async def close(self) -> None:
+        endpoints = [*self.host.quic_endpoints, *self._dial_only.values()]
+        self.host.quic_endpoints.clear()
+        try:
+            # The links are closing them, after their last bytes.
+            await poll_until(lambda: not any(each.is_busy for each in endpoints), _CLOSE_TIMEOUT_S, 0.002)
+        finally:
+            for endpoint in endpoints:
+                endpoint.close()
+
+    async def _dial(self, target: Address) -> Stream:
+        return await self._endpoint_toward(target[0]).dial(target, punching=False)
+
+    def _endpoint_toward(self, ip: str) -> Endpoint:
+        source, wildcard = routes.source_toward(ip), "::" if ":" in ip else "0.0.0.0"
+        for endpoint in self.host.quic_endpoints:
+            if endpoint.address[0] in (source, wildcard, "::"):
+                return endpoint
+        if wildcard not in self._dial_only:
+            endpoint = Endpoint(self.host, self._counts, listens=False)
+            endpoint.bind((wildcard, 0))
+            self._dial_only[wildcard] = endpoint
+        return self._dial_only[wildcard]
+
+
+def _split(address: str) -> tuple[str, int]:
+    problem = ""
+    try:
+        url = parse_url(re.sub(r":0/?$", ":1", address))  # the parser refuses the port 0
+        if url.host and url.port and not url.userinfo and url.rest in ("", "/"):
+            return url.host, 0 if re.search(r":0/?$", address) else url.port
+    except ValueError as error:
+        problem = f"{error}; "
+    raise ValueError(f'"{public_form(address)}" is not a node address: {problem}expected quic://HOST:PORT')
+
+
+async def _resolve(address: str) -> list[Address]:
+    """Return the socket addresses, those of IPv4 first."""
+    host, port = _split(address)
+    with suppress(ValueError):
+        ip = ipaddress.ip_address(host)
+        return [(str(getattr(ip, "ipv4_mapped", None) or ip), port)]
+    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
+    return sorted(dict.fromkeys((str(each[4][0]), port) for each in found), key=lambda each: ":" in each[0])
