@@ -40,6 +40,8 @@ class Endpoint(asyncio.DatagramProtocol):
     ----------
     address
         Where the socket is bound, perhaps ``0.0.0.0``, or ``::``, which serves IPv4 too.
+    scheme_of_source
+        Another scheme for what is accepted from an address, such as a peer's at a TURN server.
     """
 
     def __init__(self, host: Host, counts: Counter[str], scheme: str = "quic", *, listens: bool = True) -> None:
@@ -47,6 +49,7 @@ class Endpoint(asyncio.DatagramProtocol):
         self.counts = counts
         self.scheme = scheme
         self.address: Address = ("", 0)
+        self.scheme_of_source: dict[Address, str] = {}
         self.by_id: dict[bytes, Connection] = {}
         self.connections: set[Connection] = set()
         self._tokens = admission.Tokens() if listens else None
@@ -60,10 +63,16 @@ class Endpoint(asyncio.DatagramProtocol):
 
     # -- for the node's protocols
 
-    def send(self, datagram: bytes, address: Address) -> None:
-        """Send one datagram from this socket to an IP address. It never raises: the datagram may be lost."""
-        is_response = self._asked is not None and self._asked[0] == address
-        self.send_all([datagram], address, self._asked[1] if self._asked and is_response else "")
+    def send(self, datagram: bytes, address: Address, *, hops: int = 0) -> None:
+        """Send one datagram from this socket to an IP address. It never raises: the datagram may be lost.
+
+        `hops` is its time to live, in place of the system's.
+        """
+        local = self._asked[1] if self._asked is not None and self._asked[0] == address else ""
+        if hops and self._socket is not None:
+            self._socket.send_nearby(datagram, address, hops)
+        else:
+            self.send_all([datagram], address, local)
 
     def add_handler(self, handler: Handler) -> None:
         """Call ``handler(datagram, source)`` for datagrams whose first byte is below 64, such as STUN's (RFC 9443).
@@ -111,8 +120,7 @@ class Endpoint(asyncio.DatagramProtocol):
     def sibling(self, scheme: str) -> Endpoint:
         """Return a new endpoint of this node, as the protocol for another datagram transport. The caller closes it.
 
-        For TURN: ``await aioice.turn.create_turn_endpoint(lambda: endpoint.sibling("turn"), ...)``. The transport needs
-        `sendto`, `close` and ``get_extra_info("sockname")``.
+        The transport needs `sendto`, `close` and ``get_extra_info("sockname")``.
         """
         return Endpoint(self.host, self.counts, scheme)
 
@@ -175,7 +183,7 @@ class Endpoint(asyncio.DatagramProtocol):
             with suppress(OSError):  # then the next ping finds a new address
                 self._watch = routes.RouteWatch(self._on_routes_changed)
         if (source := self._handshakes.pop(connection, None)) is not None:
-            self.host.accept(connection.stream, self.scheme, source)
+            self.host.accept(connection.stream, self.scheme_of_source.get(connection.remote, self.scheme), source)
 
     def forget(self, connection: Connection) -> None:
         """A connection has ended."""

@@ -67,6 +67,11 @@ class UdpSocket:
                 failures = [self._send(datagram, source, address) for datagram in run]
                 self._may_segment = any(failures)  # else it was the segments that the device or the path refused
 
+    def send_nearby(self, datagram: bytes, address: Address, hops: int) -> None:
+        """Send a datagram with a time to live."""
+        option = (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT) if ":" in address[0] else (socket.SOL_IP, socket.IP_TTL)
+        self._send(datagram, [(*option, struct.pack("i", hops))], address)
+
     def close(self) -> None:
         """Release the port."""
         if not self._poller.closed and not self._loop.is_closed():
