@@ -26,7 +26,10 @@ SERVICES = (
     "multi_hop_router",
 )
 """Components of which a v1.2 services folder has a module."""
-_ONLY_IN_CHECKOUT = ("onion", "topics", "groups", "dht", "bandwidth", "agents", "mesh", "gateway", "spaces", "tasks")
+_ONLY_IN_CHECKOUT = (
+    *("methods", "onion", "topics", "groups", "dht", "bandwidth"),
+    *("agents", "mesh", "gateway", "spaces", "tasks"),
+)
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
 Announce = Callable[[str], object]
 
@@ -58,7 +61,7 @@ def run(
         about["nginx"] = nginx.version()
     with ExitStack() as stack:
         disk = None
-        if "persistent_offline_queue" in names:
+        if "persistent_offline_queue" in names or "methods" in names:
             disk = stack.enter_context(on_disk(folder, memory_allowed=scale.quick))
             about["disk"] = disk.as_dict()
         works = [partial(_section, name, wanted.get(name, ()), services, scale, disk) for name in names]
