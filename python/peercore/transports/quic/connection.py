@@ -35,14 +35,16 @@ PAUSE_AT_BYTES, MAX_UNREAD_BYTES = 256 << 10, 16 << 20
 """Arrivals for a link that does not read, at which the peer is asked to pause, and at which it is cut off."""
 KEEP_ALIVE_S = 15.0
 """NATs forget a UDP mapping after 30 s."""
-BUSY_PING_S, PING_TIMEOUT_S = 1.0, 4.0
-"""A dialer pings this soon after it has written into silence, and then gives up."""
+SILENCE_S = 4.0
+"""How long a dialer waits for any sign that what it has sent has arrived."""
 
 _LINK_STREAM = 0
 _PAUSE, _RESUME = b"\1", b"\0"
 _MAX_UNSENT_BYTES = 256 << 10
 _MAX_PATHS = 4
-"""qh3 2.1 follows a peer to three further addresses, and then keeps sending to the last."""
+"""qh3 2.1 follows a peer to three further addresses, and never back to one. It then keeps sending to the last."""
+_STRAGGLERS_S = 0.25
+"""After a move, datagrams from the old address may still arrive."""
 _IDLE_TIMEOUT_S = 60.0
 _LINGER_S = 5.0
 """How long a closed connection waits for the peer after the last of its bytes have left."""
@@ -71,7 +73,8 @@ def _configuration(is_client: bool) -> QuicConfiguration:
         probe_datagram_size=False,  # a size that was found on one path would be kept on the next
     )
     if not is_client:
-        configuration.load_cert_chain(_core.ephemeral_certificate())
+        certificate, begin, key = _core.ephemeral_certificate().partition(b"-----BEGIN PRIVATE KEY")
+        configuration.load_cert_chain(certificate, begin + key)  # given both in one, qh3 misreads some
     return configuration
 
 
@@ -92,13 +95,15 @@ class Connection:
         self.minds_refusals = True
         self._local = local  # a listener sends from the address that was dialled; a dialer only watches its own
         self._source = remote  # of the last datagram, which qh3 may not have believed
-        self._paths = {remote}
+        self._paths: set[Address | str] = {local if self.is_dialer else remote}  # where the dialer has been
+        self._has_route = True
         self._sent_id = b""
         self._is_open = self._is_closing = self._has_ended = False
         self._is_writing, self._is_held = True, False
         self._unread: int | None = None  # a number while the link does not read
-        self._has_asked_to_pause = self._has_written = False
-        self._heard_at, self._pinged_at = time.monotonic(), 0.0
+        self._has_asked_to_pause = self._is_expecting = False
+        self._heard_at = self._moved_at = time.monotonic()
+        self._expecting_since = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._watchdog: asyncio.TimerHandle | None = None
@@ -131,8 +136,8 @@ class Connection:
         try:
             # A listener cannot migrate, but it can say from its new address that it closes.
             self._quic.receive_many_datagrams(datagrams, self.remote if self.is_dialer else source, now)
-            if source != self._source and self._is_open and not self.is_dialer:
-                self._follow(source)
+            if self._is_open and not self.is_dialer:
+                self._follow(source, now)
             self._handle_events()
         except Exception as error:  # qh3 raises many kinds for a malformed handshake
             self.end(ConnectionError(f"QUIC has failed: {type(error).__name__}: {error}"))
@@ -165,11 +170,7 @@ class Connection:
     def on_routes_changed(self) -> None:
         """Migrate if this side dialled from a wildcard address; else end if its address is gone."""
         if self.is_dialer and self._endpoint.is_wildcard:
-            with suppress(OSError):  # no route, until the next change
-                before, self._local = self._local, ""
-                self._local = routes.source_toward(self.remote[0])
-                if self._local != before and self._is_open:
-                    self._ping()
+            self._migrate()
         elif routes.is_gone(self._local or self._endpoint.address[0]):
             self._local = ""
             self.end(ConnectionError("this host's address has changed"))
@@ -199,10 +200,8 @@ class Connection:
     def write(self, data: bytes) -> None:
         """Send bytes of the link."""
         self._put(_LINK_STREAM, data)
-        if self.is_dialer and not self._has_written and not self._has_ended:
-            self._has_written = True
-            if self._pinged_at <= self._heard_at:
-                self._watch_in(BUSY_PING_S)
+        if self.is_dialer:
+            self._expect_response()
 
     def close(self) -> None:
         """End the stream. QUIC's own close discards what is on its way, so that is left to the peer."""
@@ -243,18 +242,37 @@ class Connection:
                 self._sent_id = destination_id(datagrams[-1])
                 self._endpoint.send_all(datagrams, self.remote)
             else:
-                self.remote = address[:2]
-                self._paths.add(self.remote)
+                if address[:2] != self.remote:
+                    self.remote, self._moved_at = address[:2], now
+                    self._paths.add(self.remote)
                 self._endpoint.send_all(datagrams, self.remote, self._local)
 
-    def _follow(self, source: Address) -> None:
-        self._source = source
-        if source not in self._paths and len(self._paths) >= _MAX_PATHS:
-            self.end(ConnectionError("the peer has changed its address too often for one connection"))
-        else:
-            self._quic.send_ping(
-                0
-            )  # qh3 repeats what went to the old address only once something newer is acknowledged
+    def _can_move_to(self, path: Address | str) -> bool:
+        return path not in self._paths and len(self._paths) < _MAX_PATHS
+
+    def _follow(self, source: Address, now: float) -> None:
+        is_new, self._source = source != self._source, source
+        if source == self.remote:
+            return
+        if not self._can_move_to(source):
+            if now - self._moved_at > _STRAGGLERS_S or source not in self._paths:
+                self.end(ConnectionError("the peer has moved, and needs a new connection"))
+        elif is_new:
+            self._quic.send_ping(0)  # qh3 repeats what went to the old address only once it has sent again
+
+    def _migrate(self) -> None:
+        had_route, self._has_route = self._has_route, False
+        try:
+            local = routes.source_toward(self.remote[0])
+        except OSError:
+            return  # until the next change
+        self._has_route = True
+        if local != self._local and not self._can_move_to(local):
+            self.end(ConnectionError("this host has moved, and needs a new connection"))
+        elif self._is_open and (local != self._local or not had_route):
+            self._local = local
+            self._paths.add(local)
+            self._ping()
 
     def _handle_events(self) -> None:
         arrived, has_finished = [], False
@@ -325,9 +343,15 @@ class Connection:
         except Exception as error:
             self.end(ConnectionError(f"QUIC has failed: {error}"))
             return
-        self._pinged_at, self._has_written = time.monotonic(), False
-        self._watch_in(PING_TIMEOUT_S)
+        self._expect_response()
         self.transmit()
+
+    def _expect_response(self) -> None:
+        if self._expecting_since <= self._heard_at:
+            self._expecting_since = time.monotonic()
+        if not (self._is_expecting or self._is_closing or self._has_ended):
+            self._is_expecting = True
+            self._watch_in(SILENCE_S)
 
     def _watch_in(self, delay: float | None) -> None:
         if self._watchdog is not None:
@@ -336,12 +360,18 @@ class Connection:
 
     def _watch(self) -> None:
         """UDP has no reset, so a dialer finds out by silence that the listener has moved or restarted."""
-        quiet = time.monotonic() - self._heard_at
-        if self._is_closing and quiet < BUSY_PING_S and self._quic.get_send_buffer_size():
+        now = time.monotonic()
+        quiet = now - self._heard_at
+        self._is_expecting = self._expecting_since > self._heard_at or self._quic.should_wait_for_ack(now)
+        if self._is_closing and quiet < SILENCE_S and self._quic.get_send_buffer_size():
             self._watch_in(_LINGER_S)
-        elif self._is_closing or not self._is_open or self._pinged_at > self._heard_at:
+        elif self._is_closing or not self._is_open:
             self.end(TimeoutError("the peer is silent"))
-        elif (left := (BUSY_PING_S if self._has_written else KEEP_ALIVE_S) - quiet) > 0:
+        elif not self._is_expecting and quiet < KEEP_ALIVE_S:
+            self._watch_in(KEEP_ALIVE_S - quiet)
+        elif not self._is_expecting:
+            self._ping()
+        elif (left := SILENCE_S - min(quiet, now - self._expecting_since)) > 0:
             self._watch_in(left)
         else:
-            self._ping()
+            self.end(TimeoutError(f"the peer has been silent for {SILENCE_S:g} s"))
