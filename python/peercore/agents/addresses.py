@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from peercore.base.url import scheme_of
 from peercore.transports.addresses import public_form
 
-_WITH_PORT = ("tcp", "tls", "ws", "wss")
+_WITH_PORT = ("tcp", "tls", "quic", "ws", "wss")
 
 
 def is_local(address: str) -> bool:

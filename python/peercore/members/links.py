@@ -115,8 +115,10 @@ class Links:
         # It had dialled. On another host, its loopback addresses would refuse while it runs.
         if _are_local(entry.addresses) and not _are_local(self._members.advertised_addresses()):
             return set()
-        can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, "relay") for each in entry.addresses)
-        return set(entry.addresses) if can_tell and len(entry.addresses) <= _MAX_CHECKED_ADDRESSES else set()
+        # QUIC belongs to the same process as the others, and firewalls often drop its refusals.
+        addresses = {each for each in entry.addresses if scheme_of(each) != "quic"}
+        can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, "relay") for each in addresses)
+        return addresses if can_tell and len(addresses) <= _MAX_CHECKED_ADDRESSES else set()
 
     async def _redial(self, entry: Entry, addresses: set[str]) -> None:
         for delay in _REDIAL_DELAYS_S:

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from peercore import cbor
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds, check_text, read_flag
-from peercore.base.url import parse_url
+from peercore.base.url import parse_url, scheme_of
 from peercore.groups import Groups
 from peercore.mesh.coupling import Coupling
 from peercore.mesh.door import Door
@@ -41,7 +41,7 @@ from peercore.transports.addresses import is_wildcard, public_form
 _Callback = TypeVar("_Callback", bound=Callable[[Member], object])
 
 _MAX_DESCRIPTION_BYTES = 4096
-_PORT = re.compile(r"((?:tcp|tls|wss?)://[^/]*:)(\d+)(/.*|)")
+_PORT = re.compile(r"((?:tcp|tls|quic|wss?)://[^/]*:)(\d+)(/.*|)")
 
 
 @monitored
@@ -58,6 +58,7 @@ class Mesh(Participant):
         For a new folder, unless the ticket has one. By default the host's.
     listen
         As for a `Node`. A first address with port 0 gets the port that the folder remembers. None: it only dials.
+        With the extra ``quic``, each TCP address brings one of QUIC at the same port, unless one is listed.
     advertise
         Addresses at which others reach this member from outside, as behind Docker.
     hub
@@ -154,7 +155,9 @@ class Mesh(Participant):
     @property
     def addresses(self) -> list[str]:
         """Where the others are told to reach this member."""
-        return list(dict.fromkeys(self._advertise + self._membership.advertised_addresses()))
+        # Tickets and peers keep only the first few, and QUIC mostly repeats the hosts of TCP.
+        own = sorted(self._membership.advertised_addresses(), key=lambda each: each.startswith("quic:"))
+        return list(dict.fromkeys(self._advertise + own))
 
     def on_member(self, callback: _Callback) -> _Callback:
         """Add a plain or async callback, which gets a copy of each member that has changed. Works as a decorator."""
@@ -216,7 +219,8 @@ class Mesh(Participant):
                 await self._folder.set(port=int(bound[2]))
 
     async def _listen_at(self, addresses: list[str]) -> None:
-        self._door.set_listen(addresses)
+        schemes = set(map(scheme_of, addresses))
+        self._door.set_listen(addresses, with_quic="tcp" in schemes and "quic" not in schemes)
         await self.node.start()
 
     async def _settle(self) -> None:
@@ -240,7 +244,7 @@ def _read_advertise(given: str | Iterable[str] | None) -> list[str]:
     for address in addresses:
         with suppress(ValueError):
             url = parse_url(address)
-            if url.host and not is_wildcard(address) and (url.port or url.scheme not in ("tcp", "tls", "http")):
+            if url.host and not is_wildcard(address) and (url.port or url.scheme not in ("tcp", "tls", "quic", "http")):
                 continue
         raise ValueError(f'advertise needs an address that others can dial, such as "tcp://host:7400", not {address!r}')
     return addresses

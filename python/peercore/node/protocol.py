@@ -130,8 +130,12 @@ class Protocol:
         self.node._before_send.append(hook)
         self.__undo_at_stop.append(lambda: self.node._before_send.remove(hook))
 
-    def set_listen(self, addresses: str | Iterable[str] | None) -> None:
-        """Replace the node's `listen`, from its next start on."""
+    def set_listen(self, addresses: str | Iterable[str] | None, *, with_quic: bool = False) -> None:
+        """Replace the node's `listen`, from its next start on.
+
+        With `with_quic` and the extra ``quic``, it also listens on QUIC at the host and port of each TCP address.
+        """
+        self.node._ways.adds_quic = with_quic
         self.node._listen = [] if addresses is None else read_addresses(addresses)
 
     def add_listener(self, address: str) -> str:

@@ -65,6 +65,7 @@ class Ways:
         self.host = host
         self.transports = Transports(host)
         self.allows_all = allow is None
+        self.adds_quic = False
         self.knock_responder: KnockResponder | None = None
         self._allow = read_allow(allow)
         self._protocols = protocols
@@ -83,11 +84,15 @@ class Ways:
             for index, address in enumerate(listen):
                 if not is_native(address):
                     addresses[index] = await self.transports.listen(address)
+            if self.adds_quic:
+                await self.transports.prepare_to_listen()
             core = make_core()
             addresses = [
                 core.listen(bound) if is_native(given) else bound
                 for given, bound in zip(listen, addresses, strict=True)
             ]
+            if self.adds_quic:
+                addresses += self.transports.listen_on_quic_too(addresses)
             host._core, host._addresses[:] = core, list(dict.fromkeys(addresses + host._addresses))
         except BaseException:
             if core is not None:

@@ -8,7 +8,7 @@ import re
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -17,6 +17,9 @@ from peercore.base.waiting import wait_for
 from peercore.transports.addresses import public_form, without_password
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream
+
+if TYPE_CHECKING:
+    from peercore.transports.quic.transport import QuicTransport
 
 logger = get_logger("peercore.transports")
 
@@ -106,11 +109,27 @@ class Transports:
     async def listen(self, address: str) -> str:
         """Listen on an address that is not native; return the public form of where."""
         self.check(address)
+        await self.prepare_to_listen()
+        return _public(await self._call(address, lambda transport: transport.listen(address)))
+
+    async def prepare_to_listen(self) -> None:
+        """Free the names and ports of nodes whose loop has closed."""
         for other, loop in _listening.copy().items():
             if loop.is_closed():
                 await other.close()
         _listening[self] = asyncio.get_running_loop()
-        return _public(await self._call(address, lambda transport: transport.listen(address)))
+
+    def listen_on_quic_too(self, bound: list[str]) -> list[str]:
+        """Listen on QUIC at the host and port of each TCP address, and return where. A failure is only logged."""
+        added = []
+        for address in ("quic" + each.removeprefix("tcp") for each in bound if scheme_of(each) == "tcp"):
+            try:
+                added.append(cast("QuicTransport", self._load(address)).listen_now(address))
+            except ModuleNotFoundError:
+                break  # without the extra, nobody expects it
+            except OSError as error:
+                logger.warning("This node goes on without QUIC there: %s", error.strerror)
+        return added
 
     async def dial(self, public: str, peer_id: str) -> Stream | socket.socket:
         """Open a stream to an address that is not native."""

@@ -8,7 +8,9 @@ import ipaddress
 import re
 import socket
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
+from typing import Any
 
 from peercore.base.extras import needs_extra
 from peercore.base.url import parse_url
@@ -24,17 +26,12 @@ _CLOSE_TIMEOUT_S = 1.0
 _COUNTERS = ("quic_stray_datagrams", "quic_displaced_handshakes", "quic_overruns")
 
 
-def is_installed() -> bool:
-    """Return whether the extra ``quic`` is there, without importing it."""
-    return importlib.util.find_spec("qh3") is not None
-
-
 class QuicTransport(Transport):
     """Dials from a listening socket if one leads to the peer. No certificate is verified: the link authenticates."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
-        if not is_installed():
+        if importlib.util.find_spec("qh3") is None:
             with needs_extra("quic", "quic://"):
                 raise ModuleNotFoundError(name="qh3")
         self._counts = Counter(dict.fromkeys(_COUNTERS, 0))
@@ -47,9 +44,13 @@ class QuicTransport(Transport):
         return True
 
     async def listen(self, address: str) -> str:
+        return self.listen_now(address)
+
+    def listen_now(self, address: str) -> str:
+        """Do what `listen` does. A name is resolved in place, as for TCP."""
         endpoint = Endpoint(self.host, self._counts)
         try:
-            endpoint.bind((await _resolve(address))[0])
+            endpoint.bind(_in_order(socket.getaddrinfo(*_split(address), type=socket.SOCK_DGRAM))[0])
         except OSError as error:
             raise OSError(error.errno, f"cannot listen on {address}: {error.strerror}") from None
         self.host.quic_endpoints.append(endpoint)
@@ -103,10 +104,13 @@ def _split(address: str) -> tuple[str, int]:
 
 
 async def _resolve(address: str) -> list[Address]:
-    """Return the socket addresses, those of IPv4 first."""
     host, port = _split(address)
     with suppress(ValueError):
         ip = ipaddress.ip_address(host)
         return [(str(getattr(ip, "ipv4_mapped", None) or ip), port)]
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-    return sorted(dict.fromkeys((str(each[4][0]), port) for each in found), key=lambda each: ":" in each[0])
+    return _in_order(await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM))
+
+
+def _in_order(found: Iterable[Any]) -> list[Address]:
+    """Return the addresses that `getaddrinfo` has found, those of IPv4 first."""
+    return sorted(dict.fromkeys(each[4][:2] for each in found), key=lambda each: ":" in each[0])
