@@ -44,6 +44,7 @@ from peercore.mesh.member_list import Member, logger
 from peercore.mesh.mesh import Mesh
 from peercore.mesh.names import check_name
 from peercore.mesh.ticket import Ticket
+from peercore.mesh.wake.subscription import read_origin
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
 _MEMBER_FIELDS = ("name", "peer_id", "status", "region", "labels", "presence", "rtt", "score", "is_admin", "is_hub")
@@ -98,6 +99,9 @@ def up(
     listen: Annotated[Texts, option("ADDRESS", "Default: all interfaces, at a remembered port.", ADDRESSES)] = None,
     advertise: Annotated[Texts, option("ADDRESS", "An outside address, as behind Docker.", ADDRESSES)] = None,
     hub: Annotated[bool, typer.Option("--hub", help="Relay and keep mail for others, and admit fleets.")] = False,
+    push_origin: Annotated[
+        Texts, option("ORIGIN", "A push service by which this hub may wake members.", checked_by(read_origin))
+    ] = None,
     region: Annotated[Text, option("TEXT", "Callers prefer the providers of their own region.")] = None,
     roots: agent.PassRoots = None,
     http: Http = None,
@@ -108,10 +112,11 @@ def up(
     """Run this member until Ctrl-C or SIGTERM.
 
     Once it is ready, it prints a line of JSON with its name, its addresses and, if it has founded the mesh, a ticket
-    for one joiner. --serve, --config, --listen and --advertise may be given several times.
+    for one joiner. --serve, --config, --listen, --advertise and --push-origin may be given several times.
     """
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
+    options["push_origins"] = push_origin
     mesh = open_mesh(Mesh, home, join, network_key, name=name, **options | ({"listen": listen} if listen else {}))
 
     async def run() -> None:

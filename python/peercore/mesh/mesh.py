@@ -33,6 +33,9 @@ from peercore.mesh.statements import Admission
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.tasks import Tasks
 from peercore.mesh.ticket import Contacts, Ticket
+from peercore.mesh.wake.sleeper import Sleeper
+from peercore.mesh.wake.subscription import read_origins
+from peercore.mesh.wake.waker import Waker
 from peercore.node.arguments import check_handler, read_addresses
 from peercore.node.errors import UnknownPeer
 from peercore.topics import Topics
@@ -71,6 +74,10 @@ class Mesh(Participant):
         Seconds in which `coupling` falls to half.
     tasks_url
         A PostgreSQL URL. Jobs then lie there and not in the folder, and members with that URL share them.
+    wake
+        A Web Push subscription for `push_key`, as a browser makes it. Hubs push there when mail waits for this member.
+    push_origins
+        For a hub: the push services to which it may post, such as ``["https://ntfy.example"]``.
     **options
         Those of `Node`, but for `allow`.
 
@@ -116,6 +123,8 @@ class Mesh(Participant):
         space_quota: int = DEFAULT_QUOTA,
         coupling_half_life: float = 3600,
         tasks_url: str | None = None,
+        wake: Mapping[str, Any] | None = None,
+        push_origins: str | Iterable[str] | None = None,
         **options: Any,
     ) -> None:
         self._may_found, hub = read_flag("create", create), read_flag("hub", hub)
@@ -125,6 +134,7 @@ class Mesh(Participant):
             raise ValueError(f"{'a hub' if hub else 'a member with advertise='} must listen, but listen is {listen}")
         ticket, description = None if join is None else Ticket.read(join), _describe(region, labels)
         half_life = check_seconds("coupling_half_life", coupling_half_life, allow_infinite=True)
+        origins = read_origins(push_origins)
         home = Folder(folder, may_be_new=self._may_found or ticket is not None)
         super().__init__(home, home.identity, ticket, name, options)
         self._section = description
@@ -132,6 +142,8 @@ class Mesh(Participant):
         self._door = Door(self.node, self._access, home, self._sync, hub)
         self.hubs = Hubs(self.node, self.members, hub)
         self.mail = Mail(self.node, self.members, self.hubs, home.part("mail"), hub)
+        self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
+        self._sleeper = Sleeper(self.node, self.mail, wake)
         self.topics, self.groups = Topics(self.node), Groups(self.node, home.part("groups"))
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
         self._coupling = Coupling(self.node, self.members, home, half_life)
@@ -142,8 +154,8 @@ class Mesh(Participant):
         agents, gateways, servers = self.agents, Gateways(self, home.path), Servers(self.agents, self.members)
         # Parts stop in reverse order. Agents and handlers may use the spaces, and running tasks all before them.
         self._parts = [self._spaces, CommandServer(self.node, self.members, self._spaces), self._coupling, agents]
-        self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail, self._overview, self.tasks]
-        self._parts += [gateways, servers]
+        self._parts += [self._door, self.hubs, self.topics, self.groups, self.mail, self._waker, self._sleeper]
+        self._parts += [self._overview, self.tasks, gateways, servers]
         self._presence: dict[str, Any] = {}
         self.has_founded = False
         self.register_agent, self.unregister_agent = agents.register_agent, agents.unregister_agent
@@ -158,6 +170,28 @@ class Mesh(Participant):
         # Tickets and peers keep only the first few, and QUIC mostly repeats the hosts of TCP.
         own = sorted(self._membership.advertised_addresses(), key=lambda each: each.startswith("quic:"))
         return list(dict.fromkeys(self._advertise + own))
+
+    @property
+    def push_key(self) -> str:
+        """The public key, in base64url, with which a program subscribes for `wake`. It is the same at every start."""
+        return self._sleeper.public_key()
+
+    async def catch_up(self, timeout: float = 30.0) -> None:
+        """Return when the hubs have the subscription, the mail that waits there is handled, and the spaces are in step.
+
+        The program can then go to sleep. Mail without a handler is not waited for.
+
+        Raises
+        ------
+        TimeoutError
+            No hub has responded within `timeout` seconds, or the rest has taken longer. The message says which.
+        NotAllowed
+            No hub has taken the subscription, though all else is done; or this member was removed.
+        OSError
+            As for `Space.sync`.
+        """
+        self._check_running()
+        await self._sleeper.catch_up(check_seconds("timeout", timeout, allow_infinite=True), self._spaces.sync)
 
     def on_member(self, callback: _Callback) -> _Callback:
         """Add a plain or async callback, which gets a copy of each member that has changed. Works as a decorator."""
@@ -203,6 +237,7 @@ class Mesh(Participant):
         parts = {name: getattr(self, name).get_stats() for name in ("agents", "topics", "groups", "mail", "hubs")}
         parts |= {"members": {**self._membership.get_stats(), **statuses}, "door": self._door.get_stats()}
         parts["spaces"] = self._spaces.get_stats()
+        parts["wake"] = self._waker.get_stats()
         parts["tasks"] = self.tasks.get_stats()
         return {f"{part}_{key}": value for part, stats in parts.items() for key, value in stats.items()}
 

@@ -609,6 +609,14 @@ COMPONENTS = {
             Metric("mail_duplicates_total", "Copies of handled messages that were ignored.", "mail_repeats"),
             Metric("mail_unhandled_total", "Deliveries that found no handler.", "mail_unhandled"),
             Metric("mail_handlers_failed_total", "Exceptions raised by handlers.", "mail_handlers_failed"),
+            Metric("push_subscriptions", "Members that this hub can wake.", "wake_subscriptions"),
+            Metric(
+                "pushes_total",
+                "Pushes of this hub, by what their service made of them.",
+                {"wake_pushes": "accepted", "wake_failed": "failed", "wake_gone": "gone"},
+                "outcome",
+            ),
+            Metric("push_requests_refused_total", "Subscriptions that this hub has refused.", "wake_refused"),
             Metric(
                 "jobs",
                 "This member's unfinished jobs.",

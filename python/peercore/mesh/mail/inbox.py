@@ -45,7 +45,7 @@ class Inbox:
         self._protocol, self._members, self._path, self._counts = protocol, members, path, counts
         self.on_success: Callable[[str], object] = lambda peer_id: None  # gets the other end of each message
         self._handlers: dict[str, Handler] = {}
-        self._epoch = os.urandom(EPOCH_BYTES)
+        self.epoch = os.urandom(EPOCH_BYTES)
         self._senders: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._responses: dict[asyncio.Task[Any], asyncio.Future[list[Any]]] = {}  # by the task that makes each
         self._guard = ReplayGuard(None)
@@ -72,7 +72,7 @@ class Inbox:
     def assign(self, message_type: str, handler: Handler) -> None:
         """Set the handler of a type."""
         self._handlers[message_type] = handler
-        self._epoch = os.urandom(EPOCH_BYTES)
+        self.epoch = os.urandom(EPOCH_BYTES)
 
     def is_handled(self, sender: str, serial: Serial) -> bool:
         """Return whether a letter is known to have been handled."""
@@ -97,7 +97,7 @@ class Inbox:
     async def receive(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> list[Any]:
         """Return the response to an offer. One without a letter asks whether the handlers have changed."""
         if sealed is None:
-            return [verdict(skipped_in, self._epoch, is_repeat=False, has_handler=False), self._epoch]
+            return [verdict(skipped_in, self.epoch, is_repeat=False, has_handler=False), self.epoch]
         try:
             sender, letter = open_letter(self._protocol.node.identity, sealed)
             payload = cbor.decode(letter.payload)
@@ -122,7 +122,7 @@ class Inbox:
                 return ["invalid", "the receiver is stopping"]
             handler = self._handlers.get(message.type, self._handlers.get(DEFAULT_TYPE))
             is_repeat = self.is_handled(sender, serial)
-            word = verdict(skipped_in, self._epoch, is_repeat=is_repeat, has_handler=handler is not None)
+            word = verdict(skipped_in, self.epoch, is_repeat=is_repeat, has_handler=handler is not None)
             if word == "handled":
                 self._counts["repeats"] += 1
             elif word == "skip":
@@ -134,7 +134,7 @@ class Inbox:
                 self.on_success(sender)
                 self.note_handled(sender, serial)
                 await self.save()
-            return [word or "handled", self._epoch]
+            return [word or "handled", self.epoch]
 
     async def _run(self, handler: Handler, message: MailMessage) -> None:
         text = "The handler of %.300r has not returned for %g s, and later mail waits for it"

@@ -7,7 +7,7 @@ import contextlib
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -51,6 +51,7 @@ class Mail(Protocol):
         self.members, self.hubs, self.has_disk = member_list, hubs, folder is not None
         self._counts = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self.inbox = Inbox(self, member_list, folder and folder / "handled.cbor", self._counts)
+        self.on_stored: Callable[[str], object] = lambda receiver: None
         self._path, self._is_hub = folder and folder / "letters.db", is_hub
         self._queue: PersistentOfflineQueue | None = None
         self._routes: dict[str, Route] = {}
@@ -94,6 +95,21 @@ class Mail(Protocol):
         """Return the counters of docs/mesh_messages.md, and how many messages are `waiting` here."""
         return {**self._counts, "waiting": sum(len(route.box.backlog.mails) for route in list(self._routes.values()))}
 
+    def newest_due(self, receiver: str) -> str | None:
+        """Return the id of the newest letter for a receiver, but for those that it has had no handler for."""
+        return held.id if (route := self._routes.get(receiver)) and (held := route.last_due()) else None
+
+    def last_due(self, receiver: str, epoch: bytes, through: int | None) -> int | None:
+        """Return the number of `Order.last_due`, for a receiver that waits for its mail."""
+        if (route := self._routes.get(receiver)) is None or (held := route.last_due(epoch, through)) is None:
+            return None
+        route.refresh()
+        return held.number
+
+    async def drain(self) -> None:
+        """Wait briefly for the letters that are on their way from here."""
+        await asyncio.gather(*(route.drain() for route in self._routes.values()))
+
     async def __aenter__(self: _Self) -> _Self:
         await self.inbox.open()
         try:
@@ -112,7 +128,7 @@ class Mail(Protocol):
     async def __aexit__(self, *exception: object) -> None:
         try:
             await self.inbox.close(_STOP_TIMEOUT_S)
-            await asyncio.gather(*(route.drain() for route in self._routes.values()))
+            await self.drain()
         finally:
             await super().__aexit__(*exception)
             await self._close_queue()

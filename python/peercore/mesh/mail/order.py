@@ -33,6 +33,7 @@ class Order:
     def __init__(self, backlog: Backlog, own_id: str) -> None:
         self.skipped_in: bytes | None = None  # the receiver's epoch, if letters were passed over for want of a handler
         self._backlog, self._own_id = backlog, own_id
+        self._skipped: set[int] = set()  # the numbers of those letters
         self._released = 0  # own letters up to this number go to hubs
         self._placed: dict[str, int] = {}  # each hub has them up to this number
 
@@ -49,11 +50,19 @@ class Order:
         if self.waits(mail):
             self._backlog.failed(mail, _NOW, has_handler=False)
             self.skipped_in = epoch
+            self._skipped.add(mail.number)
 
     def rewind(self) -> None:
         """Begin again with the oldest letter, because the receiver's handlers have changed."""
         self._backlog.rewind()
         self.skipped_in = None
+        self._skipped.clear()
+
+    def last_due(self, epoch: bytes | None = None, through: int | None = None) -> Mail | None:
+        """Return the newest letter, up to the number `through`, that the handlers of `epoch` have yet to be offered."""
+        skipped = self._skipped if epoch in (None, self.skipped_in) else set()
+        due = (mail for mail in reversed(self._backlog.mails.values()) if mail.number not in skipped)
+        return next((mail for mail in due if through is None or mail.number <= through), None)
 
     def release(self) -> None:
         """Let all own letters so far go to hubs."""

@@ -66,6 +66,7 @@ class Route:
         self.serials = map(Serial, itertools.repeat(os.urandom(SESSION_BYTES)), itertools.count())
         self._mail, self._members, self._receiver, self._own_id = mail, mail.members, receiver, mail.node.peer_id
         self._order = Order(box.backlog, self._own_id)
+        self.last_due = self._order.last_due
         self._sends: dict[str, _Send] = {}
         self._turn, self._wake = asyncio.Lock(), asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the peer that each talks to
@@ -110,6 +111,7 @@ class Route:
             self._warn("cannot be stored", error)
             raise MailboxError(f"{self._members.own.name} cannot store the message, and its log says why") from error
         self._advance()
+        self._mail.on_stored(self._receiver)
         return held
 
     async def drain(self) -> None:

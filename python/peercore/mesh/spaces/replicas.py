@@ -105,6 +105,17 @@ class Replicas(Protocol):
         with suppress(OSError):  # the next flush or append tries again, and reports it
             await self.store.save()
 
+    async def sync(self) -> None:
+        """Bring all spaces in step with the reachable members. Raises OSError."""
+
+        async def sync(replica: Replica) -> None:
+            await replica.connect()
+            replica.check_open()
+            await replica.exchange.sync()
+
+        for failure in filter(None, await asyncio.gather(*map(sync, self._by_tag.values()), return_exceptions=True)):
+            raise failure
+
     def count(self, counter: str, amount: int = 1) -> None:
         """As `Frame.count`."""
         self._counters[counter] += amount

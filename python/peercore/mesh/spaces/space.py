@@ -90,6 +90,10 @@ class Spaces:
         """Flush and close all spaces."""
         await self._run.stop()
 
+    async def sync(self) -> None:
+        """As `Space.sync`, for every space of which this member has a copy."""
+        await self._run.sync()
+
     def get_stats(self) -> dict[str, int]:
         """Return the counters and gauges of this run."""
         return self._run.get_stats()

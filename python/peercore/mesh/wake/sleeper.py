@@ -1,0 +1,177 @@
+"""The member's side: it gives its subscription to the hubs, and catches up before it sleeps again."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.attempts import Attempts
+from peercore.base.waiting import poll_until, wait_for
+from peercore.mailbox.errors import NotAllowed
+from peercore.members import Entry, Members
+from peercore.mesh.mail.inbox import is_in_handler
+from peercore.mesh.member_list import logger
+from peercore.mesh.wake.subscription import REQUEST_TYPE, SECTION, Subscription, signing_key_of
+from peercore.node.errors import NodeClosed, NodeError
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.mesh.mail import Mail
+    from peercore.node.node import Node
+
+_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+_REQUEST_TIMEOUT_S = 10.0
+_SILENCE_S = 5.0  # then a hub that seems alive is passed over, if another has responded
+_STOP_TIMEOUT_S = 1.0
+
+
+@dataclass
+class _Visit:
+    """What one `catch_up` has from one hub."""
+
+    heard_at: float = field(default_factory=time.monotonic)
+    has_responded: bool = False
+    is_done: bool = False
+    refusal: str | None = None
+
+
+class Sleeper(Protocol):
+    """Tells every hub that pushes, since a sender's hubs need not be this member's. Without `wake` it withdraws."""
+
+    def __init__(self, node: Node, mail: Mail, wake: Mapping[str, Any] | None) -> None:
+        super().__init__(node)
+        self._mail, self._members, self._membership = mail, mail.members, Members.of(node)
+        self._subscription: Subscription | None = None
+        self._hubs: dict[str, list[Any]] = {}  # the living ones, with their origins
+        self._telling: dict[str, asyncio.Task[None]] = {}
+        if wake is not None:
+            if not mail.has_disk:
+                raise ValueError("wake= needs a folder: a member without one is another after each start")
+            from peercore.mesh.wake import push
+
+            self._subscription = push.checked(Subscription.from_browser(wake, node.identity))
+
+    def public_key(self) -> str:
+        """Return the key with which a program subscribes."""
+        from peercore.mesh.wake import push
+
+        return push.public_key_of(signing_key_of(self.node.identity))
+
+    def on_start(self) -> None:
+        """Follow the hubs' records."""
+        self._hubs, self._telling = {}, {}
+        self._unwatch = self._membership.watch(self._on_entry)
+        for entry in self._membership.all():
+            self._on_entry(entry)
+
+    def on_stop(self) -> None:
+        """Stop following them."""
+        self._unwatch()
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            if self._telling and self._subscription is not None:
+                await asyncio.wait(self._telling.values(), timeout=_STOP_TIMEOUT_S)
+        finally:
+            await super().__aexit__(*exception)
+
+    async def catch_up(self, timeout: float, sync_spaces: Callable[[], Awaitable[None]]) -> None:
+        """As `Mesh.catch_up`."""
+        if is_in_handler():
+            raise RuntimeError("catch_up waits for the handlers of mail, so none of them can call it")
+        end = time.monotonic() + timeout
+        refusals = await self._visit_hubs(timeout)
+        await self._mail.drain()
+        try:
+            await wait_for(sync_spaces(), max(end - time.monotonic(), 0.01))
+        except asyncio.TimeoutError:
+            raise TimeoutError(f"the mail is handled, but the spaces are not in step after {timeout:g} s") from None
+        if all(refusals):
+            raise NotAllowed(f"no hub has taken the subscription: {'; '.join(map(str, refusals))}")
+
+    # -- the subscription
+
+    def _on_entry(self, entry: Entry) -> None:
+        hub, origins = entry.peer_id, entry.sections.get(SECTION)
+        is_hub = hub != self.node.peer_id and (member := self._members.get(hub)) is not None and member.is_hub
+        origins = origins if is_hub and entry.is_living and type(origins) is list else None
+        if origins == self._hubs.get(hub):
+            return
+        if task := self._telling.pop(hub, None):
+            task.cancel()
+        if origins is None:
+            del self._hubs[hub]
+        else:
+            self._hubs[hub] = origins
+            self._telling[hub] = self.spawn(self._keep_telling(hub, origins))
+
+    async def _keep_telling(self, hub: str, origins: list[Any]) -> None:
+        async for _ in Attempts(0.2, 60.0):
+            with suppress(*_FAILURES):
+                if refusal := await self._tell(hub, origins):
+                    logger.warning("Mail at one hub will not wake this member: %s", refusal)
+                return
+
+    async def _tell(self, hub: str, origins: list[Any]) -> str | None:
+        """Return why a hub does not have the subscription, if there is one. One that cannot use it does not get it."""
+        own, name = self._subscription, member.name if (member := self._members.get(hub)) else hub
+        fields = own.fields() if own is not None and own.origin in origins else None
+        response = await self._request(hub, "subscribe", fields) if origins else None
+        if own is None:
+            return None
+        if fields is None:
+            return f"the push_origins of {name} do not have {own.origin}"
+        return None if response == ["stored"] else f"{name} responds {response!r:.300}"
+
+    async def _request(self, hub: str, *request: object) -> Any:
+        return await self.node.request(hub, REQUEST_TYPE, request, timeout=_REQUEST_TIMEOUT_S)
+
+    # -- catching up
+
+    async def _visit_hubs(self, timeout: float) -> list[str | None]:
+        """Wait until the living hubs have delivered, and return each one's refusal of the subscription."""
+        visits: dict[str, _Visit] = {}
+        tasks: list[asyncio.Task[None]] = []
+
+        def is_over() -> bool:
+            if not self.running:
+                raise NodeClosed("the mesh has stopped")
+            if self._members.is_removed(self.node.peer_id):
+                raise NotAllowed("this member was removed from the mesh")
+            for hub in self._hubs.keys() - visits:
+                visits[hub] = _Visit()
+                tasks.append(self.spawn(self._visit(hub, visits[hub])))
+            silent_since = time.monotonic() - min(_SILENCE_S, timeout / 2)
+            return any(each.is_done for each in visits.values()) and all(
+                each.is_done or hub not in self._hubs or each.heard_at < silent_since for hub, each in visits.items()
+            )
+
+        try:
+            await poll_until(is_over, timeout)
+            if is_over():
+                return [each.refusal for each in visits.values() if each.is_done]
+        finally:
+            for task in tasks:
+                task.cancel()
+        if any(each.has_responded for each in visits.values()):
+            raise TimeoutError(f"a hub has responded, but mail still waits there after {timeout:g} s")
+        has_hub = any(each.is_hub and each is not self._members.own for each in self._members.values())
+        raise TimeoutError(f"no hub has responded within {timeout:g} s{'' if has_hub else ': this member knows none'}")
+
+    async def _visit(self, hub: str, visit: _Visit) -> None:
+        through: int | None = None  # mail that comes later is not waited for, or a steady flow would never end
+        async for _ in Attempts(0.01, 0.25):
+            with suppress(*_FAILURES):
+                if (origins := self._hubs.get(hub)) is None:
+                    continue
+                if not visit.has_responded:
+                    visit.refusal = await self._tell(hub, origins)
+                match await self._request(hub, "due", self._mail.inbox.epoch, through):
+                    case ["due", int() | None as through]:
+                        visit.has_responded, visit.heard_at, visit.is_done = True, time.monotonic(), through is None
+                if visit.is_done:
+                    return

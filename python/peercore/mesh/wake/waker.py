@@ -1,0 +1,222 @@
+"""The hub's side: it keeps subscriptions, and pushes when mail waits for a member that is down."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import time
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from peercore import cbor
+from peercore.base.database import Database
+from peercore.base.log_throttle import LogThrottle
+from peercore.members import Members
+from peercore.mesh.member_list import Member, logger
+from peercore.mesh.wake import pace
+from peercore.mesh.wake.subscription import REQUEST_TYPE, SECTION, Subscription
+from peercore.node.protocol import Protocol
+
+if TYPE_CHECKING:
+    from peercore.mesh.mail import Mail
+    from peercore.node.node import Node
+
+_Self = TypeVar("_Self", bound="Waker")
+
+_VERSION = 1
+_TABLE = "subscriptions (peer_id TEXT PRIMARY KEY, subscription BLOB NOT NULL, not_before REAL NOT NULL, pushed TEXT)"
+_MAX_POSTS = 16  # at once to one origin
+_GONE = (404, 410)
+
+
+@dataclass
+class _Subscriber:
+    subscription: Subscription
+    not_before: float = 0.0  # on the monotonic clock
+    pushed: str | None = None  # the newest letter that a push has announced since the member was last up
+    task: asyncio.Task[None] | None = None
+
+
+class Waker(Protocol):
+    """Runs on every member, and does nothing but on a hub. `path` is made only if there are `origins`."""
+
+    def __init__(self, node: Node, mail: Mail, path: Path | None, origins: list[str], is_hub: bool) -> None:
+        super().__init__(node)
+        if origins:
+            if not is_hub or path is None:
+                raise ValueError("push_origins= (--push-origin) is for a hub with a folder: set hub=True (--hub)")
+            from peercore.mesh.wake import push
+
+            self._push = push
+        self._mail, self._members, self._origins = mail, mail.members, origins
+        self._database = Database(path, _VERSION, [_TABLE], has_log=False)  # a log would keep deleted secrets
+        self._subscribers: dict[str, _Subscriber] = {}
+        self._counts = Counter(dict.fromkeys(("pushes", "failed", "gone", "refused"), 0))
+        self._throttle = LogThrottle(10, 60.0)
+        mail.on_stored = self._review
+        if is_hub:
+            Members.of(node).set_section(SECTION, origins)
+            self.claim(REQUEST_TYPE, self._on_request)
+
+    def get_stats(self) -> dict[str, int]:
+        """Return the counters of docs/mesh_waking.md, and how many `subscriptions` this hub has."""
+        return {**self._counts, "subscriptions": len(self._subscribers)}
+
+    async def __aenter__(self: _Self) -> _Self:
+        self._subscribers = {}
+        try:
+            if self._origins or (self._database.path is not None and self._database.path.exists()):
+                await self._database.open()
+                self._subscribers = await self._database.transact(_load)
+            self.attach()
+        except BaseException:
+            self._database.close()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        try:
+            await super().__aexit__(*exception)
+        finally:
+            self._database.close()
+
+    def on_start(self) -> None:
+        """Follow the member list, and push for what an earlier run has left."""
+        self._posts = {origin: asyncio.Semaphore(_MAX_POSTS) for origin in self._origins}
+        self._unwatch = self._members.watch(self._on_member)
+        for peer_id in list(self._subscribers):
+            self._review(peer_id)
+
+    def on_stop(self) -> None:
+        """Stop following the member list."""
+        self._unwatch()
+
+    async def _on_request(self, request: Any) -> list[Any]:
+        try:
+            match request.payload:
+                case ["subscribe", fields]:
+                    return await self._subscribe(request.sender, None if fields is None else Subscription.read(fields))
+                case ["due", bytes(epoch), int() | None as through]:
+                    return ["due", self._mail.last_due(request.sender, epoch, through)]
+            raise ValueError("the request is not one of the wake protocol")
+        except ValueError as error:
+            self._counts["refused"] += 1
+            return ["refused", str(error)]
+        except OSError:  # its text names the file, which is for the operator only
+            return ["refused", "it cannot store the subscription, and its log says why"]
+
+    # -- subscriptions
+
+    async def _subscribe(self, peer_id: str, subscription: Subscription | None) -> list[Any]:
+        if (member := self._members.get(peer_id)) is None or not member.is_lasting:
+            raise ValueError("only a member with a folder can be woken")
+        known = self._subscribers.get(peer_id)
+        if subscription is None:
+            if known is not None:
+                await self._set(peer_id, None)
+        elif subscription.origin not in self._origins:
+            raise ValueError(f"its push_origins do not have {subscription.origin}")
+        elif known is not None and known.subscription == subscription:
+            await self._save(peer_id)  # the first attempt may have failed
+        else:
+            not_before = min(known.not_before, time.monotonic() + pace.INTERVAL_S) if known else 0.0
+            await self._set(peer_id, _Subscriber(self._push.checked(subscription), not_before))
+            self._review(peer_id)
+        return ["stored"]
+
+    def _set(self, peer_id: str, subscriber: _Subscriber | None) -> asyncio.Future[None]:
+        if (old := self._subscribers.pop(peer_id, None)) and old.task and old.task is not asyncio.current_task():
+            old.task.cancel()
+        if subscriber is not None:
+            self._subscribers[peer_id] = subscriber
+        return self._save(peer_id)
+
+    def _save(self, peer_id: str) -> asyncio.Future[None]:
+        """Write a member's row as it is now. A failure is logged, so the caller need not wait."""
+        rows = []
+        if each := self._subscribers.get(peer_id):
+            not_before = time.time() + each.not_before - time.monotonic()
+            rows.append((peer_id, cbor.encode(each.subscription.fields()), not_before, each.pushed))
+
+        def write(db: sqlite3.Connection) -> None:
+            db.execute("DELETE FROM subscriptions WHERE peer_id = ?", (peer_id,))
+            db.executemany("INSERT INTO subscriptions VALUES (?, ?, ?, ?)", rows)
+
+        def report(written: asyncio.Future[None]) -> None:
+            if not written.cancelled() and (error := written.exception()):
+                self._warn("A change of this hub's subscriptions is not on its disk, because %s", error)
+
+        written = self._database.transact(write)
+        written.add_done_callback(report)
+        return written
+
+    # -- pushes
+
+    def _on_member(self, member: Member) -> None:
+        subscriber = self._subscribers.get(member.peer_id)
+        if subscriber and subscriber.pushed and member.is_living:  # what it leaves unhandled is worth another push
+            subscriber.pushed = None
+            self._save(member.peer_id)
+        self._review(member.peer_id)
+
+    def _review(self, peer_id: str) -> None:
+        if not self.running or (subscriber := self._subscribers.get(peer_id)) is None:
+            return
+        if peer_id not in self._members:
+            self._set(peer_id, None)
+        elif (subscriber.task is None or subscriber.task.done()) and self._unannounced(peer_id, subscriber):
+            subscriber.task = self.spawn(self._keep_pushing(self._members[peer_id], subscriber))
+
+    def _unannounced(self, peer_id: str, subscriber: _Subscriber) -> str | None:
+        """Return the id of the newest letter, if it calls for a push."""
+        # A subscription outlasts a start without its origin, since its member could not give it again while it sleeps.
+        if self._members[peer_id].is_living or subscriber.subscription.origin not in self._origins:
+            return None
+        letter = self._mail.newest_due(peer_id)
+        return None if letter == subscriber.pushed else letter
+
+    async def _keep_pushing(self, member: Member, subscriber: _Subscriber) -> None:
+        peer_id, origin, failures = member.peer_id, subscriber.subscription.origin, 0
+        while self._unannounced(peer_id, subscriber):
+            await asyncio.sleep(subscriber.not_before - time.monotonic())
+            async with self._posts[origin]:
+                if (letter := self._unannounced(peer_id, subscriber)) is None:
+                    return
+                subscriber.not_before = time.monotonic() + pace.INTERVAL_S
+                with suppress(OSError):  # the pause is to outlast a crash, but a full disk must not stop the push
+                    await self._save(peer_id)
+                try:
+                    status, retry_after = await self._push.post(subscriber.subscription)
+                    failure = f"status {status}"
+                except ConnectionError as error:
+                    status, retry_after, failure = 0, None, str(error)
+            if status in _GONE:
+                self._counts["gone"] += 1
+                self._warn("%s cannot be woken until it subscribes again: %s responds %s", member.name, origin, status)
+                self._set(peer_id, None)
+                return
+            if 200 <= status < 300:
+                self._counts["pushes"] += 1
+                subscriber.pushed, failures, pause = None if member.is_living else letter, 0, pace.INTERVAL_S
+            else:
+                self._counts["failed"] += 1
+                pause, failures = pace.pause_after_failure(failures, retry_after, time.time()), failures + 1
+                self._warn("A push for %s at %s has failed, and waits %.0f s: %s", member.name, origin, pause, failure)
+            subscriber.not_before = time.monotonic() + pause
+            self._save(peer_id)
+
+    def _warn(self, text: str, *values: object) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning(text, *values)
+
+
+def _load(db: sqlite3.Connection) -> dict[str, _Subscriber]:
+    db.execute("PRAGMA secure_delete = ON")
+    now, wall_now = time.monotonic(), time.time()
+    return {
+        peer_id: _Subscriber(Subscription.read(cbor.decode(fields)), now + min(at - wall_now, pace.MAX_PAUSE_S), pushed)
+        for peer_id, fields, at, pushed in db.execute("SELECT * FROM subscriptions")
+    }
