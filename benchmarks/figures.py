@@ -89,7 +89,7 @@ RECORDED = {
     _POOL: (CONCURRENT.name, SINGLE.name),
     _ROUTER: ("route_message to a peer",),
     _HOPS: ("send_message, 200 B, queued",),
-    "node": ("over TCP", "requests", "one way", "over WebSocket", "through brokers", "through NATs"),
+    "node": ("over TCP", "requests", "one way", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
     "cbor": ("frames",),
     "methods": (),
     **dict.fromkeys(("topics", "groups", "dht", "bandwidth", "agents", "mesh", "gateway", "spaces", "tasks"), ()),

@@ -12,6 +12,7 @@ from benchmarks.node.brokers import broker_rows
 from benchmarks.node.idle_links import idle_row
 from benchmarks.node.large import large_rows
 from benchmarks.node.nat import nat_rows
+from benchmarks.node.quic import quic_rows
 from benchmarks.node.relayed import relay_rows
 from benchmarks.node.rival_clients import NATS, RIVALS, SENDERS, STREAMS, ZENOH, StreamRequester, missing_rivals
 from benchmarks.node.rival_servers import serve_spinning
@@ -91,6 +92,7 @@ BENCH = FullNodeBench
 PARTS: Parts = {
     **shipped.PARTS,
     "over TCP": tcp_rows,
+    "over QUIC": lambda bench: quic_rows(bench.scale),
     "over WebSocket": websocket_rows,
     "through brokers": broker_rows,
     "spinning": spinning_rows,

@@ -1,7 +1,7 @@
 """``quic://``: a link's bytes in the first stream of a QUIC connection (docs/quic.md).
 
-`Host.quic_endpoints` has an `Endpoint` for each address that a node listens on. Only `connection` imports qh3, and
-it is loaded at the first handshake: a node that merely listens does not pay for that import.
+`Host.quic_endpoints` has an `Endpoint` for each address that a node listens on. `connection` and `settings` import
+qh3, and are loaded at the first handshake: a node that merely listens does not pay for that import.
 """
 
 from peercore.transports.quic.endpoint import Endpoint

@@ -4,78 +4,45 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import os
-import ssl
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from qh3.quic import events
-from qh3.quic.configuration import QuicConfiguration
 from qh3.quic.connection import QuicConnection
-from qh3.quic.packet import QuicProtocolVersion, encode_quic_retry
 
-from peercore import _core
 from peercore.transports.quic import routes
-from peercore.transports.quic.admission import DATAGRAM_BYTES, ID_BYTES, Initial, destination_id
+from peercore.transports.quic.admission import destination_id
+from peercore.transports.quic.settings import ALPN, configuration_for
 from peercore.transports.quic.udp import Address
 from peercore.transports.stream import Stream
 
 if TYPE_CHECKING:
     from peercore.transports.quic.endpoint import Endpoint
 
-ALPN = "peercore"
-WINDOW_BYTES = 2 << 20
-"""What the peer may send ahead. qh3 grants more as bytes arrive, whether the link reads them or not."""
 PAUSE_AT_BYTES, MAX_UNREAD_BYTES = 256 << 10, 16 << 20
 """Arrivals for a link that does not read, at which the peer is asked to pause, and at which it is cut off."""
 KEEP_ALIVE_S = 15.0
 """NATs forget a UDP mapping after 30 s."""
 SILENCE_S = 4.0
 """How long a dialer waits for any sign that what it has sent has arrived."""
+MOVE_TIMEOUT_S = 1.0
+"""How long a listener tries to follow the dialer, before the link has to resume on a new connection."""
 
 _LINK_STREAM = 0
 _PAUSE, _RESUME = b"\1", b"\0"
 _MAX_UNSENT_BYTES = 256 << 10
 _MAX_PATHS = 4
 """qh3 2.1 follows a peer to three further addresses, and never back to one. It then keeps sending to the last."""
+_PINGS_AFTER_MOVE, _MOVE_PING_S = 4, 0.02
 _STRAGGLERS_S = 0.25
 """After a move, datagrams from the old address may still arrive."""
-_IDLE_TIMEOUT_S = 60.0
 _LINGER_S = 5.0
 """How long a closed connection waits for the peer after the last of its bytes have left."""
-
-# qh3 logs each ordinary close as a warning, and a stranger's every mistake. The stream's end has the cause.
-logging.getLogger("quic").addFilter(lambda record: not str(record.msg).startswith(("Native peer", "Native protocol")))
-
-
-def retry_packet(initial: Initial, retry_id: bytes, token: bytes) -> bytes:
-    """Return the response that asks a client to send its Initial again, with `token`."""
-    return encode_quic_retry(QuicProtocolVersion.VERSION_1, retry_id, initial.source_id, initial.destination_id, token)
-
-
-@cache
-def _configuration(is_client: bool) -> QuicConfiguration:
-    configuration = QuicConfiguration(
-        is_client=is_client,
-        alpn_protocols=[ALPN],
-        verify_mode=ssl.CERT_NONE,
-        connection_id_length=ID_BYTES,
-        idle_timeout=_IDLE_TIMEOUT_S,
-        initial_rtt=0.1,  # so a lost Initial is repeated after 0.3 s
-        max_data=WINDOW_BYTES,
-        max_stream_data=WINDOW_BYTES,
-        max_datagram_size=DATAGRAM_BYTES,
-        probe_datagram_size=False,  # a size that was found on one path would be kept on the next
-    )
-    if not is_client:
-        certificate, begin, key = _core.ephemeral_certificate().partition(b"-----BEGIN PRIVATE KEY")
-        configuration.load_cert_chain(certificate, begin + key)  # given both in one, qh3 misreads some
-    return configuration
 
 
 class Connection:
@@ -96,7 +63,7 @@ class Connection:
         self._local = local  # a listener sends from the address that was dialled; a dialer only watches its own
         self._source = remote  # of the last datagram, which qh3 may not have believed
         self._paths: set[Address | str] = {local if self.is_dialer else remote}  # where the dialer has been
-        self._has_route = True
+        self._has_route, self._pings_wanted = True, 0
         self._sent_id = b""
         self._is_open = self._is_closing = self._has_ended = False
         self._is_writing, self._is_held = True, False
@@ -108,7 +75,7 @@ class Connection:
         self._timer_at = 0.0
         self._watchdog: asyncio.TimerHandle | None = None
         self._quic = QuicConnection(
-            configuration=_configuration(self.is_dialer),
+            configuration=configuration_for(self.is_dialer),
             original_destination_connection_id=ids and ids[0],
             retry_source_connection_id=ids and ids[1],
         )
@@ -230,7 +197,7 @@ class Connection:
             return
         try:
             self._quic.send_stream_data(stream_id, data, is_last)
-        except Exception as error:  # the peer has closed, which qh3 reports only three timeouts later
+        except Exception as error:  # the peer has closed
             self.end(ConnectionError(f"QUIC has failed: {error}"))
         if not self._endpoint.is_receiving(self):
             self.transmit()
@@ -242,10 +209,10 @@ class Connection:
                 self._sent_id = destination_id(datagrams[-1])
                 self._endpoint.send_all(datagrams, self.remote)
             else:
-                if address[:2] != self.remote:
+                if address[:2] not in self._paths:
                     self.remote, self._moved_at = address[:2], now
                     self._paths.add(self.remote)
-                self._endpoint.send_all(datagrams, self.remote, self._local)
+                self._endpoint.send_all(datagrams, address[:2], self._local)
 
     def _can_move_to(self, path: Address | str) -> bool:
         return path not in self._paths and len(self._paths) < _MAX_PATHS
@@ -257,8 +224,19 @@ class Connection:
         if not self._can_move_to(source):
             if now - self._moved_at > _STRAGGLERS_S or source not in self._paths:
                 self.end(ConnectionError("the peer has moved, and needs a new connection"))
-        elif is_new:
-            self._quic.send_ping(0)  # qh3 repeats what went to the old address only once it has sent again
+        elif is_new and not self._is_closing:
+            self._pings_wanted = _PINGS_AFTER_MOVE
+            self._confirm_move(now + MOVE_TIMEOUT_S)
+
+    def _confirm_move(self, deadline: float) -> None:
+        """Ping, since qh3 repeats what went to the old address only then. After a loss it may also never move."""
+        if self._pings_wanted <= 0:
+            return
+        if time.monotonic() > deadline:
+            self.end(TimeoutError("the peer has moved, and the new path was not confirmed"))
+            return
+        self._watch_in(_MOVE_PING_S, self._confirm_move, deadline)
+        self._ping()
 
     def _migrate(self) -> None:
         had_route, self._has_route = self._has_route, False
@@ -267,7 +245,7 @@ class Connection:
         except OSError:
             return  # until the next change
         self._has_route = True
-        if local != self._local and not self._can_move_to(local):
+        if local != self._local and not (self._is_open and self._can_move_to(local)):
             self.end(ConnectionError("this host has moved, and needs a new connection"))
         elif self._is_open and (local != self._local or not had_route):
             self._local = local
@@ -285,6 +263,8 @@ class Connection:
                     self._is_held = event.data.endswith(_PAUSE)
             elif isinstance(event, events.HandshakeCompleted):
                 self._on_handshake(event.alpn_protocol)
+            elif isinstance(event, events.PingAcknowledged):
+                self._pings_wanted -= 1
             elif isinstance(event, events.ConnectionIdIssued):
                 self._add_id(event.connection_id)
             elif isinstance(event, events.ConnectionIdRetired):
@@ -297,6 +277,9 @@ class Connection:
         if arrived:
             self._deliver(b"".join(arrived))
         if has_finished:
+            if not self._is_closing:  # qh3 would tell the peer of a mere close only three timeouts later
+                self.close()
+                self.transmit()
             self.end(None)
 
     def _on_handshake(self, protocol: str | None) -> None:
@@ -343,7 +326,8 @@ class Connection:
         except Exception as error:
             self.end(ConnectionError(f"QUIC has failed: {error}"))
             return
-        self._expect_response()
+        if self.is_dialer:
+            self._expect_response()
         self.transmit()
 
     def _expect_response(self) -> None:
@@ -353,10 +337,10 @@ class Connection:
             self._is_expecting = True
             self._watch_in(SILENCE_S)
 
-    def _watch_in(self, delay: float | None) -> None:
+    def _watch_in(self, delay: float | None, check: Callable[..., None] | None = None, *arguments: float) -> None:
         if self._watchdog is not None:
             self._watchdog.cancel()
-        self._watchdog = None if delay is None else self._loop.call_later(delay, self._watch)
+        self._watchdog = None if delay is None else self._loop.call_later(delay, check or self._watch, *arguments)
 
     def _watch(self) -> None:
         """UDP has no reset, so a dialer finds out by silence that the listener has moved or restarted."""

@@ -238,7 +238,8 @@ class Endpoint(asyncio.DatagramProtocol):
         """Respond to an Initial: with a Retry, which costs no memory, until the source has proved its address."""
         if self._tokens is None or (initial := admission.read_initial(datagram)) is None:
             return False
-        from peercore.transports.quic.connection import Connection, retry_packet
+        from peercore.transports.quic.connection import Connection
+        from peercore.transports.quic.settings import retry_packet
 
         now = time.monotonic()
         if (first_id := self._tokens.first_id(source, initial, now)) is None:
