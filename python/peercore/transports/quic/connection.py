@@ -204,7 +204,7 @@ class Connection:
 
     def _send(self, now: float) -> None:
         for address, group in groupby(self._quic.datagrams_to_send(now), itemgetter(1)):
-            datagrams = [datagram for datagram, _ in group]
+            datagrams = list(map(itemgetter(0), group))
             if self.is_dialer:
                 self._sent_id = destination_id(datagrams[-1])
                 self._endpoint.send_all(datagrams, self.remote)

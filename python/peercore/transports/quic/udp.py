@@ -9,6 +9,7 @@ import socket
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import groupby
 
 Address = tuple[str, int]
 """An IP address and a port. An IPv4 address is never in its IPv6 form."""
@@ -21,7 +22,7 @@ _UDP_SEGMENT, _UDP_GRO, _IP_PKTINFO, _IP_RECVERR, _IPV6_RECVERR = 103, 104, 8, 1
 _MAPPED = "::ffff:"
 _BUFFER_BYTES = 4 << 20
 _MAX_RUN = 50
-"""Datagrams that one system call sends. Together they must fit into 64 KiB."""
+"""Equal datagrams that one system call sends. With a shorter one they must fit into 64 KiB."""
 _MAX_READS = 32
 """In one iteration of the loop."""
 
@@ -159,12 +160,17 @@ class UdpSocket:
 
 def runs(datagrams: list[bytes]) -> Iterator[list[bytes]]:
     """Yield the datagrams in groups that the kernel can cut apart again: of one size, but for a shorter last one."""
-    start = 0
-    while start < len(datagrams):
-        size, end, limit = len(datagrams[start]), start + 1, min(start + _MAX_RUN, len(datagrams))
-        while end < limit and len(datagrams[end]) == size:
-            end += 1
-        if end < limit and len(datagrams[end]) < size:
-            end += 1
-        yield datagrams[start:end]
-        start = end
+    run: list[bytes] = []
+    for size, group in groupby(datagrams, len):
+        alike = list(group)
+        if run and size < len(run[0]):
+            run.append(alike.pop(0))
+        for start in range(0, len(alike), _MAX_RUN):
+            if run:
+                yield run
+            run = alike[start : start + _MAX_RUN]
+        if not alike:
+            yield run
+            run = []
+    if run:
+        yield run
