@@ -188,7 +188,7 @@ class Node(_core.NodeCalls):
         self._stopping: asyncio.Future[None] | None = None
         self._protocols: list[Protocol] = []
         self._before_send: list[Callable[[str], None]] = []  # they get the peer id, and may add that peer
-        host = Host(identity.peer_id, connection_timeout, certificate)
+        host = Host(identity.peer_id, connection_timeout, certificate, identity)
         self._addresses = host._addresses  # which transports change
         self._ways = Ways(host, allow, self._protocols)
         self._link_callbacks: list[Callable[[str, bool], object]] = []

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from peercore import _core
+from peercore.identity import Identity
 from peercore.transports.addresses import public_form
 from peercore.transports.stream import Stream
 
@@ -69,7 +70,10 @@ class Host:
         One for each ``quic://`` address that the node listens on, for STUN and hole punching.
     """
 
-    def __init__(self, peer_id: str, connection_timeout: float, tls_certificate: str) -> None:
+    def __init__(
+        self, peer_id: str, connection_timeout: float, tls_certificate: str, identity: Identity | None = None
+    ) -> None:
+        self._identity = identity
         self.peer_id = peer_id
         self.connection_timeout = connection_timeout
         self.tls_certificate = tls_certificate
@@ -77,6 +81,16 @@ class Host:
         self._core: _core.Node | None = None
         self._addresses: list[str] = []
         self._early: list[Callable[[], None]] | None = None  # a list while the node starts
+
+    @property
+    def identity(self) -> Identity:
+        """The node's key, for a medium with identities of its own. Read it in `listen` or `dial`.
+
+        Raises RuntimeError where there is no node, as when a command only checks an address.
+        """
+        if self._identity is None:
+            raise RuntimeError("this host belongs to no node, and so has no identity")
+        return self._identity
 
     def accept(self, stream: Stream | socket.socket, scheme: str, source: str = "") -> None:
         """Take over an incoming stream or connected socket. It is closed if the node does not run.

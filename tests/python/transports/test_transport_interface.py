@@ -17,7 +17,7 @@ from waiting import until
 from peercore import Node, Relay
 from peercore.node import Protocol
 from peercore.node.errors import HandshakeError, LinkLost, UnknownPeer
-from peercore.transports import Stream
+from peercore.transports import Host, Stream
 from peercore.transports.addresses import public_form, without_password
 
 PASSWORD = "hunter" + "2%21"
@@ -220,3 +220,9 @@ async def test_a_paused_stream_holds_the_link_back() -> None:
         assert wire.bytes < 1000
         ours.resume_writing()
         assert await sending
+
+
+def test_a_host_has_its_nodes_key() -> None:
+    assert Node(identity(1), None).transport_host.identity == identity(1)
+    with pytest.raises(RuntimeError, match="belongs to no node"):
+        Host("", 0, "").identity  # noqa: B018
