@@ -35,6 +35,7 @@ BUILT_IN = {
     **dict.fromkeys(REDIS_SCHEMES, "peercore.transports.brokers.redis:RedisTransport"),
     "nats": "peercore.transports.brokers.nats:NatsTransport",
     "amqp": "peercore.transports.brokers.amqp:AmqpTransport",
+    "amqps": "peercore.transports.brokers.amqp:AmqpTransport",
 }
 ENTRY_POINTS = "peercore.transports"
 

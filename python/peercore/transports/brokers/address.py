@@ -17,7 +17,7 @@ _PLACES = {
     "unix": (r"/[^@?#]+", "/SOCKET"),
 }
 """By the end of the scheme: the pattern of what comes before the name, and what an error says is expected."""
-_DEFAULT_PORTS = {"redis": 6379, "rediss": 6379, "nats": 4222, "amqp": 5672}
+_DEFAULT_PORTS = {"redis": 6379, "rediss": 6379, "nats": 4222, "amqp": 5672, "amqps": 5671}
 _MAX_SUBJECT_LENGTH = 255
 """AMQP's limit for a routing key."""
 
@@ -64,8 +64,9 @@ def parse(address: str) -> tuple[Broker, Login, str]:
             f'expected {scheme}://[user:password@]{form}/NAME, with %2F for "/" in a password and %40 for "@" in a name'
         )
     userinfo, place, name, query = parts.groups("")
-    if query and not is_redis and not (scheme == "amqp" and re.fullmatch("vhost=[^&]*", query)):
-        raise refusal(f'{scheme}:// takes no option{" but ?vhost=" * (scheme == "amqp")}; write %3F for "?" in a name')
+    is_amqp = scheme in ("amqp", "amqps")
+    if query and not is_redis and not (is_amqp and re.fullmatch("vhost=[^&]*", query)):
+        raise refusal(f'{scheme}:// takes no option{" but ?vhost=" * is_amqp}; write %3F for "?" in a name')
     if without_credentials(name) != name:
         raise refusal('its name seems to hold a password, which belongs before the host as ":password@"')
     if is_redis and re.search("(^|&)(host|port|path)=", query):  # peers would not learn it

@@ -1,9 +1,10 @@
-"""``amqp://``, by aio-pika."""
+"""``amqp://`` and ``amqps://``, by aio-pika."""
 
 from __future__ import annotations
 
 import asyncio
 import re
+import ssl
 from types import SimpleNamespace
 from typing import Any
 
@@ -28,8 +29,10 @@ class _AmqpClient(Client):
     _connection: aio_pika.Connection | None = None
 
     async def connect(self, broker: Broker, login: Login) -> None:
+        # Reading the system's authorities takes tens of milliseconds.
+        tls = await asyncio.to_thread(ssl.create_default_context) if broker.scheme == "amqps" else None
         # The socket is our own, since the library has no way to abort one.
-        reader, writer = await asyncio.open_connection(broker.host, broker.port)
+        reader, writer = await asyncio.open_connection(broker.host, broker.port, ssl=tls)
         self.transports.append(writer.transport)
 
         async def create(*_: object, **__: object) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

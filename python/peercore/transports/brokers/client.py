@@ -72,8 +72,11 @@ class Client(ABC):
         disconnecting = asyncio.ensure_future(self.disconnect())
         await asyncio.wait([disconnecting], timeout=_DISCONNECT_TIMEOUT_S)
         for transport in self.transports:
-            if not transport.is_closing() or transport.get_write_buffer_size():
-                transport.abort()
+            with suppress(AttributeError):  # asyncio's TLS transport, if the library has closed it already
+                # Once TLS has begun to close, it waits for the broker even with nothing left to write.
+                is_tls = transport.get_extra_info("sslcontext") is not None
+                if is_tls or not transport.is_closing() or transport.get_write_buffer_size():
+                    transport.abort()
         with suppress(Exception):
             await disconnecting
 
