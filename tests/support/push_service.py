@@ -60,7 +60,8 @@ class Push:
 class PushService:
     """`pushes` are the valid requests. Each gets the next of `responses`, or else 201, once `is_responding` is set."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
+        self._tls = tls
         self.requests, self.pushes, self.responses, self.is_responding = 0, [], [], asyncio.Event()
         self.is_responding.set()
         self._browsers = {}
@@ -68,8 +69,8 @@ class PushService:
     async def __aenter__(self):
         self._runner = web.ServerRunner(web.Server(self._handle, access_log=None))
         await self._runner.setup()
-        await web.TCPSite(self._runner, "127.0.0.1", 0).start()
-        self.origin = f"http://127.0.0.1:{self._runner.addresses[0][1]}"
+        await web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=self._tls).start()
+        self.origin = f"http{'s' * bool(self._tls)}://127.0.0.1:{self._runner.addresses[0][1]}"
         return self
 
     async def __aexit__(self, *exception):

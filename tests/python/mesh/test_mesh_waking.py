@@ -3,13 +3,14 @@
 import asyncio
 import logging
 import os
+import ssl
 import time
 
 import pytest
 from push_service import CONTENT, Browser, PushService, decode
 from waiting import until
 
-from peercore import Mesh
+from peercore import Identity, Mesh
 from peercore.errors import NodeClosed, NotAllowed
 from peercore.mesh.mail import mail, route
 from peercore.mesh.wake import pace, push, sleeper
@@ -159,6 +160,15 @@ async def test_failures_are_tried_again_no_redirect_is_followed_and_no_secret_is
     shown = caplog.text + repr(team.hub._waker._subscribers)
     for secret in (team.subscription["endpoint"].split("/")[-1][:20], *team.subscription["keys"].values()):
         assert secret not in shown
+
+
+async def test_a_service_with_an_untrusted_certificate_gets_nothing(authority):
+    issued, tls = authority.issue("push"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(issued.certificate_file, issued.key_file)
+    async with PushService(tls) as service:
+        with pytest.raises(ConnectionError, match="certificate verify failed") as raised:
+            await push.post(Subscription.from_browser(service.subscribe(""), Identity.create()))
+    assert (service.requests, "/push/" in str(raised.value)) == (0, False)
 
 
 async def test_a_member_that_goes_before_it_has_handled_its_mail_is_woken(team, monkeypatch):
