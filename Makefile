@@ -146,21 +146,33 @@ test-slow: package deps cpp-tests released  ## what test leaves out: released no
 	$(call step,Slow Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) -m "slow and not soak" $(PYTEST_ARGS)
 
-test-outside: package build/outside/installed  ## the gateway with Node's MCP programs, and its page in Chromium
+# Files that have such tests: collecting the others takes longer than some of these run.
+marked_files = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
+test-outside: package deps build/outside/installed $(STAMPS)/libp2p-venv  ## with Node's programs, Chromium, ntfy, libp2p
 	@$(call install_debian,chromium)
-	$(call step,Tests with Node and Chromium)
-	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest tests/python/gateway -m outside $(PYTEST_ARGS)
+	$(call step,Tests with programs of others)
+	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(call marked_files,outside) -m "outside and not libp2p" $(PYTEST_ARGS)
+	$(call step,Tests of the plug-in for libp2p)
+	$(KEPT_BYTECODE) build/libp2p/venv/bin/python -m pytest $(call marked_files,libp2p) -m libp2p $(PYTEST_ARGS)
 
-# The conformance suite needs Node 22. If the machine's is older, conda-forge's is installed.
-build/outside/installed: tests/python/gateway/outside/package.json
-	$(call step,Node and its MCP programs)
+# Node 22, which the conformance suite and js-libp2p need, and ntfy. What the machine lacks comes from conda-forge.
+build/outside/installed: tests/outside/package.json
+	$(call step,Node with its programs and ntfy)
 	@rm -rf $(@D)
-	@if node -e 'process.exit(+(parseInt(process.versions.node) < 22))' 2>/dev/null; then \
-	  mkdir -p $(@D)/bin && ln -s "$$(command -v node)" $(@D)/bin/node; \
+	@if node -e 'process.exit(+(parseInt(process.versions.node) < 22))' 2>/dev/null \
+	  && ntfy serve --help >/dev/null 2>&1; then \
+	  mkdir -p $(@D)/bin && ln -s "$$(command -v node)" "$$(command -v ntfy)" $(@D)/bin; \
 	elif command -v micromamba >/dev/null; then \
-	  micromamba create -q -y -p $(CURDIR)/$(@D) -c conda-forge nodejs=22; \
-	else echo "Install Node 22 or later, or micromamba"; exit 1; fi
+	  micromamba create -q -y -p $(CURDIR)/$(@D) -c conda-forge nodejs=22 ntfy; \
+	else echo "Install micromamba, or else Node 22 or later and the ntfy server"; exit 1; fi
 	cp $< $(@D) && cd $(@D) && PATH="$$PWD/bin:$$PATH" npm install --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+# py-libp2p pins other versions than the tests have.
+$(STAMPS)/libp2p-venv: docs/examples/libp2p/pyproject.toml $(STAMPS)/venv | $(STAMPS)/package
+	$(call step,The plug-in for libp2p)
+	$(call venv_on_top,libp2p)
+	build/libp2p/venv/bin/python -m pip install -q --disable-pip-version-check --no-warn-conflicts -e $(<D)
 	@touch $@
 
 test-all:  ## test, test-slow, test-outside, then the Python tests under sanitizers
@@ -205,7 +217,7 @@ $(STAMPS)/tools: FORCE
 
 $(STAMPS)/venv: $(STAMPS)/tools | deps-build
 	$(call step,Virtual environment $(VENV))
-	@rm -rf $(VENV) build/asan/venv build/bench/venv build/coverage/venv
+	@rm -rf $(VENV) build/asan/venv build/bench/venv build/coverage/venv build/libp2p/venv
 	$(PYTHON) -m venv $(VENV)
 	$(VENV_PYTHON) -m pip install --disable-pip-version-check $(BUILD_TOOLS)
 	@touch $@

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from node_pairs import identity
 from stream_proxy import Ledger, proxy_to
+from tls_brokers import trusted_broker
 from waiting import until
 
 from benchmarks import servers
@@ -98,6 +99,23 @@ async def amqp(folder: Path) -> AsyncIterator[str]:
         yield f"{server.url}/right"
 
 
+@medium
+async def rediss(folder: Path) -> AsyncIterator[str]:
+    with trusted_broker("rediss", folder) as server:
+        yield f"{server.url}/right"
+
+
+@medium
+async def amqps(folder: Path) -> AsyncIterator[str]:
+    with trusted_broker("amqps", folder) as server:
+        yield f"{server.url}/right"
+
+
+@medium
+async def libp2p(folder: Path) -> AsyncIterator[str]:
+    yield "libp2p://127.0.0.1:0"
+
+
 @dataclass
 class Way:
     """`left` reaches `right` at `address`; `cut` breaks the streams between them."""
@@ -152,9 +170,12 @@ async def way(
         yield Way(scheme, left, right, address, cut)
 
 
-pytestmark = pytest.mark.parametrize(
-    "scheme", [pytest.param(each, marks=[pytest.mark.slow] if each == "amqp" else []) for each in MEDIA]
-)
+MARKS = {
+    "amqp": [pytest.mark.slow],
+    "amqps": [pytest.mark.outside],
+    "libp2p": [pytest.mark.outside, pytest.mark.libp2p],
+}
+pytestmark = pytest.mark.parametrize("scheme", [pytest.param(each, marks=MARKS.get(each, [])) for each in MEDIA])
 
 
 async def test_messages_of_any_size_go_both_ways_and_the_scheme_is_reported(way: Way) -> None:
