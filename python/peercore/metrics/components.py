@@ -373,6 +373,13 @@ COMPONENTS = {
             ),
             Metric("broker_resends_total", "Times bytes that a broker lost were sent again.", "broker_resends"),
             Metric("broker_disconnects_total", "Connections to brokers that were lost.", "broker_disconnects"),
+            Metric("quic_stray_datagrams_total", "Datagrams that belonged to no connection.", "quic_stray_datagrams"),
+            Metric(
+                "quic_displaced_handshakes_total",
+                "Unfinished QUIC handshakes that made room for newer ones.",
+                "quic_displaced_handshakes",
+            ),
+            Metric("quic_overruns_total", "QUIC connections whose peer did not pause.", "quic_overruns"),
         ),
     ),
     "onion": Component(
