@@ -19,14 +19,14 @@ class Call(NamedTuple):
 
     code: statements on `it`, the object, for one `key` of `keys`; the last is an expression, whose values are compared.
     It also sees `module`, `folder` and `url` of its `Setting`, and the names in `parts.NAMES`.
-    count: calls in a sample, at most one for each key. fresh: it changes the object, so each sample has a new one.
+    times: calls in a sample, at most one for each key. fresh: it changes the object, so each sample has a new one.
     theirs: the code for v1.2 where that lacks the method, or None if nothing there does the job.
     waits: it waits for a disk, a socket or a thread, so wall time counts and not CPU time.
     setup: statements that run untimed before the sample. label: its name, if that is not its methods'.
     """
 
     code: str
-    count: int = 1000
+    times: int = 1000
     fresh: bool = False
     theirs: str | None = SAME
     waits: bool = False
@@ -189,7 +189,7 @@ _POOL_METRICS = (
     Call("await it.get_circuit_states()", SCAN),
     Call("it.snapshot()", DISK, theirs=None),
     Call("it.unregister_peer(key)", fresh=True),
-    _LIFE._replace(count=1, fresh=True),
+    _LIFE._replace(times=1, fresh=True),
 )
 _HTTP_POOL = (
     Call("it.register_peer(key + '+', url)", fresh=True),

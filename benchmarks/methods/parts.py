@@ -120,7 +120,7 @@ class _Caller:
             self._it = await self._stack.enter_async_context(self._subject.make(self._setting))
 
     async def _measure(self) -> float:
-        some = _keys(self._bench)[: self._call.count]  # equal to the object's keys, as a request brings them
+        some = _keys(self._bench)[: self._call.times]  # equal to the object's keys, as a request brings them
         clock = time.perf_counter_ns if self._call.waits else time.thread_time_ns
         taken, self.result = await self._sample(self._it, *self._setting, self._bench.websocket_url, some, clock)
         return float(taken)
