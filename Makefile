@@ -140,6 +140,7 @@ test-python: package deps  ## pytest over tests/
 	$(call step,Python tests)
 	$(KEPT_BYTECODE) $(VENV_PYTHON) -m pytest $(WORKERS) $(PYTEST_ARGS)
 
+test-slow: build/mcp-proxy/bin/mcp-proxy
 test-slow: package deps cpp-tests released  ## what test leaves out: released nodes, the queue on PostgreSQL and more
 	$(call step,Slow C++ tests)
 	$(call ctest_run,build/unit) -R $(SLOW_CTESTS)
